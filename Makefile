@@ -49,9 +49,8 @@ fuzz: ## the parsers under libFuzzer, five minutes each (FUZZ="60 cel yaml" narr
 lint: ## formatting, clippy, docs, dependency policy; changes nothing
 	@scripts/lint.sh
 
-bench: ## our store beside Debian's etcd; the report goes to target/bench (BENCH="--rounds 1 --only put" narrows it)
-	@scripts/install.sh build test
-	@source scripts/env.sh && cargo run --release --locked -p kijabi -- --log=warn bench compare $(BENCH)
+bench: ## the suite beside the peers it finds; the report goes to target/bench (BENCH="--peers DIR", BENCH=list)
+	@scripts/bench.sh $(BENCH)
 
 microbench: ## criterion benches of the pure parts
 	@source scripts/env.sh && cargo bench -p kijabi-benches --bench micro

@@ -24,7 +24,7 @@ on_master() {
 up() {
     "$root/scripts/install.sh" network browser monitoring
     "$root/scripts/runtime.sh" >/dev/null # now: the tests have no route to a mirror
-    "$root/scripts/lab.sh" up --workers 2 | grep 'is up'
+    "$root/scripts/lab.sh" up --workers 2 --families 4,6 | grep 'is up'
     mkdir "$folder/.registry"
     cat >"$folder/.registry/config.yml" <<TEXT
 version: 0.1

@@ -8,6 +8,7 @@ declare -A packages=(
     [monitoring]="prometheus skopeo jq"
     [figures]="iperf3 dnsperf"
     [prove]="libfaketime strace"
+    [bench]="etcd-server"
     [check]="etcd-server etcd-client nftables iproute2 busybox openssl curl"
     [dist]="jq umoci xz-utils"
     [image]="mmdebstrap skopeo"

@@ -2,9 +2,9 @@
 # A cluster of several machines on this one. Each machine is a network namespace with an address, a
 # data folder and real containers of its own; nothing outside of them sees their network.
 #
-#   lab.sh up [--masters N] [--workers N] [--join FLAG]... [-- FLAG...]
-#                                           make the machines and the cluster (1 and 3); the last flags
-#                                           are for `kijabi init`, the others for `kijabi join`
+#   lab.sh up [--masters N] [--workers N] [--families 4|6|4,6|6,4] [--join FLAG]... [-- FLAG...]
+#                                           make the machines and the cluster (1, 3, and IPv4); the last
+#                                           flags are for `kijabi init`, the others for `kijabi join`
 #   lab.sh exec MACHINE COMMAND...          run a command there, such as `kubectl get nodes`
 #   lab.sh halt MACHINE                     cut its power: every process there is killed
 #   lab.sh start MACHINE [NAME=VALUE...]    power on, with these variables in its environment; a program
@@ -22,7 +22,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 lab="${KIJABI_LAB:-lab}"
 folder="${KIJABI_LAB_DATA:-/var/lib/kijabi-lab}/$lab"
-subnet=192.168.1
+families=4
 token=123456.1234567890123456
 
 fail() { echo "lab: $1" >&2; exit 1; }
@@ -65,17 +65,40 @@ processes() {
     echo "$pids" | tr ' ' '\n' | sort -un | grep -v '^$' || true
 }
 
-add_machine() { # NAME LAST_BYTE
-    local name=$1 address="$subnet.$2" link
+each() { # IPV4 IPV6: those of the lab's families, in their order
+    case $families in
+        4) echo "$1" ;;
+        6) echo "$2" ;;
+        4,6) echo "$1,$2" ;;
+        6,4) echo "$2,$1" ;;
+        *) fail "the families are 4, 6, 4,6 or 6,4" ;;
+    esac
+}
+addresses() { each "192.168.1.$1" "fd00:1::$1"; }
+
+plug() { # MACHINE DEVICE NUMBER: gives it its addresses, and all but the LAN their default routes
+    local on=(ip -n "$(space "$1")")
+    "${on[@]}" link set "$2" up
+    if [[ $families == *4* ]]; then
+        "${on[@]}" addr add "192.168.1.$3/24" dev "$2"
+        [ "$1" = lan ] || "${on[@]}" route add default via 192.168.1.1
+    fi
+    if [[ $families == *6* ]]; then
+        "${on[@]}" addr add "fd00:1::$3/64" dev "$2" nodad
+        [ "$1" = lan ] || "${on[@]}" route add default via fd00:1::1
+    fi
+}
+
+add_machine() { # NAME NUMBER
+    local name=$1 address link
+    address=$(addresses "$2" | cut -d, -f1)
     link="v$(printf '%s' "$lab-$name" | sha256sum | cut -c1-12)"
     mkdir -p "$folder/$name"
     ip netns add "$(space "$name")"
     ip -n "$(space lan)" link add "$link" type veth peer name eth0 netns "$(space "$name")"
     ip -n "$(space lan)" link set "$link" master lan up
     ip -n "$(space "$name")" link set lo up
-    ip -n "$(space "$name")" addr add "$address/24" dev eth0
-    ip -n "$(space "$name")" link set eth0 up
-    ip -n "$(space "$name")" route add default via "$subnet.1"
+    plug "$name" eth0 "$2"
     printf '%s\n%s\n' "$address" "$link" >"$folder/$name/net"
     mkdir -p "/etc/netns/$(space "$name")"
     ln -sf "$folder/hosts" "/etc/netns/$(space "$name")/hosts"
@@ -83,9 +106,10 @@ add_machine() { # NAME LAST_BYTE
 }
 
 join() { # NAME ADDRESS ARGUMENTS...
-    local name=$1 address=$2
+    local name=$1 address=$2 server=192.168.1.10
     shift 2
-    within "$name" "$kijabi" --log=warn join "$subnet.10:6443" --token "$token" --discovery-token-unsafe-skip-ca-verification \
+    [[ $families == 4* ]] || server="[fd00:1::10]"
+    within "$name" "$kijabi" --log=warn join "$server:6443" --token "$token" --discovery-token-unsafe-skip-ca-verification \
         --node-name "$name" --apiserver-advertise-address "$address" --data-dir "$(data "$name")" \
         --admin-kubeconfig "$folder/$name/admin.conf" --detached "$@" >"$folder/$name/join.log" 2>&1 ||
         { cat "$folder/$name/join.log" >&2; tail -n 20 "$(data "$name")/kijabi.log" >&2 || true; fail "$name did not join"; }
@@ -93,17 +117,19 @@ join() { # NAME ADDRESS ARGUMENTS...
 }
 
 up() {
-    local masters=1 workers=3 key n pids=() joining=() pods=(--pod-network-cidr=172.16.0.0/16)
+    local masters=1 workers=3 key n pids=() joining=() ranges=()
     while [ $# -gt 0 ]; do
         case $1 in
             --masters) masters=$2; shift 2 ;;
             --workers) workers=$2; shift 2 ;;
+            --families) families=$2; shift 2 ;;
             --join) joining+=("$2"); shift 2 ;;
             --) shift; break ;;
             *) fail "unknown argument $1" ;;
         esac
     done
-    if [[ $* == *--pod-network-cidr* ]]; then pods=(); fi
+    [[ $* == *--pod-network-cidr* ]] || ranges+=("--pod-network-cidr=$(each 172.16.0.0/16 fd00:16::/56)")
+    [[ $* == *--service-cidr* || $families == 4 ]] || ranges+=("--service-cidr=$(each 10.96.0.0/16 fd00:96::/112)")
     [ -z "$(machines)" ] || fail "the lab runs already; 'lab.sh destroy' removes it"
     mkdir -p "$folder/bin" "$folder/cgroup"
     mount --rbind --make-rslave /sys/fs/cgroup "$folder/cgroup"
@@ -113,24 +139,23 @@ up() {
     printf '127.0.0.1 localhost\n' >"$folder/hosts"
     ip netns add "$(space lan)"
     ip -n "$(space lan)" link add lan type bridge
-    ip -n "$(space lan)" addr add "$subnet.1/24" dev lan
-    ip -n "$(space lan)" link set lan up
+    plug lan lan 1
     add_machine m-k8s 10
     for ((n = 2; n <= masters; n++)); do add_machine "m$n-k8s" $((9 + n)); done
     for ((n = 1; n <= workers; n++)); do add_machine "w$n-k8s" $((100 + n)); done
     step "the machines are there"
     key=$("$kijabi" certs certificate-key)
-    within m-k8s "$kijabi" --log=warn init --token "$token" --token-ttl 0 "${pods[@]}" \
-        --apiserver-advertise-address="$subnet.10" --upload-certs --certificate-key "$key" --node-name m-k8s \
+    within m-k8s "$kijabi" --log=warn init --token "$token" --token-ttl 0 "${ranges[@]}" \
+        --apiserver-advertise-address="$(addresses 10)" --upload-certs --certificate-key "$key" --node-name m-k8s \
         --data-dir "$(data m-k8s)" --admin-kubeconfig "$folder/m-k8s/admin.conf" --detached "$@" \
         >"$folder/m-k8s/init.log" 2>&1 ||
         { cat "$folder/m-k8s/init.log" >&2; tail -n 20 "$(data m-k8s)/kijabi.log" >&2 || true; fail "m-k8s did not start"; }
     step "m-k8s carries the control plane"
     for ((n = 1; n <= workers; n++)); do
-        join "w$n-k8s" "$subnet.$((100 + n))" "${joining[@]}" & pids+=($!)
+        join "w$n-k8s" "$(addresses $((100 + n)))" "${joining[@]}" & pids+=($!)
     done
     for ((n = 2; n <= masters; n++)); do
-        join "m$n-k8s" "$subnet.$((9 + n))" --control-plane --certificate-key "$key" "${joining[@]}"
+        join "m$n-k8s" "$(addresses $((9 + n)))" --control-plane --certificate-key "$key" "${joining[@]}"
     done
     for pid in "${pids[@]}"; do wait "$pid" || exit 1; done
     step "the cluster is up"

@@ -21,9 +21,9 @@ in_turn() {
 end_to_end() {
     local failed=0 report store
     report=$(mktemp)
-    in_turn store_ bench:: >"$report" 2>&1 &
+    in_turn store_ bench >"$report" 2>&1 &
     store=$!
-    in_turn --skip store_ --skip bench:: --skip machines:: || failed=1
+    in_turn --skip store_ --skip bench --skip machines:: || failed=1
     wait "$store" || failed=1
     cat "$report"
     rm -f "$report"

@@ -13,6 +13,7 @@ trap 'rm -rf "$work"' EXIT
 scripts/cluster-tests.sh auth cli machinery workloads network/test_{dns,ingress_backends,ingress_rules,services}.py
 scripts/cluster-tests.sh tool request_cost --history --rounds=1
 "$KIJABI_BINARY" bench cluster --nodes=200 --pods=2000 --network-watches --services=100 --policies=20
+"$KIJABI_BINARY" bench cluster --nodes=100 --applications=100 --one-process
 "$KIJABI_BINARY" bench compare --members=3 --rounds=1 "--out=$work" \
     --only={"put, 1000 clients","get, 1000 clients","fan-out to 100 "}
 "$KIJABI_BINARY" bench compare --members=1 --rounds=1 "--out=$work" --only={kubernetes,"list of"}

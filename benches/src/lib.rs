@@ -4,6 +4,12 @@
 //! works; it is asked over the wire only. A newcomer's trap: on a small machine the generator and
 //! the server share the cores, so only ratios between servers in one run mean anything.
 
+mod chart;
 pub mod cluster;
+mod command;
 pub mod compare;
+mod interrupt;
 pub mod load;
+mod suite;
+
+pub use command::Line;

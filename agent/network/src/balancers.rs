@@ -1,22 +1,24 @@
 //! Addresses of load balancers for which this node answers on its local network.
 //!
 //! Owns: a device that has exactly those addresses; the kernel answers ARP for all that it has, on
-//! whichever device it is asked. Must not know: who chose the node; an annotation of the service says
-//! it. Where the connections go is the proxy's affair.
+//! whichever device it is asked. It answers NDP only on the device that has the address, so an IPv6
+//! address is on that of its subnet, too. Must not know: who chose the node; an annotation of the
+//! service says it. Where the connections go is the proxy's affair.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Service;
 use kijabi_client::ANNOUNCED_BY;
 use kijabi_common::clock;
+use kijabi_common::ip::{IpNet, OfFamily as _};
 use kijabi_common::tasks::Shutdown;
 
-use crate::command::{command, output};
+use crate::links::{Device, Links, batch};
 use crate::services::{Directory, has_node_addresses};
-use crate::{Error, Monitor, arp};
+use crate::{Error, Monitor, neighbours};
 
 /// Between two looks at what has changed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -62,7 +64,7 @@ impl Balancers {
                     tracing::info!(addresses = ?new, "announcing load balancer addresses");
                     tokio::select! {
                         () = shutdown.wait() => return,
-                        () = arp::announce(&new) => {}
+                        () = neighbours::announce(&new) => {}
                     }
                 }
                 Ok(_) => {}
@@ -84,47 +86,66 @@ impl Balancers {
         }
     }
 
-    fn wanted(&self) -> BTreeSet<Ipv4Addr> {
+    fn wanted(&self) -> BTreeSet<IpAddr> {
         let services = self.directory.announced_by(&self.node);
         services.iter().flat_map(|service| announced(service, &self.node)).collect()
     }
 
-    async fn has(&self, addresses: &BTreeSet<Ipv4Addr>) -> bool {
-        let listed = output("ip", &["-4", "-o", "address", "show", "dev", &self.device]).await;
-        listed.is_ok_and(|it| addresses_in(&it) == *addresses)
+    async fn has(&self, addresses: &BTreeSet<IpAddr>) -> bool {
+        let Ok(links) = Links::read_devices().await else { return false };
+        let is_announced = |address: &IpAddr| {
+            subnet_device(&links, *address).is_none_or(|it| on(Some(it)).contains(address))
+        };
+        on(links.device(&self.device)) == *addresses && addresses.iter().all(is_announced)
     }
 
     /// Makes the device have exactly these addresses. The answer is which of them are new.
-    async fn set(&self, wanted: &BTreeSet<Ipv4Addr>) -> Result<Vec<Ipv4Addr>, Error> {
-        let device = self.device.as_str();
-        let listed =
-            command("ip").args(["-4", "-o", "address", "show", "dev", device]).output().await;
-        let listed = listed.map_err(Error::file("ip"))?;
-        if !listed.status.success() {
-            if wanted.is_empty() {
-                return Ok(Vec::new());
-            }
-            ip(&["link", "add", device, "type", "bridge"]).await?;
-            ip(&["link", "set", device, "up"]).await?;
-        }
-        let present = addresses_in(&String::from_utf8_lossy(&listed.stdout));
-        for address in present.difference(wanted) {
-            ip(&["address", "delete", &format!("{address}/32"), "dev", device]).await?;
-        }
-        let new: Vec<Ipv4Addr> = wanted.difference(&present).copied().collect();
-        // The kernel drops what no agent renews: another node answers then.
-        for address in wanted {
-            let address = format!("{address}/32");
-            let (valid, preferred) = (["valid_lft", LIFETIME], ["preferred_lft", LIFETIME]);
-            let what = ["address", "replace", &address, "dev", device];
-            ip(&[&what[..], &valid, &preferred].concat()).await?;
-        }
-        Ok(new)
+    async fn set(&self, wanted: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, Error> {
+        let links = Links::read_devices().await?;
+        batch("ip", &commands(&links, &self.device, wanted)).await?;
+        Ok(wanted.difference(&on(links.device(&self.device))).copied().collect())
     }
 }
 
+/// The commands that leave exactly these addresses. The kernel drops what no agent renews: another
+/// node answers then.
+fn commands(links: &Links, name: &str, wanted: &BTreeSet<IpAddr>) -> Vec<String> {
+    let (device, mut commands) = (links.device(name), Vec::new());
+    if device.is_none() && !wanted.is_empty() {
+        commands.extend([format!("link add {name} type bridge"), format!("link set {name} up")]);
+    }
+    for address in on(device).difference(wanted) {
+        let subnet = subnet_device(links, *address).filter(|it| on(Some(it)).contains(address));
+        for name in subnet.map(|it| it.name.as_str()).into_iter().chain([name]) {
+            commands.push(format!("address delete {} dev {name}", IpNet::from(*address)));
+        }
+    }
+    for address in wanted {
+        // An IPv6 address that is not preferred is no source of this machine's own connections.
+        let rest = address.family().pick(LIFETIME, "0 nodad noprefixroute");
+        let (subnet, alone) = (subnet_device(links, *address), IpNet::from(*address));
+        for name in [name].into_iter().chain(subnet.map(|it| it.name.as_str())) {
+            commands.push(format!(
+                "address replace {alone} dev {name} valid_lft {LIFETIME} preferred_lft {rest}"
+            ));
+        }
+    }
+    commands
+}
+
+/// The device in whose subnet an IPv6 address is, unless it has the address from somebody else.
+fn subnet_device(links: &Links, address: IpAddr) -> Option<&Device> {
+    let is_subnet = |it: IpNet| it.prefix_len() < 128 && it.contains(&address);
+    let mut devices = links.devices.iter().filter(|_| address.is_ipv6());
+    devices.find(|it| it.addresses().any(is_subnet)).filter(|it| !it.has_foreign(address))
+}
+
+fn on(device: Option<&Device>) -> BTreeSet<IpAddr> {
+    device.into_iter().flat_map(Device::addresses).map(|it| it.addr()).collect()
+}
+
 /// The addresses of a service for which `node` answers.
-fn announced(service: &Service, node: &str) -> Vec<Ipv4Addr> {
+fn announced(service: &Service, node: &str) -> Vec<IpAddr> {
     let by = service.metadata.annotations.as_ref().and_then(|all| all.get(ANNOUNCED_BY));
     let is_balancer =
         service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
@@ -134,19 +155,6 @@ fn announced(service: &Service, node: &str) -> Vec<Ipv4Addr> {
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
     ingress.filter_map(|one| one.ip.as_ref()?.parse().ok()).collect()
-}
-
-/// The addresses in what `ip -o address` prints.
-fn addresses_in(text: &str) -> BTreeSet<Ipv4Addr> {
-    let of_line = |line: &str| {
-        let mut words = line.split_whitespace().skip_while(|word| *word != "inet");
-        words.nth(1)?.split('/').next()?.parse().ok()
-    };
-    text.lines().filter_map(of_line).collect()
-}
-
-async fn ip(arguments: &[&str]) -> Result<(), Error> {
-    output("ip", arguments).await.map(drop)
 }
 
 #[cfg(test)]
@@ -161,7 +169,7 @@ mod tests {
                 "spec": {"type": type_}, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}}))
             .unwrap()
         };
-        assert_eq!(announced(&service("LoadBalancer"), "here"), [Ipv4Addr::new(192, 0, 2, 7)]);
+        assert_eq!(announced(&service("LoadBalancer"), "here"), [IpAddr::from([192, 0, 2, 7])]);
         assert!(announced(&service("LoadBalancer"), "there").is_empty());
         assert!(announced(&service("ClusterIP"), "here").is_empty());
         // The owner of a Service can write the annotation, and must not move a node's address by it.
@@ -173,11 +181,23 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_read_as_ip_prints_them() {
-        let text = "7: kjl1    inet 192.0.2.7/32 scope global kjl1\\       valid_lft forever\n\
-                    7: kjl1    inet 192.0.2.9/32 scope global kjl1\\       valid_lft forever\n";
-        let wanted = [Ipv4Addr::new(192, 0, 2, 7), Ipv4Addr::new(192, 0, 2, 9)];
-        assert_eq!(addresses_in(text), wanted.into());
-        assert!(addresses_in("").is_empty());
+    fn an_ipv6_address_is_also_in_its_subnet_unless_it_is_the_machines_own() {
+        use crate::links::tests::{device, links};
+        let devices = [device("eth0", 1_500, "fd00::1/64"), device("l", 1_500, "192.0.2.9/32")];
+        let wanted = ["192.0.2.7", "fd00::1", "fd00::7", "fd01::7"].map(|it| it.parse().unwrap());
+        let commands = commands(&links(&devices, json!([])), "l", &wanted.into());
+        let short =
+            commands.iter().map(|it| it.split(" valid").next().unwrap().replace("address ", ""));
+        assert_eq!(
+            short.collect::<Vec<_>>(),
+            [
+                "delete 192.0.2.9/32 dev l",
+                "replace 192.0.2.7/32 dev l",
+                "replace fd00::1/128 dev l",
+                "replace fd00::7/128 dev l",
+                "replace fd00::7/128 dev eth0",
+                "replace fd01::7/128 dev l",
+            ]
+        );
     }
 }

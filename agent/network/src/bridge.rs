@@ -4,56 +4,35 @@
 //! CNI plugins, called by containerd, create the bridge and attach pods. containerd reports
 //! NetworkReady once the configuration exists.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
 use serde_json::json;
 
 use crate::attachments::{self, Attachment};
+pub use crate::ipv4::{Bridge, configure, configured_range};
 use crate::links::{Links, address_commands, batch};
-use crate::netlink::{IPV4, IPV6};
-use crate::nft::{KeptTable, delete_table, nft};
+use crate::nft::{self, KeptTable, Words as _};
 use crate::proxy::kernel;
-use crate::{Error, Monitor, Names, Options, cidr};
+use crate::{Error, Monitor, Names, Options, PodNetwork};
 
 pub(crate) const CNI_VERSION: &str = "0.4.0";
+/// Matches what IPv6 has in place of ARP.
+pub(crate) const NEIGHBOUR_DISCOVERY: &str =
+    "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255";
 /// How often kernel settings are checked, which send no events, and a failure is retried.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// The smallest MTU of IPv6. Below it the kernel takes a device's IPv6 addresses away.
+const IPV6_MTU_MIN: u16 = 1_280;
 
-/// The pod network of one node.
-#[derive(Clone, Debug)]
-pub struct Bridge {
-    /// The names of its device, table and files.
-    pub names: Names,
-    /// The node's address.
-    pub address: IpAddr,
-    /// The range of this node's pods.
-    pub pods: Ipv4Net,
-    /// The range of all pods. Connections to elsewhere are masqueraded.
-    pub cluster: Option<Ipv4Net>,
-    /// The MTU of pods, if it is not derived from the node's interface.
-    pub mtu: Option<u16>,
-}
-
-/// Sets the pod network up once, for a node without peers.
-pub async fn configure(
-    names: &Names,
-    pods: Ipv4Net,
-    cluster: Option<Ipv4Net>,
-) -> Result<(), Error> {
-    let address = Ipv4Addr::LOCALHOST.into();
-    let bridge = Bridge { names: names.clone(), address, pods, cluster, mtu: None };
-    bridge.write_tables(&mut bridge.tables()).await?;
-    bridge.set_up().await
-}
-
-/// The pod range of the CNI configuration that is on disk.
-pub fn configured_range(names: &Names) -> Option<Ipv4Net> {
+/// The pod ranges of the CNI configuration that is on disk.
+pub fn configured_ranges(names: &Names) -> Option<Dual<IpNet>> {
     let file = configuration(names)?;
-    cidr::parse(file["plugins"][0]["ipam"]["ranges"][0][0]["subnet"].as_str()?).ok()
+    let ranges = file["plugins"][0]["ipam"]["ranges"].as_array()?.iter();
+    Dual::among(ranges.filter_map(|it| ip::range(it[0]["subnet"].as_str()?)))
 }
 
 fn configuration(names: &Names) -> Option<serde_json::Value> {
@@ -76,16 +55,22 @@ fn file(names: &Names) -> PathBuf {
     names.cni_conf().join("10-kijabi.conflist")
 }
 
-impl Bridge {
-    /// Sets the network up and repairs it, until dropped.
-    pub async fn run(self, monitor: Arc<Monitor>) {
+impl PodNetwork {
+    /// Sets the bridge up once, for a node without peers.
+    pub(crate) async fn configure_bridge(&self) -> Result<(), Error> {
+        self.write_tables(&mut self.tables()).await?;
+        self.set_up().await
+    }
+
+    /// Sets the bridge up and repairs it, until dropped.
+    pub async fn keep_bridge(self, monitor: Arc<Monitor>) {
         let (mut rules, mut links) = (monitor.rules(), monitor.links());
         let mut tables = self.tables();
         let mut check = kijabi_common::clock::every(CHECK_EVERY);
         let (mut has_rules, mut has_links) = (false, false);
         loop {
             tokio::select! {
-                _ = check.tick() => kernel::keep_settings(),
+                _ = check.tick() => kernel::keep_settings(self.pods.families()),
                 _ = rules.changed() => has_rules = false,
                 _ = links.changed() => has_links = false,
             }
@@ -106,16 +91,22 @@ impl Bridge {
     /// Repairs the bridge and writes the CNI configuration.
     async fn set_up(&self) -> Result<(), Error> {
         let Self { names, pods, .. } = self;
-        if pods.prefix_len() > 30 {
-            return Err(Error::Config(format!("the pod range {pods} has no room for a pod")));
+        if let Some(small) = pods.iter().find(|it| ip::nth(*it, 3).is_none()) {
+            return Err(Error::Config(format!("the pod range {small} has no room for a pod")));
         }
-        let links = Links::read().await?;
-        if let Some(conflict) = conflict(&links, *pods) {
+        let links = Links::read(pods.families().iter()).await?;
+        if let Some(conflict) = pods.iter().find_map(|it| conflict(&links, it)) {
             return Err(Error::Config(conflict));
         }
-        let mtu = self.mtu.unwrap_or_else(|| links.pod_mtu(self.address));
-        if mtu < Options::MTU_MIN {
-            return Err(Error::Config(format!("an MTU of {mtu} is too small for pods")));
+        let mtu = self.mtu.unwrap_or_else(|| links.pod_mtu(self.underlay()));
+        let mtu_min = if pods.has(Family::V6) { IPV6_MTU_MIN } else { Options::MTU_MIN };
+        if mtu < mtu_min {
+            let why = format!("an MTU of {mtu} is too small for pods, which need {mtu_min}");
+            return Err(Error::Config(why));
+        }
+        if pods.has(Family::V6) {
+            // Before the bridge plugin does so, which would cost the machine its default route.
+            kernel::enable_forwarding(Family::V6);
         }
         let is_gone = links.device(&names.bridge()).is_none();
         let attached = if is_gone { attachments::read(names) } else { Vec::new() };
@@ -147,14 +138,18 @@ impl Bridge {
             commands.push(format!("link set {} type bridge_slave hairpin on", veth.name));
         }
         if bridge.is_some() || !commands.is_empty() {
-            let gateway = Ipv4Addr::from(u32::from(self.pods.network()) + 1);
-            let gateway = Ipv4Net::new_assert(gateway, self.pods.prefix_len());
-            commands.extend(address_commands(&name, bridge, gateway));
+            let gateway = |pods: IpNet| IpNet::new(ip::nth(pods, 1)?, pods.prefix_len()).ok();
+            let gateways: Vec<_> = self.pods.iter().filter_map(gateway).collect();
+            commands.extend(address_commands(&name, bridge, &gateways));
         }
         commands
     }
 
     fn conflist(&self, mtu: u16) -> serde_json::Value {
+        let ranges: Vec<_> =
+            self.pods.iter().map(|it| json!([{"subnet": it.to_string()}])).collect();
+        let default = |it: IpNet| json!({"dst": it.family().pick("0.0.0.0/0", "::/0")});
+        let routes: Vec<_> = self.pods.iter().map(default).collect();
         json!({
             "cniVersion": CNI_VERSION,
             "name": self.names.cni_network(),
@@ -169,8 +164,8 @@ impl Bridge {
                     "ipam": {
                         "type": "host-local",
                         "dataDir": self.names.cni_ipam(),
-                        "ranges": [[{"subnet": self.pods.to_string()}]],
-                        "routes": [{"dst": "0.0.0.0/0"}],
+                        "ranges": ranges,
+                        "routes": routes,
                     },
                 },
                 {"type": "portmap", "capabilities": {"portMappings": true}},
@@ -178,46 +173,76 @@ impl Bridge {
         })
     }
 
-    fn tables(&self) -> [KeptTable; 2] {
-        let table = self.names.nft_table();
-        [KeptTable::new(IPV4, &table, "loopback"), KeptTable::new(IPV6, &table, "link-local")]
+    fn tables(&self) -> Vec<(Family, KeptTable)> {
+        let name = self.names.nft_table();
+        let table = |it: Family| (it, KeptTable::new(it, &name, it.pick("loopback", "link-local")));
+        nft::families().map(table).collect()
     }
 
-    /// One rule for the whole node, instead of one iptables chain a pod as the plugin's `ipMasq` makes.
-    async fn write_tables(&self, [ipv4, ipv6]: &mut [KeptTable; 2]) -> Result<(), Error> {
-        let (pods, inside, bridge) =
-            (self.pods, self.cluster.unwrap_or(self.pods), self.names.bridge());
-        // The port mapping plugin lets the bridge route loopback addresses, so that a host port also
-        // answers on 127.0.0.1. Without the second chain a pod could then reach every service of the
-        // node that listens on loopback only (CVE-2020-8558).
-        let chains = format!(
-            "chain postrouting {{\n\
-               type nat hook postrouting priority 100; policy accept;\n\
-               ip saddr {pods} ip daddr != {inside} ip daddr != 224.0.0.0/4 masquerade\n\
-             }}\n\
-             chain loopback {{\n\
-               type filter hook prerouting priority -300; policy accept;\n\
-               iifname \"{bridge}\" ip daddr 127.0.0.0/8 drop\n\
-             }}\n"
-        );
-        ipv4.ensure(chains).await?;
-        if has_ipv6() { ipv6.ensure(link_local_chain(&bridge)).await } else { Ok(()) }
+    async fn write_tables(&self, tables: &mut [(Family, KeptTable)]) -> Result<(), Error> {
+        let bridge = self.names.bridge();
+        for (family, table) in tables {
+            let pods = self.pods.of(*family);
+            let guard =
+                family.pick(loopback_chain(&bridge), link_local_chain(&bridge, pods.is_some()));
+            let leaving = pods.and_then(|pods| masquerade_chain(pods, self.cluster_of(pods)));
+            table.ensure(leaving.unwrap_or_default() + &guard).await?;
+        }
+        Ok(())
     }
 }
 
-/// The pod network is IPv4, but pods have link-local IPv6 addresses, which no NetworkPolicy covers.
-pub(crate) fn link_local_chain(bridge: &str) -> String {
+/// One rule for the whole node, instead of one iptables chain a pod as the plugin's `ipMasq` makes.
+/// Global IPv6 addresses leave as they are.
+fn masquerade_chain(pods: IpNet, inside: IpNet) -> Option<String> {
+    if matches!(pods.addr(), IpAddr::V6(it) if !it.is_unique_local()) {
+        return None;
+    }
+    let (ip, multicast) = (pods.family().ip(), pods.family().pick("224.0.0.0/4", "ff00::/8"));
+    Some(format!(
+        "chain postrouting {{\n\
+           type nat hook postrouting priority 100; policy accept;\n\
+           {ip} saddr {pods} {ip} daddr != {inside} {ip} daddr != {multicast} masquerade\n\
+         }}\n"
+    ))
+}
+
+/// The port mapping plugin lets the bridge route loopback addresses, so that a host port also answers
+/// on 127.0.0.1. Without this chain a pod could then reach every service of the node that listens on
+/// loopback only (CVE-2020-8558).
+fn loopback_chain(bridge: &str) -> String {
+    format!(
+        "chain loopback {{\n\
+           type filter hook prerouting priority -300; policy accept;\n\
+           iifname \"{bridge}\" ip daddr 127.0.0.0/8 drop\n\
+         }}\n"
+    )
+}
+
+/// No NetworkPolicy covers the link-local and multicast addresses of pods, so these serve neighbour
+/// discovery alone. That also keeps a pod's router advertisements from all others.
+pub(crate) fn link_local_chain(bridge: &str, has_ipv6_pods: bool) -> String {
+    let from = format!("iifname \"{bridge}\"");
+    let rules = if has_ipv6_pods {
+        format!(
+            "{from} {NEIGHBOUR_DISCOVERY} accept\n\
+             {from} ip6 saddr fe80::/10 drop\n\
+             {from} ip6 daddr {{ fe80::/10, ff00::/8 }} drop"
+        )
+    } else {
+        format!("{from} drop")
+    };
     format!(
         "chain link-local {{\n\
            type filter hook prerouting priority -300; policy accept;\n\
-           iifname \"{bridge}\" drop\n\
+           {rules}\n\
          }}\n"
     )
 }
 
 /// Why the bridge must not get this range: it would cut the machine off its own network, or another
 /// device would get the packets for the pods.
-fn conflict(links: &Links, pods: Ipv4Net) -> Option<String> {
+fn conflict(links: &Links, pods: IpNet) -> Option<String> {
     let is_foreign = |name: &str| !Names::is_device_of_an_agent(name);
     let devices = links.devices.iter().filter(|it| is_foreign(&it.name));
     let mut addresses =
@@ -232,17 +257,9 @@ fn conflict(links: &Links, pods: Ipv4Net) -> Option<String> {
     ))
 }
 
-pub(crate) fn has_ipv6() -> bool {
-    std::path::Path::new("/proc/sys/net/ipv6").exists()
-}
-
 /// Removes the tables; one that is not there is fine.
 pub async fn remove_masquerade(names: &Names) -> Result<(), Error> {
-    let table = names.nft_table();
-    if has_ipv6() {
-        nft(&delete_table(IPV6, &table)).await?;
-    }
-    nft(&delete_table(IPV4, &table)).await
+    nft::remove_tables(&names.nft_table()).await
 }
 
 #[cfg(test)]
@@ -250,10 +267,17 @@ mod tests {
     use super::*;
     use crate::links::tests::{device, links};
 
-    fn bridge() -> Bridge {
+    fn bridge() -> PodNetwork {
         let names = Names { id: "0123abcd".to_owned(), dir: PathBuf::new() };
-        let (address, pods) = (Ipv4Addr::LOCALHOST.into(), "172.16.3.0/24".parse().unwrap());
-        Bridge { names, address, pods, cluster: None, mtu: None }
+        let (addresses, pods) = (Family::V4.localhost().into(), "172.16.3.0/24".parse().unwrap());
+        PodNetwork {
+            names,
+            addresses,
+            pods,
+            cluster: None,
+            backend: crate::Backend::Vxlan,
+            mtu: None,
+        }
     }
 
     #[test]
@@ -273,10 +297,20 @@ mod tests {
     }
 
     #[test]
+    fn only_private_ipv6_addresses_are_masqueraded() {
+        let is_masqueraded = |text| {
+            let range = ip::range(text).unwrap();
+            masquerade_chain(range, range).is_some()
+        };
+        let ranges = ["198.51.100.0/24", "fd00:16::/64", "2001:db8::/64"];
+        assert_eq!(ranges.map(is_masqueraded), [true, true, false]);
+    }
+
+    #[test]
     fn a_range_with_the_machines_address_or_router_is_refused() {
         let with = |name, address, gateway: &str| {
             let routes = json!([{"dst": "default", "gateway": gateway, "dev": name}]);
-            conflict(&links(&[device(name, 1_500, address)], routes), bridge().pods)
+            conflict(&links(&[device(name, 1_500, address)], routes), bridge().pods.first())
         };
         assert!(
             with("cni0", "172.16.3.1/24", "192.0.2.1").unwrap().contains("172.16.3.1, which cni0")

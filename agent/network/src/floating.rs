@@ -1,18 +1,20 @@
 //! An address that one machine at a time has, beside those of load balancers.
 //!
-//! It is on the device of its subnet, so that the kernel answers ARP also with `arp_ignore=1`. Its
-//! lifetime ends before the holder's Lease, so a process that dies or hangs has lost it in time.
+//! It is on the device of its subnet, so that the kernel answers NDP, and ARP also with
+//! `arp_ignore=1`. Its lifetime ends before the holder's Lease, so a process that dies or hangs has lost it in time.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::ip::{self, Family, OfFamily as _};
 use kijabi_common::tasks::Shutdown;
 use rustix::io::Errno;
 use tokio::sync::watch;
 
 use crate::command::output;
-use crate::{arp, netlink};
+pub use crate::ipv4::{give_up, hold};
+use crate::{neighbours, netlink};
 
 const LIFETIME: Duration = Duration::from_secs(13);
 const RENEW_EVERY: Duration = Duration::from_secs(4);
@@ -22,14 +24,17 @@ const LOOPBACK_INDEX: u32 = 1;
 
 const NEW_ADDRESS: u16 = 20;
 const CREATE_OR_REPLACE: u16 = 0x400 | 0x100;
-/// The start of an `ifaddrmsg`: IPv4, a /32, not permanent, global.
-const HEAD: [u8; 4] = [netlink::IPV4, 32, 0, 0];
+/// Flags of an address.
+const NO_DUPLICATE_SEARCH: u32 = 0x02;
+const PERMANENT: u8 = 0x80;
+const NO_PREFIX_ROUTE: u32 = 0x200;
+const FLAGS: u16 = 8;
 const LOCAL: u16 = 2;
 const LIFETIMES: u16 = 6;
 
 /// Answers for the address until `term`, and tells the neighbours so. The address then stays for 8 s
-/// at least, or until [`give_up`].
-pub async fn hold(address: Ipv4Addr, term: Shutdown) {
+/// at least, or until [`release`].
+pub(crate) async fn hold_during(address: IpAddr, term: Shutdown) {
     let (extend, expiry) = watch::channel(clock::now() + LIFETIME);
     let extending = async {
         while tokio::time::timeout(RENEW_EVERY, term.wait()).await.is_err() {
@@ -43,14 +48,14 @@ pub async fn hold(address: Ipv4Addr, term: Shutdown) {
 }
 
 /// Answers for the address while `expiry` is moved on. The kernel removes it before that time.
-pub async fn hold_until(address: Ipv4Addr, mut expiry: watch::Receiver<Instant>) {
+pub async fn hold_until(address: IpAddr, mut expiry: watch::Receiver<Instant>) {
     loop {
-        let device = arp::device_for(address).map_or(LOOPBACK_INDEX, |device| device.index);
+        let device = neighbours::device_for(address).map_or(LOOPBACK_INDEX, |device| device.index);
         let first = renew(address, device, *expiry.borrow_and_update());
         let announced = async {
             if first.is_ok() {
                 tracing::info!(%address, "this machine has the floating address");
-                arp::announce(&[address]).await;
+                neighbours::announce(&[address]).await;
             }
             std::future::pending().await
         };
@@ -76,28 +81,41 @@ pub async fn hold_until(address: Ipv4Addr, mut expiry: watch::Receiver<Instant>)
 
 /// Resets the connections to the address and removes it. Without the address nothing could tell a
 /// client that waits for an answer that none will come.
-pub async fn give_up(address: Ipv4Addr) {
+pub async fn release(address: IpAddr) {
+    let own = ip::IpNet::from(address).to_string();
+    let source = address.family().pick(address.to_string(), format!("[{address}]"));
     // Some kernels cannot do this.
-    let _ = output("ss", &["--kill", "--tcp", "--numeric", "src", &address.to_string()]).await;
-    let device = arp::device_for(address).map_or_else(|| "lo".to_owned(), |device| device.name);
+    let _ = output("ss", &["--kill", "--tcp", "--numeric", "src", &source]).await;
+    let device =
+        neighbours::device_for(address).map_or_else(|| "lo".to_owned(), |device| device.name);
     // If this fails, its lifetime ends it.
-    let _ = output("ip", &["address", "delete", &format!("{address}/32"), "dev", &device]).await;
+    let _ = output("ip", &["address", "delete", &own, "dev", &device]).await;
 }
 
 /// By netlink, because the lifetime would begin late by the time that `ip` takes to start.
-fn renew(address: Ipv4Addr, device: u32, expiry: Instant) -> Result<(), Errno> {
+fn renew(address: IpAddr, device: u32, expiry: Instant) -> Result<(), Errno> {
     let seconds = expiry.saturating_duration_since(clock::now() + TIMER_SLACK).as_secs() as u32;
     if seconds == 0 {
         return Err(Errno::TIMEDOUT);
     }
-    let lifetimes = [seconds, seconds, 0, 0].map(u32::to_ne_bytes).concat();
-    let local = netlink::bytes_attribute(LOCAL, &address.octets());
-    let rest =
-        [&device.to_ne_bytes()[..], &local, &netlink::bytes_attribute(LIFETIMES, &lifetimes)];
-    netlink::change(NEW_ADDRESS, CREATE_OR_REPLACE, HEAD, &rest.concat())
+    let family = address.family();
+    // An IPv6 address that is not preferred is no source of this machine's own connections.
+    let lifetimes = [family.pick(seconds, 0), seconds, 0, 0].map(u32::to_ne_bytes).concat();
+    let flags = family.pick(0, NO_DUPLICATE_SEARCH | NO_PREFIX_ROUTE);
+    let rest = [
+        device.to_ne_bytes().to_vec(),
+        netlink::bytes_attribute(LOCAL, &ip::octets(address)),
+        netlink::bytes_attribute(LIFETIMES, &lifetimes),
+        netlink::bytes_attribute(FLAGS, &flags.to_ne_bytes()),
+    ];
+    // The start of an `ifaddrmsg`: one address alone, with global scope.
+    let head = [netlink::family(family), family.bits(), 0, 0];
+    netlink::change(NEW_ADDRESS, CREATE_OR_REPLACE, head, &rest.concat())
 }
 
 /// Whether a netlink event sets the lifetime of such an address. A new one also brings a route.
 pub(crate) fn is_renewal((kind, body): (u16, &[u8])) -> bool {
-    kind == NEW_ADDRESS && body.starts_with(&HEAD)
+    let [family, prefix, flags, ..] = *body else { return false };
+    let is_alone = |it: &Family| (netlink::family(*it), it.bits()) == (family, prefix);
+    kind == NEW_ADDRESS && Family::ALL.iter().any(is_alone) && flags & PERMANENT == 0
 }

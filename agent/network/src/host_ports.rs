@@ -80,7 +80,7 @@ impl HostPorts {
 
     /// Returns the sandboxes for which it failed.
     async fn restore(&self, lost: &[Attachment]) -> Vec<String> {
-        let (links, mut failed) = (Links::read().await.unwrap_or_default(), Vec::new());
+        let (links, mut failed) = (Links::read_devices().await.unwrap_or_default(), Vec::new());
         // Those without a device are left from before a reboot.
         for one in lost.iter().filter(|it| it.veth().is_some_and(|it| links.device(it).is_some())) {
             match self.portmap("ADD", one).await {

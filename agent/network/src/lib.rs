@@ -3,7 +3,6 @@
 //!
 //! What is put into the kernel stays there when the agent stops, because containers keep running.
 
-mod arp;
 mod attachments;
 pub mod balancers;
 pub mod bridge;
@@ -14,16 +13,19 @@ mod error;
 pub mod firewall;
 pub mod floating;
 pub mod host_ports;
+mod ipv4;
 pub mod limits;
 mod links;
 mod metrics;
 mod monitor;
 mod names;
+mod neighbours;
 mod netlink;
 mod nft;
 pub mod nodes;
 mod options;
 mod owner;
+mod pod_network;
 pub mod policies;
 pub mod preflight;
 pub mod proxy;
@@ -38,3 +40,4 @@ pub use ipnet::Ipv4Net;
 pub use monitor::Monitor;
 pub use names::Names;
 pub use options::{Backend, Options, ReservedPorts};
+pub use pod_network::PodNetwork;

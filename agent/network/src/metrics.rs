@@ -6,18 +6,18 @@ use std::time::Duration;
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::RecordType;
 use kijabi_common::clock;
+use kijabi_common::ip::Family;
 use kijabi_common::metrics::Component::Proxy;
 use kijabi_common::metrics::exponential;
-use prometheus::{Gauge, Histogram, IntCounter, IntCounterVec};
+use prometheus::{GaugeVec, Histogram, HistogramVec, IntCounterVec};
 
 const FAMILY: &[&str] = &["ip_family"];
-const IPV4: &[&str] = &["IPv4"];
 
 struct ProxyMetrics {
-    syncs: Histogram,
-    failures: IntCounter,
-    last_sync: Gauge,
-    programming: Histogram,
+    syncs: HistogramVec,
+    failures: IntCounterVec,
+    last_sync: GaugeVec,
+    programming: HistogramVec,
 }
 
 static PROXY: LazyLock<ProxyMetrics> = LazyLock::new(|| {
@@ -45,12 +45,7 @@ static PROXY: LazyLock<ProxyMetrics> = LazyLock::new(|| {
         FAMILY,
         &bounds,
     );
-    ProxyMetrics {
-        syncs: syncs.with_label_values(IPV4),
-        failures: failures.with_label_values(IPV4),
-        last_sync: last_sync.with_label_values(IPV4),
-        programming: programming.with_label_values(IPV4),
-    }
+    ProxyMetrics { syncs, failures, last_sync, programming }
 });
 
 struct DnsMetrics {
@@ -73,18 +68,22 @@ static DNS: LazyLock<DnsMetrics> = LazyLock::new(|| {
     }
 });
 
-pub(crate) fn synced(took: Duration, is_written: bool) {
-    PROXY.syncs.observe(took.as_secs_f64());
+pub(crate) fn synced(family: Family, took: Duration, is_written: bool) {
+    let labels = &[family.name()];
+    PROXY.syncs.with_label_values(labels).observe(took.as_secs_f64());
+    PROXY.failures.with_label_values(labels).inc_by((!is_written).into());
+    // All series exist from the first transaction on.
+    PROXY.programming.with_label_values(labels);
+    let last_sync = PROXY.last_sync.with_label_values(labels);
     if is_written {
-        PROXY.last_sync.set(clock::wall_ms() as f64 / 1_000.0);
-    } else {
-        PROXY.failures.inc();
+        last_sync.set(clock::wall_ms() as f64 / 1_000.0);
     }
 }
 
 /// The rules for a change at this time, in milliseconds since 1970, are in force.
-pub(crate) fn programmed(changed_ms: i64) {
-    PROXY.programming.observe((clock::wall_ms() as i64 - changed_ms).max(0) as f64 / 1_000.0);
+pub(crate) fn programmed(family: Family, changed_ms: i64) {
+    let seconds = (clock::wall_ms() as i64 - changed_ms).max(0) as f64 / 1_000.0;
+    PROXY.programming.with_label_values(&[family.name()]).observe(seconds);
 }
 
 /// `protocol` is `udp` or `tcp`.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::ip::{self};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::netlink::SocketAddrNetlink;
@@ -21,14 +22,20 @@ const POLL_EVERY: Duration = Duration::from_millis(200);
 const FAILING_MIN: Duration = Duration::from_secs(3);
 /// Characters of an error that get into the Node's condition.
 const MESSAGE_CHARS_MAX: usize = 400;
-/// The netlink groups for links, IPv4 addresses and IPv4 routes.
-const GROUPS: u32 = 0x1 | 0x10 | 0x40;
+/// The netlink groups for links, and for the addresses and routes of both families.
+const GROUPS: u32 = 0x1 | 0x10 | 0x40 | 0x100 | 0x400;
 /// Batches of events that are read in one period.
 const READS_MAX: usize = 1_024;
 const NEW_LINK: u16 = 16;
 const DELETE_LINK: u16 = 17;
 const LINK_HEADER_BYTES: usize = 16;
 const LINK_NAME: u16 = 3;
+const ADDRESS_EVENTS: [u16; 2] = [20, 21];
+const LINK_SCOPE: u8 = 253;
+const ROUTE_EVENTS: [u16; 2] = [24, 25];
+const ROUTE_HEADER_BYTES: usize = 12;
+const ROUTE_DESTINATION: u16 = 1;
+const MAIN_TABLE: u8 = 254;
 
 /// Shared by the parts of one node's network.
 #[derive(Debug, Default)]
@@ -107,6 +114,16 @@ fn link_events() -> Result<OwnedFd, Errno> {
     Ok(socket)
 }
 
+/// Whether an event is about what IPv6 gives to every device that comes up, also to a pod's.
+fn is_link_local((kind, body): (u16, &[u8])) -> bool {
+    let [netlink::IPV6, _, _, scope, table, ..] = *body else { return false };
+    let attributes = body.get(ROUTE_HEADER_BYTES..).unwrap_or_default();
+    let to = || netlink::attribute(attributes, ROUTE_DESTINATION).and_then(ip::from_octets);
+    ADDRESS_EVENTS.contains(&kind) && scope == LINK_SCOPE
+        || ROUTE_EVENTS.contains(&kind)
+            && (table != MAIN_TABLE || to().is_some_and(ip::is_link_local))
+}
+
 fn links_changed(events: &OwnedFd, buffer: &mut [u8]) -> bool {
     let is_of_a_pod = |(kind, body): (u16, &[u8])| {
         let attributes = body.get(LINK_HEADER_BYTES..).unwrap_or_default();
@@ -118,7 +135,7 @@ fn links_changed(events: &OwnedFd, buffer: &mut [u8]) -> bool {
         match recv(events, &mut *buffer, RecvFlags::empty()) {
             Ok((length, _)) => {
                 has_changed |= !netlink::messages(&buffer[..length])
-                    .all(|event| is_of_a_pod(event) || floating::is_renewal(event));
+                    .all(|it| is_of_a_pod(it) || is_link_local(it) || floating::is_renewal(it));
             }
             // Events were lost.
             Err(Errno::NOBUFS) => has_changed = true,

@@ -6,6 +6,7 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use kijabi_common::ip::Family;
 use rustix::io::Errno;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{
@@ -30,6 +31,11 @@ pub(crate) const ANY_FAMILY: u8 = 0;
 pub(crate) const INET: u8 = 1;
 pub(crate) const IPV4: u8 = 2;
 pub(crate) const IPV6: u8 = 10;
+
+/// The kernel's number of a family.
+pub(crate) fn family(family: Family) -> u8 {
+    family.pick(IPV4, IPV6)
+}
 
 /// A socket for requests to netfilter.
 pub(crate) fn netfilter() -> Result<OwnedFd, Errno> {

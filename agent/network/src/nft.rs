@@ -1,9 +1,71 @@
 //! Transactions for the `nft` program.
 
+use std::fmt;
+
+use kijabi_common::ip::Family;
+
 use crate::Error;
 use crate::command::with_input;
-use crate::netlink::IPV6;
 use crate::ruleset::Written;
+
+/// What differs between the families in the language of `nft`.
+pub(crate) trait Words: Copy {
+    /// The family of a table, and the header in a match.
+    fn ip(self) -> &'static str;
+    /// The type of an address.
+    fn address_type(self) -> &'static str;
+    /// The loopback addresses.
+    fn loopback(self) -> &'static str;
+}
+
+impl Words for Family {
+    fn ip(self) -> &'static str {
+        self.pick("ip", "ip6")
+    }
+
+    fn address_type(self) -> &'static str {
+        self.pick("ipv4_addr", "ipv6_addr")
+    }
+
+    fn loopback(self) -> &'static str {
+        self.pick("127.0.0.0/8", "::1")
+    }
+}
+
+/// The family and the name of a table. It is displayed as commands name it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TableId {
+    pub(crate) family: Family,
+    pub(crate) name: String,
+}
+
+impl TableId {
+    pub(crate) fn new(family: Family, name: impl Into<String>) -> Self {
+        Self { family, name: name.into() }
+    }
+
+    /// The commands that delete it. Adding it first makes them succeed if it is not there.
+    pub(crate) fn deletion(&self) -> String {
+        format!("add table {self}\ndelete table {self}\n")
+    }
+}
+
+impl fmt::Display for TableId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.family.ip(), self.name)
+    }
+}
+
+/// The families that the kernel has.
+pub(crate) fn families() -> impl Iterator<Item = Family> {
+    let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
+    std::iter::once(Family::V4).chain(has_ipv6.then_some(Family::V6))
+}
+
+/// Removes the tables of this name; one that is not there is fine.
+pub(crate) async fn remove_tables(name: &str) -> Result<(), Error> {
+    nft(&families().map(|it| TableId::new(it, name).deletion()).collect::<String>()).await
+}
 
 /// Applies all of `commands` or none.
 pub(crate) async fn nft(commands: &str) -> Result<(), Error> {
@@ -13,45 +75,32 @@ pub(crate) async fn nft(commands: &str) -> Result<(), Error> {
     with_input("nft", &["-f", "-"], commands).await
 }
 
-fn family_name(family: u8) -> &'static str {
-    if family == IPV6 { "ip6" } else { "ip" }
-}
-
-/// The commands that delete a table. Adding it first makes them succeed if it is not there.
-pub(crate) fn delete_table(family: u8, table: &str) -> String {
-    let family = family_name(family);
-    format!("add table {family} {table}\ndelete table {family} {table}\n")
-}
-
 /// A small table that is written whole, when it has to change or was lost.
 #[derive(Debug)]
 pub(crate) struct KeptTable {
-    family: u8,
-    name: String,
+    id: TableId,
     chain: &'static str,
     written: Option<(String, Written)>,
 }
 
 impl KeptTable {
     /// `chain` is one of its chains that always has rules.
-    pub(crate) fn new(family: u8, name: &str, chain: &'static str) -> Self {
-        Self { family, name: name.to_owned(), chain, written: None }
+    pub(crate) fn new(family: Family, name: &str, chain: &'static str) -> Self {
+        Self { id: TableId::new(family, name), chain, written: None }
     }
 
     /// Makes sure that the kernel has the table with this content.
     pub(crate) async fn ensure(&mut self, content: String) -> Result<(), Error> {
-        let (family, chain) = (self.family, self.chain);
-        let Self { name, written, .. } = self;
+        let Self { id, chain, written } = self;
         if let Some((_, table)) = written.as_ref().filter(|it| it.0 == content) {
             if !table.is_lost().await {
                 return Ok(());
             }
-            tracing::warn!(table = name.as_str(), "a table was removed; restoring it");
+            tracing::warn!(table = %id, "a table was removed; restoring it");
         }
         *written = None;
-        let deletion = delete_table(family, name);
-        nft(&format!("{deletion}table {} {name} {{\n{content}}}\n", family_name(family))).await?;
-        *written = Some((content, Written::note(family, name, chain).await));
+        nft(&format!("{}table {id} {{\n{content}}}\n", id.deletion())).await?;
+        *written = Some((content, Written::note(id, chain).await));
         Ok(())
     }
 }

@@ -3,16 +3,16 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use k8s_openapi::ClusterResourceScope;
 use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_client::Key;
 use kijabi_client::well_known::{INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
+use kijabi_common::ip::{self, Dual, Family, IpNet};
 use kube::api::{Patch, PatchParams};
 use serde::Deserialize;
 use serde_json::json;
@@ -20,7 +20,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::services::Directory;
 use crate::wireguard::PublicKey;
-use crate::{Backend, ReservedPorts, cidr};
+use crate::{Backend, ReservedPorts};
 
 /// The node's [`Backend`]. Agents that lack it route directly within a subnet and have no tunnel there.
 const BACKEND: &str = "kijabi.io/pod-network";
@@ -87,24 +87,32 @@ pub async fn count_open(directory: Directory, label: &'static str, count: watch:
     }
 }
 
+/// The ranges of a Node's pods.
+pub fn pod_ranges(spec: &NodeSpec) -> Option<Dual<IpNet>> {
+    let all = spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten());
+    Dual::among(all.filter_map(|it| ip::range(it)))
+}
+
 impl SeenNode {
-    pub(crate) fn pod_range(&self) -> Option<Ipv4Net> {
-        cidr::parse(self.spec.pod_cidr.as_ref()?).ok()
+    pub(crate) fn pod_range(&self, family: Family) -> Option<IpNet> {
+        pod_ranges(&self.spec)?.of(family)
     }
 
-    pub(crate) fn internal_address(&self) -> Option<Ipv4Addr> {
-        self.status.addresses.iter().find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+    pub(crate) fn internal_addresses(&self) -> Option<Dual<IpAddr>> {
+        let internal = self.status.addresses.iter().filter(|it| it.type_ == "InternalIP");
+        Dual::among(internal.filter_map(|it| it.address.parse().ok()))
     }
 
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let parsed = self.status.addresses.iter().filter_map(|it| it.address.parse().ok());
         parsed.take(crate::limits::NODE_ADDRESSES_MAX)
     }
 
     /// The addresses that its connections to other nodes' pods come from, if it runs the built-in ingress.
-    pub(crate) fn ingress_sources(&self) -> Vec<Ipv4Addr> {
-        let both = [self.pod_range().map(|it| it.network()), self.internal_address()];
-        both.into_iter().flatten().filter(|_| self.annotation(INGRESS_PORTS).is_some()).collect()
+    pub(crate) fn ingress_sources(&self) -> Vec<IpAddr> {
+        let tunnel = pod_ranges(&self.spec).into_iter().flat_map(Dual::iter).map(|it| it.network());
+        let all = tunnel.chain(self.internal_addresses().into_iter().flat_map(Dual::iter));
+        all.filter(|_| self.annotation(INGRESS_PORTS).is_some()).collect()
     }
 
     pub(crate) fn has_taint(&self, key: &str) -> bool {

@@ -3,18 +3,19 @@
 use std::io::Write as _;
 use std::process::Stdio;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 
 use crate::command::command;
-use crate::links::{LIST_DEVICES, LIST_ROUTES, Links};
+pub use crate::ipv4::{Overlap, input_filter, nft_problem, overlaps};
+use crate::links::{LIST_DEVICES, Links, list_routes};
 use crate::ruleset::{self, Hook};
-use crate::{Names, cidr, proxy, routes};
+use crate::{Names, proxy, routes};
 
 /// A network of the machine that has addresses in common with a range of the cluster.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Overlap {
+pub struct Conflict {
     /// The network.
-    pub network: Ipv4Net,
+    pub network: IpNet,
     /// The device that leads to it; none for a route such as a blackhole.
     pub device: Option<String>,
     /// Whether it is only a route to something larger, such as a VPN's, or another Kijabi agent's.
@@ -22,52 +23,62 @@ pub struct Overlap {
 }
 
 /// The machine's networks that overlap `range`, but for those of the agent `own`.
-pub fn overlaps(range: Ipv4Net, own: &Names) -> Vec<Overlap> {
+pub fn conflicts(range: IpNet, own: &Names) -> Vec<Conflict> {
     let list = |arguments: &[&str]| run("ip", arguments, "")?.ok();
-    let links = list(&LIST_DEVICES).zip(list(&LIST_ROUTES));
-    let links = links.and_then(|(devices, routes)| Links::parse(&devices, &routes).ok());
-    overlaps_in(&links.unwrap_or_default(), range, own)
+    let links = list(&LIST_DEVICES).zip(list(&list_routes(range.family())));
+    let links = links
+        .and_then(|(devices, routes)| Links::parse(&devices, &[(range.family(), routes)]).ok());
+    conflicts_in(&links.unwrap_or_default(), range, own)
 }
 
-fn overlaps_in(links: &Links, range: Ipv4Net, own: &Names) -> Vec<Overlap> {
+fn conflicts_in(links: &Links, range: IpNet, own: &Names) -> Vec<Conflict> {
     let devices = links.devices.iter();
     let addresses =
         devices.flat_map(|it| it.addresses().map(move |own| (own.trunc(), Some(&it.name), false)));
     let routes =
         links.routes.iter().filter(|it| it.protocol != routes::PROTOCOL).filter_map(|it| {
-            // The two halves of all addresses are how VPNs write a default route.
-            let network = it.destination().filter(|it| it.prefix_len() > 1)?;
+            // VPNs write a default route as two halves of all addresses, or as 2000::/3.
+            let network =
+                it.destination().filter(|it| it.prefix_len() > range.family().pick(1, 3))?;
             Some((network, it.dev.as_ref(), !range.contains(&network)))
         });
-    let mut found: Vec<Overlap> = Vec::new();
+    let mut found: Vec<Conflict> = Vec::new();
     for (network, device, is_larger) in addresses.chain(routes) {
         let is_own = device.is_some_and(|it| it.ends_with(&own.id));
         let is_told =
             found.iter().any(|it| it.device.as_ref() == device && (!it.is_minor || is_larger));
-        if cidr::overlap(network, range) && !is_own && !is_told {
+        if ip::overlap(network, range) && !is_own && !is_told {
             let is_minor = is_larger || device.is_some_and(|it| Names::is_device_of_an_agent(it));
-            found.push(Overlap { network, device: device.cloned(), is_minor });
+            found.push(Conflict { network, device: device.cloned(), is_minor });
         }
     }
     found
 }
 
 /// Why `nft` or the kernel refuse the table of Services, if they do. Needs root.
-pub fn nft_problem() -> Option<String> {
-    let error = run("nft", &["--check", "-f", "-"], &proxy::sample_table())?.err()?;
+pub fn nft_problem_in(family: Family) -> Option<String> {
+    let error = run("nft", &["--check", "-f", "-"], &proxy::sample_table(family))?.err()?;
     let line = error.lines().next().unwrap_or_default();
     Some(line.split_once("Error: ").map_or(line, |(_, cause)| cause).to_owned())
 }
 
 /// The name of an nftables table that refuses incoming connections by default, if there is one.
-pub fn input_filter() -> Option<String> {
+pub fn input_filter_in(family: Family) -> Option<String> {
     let tables = ruleset::foreign_tables().ok()?;
-    let filter = tables.iter().find(|table| {
+    let filter = tables.iter().filter(|it| it.sees(family)).find(|table| {
         let refuses =
             |chain: &str| table.rules.iter().any(|it| it.chain == chain && it.refuses_all);
         table.chains.iter().any(|it| it.hook == Hook::Input && (it.drops || refuses(&it.name)))
     })?;
     Some(format!("{} {}", filter.family, filter.name))
+}
+
+/// The setting that keeps new devices, such as a pod's, from having IPv6 addresses.
+pub fn ipv6_switch() -> Option<&'static str> {
+    match std::fs::read_to_string("/proc/sys/net/ipv6/conf/default/disable_ipv6") {
+        Err(_) => Some("the kernel lacks it, or was started with ipv6.disable=1"),
+        Ok(value) => (value.trim() != "0").then_some("set net.ipv6.conf.all.disable_ipv6 to 0"),
+    }
 }
 
 /// The program's output or its errors; `None` if it cannot be started.
@@ -105,7 +116,7 @@ mod tests {
             {"dst": "172.16.9.0/26", "type": "blackhole"},
         ]);
         let own = Names { id: "0123abcd".to_owned(), dir: "/".into() };
-        let found = overlaps_in(&links(&devices, routes), "172.16.0.0/16".parse().unwrap(), &own);
+        let found = conflicts_in(&links(&devices, routes), "172.16.0.0/16".parse().unwrap(), &own);
         let found =
             found.iter().map(|it| format!("{} {:?} {}", it.network, it.device, it.is_minor));
         assert_eq!(

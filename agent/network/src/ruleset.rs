@@ -2,14 +2,16 @@
 
 use std::os::fd::OwnedFd;
 
+use kijabi_common::ip::Family;
 use kijabi_common::tasks;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 
 use crate::netlink::{
-    self, ANY_FAMILY, FAMILY_BYTES, INET, IPV4, attribute, attributes, dump, number, text,
+    self, ANY_FAMILY, FAMILY_BYTES, INET, IPV4, IPV6, attribute, attributes, dump, number, text,
     text_attribute,
 };
+use crate::nft::{TableId, Words as _};
 
 const SUBSYSTEM: u16 = 10 << 8;
 const GET_TABLE: u16 = SUBSYSTEM | 1;
@@ -55,8 +57,9 @@ pub(crate) struct Written {
 
 impl Written {
     /// Records a table that was just created.
-    pub(crate) async fn note(family: u8, table: &str, chain: &'static str) -> Self {
-        let written = Self { family, table: table.to_owned(), chain, stamp: None };
+    pub(crate) async fn note(id: &TableId, chain: &'static str) -> Self {
+        let (family, table) = (netlink::family(id.family), id.name.clone());
+        let written = Self { family, table, chain, stamp: None };
         Self { stamp: written.current().await.ok().flatten(), ..written }
     }
 
@@ -89,10 +92,10 @@ pub(crate) enum Hook {
     Forward,
 }
 
-/// Another program's table for IPv4.
+/// Another program's table.
 #[derive(Debug)]
 pub(crate) struct Table {
-    /// `ip` or `inet`.
+    /// `ip`, `ip6` or `inet`.
     pub(crate) family: &'static str,
     pub(crate) name: String,
     handle: u64,
@@ -120,6 +123,11 @@ pub(crate) struct Rule {
 }
 
 impl Table {
+    /// Whether it sees the packets of this family.
+    pub(crate) fn sees(&self, family: Family) -> bool {
+        self.family != family.other().ip()
+    }
+
     /// Differs after each change of the table's rules or policies.
     pub(crate) fn fingerprint(&self) -> Vec<u64> {
         let policies = self.chains.iter().map(|it| u64::from(it.drops));
@@ -137,7 +145,7 @@ impl Rule {
 /// The tables of other programs. Blocks.
 pub(crate) fn foreign_tables() -> Result<Vec<Table>, Errno> {
     let (socket, mut found) = (netlink::netfilter()?, Vec::new());
-    for (family, name) in [(IPV4, "ip"), (INET, "inet")] {
+    for (family, name) in [(IPV4, "ip"), (INET, "inet"), (IPV6, "ip6")] {
         let mut tables = Vec::new();
         dump(&socket, (GET_TABLE, family), &[], |it| {
             tables.push(Table {

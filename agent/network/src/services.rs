@@ -5,6 +5,7 @@
 //! without endpoints and one whose endpoints are not listed yet look the same until both are synced.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
@@ -12,6 +13,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::ANNOUNCED_BY;
 use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch};
 use kijabi_client::well_known::{SERVICE_LABEL, TRIGGER_TIME};
+use kijabi_common::ip::{Dual, Family};
 use kijabi_common::tasks::Shutdown;
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -40,7 +42,7 @@ pub struct Directory {
 pub(crate) struct Changes {
     keys: Mutex<BTreeSet<Key>>,
     /// For changed slices, the time of what has caused the change, in milliseconds since 1970.
-    triggers: Mutex<BTreeMap<Key, i64>>,
+    triggers: Mutex<BTreeMap<Key, (Family, i64)>>,
     more: Notify,
 }
 
@@ -100,7 +102,8 @@ impl Directory {
             let [old, new] = [&change.old, &change.new].map(|it| trigger_time(it.as_ref()?));
             // What happened before this agent ran says nothing about its speed.
             if let Some(time) = new.filter(|time| *time >= since && new != old) {
-                told.triggers.lock().entry(Key::of(&**change.latest())).or_insert(time);
+                let family = Family::named(&change.latest().address_type).unwrap_or_default();
+                told.triggers.lock().entry(Key::of(&**change.latest())).or_insert((family, time));
             }
             // A slice may pass from one service to another.
             let both = [&change.old, &change.new].into_iter().flatten();
@@ -136,8 +139,14 @@ fn service_as_text(slice: &EndpointSlice) -> Vec<String> {
 }
 
 fn address_of(service: &Service) -> Vec<String> {
-    let address = service.spec.as_ref().and_then(|spec| spec.cluster_ip.clone());
-    address.into_iter().filter(|it| !it.is_empty() && it != "None").collect()
+    cluster_ips(service).into_iter().flat_map(Dual::iter).map(|it| it.to_string()).collect()
+}
+
+/// A Service's own addresses; none if it is headless or an alias.
+pub(crate) fn cluster_ips(service: &Service) -> Option<Dual<IpAddr>> {
+    let spec = service.spec.as_ref().filter(|it| it.type_.as_deref() != Some("ExternalName"))?;
+    let all = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten());
+    Dual::among(all.filter_map(|it| it.parse().ok()))
 }
 
 fn announcer_of(service: &Service) -> Vec<String> {
@@ -146,7 +155,8 @@ fn announcer_of(service: &Service) -> Vec<String> {
 
 fn addresses_of_endpoints(slice: &EndpointSlice) -> Vec<String> {
     let endpoints = slice.endpoints.iter().flatten();
-    endpoints.filter_map(|it| it.addresses.first().cloned()).collect()
+    let addresses = endpoints.filter_map(|it| it.addresses.first()?.parse::<IpAddr>().ok());
+    addresses.map(|it| it.to_string()).collect()
 }
 
 fn trigger_time(slice: &EndpointSlice) -> Option<i64> {
@@ -174,7 +184,7 @@ impl Changes {
     }
 
     /// When the changes of slices since the last call were caused.
-    pub(crate) fn take_triggers(&self) -> BTreeMap<Key, i64> {
+    pub(crate) fn take_triggers(&self) -> BTreeMap<Key, (Family, i64)> {
         std::mem::take(&mut *self.triggers.lock())
     }
 

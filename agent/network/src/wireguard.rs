@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{IpNet, OfFamily as _};
 
 use crate::command::{command, feed, output, require};
 use crate::links::{Links, address_commands, batch};
@@ -27,8 +27,8 @@ const KEY_CHARACTERS: usize = 44;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PublicKey([u8; KEY_CHARACTERS]);
 
-/// Another node with its key.
-pub(crate) type Peer = (PublicKey, Ipv4Addr, Ipv4Net);
+/// Another node: its key, its end of the tunnel, and one of its pod ranges.
+pub(crate) type Peer = (PublicKey, IpAddr, IpNet);
 
 impl PublicKey {
     /// `wg` refuses a whole command for one key that is not 32 bytes in their only spelling.
@@ -51,7 +51,7 @@ pub fn require_tools() -> Result<(), Error> {
 
 /// The MTU for the pods of the node at `address`.
 pub async fn pod_mtu(address: IpAddr) -> Result<u16, Error> {
-    Ok(Links::read().await?.pod_mtu(address).saturating_sub(MORE_BYTES))
+    Ok(Links::read([address.family()]).await?.pod_mtu(address).saturating_sub(MORE_BYTES))
 }
 
 fn key_file(names: &Names) -> PathBuf {
@@ -76,14 +76,14 @@ pub async fn own_key(names: &Names) -> Result<PublicKey, Error> {
     PublicKey::parse(&public).ok_or_else(|| Error::Config(format!("{public:?} is no key")))
 }
 
-/// Creates or repairs the device, with this address and exactly these peers.
+/// Creates or repairs the device, with these addresses and exactly these peers.
 pub(crate) async fn set(
     names: &Names,
-    address: Ipv4Addr,
+    addresses: &[IpNet],
     mtu: u16,
     peers: &[Peer],
 ) -> Result<(), Error> {
-    let (links, name) = (Links::read().await?, names.tunnel());
+    let (links, name) = (Links::read_devices().await?, names.tunnel());
     let mut device = links.device(&name);
     // Only the VXLAN device of an earlier setting has a hardware address.
     if device.take_if(|it| !it.hardware_address.is_empty()).is_some() {
@@ -92,7 +92,7 @@ pub(crate) async fn set(
     if device.is_none() {
         create(&name).await?;
     }
-    let mut commands = address_commands(&name, device, address.into());
+    let mut commands = address_commands(&name, device, addresses);
     if device.is_none_or(|it| it.mtu != u32::from(mtu)) {
         commands.insert(0, format!("link set {name} mtu {mtu}"));
     }
@@ -133,7 +133,7 @@ fn peer_changes(dump: &str, peers: &[Peer]) -> Vec<String> {
     let mut wanted = BTreeMap::<&str, (BTreeSet<String>, BTreeSet<String>)>::new();
     for (key, address, pods) in peers {
         let (endpoints, ranges) = wanted.entry(key.as_str()).or_default();
-        endpoints.insert(format!("{address}:{PORT}"));
+        endpoints.insert(SocketAddr::new(*address, PORT).to_string());
         ranges.insert(pods.to_string());
     }
     let mut present = BTreeMap::new();
@@ -181,7 +181,7 @@ mod tests {
     fn only_what_differs_is_set_and_a_copied_key_takes_no_endpoint() {
         let peer = |letter, last| {
             let pods = format!("172.16.{last}.0/24").parse().unwrap();
-            (PublicKey::parse(&key(letter)).unwrap(), Ipv4Addr::new(192, 0, 2, last), pods)
+            (PublicKey::parse(&key(letter)).unwrap(), IpAddr::from([192, 0, 2, last]), pods)
         };
         let dump =
             format!("own\n{}\t(none)\t192.0.2.1:51820\t172.16.1.0/24\t0\t0\t0\t25", key("b"));

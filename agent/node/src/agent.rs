@@ -65,7 +65,13 @@ pub async fn run_with_add_ons(
 ) -> Result<(), Error> {
     let paths = prepare_directories(&config)?;
     let server = match &config.server {
-        Some(server) => Some(Bound::bind(server).await?.delegating(config.client.clone())),
+        Some(server) => {
+            let has_ipv6 =
+                config.node_ip.iter().chain(&add_ons.second_node_ip).any(|it| it.is_ipv6());
+            let bind = kijabi_net::listen::widened(server.bind, has_ipv6);
+            let server = crate::ServerConfig { bind, ..server.clone() };
+            Some(Bound::bind(&server).await?.delegating(config.client.clone()))
+        }
         None => None,
     };
     let runtime = runtime(&config, &paths).await?;
@@ -189,7 +195,7 @@ fn manage_host(config: &Config, shared: &Arc<Shared>, shutdown: &Shutdown) {
         (shared.clone(), config.client.clone(), config.components.clone());
     tasks::spawn_until("mirror-pods", shutdown.clone(), async move {
         let (known, source) = (&node.known, node.source.as_ref());
-        let mirrored = Mirrored { name: &node.node.name, ip: node.node.ip, known, source };
+        let mirrored = Mirrored { name: &node.node.name, ip: node.addresses(), known, source };
         publish(mirrored, client, components).await;
     });
     let registry = Arc::new(devices::Registry {
@@ -280,7 +286,7 @@ fn shared(
         stats: Stats::default(),
         orders: Orders::default(),
         isolation: (config.owns_network() && !host.add_ons.network_policies)
-            .then(|| Isolation::new(&facts.name, &paths.network(), dns_service(config))),
+            .then(|| Isolation::with_dns(&facts.name, &paths.network(), dns_service(config))),
     })
 }
 

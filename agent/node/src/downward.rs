@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, ResourceFieldSelector};
+use kijabi_common::ip::Dual;
 
 use crate::pod_spec::{app_containers, effective, init_containers};
 use crate::quantity::{milli, units};
@@ -17,7 +18,7 @@ pub(crate) struct Around {
     /// The pod's addresses.
     pub(crate) pod_ips: Vec<String>,
     /// The node's address.
-    pub(crate) host_ip: IpAddr,
+    pub(crate) host_ips: Dual<IpAddr>,
     /// CPU in thousandths and bytes of memory, where a container has no limit.
     pub(crate) allocatable: (i64, i64),
     /// The same for ephemeral storage.
@@ -46,7 +47,8 @@ pub(crate) fn field(pod: &Pod, around: &Around, path: &str) -> Result<String, St
         "spec.serviceAccountName" => {
             spec.and_then(|it| it.service_account_name.clone()).unwrap_or_default()
         }
-        "status.hostIP" | "status.hostIPs" => around.host_ip.to_string(),
+        "status.hostIP" => around.host_ips.first().to_string(),
+        "status.hostIPs" => around.host_ips.to_string(),
         "status.podIP" => around.pod_ips.first().cloned().unwrap_or_default(),
         "status.podIPs" => around.pod_ips.join(","),
         _ => return Err(unsupported(path)),
@@ -138,7 +140,7 @@ mod tests {
         let around = Around {
             storage_bytes: 1 << 30,
             pod_ips: vec!["172.16.0.2".to_owned()],
-            host_ip: [10, 0, 0, 1].into(),
+            host_ips: "10.0.0.1".parse().unwrap(),
             allocatable: (4_000, 1 << 30),
         };
         let field = |path| field(&pod, &around, path).unwrap();

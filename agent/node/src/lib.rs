@@ -136,6 +136,8 @@ pub struct AddOns {
     pub service_proxy: bool,
     /// Whether another program enforces NetworkPolicies, or none.
     pub network_policies: bool,
+    /// The node's address of the family that [`Config::node_ip`] is not of.
+    pub second_node_ip: Option<IpAddr>,
 }
 
 /// The node's HTTPS server (the kubelet's port 10250).

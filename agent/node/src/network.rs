@@ -1,22 +1,21 @@
 //! Starts the parts of the node's network, and tells the heartbeat when they do not work.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use kijabi_client::events::{EventApi, Recorder};
+use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_network::balancers::Balancers;
-use kijabi_network::bridge::{self, Bridge};
+use kijabi_network::bridge;
 use kijabi_network::dns::Sockets;
-use kijabi_network::firewall::Firewall;
 use kijabi_network::host_ports::HostPorts;
-use kijabi_network::nodes::{Annotations, count_open};
-use kijabi_network::proxy::{DnsServer, Proxy};
-use kijabi_network::routes::Routes;
+use kijabi_network::nodes::{Annotations, count_open, pod_ranges};
+use kijabi_network::proxy::{LocalDns, ServiceProxy};
 use kijabi_network::services::Directory;
-use kijabi_network::{Backend, Ipv4Net, cidr, wireguard};
+use kijabi_network::{Backend, PodNetwork, wireguard};
 use tokio::sync::watch;
 
 use crate::containerd::{self, Paths};
@@ -39,14 +38,19 @@ pub(crate) struct Network<'a> {
 impl Network<'_> {
     /// Starts everything but the service proxy, which is returned. On the built-in network this waits
     /// until `node` has a pod range.
-    pub(crate) async fn start(&self, node: Node) -> Result<Proxy, Error> {
+    pub(crate) async fn start(&self, node: Node) -> Result<ServiceProxy, Error> {
         let Self { config, shared, directory, shutdown, .. } = *self;
         let (names, host) = (self.paths.network(), &shared.host);
-        let cluster = config.cluster_cidr.as_deref().map(cidr::parse).transpose()?;
+        let cluster = config
+            .cluster_cidr
+            .as_deref()
+            .map(str::parse)
+            .transpose()
+            .map_err(|why: String| Error::config(why))?;
         self.spawn("network-monitor", host.network.clone().run());
         self.spawn("network-condition", report_problems(host.clone()));
         let (standbys, dns_standbys) = watch::channel(Vec::new());
-        let own = if config.owns_network() { self.pod_range(node).await? } else { None };
+        let own = if config.owns_network() { self.pod_range(node).await } else { None };
         let is_encrypted = own.is_some() && config.network.backend == Backend::Wireguard;
         let key = if is_encrypted { Some(wireguard::own_key(&names).await?) } else { None };
         if let Some(pods) = own {
@@ -75,7 +79,7 @@ impl Network<'_> {
         let publishing = annotations.publish_with(key, node, client, directory.clone());
         self.spawn("network-annotations", publishing);
         let dns = self.start_dns(own);
-        let proxy = Proxy {
+        let proxy = ServiceProxy {
             node: config.node_name.clone(),
             names,
             directory: directory.clone(),
@@ -108,15 +112,15 @@ impl Network<'_> {
         tasks::spawn_until(name, self.shutdown.clone(), task);
     }
 
-    /// The node's pod range as soon as it has one; `None` after the shutdown.
-    async fn pod_range(&self, mut node: Node) -> Result<Option<Ipv4Net>, Error> {
+    /// The node's pod ranges as soon as it has some; `None` after the shutdown.
+    async fn pod_range(&self, mut node: Node) -> Option<Dual<IpNet>> {
         let nodes: kube::Api<Node> = kube::Api::all(self.config.client.clone());
         loop {
-            if let Some(range) = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref()) {
-                return Ok(Some(cidr::parse(range)?));
+            if let Some(ranges) = node.spec.as_ref().and_then(pod_ranges) {
+                return Some(ranges);
             }
             tokio::select! {
-                () = self.shutdown.wait() => return Ok(None),
+                () = self.shutdown.wait() => return None,
                 () = tokio::time::sleep(POD_CIDR_EVERY) => {}
             }
             if let Ok(found) = nodes.get(&self.config.node_name).await {
@@ -127,41 +131,29 @@ impl Network<'_> {
 
     async fn start_pod_network(
         &self,
-        pods: Ipv4Net,
-        cluster: Option<Ipv4Net>,
-        dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
+        pods: Dual<IpNet>,
+        cluster: Option<Dual<IpNet>>,
+        dns_standbys: watch::Sender<Vec<IpAddr>>,
     ) -> Result<(), Error> {
-        let (options, address) = (&self.config.network, self.shared.node.ip);
+        let (options, addresses) = (&self.config.network, self.shared.addresses());
         let (names, monitor) = (|| self.paths.network(), || self.shared.host.network.clone());
-        if bridge::configured_range(&names()).is_some_and(|before| before != pods) {
+        if bridge::configured_ranges(&names()).is_some_and(|before| before != pods) {
             self.leave_range().await?;
         }
-        let mtu = match (options.mtu, options.backend) {
-            (None, Backend::Wireguard) => Some(wireguard::pod_mtu(address).await?),
-            (mtu, _) => mtu,
-        };
-        let bridge = Bridge { names: names(), address, pods, cluster, mtu };
-        self.spawn("pod-bridge", bridge.run(monitor()));
-        let accepted = (!options.ignore_host_firewall).then(|| cluster.unwrap_or(pods));
-        let firewall = Firewall { names: names(), pods: accepted };
-        self.spawn("host-firewall", firewall.run_for(options.backend, monitor()));
+        let (backend, mtu) = (options.backend, options.mtu);
+        let mut network = PodNetwork { names: names(), addresses, pods, cluster, backend, mtu };
+        let underlay = network.underlay();
+        if backend == Backend::Wireguard && mtu.is_none() {
+            network.mtu = Some(wireguard::pod_mtu(underlay).await?);
+        }
+        self.spawn("pod-bridge", network.clone().keep_bridge(monitor()));
+        let firewall = network.clone().keep_firewall(!options.ignore_host_firewall, monitor());
+        self.spawn("host-firewall", firewall);
         let plugins = containerd::config::cni_folder()?;
         self.spawn("host-ports", HostPorts { names: names(), plugins, monitor: monitor() }.run());
-        if let IpAddr::V4(address) = address
-            && !address.is_loopback()
-        {
-            let routes = Routes {
-                node: self.config.node_name.clone(),
-                names: names(),
-                address,
-                pods,
-                cluster,
-                backend: options.backend,
-                mtu,
-                directory: self.directory.clone(),
-                dns_standbys,
-            };
-            self.spawn("routes", routes.run(monitor()));
+        if !underlay.is_loopback() {
+            let (node, directory) = (self.config.node_name.clone(), self.directory.clone());
+            self.spawn("routes", network.keep_routes(node, directory, dns_standbys, monitor()));
         }
         Ok(())
     }
@@ -182,18 +174,24 @@ impl Network<'_> {
     }
 
     /// Starts the cluster DNS server. `own` is the node's pod CIDR on the built-in network.
-    fn start_dns(&self, own: Option<Ipv4Net>) -> Option<DnsServer> {
+    fn start_dns(&self, own: Option<Dual<IpNet>>) -> Option<LocalDns> {
         let Self { config, directory, shutdown, .. } = *self;
         let service = dns_service(config).filter(|_| !self.shared.host.add_ons.dns)?;
-        let address = match self.shared.node.ip {
-            IpAddr::V4(address) if own.is_none() && !address.is_loopback() => Some(address),
-            _ => None,
-        };
-        match Sockets::open(&self.paths.id, address) {
+        let family = service.family();
+        let own = own.and_then(|it| it.of(family));
+        let address =
+            self.shared.addresses().of(family).filter(|it| own.is_none() && !it.is_loopback());
+        match Sockets::open_in(family, &self.paths.id, address) {
             Ok(sockets) => {
                 let (port, client) = (sockets.port, config.client.clone());
-                sockets.serve(service, client, &config.cluster_domain, directory.clone(), shutdown);
-                Some(DnsServer { service, port, address, standby: own.map(|pods| pods.network()) })
+                sockets.serve_at(
+                    service,
+                    client,
+                    &config.cluster_domain,
+                    directory.clone(),
+                    shutdown,
+                );
+                Some(LocalDns { service, port, address, standby: own.map(|pods| pods.network()) })
             }
             Err(error) => {
                 tracing::error!(%error, "cannot serve cluster DNS on this node");
@@ -204,8 +202,10 @@ impl Network<'_> {
 }
 
 /// The address at which the agent answers DNS queries.
-pub(crate) fn dns_service(config: &Config) -> Option<Ipv4Addr> {
-    config.cluster_dns.iter().find_map(|it| if let IpAddr::V4(it) = it { Some(*it) } else { None })
+pub(crate) fn dns_service(config: &Config) -> Option<IpAddr> {
+    let ranges = config.cluster_cidr.as_deref().and_then(|it| it.parse::<Dual<IpNet>>().ok());
+    let families: Dual<Family> = ranges.map(Dual::families).unwrap_or_default();
+    config.cluster_dns.iter().copied().find(|it| families.has(it.family()))
 }
 
 async fn report_problems(host: Arc<Host>) {
@@ -220,7 +220,7 @@ fn reporter(shared: &Shared) -> components::Reporter<'_> {
     components::Reporter {
         addons,
         source,
-        ip: shared.node.ip,
+        ip: shared.addresses(),
         forwards_services: !shared.host.add_ons.service_proxy,
     }
 }

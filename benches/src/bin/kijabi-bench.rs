@@ -4,19 +4,18 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use kijabi_benches::load::{self, Bench};
 
 /// The load generator of `kijabi bench`.
 #[derive(Parser)]
 #[command(name = "kijabi-bench")]
 struct Line {
     #[command(flatten)]
-    bench: Bench,
+    bench: kijabi_benches::Line,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    match load::run(Line::parse().bench).await {
+    match Line::parse().bench.run().await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error:#}");

@@ -1,12 +1,15 @@
-//! `kijabi bench cluster`: rolls out one Deployment on hollow nodes and measures it.
+//! `kijabi bench cluster`: rolls out one Deployment, or many applications, on hollow nodes.
 //!
 //! By default every role runs as a child process, so that CPU and memory can be attributed to it. All
 //! other figures come from the Kubernetes API and work on any cluster.
 
+mod applications;
+pub(crate) mod edge;
+mod manifests;
 mod network;
 mod observe;
 mod peer;
-mod report;
+pub(crate) mod report;
 mod roles;
 mod versus;
 
@@ -15,16 +18,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures::FutureExt as _;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Namespace, Node};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_common::{clock, rng};
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::config::Kubeconfig;
 use kube::{Api, Client};
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 
-use self::report::Report;
+use self::applications::Applications;
+use self::report::{Phase, Report};
 use self::roles::Roles;
 use self::versus::Versus;
 use crate::load::args::duration;
@@ -45,6 +50,10 @@ pub struct Options {
     /// Replicas of the Deployment.
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..))]
     pods: u32,
+    /// Instead of one Deployment: install, update and uninstall this many applications that are shaped
+    /// like Helm charts, each with 5 pods.
+    #[arg(long, conflicts_with = "pods", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    applications: Option<u32>,
     /// Give the hollow nodes the watches of a service proxy, DNS, routes and network policies.
     #[arg(long)]
     network_watches: bool,
@@ -87,22 +96,48 @@ pub struct Options {
     chart: Option<PathBuf>,
 }
 
+/// What `--beside` needs in its directory.
+pub(crate) const PEER_PROGRAMS: [&str; 4] =
+    ["etcd", "kube-apiserver", "kube-scheduler", "kube-controller-manager"];
+
+impl Options {
+    pub(crate) fn has_peer(&self) -> bool {
+        self.beside.is_some()
+    }
+
+    fn prepare(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.nodes > 0 || self.kubeconfig.is_some(),
+            "--nodes=0 needs --kubeconfig"
+        );
+        let _ = kijabi_net::tls::provider().install_default();
+        // The hollow nodes inherit the limit. Each has a watch and up to three requests in flight.
+        limits::raise(self.nodes * 2).or_else(|_| limits::raise(self.nodes))
+    }
+}
+
+/// Starts a cluster and measures it: Kubernetes if `peer` has the paths of [`PEER_PROGRAMS`].
+pub(crate) async fn turn(
+    options: &Options,
+    common: &Common,
+    peer: Option<&[PathBuf; 4]>,
+) -> anyhow::Result<Report> {
+    options.prepare()?;
+    let roles = Roles::new(options.program.as_deref(), options.data_dir.clone(), &[])?;
+    run_once(options, common, &roles, "bench", peer).await
+}
+
 /// Runs the benchmark and prints its report.
 ///
 /// # Errors
 /// If a role exits, the API rejects a request, or the pods are not Ready within `--timeout`.
 pub async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        options.nodes > 0 || options.kubeconfig.is_some(),
-        "--nodes=0 needs --kubeconfig"
-    );
-    let _ = kijabi_net::tls::provider().install_default();
-    // The hollow nodes inherit the limit. Each has a watch and up to three requests in flight.
-    limits::raise(options.nodes * 2).or_else(|_| limits::raise(options.nodes))?;
+    options.prepare()?;
     if let Some(programs) = &options.beside {
         return beside(options, common, programs).await;
     }
-    let roles = Roles::new(options, options.data_dir.clone(), &common.server_pid)?;
+    let roles =
+        Roles::new(options.program.as_deref(), options.data_dir.clone(), &common.server_pid)?;
     let name = format!("bench-{:06x}", rng::below(1 << 24));
     let report = run_once(options, common, &roles, &name, None).await;
     let printed = report.and_then(|report| print(common, &report));
@@ -110,34 +145,33 @@ pub async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
     let cleaned = tokio::time::timeout(CLEANUP_MAX, clean_up(kubeconfig, roles, &name)).await;
     let cleaned = cleaned.unwrap_or_else(|late| Err(late.into()));
     printed.and(cleaned.with_context(|| {
-        format!("cannot delete namespace {name} and the nodes labelled {RUN_LABEL}={name}")
+        format!("cannot delete namespace {name} and the objects labelled {RUN_LABEL}={name}")
     }))
 }
 
 async fn beside(options: &Options, common: &Common, programs: &Path) -> anyhow::Result<()> {
-    for name in ["etcd", "kube-apiserver", "kube-scheduler", "kube-controller-manager"] {
+    for name in PEER_PROGRAMS {
         anyhow::ensure!(programs.join(name).is_file(), "{} has no {name}", programs.display());
     }
-    let turn = async |peer| {
-        run_once(options, common, &Roles::new(options, None, &[])?, "bench", peer).await
-    };
+    let programs = programs.canonicalize()?;
+    let programs = PEER_PROGRAMS.map(|name| programs.join(name));
     let mut versus = Versus::default();
     for _ in 0..options.rounds {
-        versus.rounds.push([turn(None).await?, turn(Some(programs)).await?]);
+        let ours = turn(options, common, None).await.context("Kijabi")?;
+        let theirs = turn(options, common, Some(&programs)).await.context("Kubernetes")?;
+        versus.rounds.push([ours, theirs]);
     }
     print(common, &versus)?;
     options.chart.as_deref().map_or(Ok(()), |path| versus.draw(path))
 }
 
-/// One measurement, of Kubernetes if `peer` names the directory of its programs.
 async fn run_once(
     options: &Options,
     common: &Common,
     roles: &Roles,
     name: &str,
-    peer: Option<&Path>,
+    peer: Option<&[PathBuf; 4]>,
 ) -> anyhow::Result<Report> {
-    let mut terminate = signal(SignalKind::terminate())?;
     let measured = async {
         let kubeconfig = match (&options.kubeconfig, peer) {
             (Some(path), _) => path.clone(),
@@ -148,11 +182,9 @@ async fn run_once(
         measure(options, common, roles, name, &kubeconfig).await
     };
     tokio::select! {
-        report = measured => report,
+        report = crate::interrupt::or_signal(measured) => report,
         error = roles.first_exit() => Err(error),
         () = tokio::time::sleep(options.timeout) => Err(anyhow::anyhow!("not finished within --timeout")),
-        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-        _ = terminate.recv() => Err(anyhow::anyhow!("terminated")),
     }
 }
 
@@ -184,6 +216,11 @@ async fn measure(
     let namespace: Namespace = kijabi_client::json::decode(&json!({"metadata": {"name": name}}))?;
     Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
     network::create(&client, name, options.services, options.policies).await?;
+    let applications = options.applications.map(|count| Applications::new(options, name, count));
+    if let Some(applications) = &applications {
+        applications.prepare(&client).await?;
+    }
+    let pods = applications.as_ref().map_or(options.pods, Applications::pods);
     let started = clock::now();
     if options.nodes > 0 {
         progress(&format!("starting {} hollow nodes", options.nodes));
@@ -198,25 +235,54 @@ async fn measure(
     tokio::time::sleep(options.idle).await;
     let requests = observe::requests(&client).await;
     let before = roles.sample();
-    progress(&format!("creating {} pods in namespace {name}", options.pods));
-    Api::namespaced(client.clone(), name)
-        .create(&PostParams::default(), &deployment(options, name)?)
-        .await?;
-    let rollout =
-        observe::rollout(&client, name, options.pods as usize, before.at, progress).await?;
+    progress(&format!("creating {pods} pods"));
+    let (path, readers) = match &applications {
+        Some(applications) => {
+            (applications.watch_of_pods(), Some(applications.read(&client).await?))
+        }
+        None => (format!("/api/v1/namespaces/{name}/pods?watch=true"), None),
+    };
+    let creating = async {
+        if let Some(applications) = &applications {
+            return applications.apply(&client, 1).await;
+        }
+        let deployments = Api::namespaced(client.clone(), name);
+        deployments.create(&PostParams::default(), &deployment(options, name)?).await?;
+        Ok(())
+    };
+    let rollout = observe::rollout(&client, &path, pods as usize, before.at, progress);
+    let ((), rollout) = tokio::try_join!(creating, rollout)?;
     let after = roles.sample();
     let requests = report::increase(&requests, observe::requests(&client).await);
+    let open_watches = observe::open_watches(&client).await;
+    let mut later = Vec::new();
+    if let (Some(applications), Some(readers)) = (&applications, readers) {
+        let phases = [
+            ("update", applications.update(&client).boxed_local()),
+            ("deletion", applications.delete(&client).boxed_local()),
+        ];
+        for (phase, work) in phases {
+            progress(&format!("{phase} of the applications"));
+            let (requests, before) = (observe::requests(&client).await, roles.sample());
+            work.await?;
+            let after = roles.sample();
+            let requests = report::increase(&requests, observe::requests(&client).await);
+            later.push(Phase::new(phase, [&before, &after], pods, requests));
+        }
+        readers.finish()?;
+    }
     let leaders_after = observe::leaders(&client).await;
     Ok(Report {
         nodes: options.nodes,
-        pods: options.pods,
+        pods,
         nodes_ready_s,
         rollout,
-        roles: report::costs([&at_rest, &before, &after], options.pods),
+        roles: report::costs([&at_rest, &before, &after], pods),
+        later,
         leader_changes: leaders.iter().zip(&leaders_after).filter(|(old, new)| old != new).count(),
         relists: report::relists(&requests),
         requests,
-        open_watches: observe::open_watches(&client).await,
+        open_watches,
         slowest_p99_s: observe::slowest_p99(&client).await,
         idle_device_bytes_per_s: (before.device_bytes - at_rest.device_bytes) as f64
             / (before.at - at_rest.at).as_secs_f64(),
@@ -249,6 +315,14 @@ async fn clean_up(kubeconfig: &Path, roles: Roles, name: &str) -> anyhow::Result
     let client = connect(kubeconfig).await?;
     Api::<Namespace>::all(client.clone()).delete(name, &DeleteParams::default()).await?;
     let ours = ListParams::default().labels(&format!("{RUN_LABEL}={name}"));
+    for namespace in Api::<Namespace>::all(client.clone()).list(&ours).await? {
+        let name = namespace.metadata.name.unwrap_or_default();
+        Api::<Namespace>::all(client.clone()).delete(&name, &DeleteParams::default()).await?;
+    }
+    let definitions = Api::<CustomResourceDefinition>::all(client.clone());
+    if definitions.list_metadata(&ours).await.is_ok_and(|it| !it.items.is_empty()) {
+        definitions.delete_collection(&DeleteParams::default(), &ours).await?;
+    }
     Api::<Node>::all(client).delete_collection(&DeleteParams::default(), &ours).await?;
     Ok(())
 }

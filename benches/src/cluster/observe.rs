@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Context as _;
 use futures::StreamExt as _;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Taint;
@@ -10,11 +11,12 @@ use kijabi_common::clock::Instant;
 use kube::api::WatchEvent;
 use kube::{Api, Client};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::report::Rollout;
 use super::{POLL, RUN_LABEL};
 
-/// A Pod or a Node.
+/// A Pod, a Node or a Deployment.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct Object {
@@ -24,8 +26,10 @@ struct Object {
 }
 
 #[derive(Clone, Default, Deserialize)]
+#[serde(default)]
 struct Metadata {
     name: String,
+    generation: i64,
 }
 
 #[derive(Clone, Default, Deserialize)]
@@ -36,8 +40,12 @@ struct Spec {
 }
 
 #[derive(Clone, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct Status {
+    observed_generation: i64,
+    replicas: u32,
+    updated_replicas: u32,
+    available_replicas: u32,
     conditions: Vec<Condition>,
 }
 
@@ -55,6 +63,14 @@ impl Object {
 
 pub(super) async fn get(client: &Client, path: &str) -> anyhow::Result<String> {
     Ok(client.request_text(http::Request::get(path).body(Vec::new())?).await?)
+}
+
+/// Server-side apply of the object at `path`.
+pub(super) async fn apply(client: &Client, path: &str, object: &Value) -> anyhow::Result<()> {
+    let request = http::Request::patch(format!("{path}?fieldManager=bench"))
+        .header("content-type", "application/apply-patch+yaml")
+        .body(serde_json::to_vec(object)?)?;
+    client.request_text(request).await.map(drop).with_context(|| format!("cannot apply {path}"))
 }
 
 /// Watches until `is_done` returns true. After a broken watch, all objects are delivered again.
@@ -92,10 +108,30 @@ pub(super) async fn nodes_ready(client: &Client, run: &str, count: usize) -> any
     .await
 }
 
-/// Waits until `count` pods of the namespace have been Ready. Rates count from `start`.
+/// Waits until `count` Deployments of the watch `path` have rolled out a change to `replicas` pods.
+pub(super) async fn updated(
+    client: &Client,
+    path: &str,
+    count: usize,
+    replicas: u32,
+) -> anyhow::Result<()> {
+    let mut done = BTreeSet::new();
+    watch(client, path, |Object { metadata, status, .. }| {
+        let counts = [status.replicas, status.updated_replicas, status.available_replicas];
+        let is_current =
+            metadata.generation > 1 && status.observed_generation == metadata.generation;
+        if is_current && counts == [replicas; 3] {
+            done.insert(metadata.name);
+        }
+        done.len() >= count
+    })
+    .await
+}
+
+/// Waits until `count` pods of the watch `path` have been Ready. Rates count from `start`.
 pub(super) async fn rollout(
     client: &Client,
-    namespace: &str,
+    path: &str,
     count: usize,
     start: Instant,
     progress: impl Fn(&str),
@@ -103,7 +139,7 @@ pub(super) async fn rollout(
     // Seconds at which each pod was first seen in that state.
     let [mut created, mut bound, mut ready]: [BTreeMap<String, f64>; 3] = Default::default();
     let mut reported = 0.0;
-    watch(client, &format!("/api/v1/namespaces/{namespace}/pods?watch=true"), |pod| {
+    watch(client, path, |pod| {
         let now = start.elapsed().as_secs_f64();
         if !pod.spec.node_name.is_empty() {
             bound.entry(pod.metadata.name.clone()).or_insert(now);

@@ -1,22 +1,28 @@
 //! Starts etcd and Kubernetes' own control plane, with the clients' rate limits lifted.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
 
+use super::PEER_PROGRAMS;
 use super::roles::{CLUSTER_CIDR, QUOTA, Roles, free_ports};
 
 const QPS: u32 = 100_000;
 
 impl Roles {
-    /// Starts the programs in `programs`. Returns an administrator's kubeconfig.
-    pub(super) async fn start_kubernetes(&self, programs: &Path) -> anyhow::Result<PathBuf> {
-        let programs = programs.canonicalize()?;
-        let start = |name: &'static str, flags: &str| {
-            self.spawn(name, &programs.join(name), &flags.split_whitespace().collect::<Vec<_>>())
-        };
+    /// Starts `PEER_PROGRAMS` from these paths. Returns an administrator's kubeconfig.
+    pub(super) async fn start_kubernetes(
+        &self,
+        programs: &[PathBuf; 4],
+    ) -> anyhow::Result<PathBuf> {
+        let [etcd, apiserver, scheduler, controllers] = [0, 1, 2, 3].map(|at| {
+            move |flags: &str| {
+                let flags: Vec<_> = flags.split_whitespace().collect();
+                self.spawn(PEER_PROGRAMS[at], &programs[at], &flags)
+            }
+        });
         self.write_pki()?;
         let [client, peer, port] = free_ports()?;
         let (client, peer) =
@@ -26,7 +32,7 @@ impl Roles {
              --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
              --initial-cluster=default={peer} --log-level=warn {QUOTA}"
         );
-        start("etcd", &flags)?;
+        etcd(&flags)?;
         let flags = format!(
             "--etcd-servers={client} --bind-address=127.0.0.1 --secure-port={port} \
              --advertise-address=192.0.2.1 --endpoint-reconciler-type=none \
@@ -36,21 +42,21 @@ impl Roles {
              --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key \
              --service-cluster-ip-range=10.96.0.0/16"
         );
-        start("kube-apiserver", &flags)?;
+        apiserver(&flags)?;
         let admin = self.wait_for_api(port).await?;
-        let scheduler = json!({
+        let config = json!({
             "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
             "clientConnection": {"kubeconfig": "scheduler.conf", "qps": QPS, "burst": QPS},
         });
-        fs::write(self.file("scheduler.json"), scheduler.to_string())?;
-        start("kube-scheduler", "--config=scheduler.json --secure-port=0")?;
+        fs::write(self.file("scheduler.json"), config.to_string())?;
+        scheduler("--config=scheduler.json --secure-port=0")?;
         let flags = format!(
             "--kubeconfig=controllers.conf --secure-port=0 --root-ca-file=pki/ca.crt \
              --use-service-account-credentials --service-account-private-key-file=pki/sa.key \
              --allocate-node-cidrs --cluster-cidr={CLUSTER_CIDR} \
              --kube-api-qps={QPS} --kube-api-burst={QPS}"
         );
-        start("kube-controller-manager", &flags)?;
+        controllers(&flags)?;
         Self::wait_for_leaders(&admin).await?;
         Ok(admin)
     }

@@ -8,57 +8,99 @@ use serde::Serialize;
 use super::roles::Sample;
 
 #[derive(Serialize)]
-pub(super) struct Report {
-    pub(super) nodes: usize,
-    pub(super) pods: u32,
-    pub(super) nodes_ready_s: f64,
+pub(crate) struct Report {
+    pub(crate) nodes: usize,
+    pub(crate) pods: u32,
+    pub(crate) nodes_ready_s: f64,
     #[serde(flatten)]
-    pub(super) rollout: Rollout,
-    pub(super) roles: Vec<Cost>,
+    pub(crate) rollout: Rollout,
+    pub(crate) roles: Vec<Cost>,
+    /// What followed the rollout of applications.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) later: Vec<Phase>,
     /// How many of scheduler and controller manager restarted or lost their lease.
-    pub(super) leader_changes: usize,
+    pub(crate) leader_changes: usize,
     /// List requests during the rollout; unknown without the API server's metrics.
-    pub(super) relists: Option<u64>,
-    pub(super) requests: BTreeMap<String, u64>,
+    pub(crate) relists: Option<u64>,
+    pub(crate) requests: BTreeMap<String, u64>,
     /// By resource, after the rollout.
-    pub(super) open_watches: BTreeMap<String, u64>,
+    pub(crate) open_watches: BTreeMap<String, u64>,
     /// Of the kinds of calls for one object, and of those for lists: the highest 99th percentile, as the
     /// upper bound of its bucket. Kubernetes' objectives are 1 s and 30 s.
-    pub(super) slowest_p99_s: Option<[f64; 2]>,
+    pub(crate) slowest_p99_s: Option<[f64; 2]>,
     /// Written by anybody to the block device of the data directory while the cluster was idle.
-    pub(super) idle_device_bytes_per_s: f64,
+    pub(crate) idle_device_bytes_per_s: f64,
 }
 
 impl Report {
     /// The roles without the hollow nodes and the benchmark itself.
-    pub(super) fn control_plane(&self) -> impl Iterator<Item = &Cost> {
-        self.roles.iter().filter(|it| it.role != "agent" && it.role != "bench")
+    pub(crate) fn control_plane(&self) -> impl Iterator<Item = &Cost> {
+        self.roles.iter().filter(|it| is_control_plane(&it.role))
+    }
+
+    /// The share of all CPU time of the rollout that went to the hollow nodes and the benchmark.
+    pub(crate) fn generator_share(&self) -> f64 {
+        let all: f64 = self.roles.iter().map(|it| it.cpu_ms_per_pod).sum();
+        1.0 - self.control_plane().map(|it| it.cpu_ms_per_pod).sum::<f64>() / all
+    }
+}
+
+fn is_control_plane(role: &str) -> bool {
+    role != "agent" && role != "bench"
+}
+
+/// The update or the deletion of all applications.
+#[derive(Serialize)]
+pub(crate) struct Phase {
+    pub(crate) name: &'static str,
+    pub(crate) pods_per_s: f64,
+    pub(crate) control_plane_cpu_ms_per_pod: f64,
+    requests: BTreeMap<String, u64>,
+}
+
+impl Phase {
+    pub(super) fn new(
+        name: &'static str,
+        [before, after]: [&Sample; 2],
+        pods: u32,
+        requests: BTreeMap<String, u64>,
+    ) -> Self {
+        let cpu_s = |sample: &Sample| -> f64 {
+            sample.processes.iter().filter(|it| is_control_plane(&it.name)).map(|it| it.cpu_s).sum()
+        };
+        let pods = f64::from(pods);
+        Self {
+            name,
+            pods_per_s: pods / (after.at - before.at).as_secs_f64(),
+            control_plane_cpu_ms_per_pod: (cpu_s(after) - cpu_s(before)) * 1_000.0 / pods,
+            requests,
+        }
     }
 }
 
 /// Rates count from the creation of the Deployment to its last pod reaching that state.
 #[derive(Serialize)]
-pub(super) struct Rollout {
-    pub(super) created_per_s: f64,
-    pub(super) bound_per_s: f64,
-    pub(super) ready_per_s: f64,
+pub(crate) struct Rollout {
+    pub(crate) created_per_s: f64,
+    pub(crate) bound_per_s: f64,
+    pub(crate) ready_per_s: f64,
     /// From a pod's creation to Ready.
-    pub(super) startup_p50_s: f64,
-    pub(super) startup_p99_s: f64,
+    pub(crate) startup_p50_s: f64,
+    pub(crate) startup_p99_s: f64,
     /// Pods created beyond the replicas asked for.
-    pub(super) extra_pods: usize,
+    pub(crate) extra_pods: usize,
 }
 
 #[derive(Serialize)]
-pub(super) struct Cost {
+pub(crate) struct Cost {
     role: String,
-    pub(super) idle_cores: f64,
-    pub(super) cpu_ms_per_pod: f64,
+    pub(crate) idle_cores: f64,
+    pub(crate) cpu_ms_per_pod: f64,
     /// The same less the idle load (node heartbeats) for that time.
     net_cpu_ms_per_pod: f64,
-    pub(super) idle_mib: u64,
-    pub(super) final_mib: u64,
-    pub(super) final_anonymous_mib: u64,
+    pub(crate) idle_mib: u64,
+    pub(crate) final_mib: u64,
+    pub(crate) final_anonymous_mib: u64,
     peak_mib: u64,
 }
 
@@ -153,6 +195,17 @@ impl fmt::Display for Report {
             )?;
         }
         writeln!(f, "\nrequests during the rollout")?;
-        self.requests.iter().try_for_each(|(what, count)| writeln!(f, "{count:8} {what}"))
+        let list = |f: &mut fmt::Formatter<'_>, requests: &BTreeMap<String, u64>| {
+            requests.iter().try_for_each(|(what, count)| writeln!(f, "{count:8} {what}"))
+        };
+        list(f, &self.requests)?;
+        for Phase { name, pods_per_s, control_plane_cpu_ms_per_pod: cpu, requests } in &self.later {
+            writeln!(
+                f,
+                "\n{name}: {pods_per_s:.0} pods/s, {cpu:.2} ms of control plane CPU a pod"
+            )?;
+            list(f, requests)?;
+        }
+        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -9,6 +10,7 @@ use anyhow::Context as _;
 use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+use rustix::process::{Pid, Signal};
 use serde_json::json;
 
 use super::{Options, POLL, RUN_LABEL, connect, observe};
@@ -46,7 +48,7 @@ pub(super) struct Usage {
 impl Roles {
     /// Starts nothing yet. `foreign` processes are measured, too.
     pub(super) fn new(
-        options: &Options,
+        program: Option<&Path>,
         data: Option<PathBuf>,
         foreign: &[u32],
     ) -> anyhow::Result<Self> {
@@ -56,9 +58,7 @@ impl Roles {
             .create(&directory);
         made.with_context(|| format!("cannot create {}", directory.display()))?;
         Ok(Self {
-            program: options
-                .program
-                .as_ref()
+            program: program
                 .map_or_else(std::env::current_exe, fs::canonicalize)
                 .context("cannot find the kijabi program")?,
             directory: directory.canonicalize()?,
@@ -212,11 +212,22 @@ impl Roles {
         self.directory.join(name)
     }
 
-    fn log(&self, role: &str) -> PathBuf {
+    /// The process group of a role that runs.
+    pub(super) fn group(&self, role: &str) -> Option<u32> {
+        self.children.lock().iter().find(|it| it.0 == role).map(|it| it.1.id())
+    }
+
+    pub(super) fn stop(&self, role: &str) {
+        for (_, mut child) in self.children.lock().extract_if(.., |it| it.0 == role) {
+            kill(&mut child);
+        }
+    }
+
+    pub(super) fn log(&self, role: &str) -> PathBuf {
         self.directory.join(format!("{role}.log"))
     }
 
-    fn start(&self, role: &'static str, arguments: &[&str]) -> anyhow::Result<()> {
+    pub(super) fn start(&self, role: &'static str, arguments: &[&str]) -> anyhow::Result<()> {
         self.spawn(role, &self.program, &[&[role], arguments].concat())
     }
 
@@ -233,6 +244,8 @@ impl Roles {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
+            // So that the workers of a peer end with it.
+            .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start {role}"))?;
         self.children.lock().push((role, child));
@@ -294,8 +307,12 @@ pub(super) fn free_ports<const N: usize>() -> std::io::Result<[u16; N]> {
 impl Drop for Roles {
     fn drop(&mut self) {
         for (_, child) in self.children.get_mut().iter_mut().rev() {
-            let _ = child.kill();
-            let _ = child.wait();
+            kill(child);
         }
     }
+}
+
+fn kill(child: &mut Child) {
+    let _ = rustix::process::kill_process_group(Pid::from_child(child), Signal::KILL);
+    let _ = child.wait();
 }

@@ -8,11 +8,11 @@ use plotters::prelude::*;
 use serde::Serialize;
 
 use super::report::Report;
+use crate::chart;
 use crate::compare::median;
 
 const SIZE: (u32, u32) = (780, 300);
-const SIDES: [(&str, RGBColor); 2] =
-    [("Kijabi", RGBColor(0, 110, 200)), ("Kubernetes", RGBColor(90, 90, 90))];
+const SIDES: [(&str, RGBColor); 2] = [("Kijabi", chart::OURS), ("Kubernetes", chart::PEER)];
 
 type Figure = (&'static str, fn(&Report) -> f64);
 

@@ -1,18 +1,13 @@
-//! The charts of the report, as SVG.
-//!
-//! Owns: axes and lines. Must not know: what a figure means. A newcomer's trap: axes are
-//! logarithmic, because loads and key spaces grow by factors.
+//! The charts of the report: how cost grows, and the distribution of latencies.
 
-use anyhow::{Context as _, anyhow};
-use plotters::prelude::*;
+use anyhow::Context as _;
 
 use super::Compare;
 use super::figure::Value;
 use super::growth::{self, Points, SERIES};
 use super::report::{Findings, PROGRAMS, Setup, median};
+use crate::chart;
 
-const SIZE: (u32, u32) = (720, 420);
-const COLORS: [RGBColor; 2] = [RGBColor(90, 90, 90), RGBColor(0, 110, 200)];
 /// Loads whose latencies are drawn.
 const LATENCIES: [&str; 3] =
     ["put, 64 clients", "put, 1000 clients", "puts at 70 % of etcd's peak"];
@@ -74,40 +69,9 @@ fn plot(
     lines: &[Points; 2],
 ) -> anyhow::Result<()> {
     let path = args.out.join(format!("{name}.svg"));
-    let all = || lines.iter().flatten();
-    let bounds = |of: fn(&(f64, f64)) -> f64| {
-        let low = all().map(of).fold(f64::INFINITY, f64::min).max(1e-6);
-        let high = all().map(of).fold(f64::NEG_INFINITY, f64::max).max(low);
-        (low / 1.2)..(high * 1.2)
-    };
-    let root = SVGBackend::new(&path, SIZE).into_drawing_area();
-    let drawing = || -> Result<(), Box<dyn std::error::Error + '_>> {
-        root.fill(&WHITE)?;
-        let mut chart = ChartBuilder::on(&root)
-            .caption(title, ("sans-serif", 18))
-            .margin(12)
-            .x_label_area_size(40)
-            .y_label_area_size(70)
-            .build_cartesian_2d(
-                bounds(|point| point.0).log_scale(),
-                bounds(|point| point.1).log_scale(),
-            )?;
-        chart.configure_mesh().x_desc(x).light_line_style(RGBColor(235, 235, 235)).draw()?;
-        for ((program, color), points) in PROGRAMS.iter().zip(COLORS).zip(lines) {
-            chart
-                .draw_series(
-                    LineSeries::new(points.iter().copied(), color.stroke_width(2)).point_size(3),
-                )?
-                .label(*program)
-                .legend(move |(x, y)| {
-                    PathElement::new(vec![(x, y), (x + 20, y)], color.stroke_width(2))
-                });
-        }
-        chart.configure_series_labels().background_style(WHITE).border_style(BLACK).draw()?;
-        root.present()?;
-        Ok(())
-    };
-    drawing()
-        .map_err(|error| anyhow!("{error}"))
-        .with_context(|| format!("cannot draw {}", path.display()))
+    let sides = PROGRAMS.into_iter().zip([chart::PEER, chart::OURS]).zip(lines);
+    let lines: Vec<_> =
+        sides.map(|((name, color), points)| chart::Line { name, color, points }).collect();
+    std::fs::write(&path, chart::lines(title, x, &lines)?)
+        .with_context(|| format!("cannot write {}", path.display()))
 }

@@ -5,7 +5,6 @@
 //! share a server and its data, in order; groups start both servers anew, one after the other.
 
 use anyhow::Context as _;
-use clap::Parser;
 
 use super::figure::{Figure, Row};
 use super::{Compare, Storage};
@@ -315,12 +314,6 @@ fn large(gib: u64) -> Vec<Load> {
     vec![Load::new(format!("a store of {gib} GiB"), line, rows)]
 }
 
-#[derive(Parser)]
-struct Line {
-    #[command(flatten)]
-    bench: Bench,
-}
-
 /// The load of a command line on these endpoints.
 pub(super) fn parse(
     line: &str,
@@ -343,9 +336,8 @@ pub(super) fn parse(
         format!("--server-pid={}", pids.join(",")),
         "--quiet".to_owned(),
     ];
-    let words = std::iter::once("bench").chain(line.split_whitespace()).map(str::to_owned);
-    let parsed = Line::try_parse_from(words.chain(flags)).with_context(|| line.to_owned())?;
-    let mut bench = parsed.bench;
+    let words = line.split_whitespace().map(str::to_owned);
+    let mut bench = Bench::parse(words.chain(flags)).with_context(|| line.to_owned())?;
     bench.common.clients = bench.common.clients.min(args.clients_max);
     bench.common.conns = bench.common.conns.min(args.conns_max);
     Ok(bench)
@@ -353,6 +345,8 @@ pub(super) fn parse(
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
 
     #[test]

@@ -9,11 +9,11 @@ mod figure;
 mod growth;
 mod loads;
 mod report;
-mod servers;
+pub(crate) mod servers;
 
 pub(crate) use self::report::median;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -101,7 +101,7 @@ pub async fn run(args: Compare) -> anyhow::Result<()> {
         None => std::env::current_exe().context("this program's own path")?,
     };
     let programs = [Program::etcd(args.etcd.clone()), Program::kijabi(own)];
-    let mut findings = Findings::new(programs[0].version());
+    let mut findings = Findings::new(programs[0].version().await);
     for round in 0..args.rounds.max(1) {
         for storage in &args.storage {
             for members in &args.members {
@@ -133,6 +133,10 @@ async fn one_group(
     let [etcd, kijabi] = programs;
     let order =
         if round.is_multiple_of(2) || group.paced { [etcd, kijabi] } else { [kijabi, etcd] };
+    let parent = match setup.0 {
+        Storage::Tmpfs => Path::new("/dev/shm"),
+        Storage::Disk => &args.out,
+    };
     for program in order {
         let what = format!(
             "round {} of {}, {} member(s), {}: {}",
@@ -144,14 +148,13 @@ async fn one_group(
         );
         eprintln!("{what}");
         let running = async {
-            let mut cluster = Cluster::start(program, setup.0, setup.1, args).await?;
+            let mut cluster = Cluster::start(program, parent, setup.1, args.store_gib).await?;
             for load in &group.loads {
                 let value = one(&mut cluster, setup, round, load, args, findings).await;
                 let value = value.with_context(|| load.id.clone())?;
                 eprintln!("  {}: {}", load.id, value.shown());
                 findings.add(setup, round, load, program.name, value);
             }
-            cluster.stop().await;
             anyhow::Ok(())
         };
         running.await.context(what)?;

@@ -15,7 +15,6 @@ use kijabi_common::clock;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::{Compare, Storage};
 use crate::load::probe::Probe;
 
 /// How long a cluster may take to serve.
@@ -32,33 +31,38 @@ const TRIES_WAITING: usize = 400;
 
 /// A program that speaks etcd's protocol and takes its flags.
 #[derive(Clone, Debug)]
-pub(super) struct Program {
-    pub(super) name: &'static str,
+pub(crate) struct Program {
+    pub(crate) name: &'static str,
     path: PathBuf,
     first: &'static [&'static str],
 }
 
 impl Program {
-    pub(super) fn etcd(path: PathBuf) -> Self {
+    pub(crate) fn etcd(path: PathBuf) -> Self {
         Self { name: "etcd", path, first: &[] }
     }
 
     /// The whole program, or the store alone (the example `member` of `kijabi-server`).
-    pub(super) fn kijabi(path: PathBuf) -> Self {
+    pub(crate) fn kijabi(path: PathBuf) -> Self {
         let alone = path.file_name().is_some_and(|name| name == "member");
         Self { name: "kijabi", path, first: if alone { &[] } else { &["store"] } }
     }
 
-    /// The first line of what it says of its version.
-    pub(super) fn version(&self) -> String {
-        let output = std::process::Command::new(&self.path).arg("--version").output();
-        let text = output.map(|output| output.stdout).unwrap_or_default();
-        String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned()
+    pub(crate) async fn version(&self) -> String {
+        version_of(&self.path, "--version").await
     }
 }
 
+/// The first line that `program` prints when it is given `flag`.
+pub(crate) async fn version_of(program: &Path, flag: &str) -> String {
+    let output = Command::new(program).arg(flag).kill_on_drop(true).output();
+    let Ok(Ok(output)) = tokio::time::timeout(STOP, output).await else { return String::new() };
+    let text = [output.stdout, output.stderr].concat();
+    String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned()
+}
+
 /// A running cluster.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     members: Vec<Member>,
     _folder: TempDir,
 }
@@ -66,27 +70,25 @@ pub(super) struct Cluster {
 struct Member {
     command: Vec<String>,
     path: PathBuf,
+    log: PathBuf,
     client_url: String,
     child: Child,
 }
 
 impl Cluster {
-    pub(super) async fn start(
+    pub(crate) async fn start(
         program: &Program,
-        storage: Storage,
+        parent: &Path,
         members: usize,
-        args: &Compare,
+        store_gib: u64,
     ) -> anyhow::Result<Self> {
-        let folder = match storage {
-            Storage::Tmpfs => TempDir::with_prefix_in("kijabi-bench-", "/dev/shm"),
-            Storage::Disk => TempDir::with_prefix_in("data-", &args.out),
-        };
-        let folder = folder.context("a directory for the data")?;
+        let folder = TempDir::with_prefix_in("kijabi-bench-", parent)
+            .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
         let urls = free_urls(2 * members)?;
         let (client_urls, peer_urls) = urls.split_at(members);
         let initial: Vec<String> =
             peer_urls.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect();
-        let quota = QUOTA_BYTES + (args.store_gib << 31);
+        let quota = QUOTA_BYTES + (store_gib << 31);
         let mut running = Vec::new();
         for number in 0..members {
             let mut command: Vec<String> =
@@ -102,30 +104,31 @@ impl Cluster {
                 format!("--quota-backend-bytes={quota}"),
                 "--log-level=error".to_owned(),
             ]);
-            let child = spawn(&program.path, &command)?;
+            let log = folder.path().join(format!("m{number}.log"));
+            let child = spawn(&program.path, &command, &log)?;
             let client_url = client_urls[number].clone();
-            running.push(Member { command, path: program.path.clone(), client_url, child });
+            running.push(Member { command, path: program.path.clone(), log, client_url, child });
         }
-        let cluster = Self { members: running, _folder: folder };
+        let mut cluster = Self { members: running, _folder: folder };
         cluster.ready().await?;
         Ok(cluster)
     }
 
-    pub(super) fn endpoints(&self) -> Vec<String> {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client_url.clone()).collect()
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(|member| member.child.id()).collect()
     }
 
     /// Kills the first member as a power cut would end it for the program, starts it again, and
     /// returns the seconds until it answers a linearizable read.
-    pub(super) async fn kill_and_recover(&mut self) -> anyhow::Result<f64> {
+    pub(crate) async fn kill_and_recover(&mut self) -> anyhow::Result<f64> {
         let member = &mut self.members[0];
         member.child.kill().await.context("cannot kill a member")?;
         let started = clock::now();
-        member.child = spawn(&member.path, &member.command)?;
+        member.child = spawn(&member.path, &member.command, &member.log)?;
         let url = member.client_url.clone();
         until_ready(&url).await?;
         Ok(started.elapsed().as_secs_f64())
@@ -133,7 +136,7 @@ impl Cluster {
 
     /// Kills the leader, returns the seconds until another member has acknowledged a write, and
     /// starts it again.
-    pub(super) async fn lose_leader(&mut self) -> anyhow::Result<f64> {
+    pub(crate) async fn lose_leader(&mut self) -> anyhow::Result<f64> {
         let leader = self.leader().await?;
         let rest: Vec<String> = (0..self.members.len())
             .filter(|at| *at != leader)
@@ -157,7 +160,7 @@ impl Cluster {
             }
         };
         let member = &mut self.members[leader];
-        member.child = spawn(&member.path, &member.command)?;
+        member.child = spawn(&member.path, &member.command, &member.log)?;
         self.ready().await?;
         Ok(seconds)
     }
@@ -172,31 +175,49 @@ impl Cluster {
         anyhow::bail!("no member leads")
     }
 
-    async fn ready(&self) -> anyhow::Result<()> {
-        for member in &self.members {
-            until_ready(&member.client_url).await?;
-        }
-        Ok(())
-    }
-
-    /// Ends all members; their data goes with them.
-    pub(super) async fn stop(mut self) {
-        for member in &mut self.members {
-            // Killed: nothing of it is needed any more.
-            let _ = member.child.start_kill();
-        }
-        for member in &mut self.members {
-            let _ = tokio::time::timeout(STOP, member.child.wait()).await;
+    /// Waits until all members serve, or one has ended.
+    async fn ready(&mut self) -> anyhow::Result<()> {
+        let endpoints = self.endpoints();
+        let serving = async {
+            for endpoint in &endpoints {
+                until_ready(endpoint).await?;
+            }
+            Ok(())
+        };
+        let ends = self.members.iter_mut().map(async |member| {
+            let status = member.child.wait().await?;
+            let log = std::fs::read_to_string(&member.log).unwrap_or_default();
+            anyhow::bail!("a member ended ({status}): {}", log.lines().last().unwrap_or_default())
+        });
+        let mut ends: FuturesUnordered<_> = ends.collect();
+        tokio::select! {
+            served = serving => served,
+            Some(ended) = ends.next() => ended,
         }
     }
 }
 
-fn spawn(path: &Path, command: &[String]) -> anyhow::Result<Child> {
+impl Drop for Cluster {
+    /// The members must be gone before their directory is removed.
+    fn drop(&mut self) {
+        for member in &mut self.members {
+            let _ = member.child.start_kill();
+        }
+        let began = clock::now();
+        for member in &mut self.members {
+            while matches!(member.child.try_wait(), Ok(None)) && began.elapsed() < STOP {
+                std::thread::sleep(ASK);
+            }
+        }
+    }
+}
+
+fn spawn(path: &Path, command: &[String], log: &Path) -> anyhow::Result<Child> {
     Command::new(path)
         .args(command)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        .stderr(std::fs::File::create(log)?)
         .kill_on_drop(true)
         .spawn()
         .with_context(|| format!("cannot start {}", path.display()))

@@ -19,6 +19,15 @@ pub struct Bench {
     pub workload: Workload,
 }
 
+impl Bench {
+    /// From the words after `kijabi bench`.
+    pub(crate) fn parse(words: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, clap::Error> {
+        let command = Self::augment_args(clap::Command::new("bench").no_binary_name(true));
+        let words = words.into_iter().map(|it| it.as_ref().to_owned());
+        clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(words)?)
+    }
+}
+
 /// What all loads share.
 #[derive(Args, Clone, Debug)]
 pub struct Common {

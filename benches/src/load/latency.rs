@@ -15,7 +15,7 @@ const MICROS_MAX: u64 = 120_000_000;
 
 /// Where latencies are recorded.
 #[derive(Debug)]
-pub(super) struct Latencies {
+pub(crate) struct Latencies {
     shards: Vec<Mutex<Histogram<u64>>>,
 }
 
@@ -43,13 +43,13 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let shard = || Mutex::new(Histogram::new_with_max(MICROS_MAX, 3).expect("valid bounds"));
         Self { shards: (0..SHARDS).map(|_| shard()).collect() }
     }
 
     /// Records one latency; those of different `client`s are seldom in each other's way.
-    pub(super) fn record(&self, client: usize, latency: Duration) {
+    pub(crate) fn record(&self, client: usize, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1);
         self.shards[client % SHARDS].lock().saturating_record(micros);
     }
@@ -64,7 +64,7 @@ impl Latencies {
     }
 
     /// The percentiles of all of them.
-    pub(super) fn percentiles(&self) -> Percentiles {
+    pub(crate) fn percentiles(&self) -> Percentiles {
         let all = self.all();
         if all.is_empty() {
             return Percentiles::default();

@@ -8,7 +8,7 @@ pub mod args;
 mod dial;
 mod driver;
 mod lane;
-mod latency;
+pub(crate) mod latency;
 pub(crate) mod limits;
 pub(crate) mod maintenance;
 mod pacer;
@@ -17,7 +17,7 @@ mod progress;
 pub mod report;
 pub(crate) mod server;
 mod session;
-mod unused;
+pub(crate) mod unused;
 mod wire;
 mod workload;
 
@@ -33,17 +33,14 @@ pub use report::Report;
 /// # Errors
 /// If the endpoint cannot be reached, or a request that prepares the load fails.
 pub async fn run(bench: Bench) -> anyhow::Result<()> {
-    let arguments: Vec<_> = std::env::args_os().map(|it| it.to_string_lossy().into()).collect();
-    for flag in unused::flags(&bench.workload, &arguments) {
-        eprintln!("warning: {flag} has no effect on `bench {}`", bench.workload.name());
-    }
+    unused::warn(bench.workload.name(), |flag| unused::applies(&bench.workload, flag));
     if let Workload::Compare(compare) = bench.workload {
-        return crate::compare::run(*compare).await;
+        return crate::interrupt::or_signal(crate::compare::run(*compare)).await;
     }
     if let Workload::Cluster(options) = &bench.workload {
         return crate::cluster::run(options, &bench.common).await;
     }
-    let report = measure(&bench).await?;
+    let report = crate::interrupt::or_signal(measure(&bench)).await?;
     let text = if bench.common.json {
         serde_json::to_string_pretty(&report).context("report as JSON")? + "\n"
     } else {
@@ -57,10 +54,16 @@ pub async fn run(bench: Bench) -> anyhow::Result<()> {
 /// # Errors
 /// As [`run`].
 pub async fn measure(bench: &Bench) -> anyhow::Result<Report> {
+    measure_under(bench, "").await
+}
+
+/// The same with `prefix` in front of the keys of puts, reads, transactions and their watches.
+pub(crate) async fn measure_under(bench: &Bench, prefix: &str) -> anyhow::Result<Report> {
     let common = &bench.common;
     limits::raise(common.conns)?;
     let session = session::Session::new(common)?;
-    let workload = workload::of(&bench.workload, common).context("this is no single load")?;
+    let workload = workload::of(&bench.workload, common, prefix);
+    let workload = workload.context("this is no single load")?;
     let pids = if common.server_pid.is_empty() {
         server::local_pids(&common.endpoints)
     } else {

@@ -17,15 +17,25 @@ pub(crate) struct Probe(Session);
 impl Probe {
     /// Connects to nothing yet.
     pub(crate) fn new(endpoints: Vec<String>) -> anyhow::Result<Self> {
-        use clap::Parser as _;
+        Self::of(&Common { endpoints, ..Bench::parse(["put"])?.common })
+    }
 
-        #[derive(clap::Parser)]
-        struct Line {
-            #[command(flatten)]
-            bench: Bench,
-        }
-        let defaults = Line::try_parse_from(["probe", "put"])?.bench.common;
-        Ok(Self(Session::new(&Common { endpoints, ..defaults })?))
+    /// The same with these endpoints and certificates.
+    pub(crate) fn of(common: &Common) -> anyhow::Result<Self> {
+        Ok(Self(Session::new(common)?))
+    }
+
+    pub(crate) async fn status(&self, member: usize) -> anyhow::Result<pb::StatusResponse> {
+        self.0.call(member, Method::Status, &pb::StatusRequest::default()).await
+    }
+
+    /// Deletes the keys of loads that were made under `prefix`; returns their number.
+    pub(crate) async fn delete_under(&self, member: usize, prefix: &str) -> anyhow::Result<i64> {
+        let (key, range_end) = super::workload::range_under(prefix);
+        let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+        let answer: pb::DeleteRangeResponse =
+            self.0.call(member, Method::DeleteRange, &delete).await?;
+        Ok(answer.deleted)
     }
 
     /// A linearizable read on this member.
@@ -42,8 +52,7 @@ impl Probe {
 
     /// Whether this member leads.
     pub(crate) async fn leads(&self, member: usize) -> anyhow::Result<bool> {
-        let request = pb::StatusRequest::default();
-        let status: pb::StatusResponse = self.0.call(member, Method::Status, &request).await?;
+        let status = self.status(member).await?;
         Ok(status.header.is_some_and(|header| header.member_id == status.leader))
     }
 }

@@ -11,6 +11,9 @@ pub use super::latency::Percentiles;
 pub use super::maintenance::Chore;
 pub use super::server::Usage;
 
+/// The share of its threads' time from which on a load generator counts as the limit.
+pub(crate) const GENERATOR_BUSY: f64 = 0.9;
+
 /// What was measured beside the operations: the events watchers got.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Extra {
@@ -97,6 +100,11 @@ impl Report {
         }
     }
 
+    /// Whether this program, and not the server, set the rate.
+    pub(crate) fn is_generator_bound(&self) -> bool {
+        self.client_busy >= GENERATOR_BUSY
+    }
+
     /// A table for people.
     pub fn table(&self) -> String {
         let mut text = String::new();
@@ -145,6 +153,9 @@ impl Report {
                 self.client_busy * 100.0
             ),
         );
+        if self.is_generator_bound() {
+            row("warning", "the load generator was the limit; try more --threads".into());
+        }
         row("others' CPU", format!("{:.2} cores", self.others_cores));
         if self.errors > 0 {
             let first = self.first_error.as_deref().unwrap_or_default();

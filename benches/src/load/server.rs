@@ -133,12 +133,32 @@ fn machine_cpu_s() -> f64 {
 
 /// User and system time of a process in seconds.
 pub(crate) fn cpu_s(pid: u32) -> f64 {
+    seconds(&stat(pid), 11)
+}
+
+/// The same of this process's children that have ended.
+pub(crate) fn ended_children_cpu_s() -> f64 {
+    seconds(&stat(std::process::id()), 13)
+}
+
+/// The same of all processes of a process group.
+pub(crate) fn group_cpu_s(group: u32) -> f64 {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let stats = entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).map(stat);
+    stats.filter(|it| it.get(2) == Some(&group.into())).map(|it| seconds(&it, 11)).sum()
+}
+
+/// The fields of `/proc/PID/stat` behind the name, which may hold blanks.
+fn stat(pid: u32) -> Vec<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The name, in parentheses, may hold blanks: count from behind it.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let fields: Vec<&str> = after_name.split_whitespace().collect();
-    let ticks = |index: usize| fields.get(index).and_then(|f| f.parse::<f64>().ok()).unwrap_or(0.0);
-    (ticks(11) + ticks(12)) / rustix::param::clock_ticks_per_second() as f64
+    after_name.split_whitespace().map(|it| it.parse().unwrap_or(0)).collect()
+}
+
+/// User time, which is at `first`, and system time.
+fn seconds(stat: &[u64], first: usize) -> f64 {
+    let ticks: u64 = stat.iter().skip(first).take(2).sum();
+    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
 /// A size from `/proc/PID/status` in KiB.
@@ -147,7 +167,7 @@ pub(crate) fn status_kib(pid: u32, name: &str) -> u64 {
 }
 
 /// The number behind `name` in a file of `name value` lines.
-fn field(path: &str, name: &str) -> u64 {
+pub(crate) fn field(path: &str, name: &str) -> u64 {
     let text = fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("0");
     line.split_whitespace().next().and_then(|number| number.parse().ok()).unwrap_or(0)

@@ -1,44 +1,73 @@
-//! The flags of single loads that `compare` and `cluster` take but have no use for.
+//! Warns of the flags that all commands of `bench` take but that one has no use for.
 
 use clap::Args as _;
 
 use super::{Common, Workload};
 
-/// Those among `arguments`, each with its dashes.
-pub(super) fn flags(workload: &Workload, arguments: &[String]) -> Vec<String> {
-    let used: &[&str] = match workload {
-        Workload::Compare(_) => &[],
-        Workload::Cluster(_) => &["warm-up", "server-pid", "json", "quiet"],
-        _ => return Vec::new(),
-    };
+/// Whether the shared flag of this name has an effect on `workload`.
+pub(super) fn applies(workload: &Workload, flag: &str) -> bool {
+    match workload {
+        Workload::Compare(_) => false,
+        Workload::Cluster(options) => {
+            matches!(flag, "warm-up" | "json" | "quiet")
+                || flag == "server-pid" && !options.has_peer()
+        }
+        Workload::LeaseGrant | Workload::LeaseKeepAlive => {
+            !matches!(flag, "key-size" | "val-size" | "keys")
+        }
+        Workload::WatchIdle(_) => {
+            !matches!(flag, "key-size" | "val-size" | "keys" | "clients" | "rate" | "seed")
+        }
+        Workload::Kubernetes(_) => !matches!(flag, "key-size" | "val-size"),
+        _ => true,
+    }
+}
+
+/// Prints a warning for each shared flag on the command line that does not apply.
+pub(crate) fn warn(command: &str, applies: impl Fn(&str) -> bool) {
+    for flag in flags(&arguments(), applies) {
+        eprintln!("warning: --{flag} has no effect on `bench {command}`");
+    }
+}
+
+/// Whether the command line has this flag, even if with its default value.
+pub(crate) fn is_given(flag: &str) -> bool {
+    has(&arguments(), flag)
+}
+
+pub(crate) fn arguments() -> Vec<String> {
+    std::env::args_os().map(|it| it.to_string_lossy().into()).collect()
+}
+
+fn has(arguments: &[String], flag: &str) -> bool {
+    arguments
+        .iter()
+        .any(|it| it.strip_prefix("--").and_then(|it| it.split('=').next()) == Some(flag))
+}
+
+fn flags(arguments: &[String], applies: impl Fn(&str) -> bool) -> Vec<String> {
     let shared = Common::augment_args(clap::Command::new("bench"));
     let names = shared.get_arguments().filter_map(clap::Arg::get_long);
-    let is_given = |flag: &String| arguments.iter().any(|it| it.split('=').next() == Some(flag));
-    names.filter(|it| !used.contains(it)).map(|it| format!("--{it}")).filter(is_given).collect()
+    names.filter(|it| !applies(it) && has(arguments, it)).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::super::Bench;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        bench: Bench,
-    }
 
     #[test]
     fn a_flag_without_effect_is_found_in_any_place_and_with_its_default_value() {
         for (line, unused) in [
-            ("bench --clients=100 compare --duration 10s --keys-max=9", "--clients --duration"),
-            ("bench cluster --json --rate=5 --nodes=5", "--rate"),
-            ("bench put --rate=5", ""),
+            ("--clients=100 compare --duration 10s --keys-max=9", "clients duration"),
+            ("cluster --json --rate=5 --nodes=5 --server-pid=1", "rate"),
+            ("cluster --beside=peers --server-pid=1", "server-pid"),
+            ("lease-grant --val-size=9 --rate=5", "val-size"),
+            ("put --rate=5", ""),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            let workload = Line::parse_from(&words).bench.workload;
-            assert_eq!(super::flags(&workload, &words).join(" "), unused);
+            let workload = Bench::parse(&words).unwrap().workload;
+            let found = super::flags(&words, |flag| super::applies(&workload, flag));
+            assert_eq!(found.join(" "), unused);
         }
     }
 }

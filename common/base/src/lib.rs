@@ -6,6 +6,7 @@
 pub mod backoff;
 pub mod clock;
 pub mod config_text;
+pub mod ip;
 #[cfg(feature = "runtime")]
 pub mod metrics;
 #[cfg(feature = "runtime")]

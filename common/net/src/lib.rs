@@ -3,6 +3,7 @@
 pub mod conversation;
 pub mod gather;
 pub mod http;
+pub mod listen;
 pub mod shares;
 pub mod tls;
 pub mod x509;

@@ -50,11 +50,14 @@ impl<K: Ord> Drop for Slot<K> {
     }
 }
 
-/// The holder that an address counts as: one IPv6 host has a whole /64 to choose from.
+/// The holder that an address counts as: a stranger with IPv6 has a whole /64 to choose from. Private
+/// addresses are those of the cluster's machines and pods, which share theirs.
 pub fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address @ IpAddr::V4(_) => address,
+        IpAddr::V6(address) if !address.is_unique_local() => {
+            Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into()
+        }
+        address => address,
     }
 }
 

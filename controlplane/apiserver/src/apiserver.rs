@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kijabi_common::ip::{Family, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
 
 use crate::admission::{Allocator, Chain};
@@ -24,7 +25,7 @@ use crate::authz::view::{self, Policy};
 use crate::authz::{Authorizer, defaults};
 use crate::bootstrap::Bootstrap;
 use crate::certificates::Certificates;
-use crate::config::{ClusterDefaults, Config};
+use crate::config::{ClusterDefaults, Config, ServiceRanges};
 use crate::configuration::BadConfiguration;
 use crate::connect::Connections;
 use crate::definitions::Definitions;
@@ -100,6 +101,7 @@ pub struct ApiServer {
     pki: Arc<Pki>,
     encryption: Option<Arc<Encryption>>,
     loopback: Loopback,
+    ranges: ServiceRanges,
     local_nodes: LocalNodes,
     bootstrapped: Arc<AtomicBool>,
     shutdown: Shutdown,
@@ -111,22 +113,29 @@ pub struct ApiServer {
 impl ApiServer {
     /// Starts a server. It answers at once; `/readyz` says when it has everything.
     pub async fn start(config: Config) -> Result<Self, StartError> {
+        let range = config.service_cidr;
+        range.nth(1).ok_or(StartError::ServiceRange(range))?;
+        Self::start_with(config, range.into()).await
+    }
+
+    /// The same with ranges of any family in place of `config.service_cidr`.
+    pub async fn start_with(mut config: Config, ranges: ServiceRanges) -> Result<Self, StartError> {
+        let service_address = ranges.api_address();
+        fit_to_families(&mut config, ranges);
         let listen = |source| StartError::Listen { address: config.listen, source };
         let listener = server::bind(config.listen).await.map_err(listen)?;
         let local_addr = listener.local_addr().map_err(listen)?;
         // The first write needs the schemas; another core reads them meanwhile.
         drop(tasks::blocking(kijabi_meta::schema::types));
-        let service_address =
-            config.service_cidr.nth(1).ok_or(StartError::ServiceRange(config.service_cidr))?;
         let pki = Arc::new(Pki::ensure(
             &config.pki_dir,
-            &pki_options(&config, local_addr.port(), IpAddr::V4(service_address)),
+            &pki_options(&config, local_addr.port(), service_address),
         )?);
         let certificates = Certificates::read(&config, &pki)?;
         let headers = &config.authentication.request_headers;
         let tls = ServerTls::new(&certificates, &config.tls, headers)?;
         let shutdown = Shutdown::new();
-        let backend = Backend::new(&config, &pki, &certificates, &shutdown)?;
+        let backend = Backend::new((&config, ranges), &pki, &certificates, &shutdown)?;
         let recording = record_history(&config, &backend.registry, &pki, &shutdown)?;
         let has_history = recording.is_some();
         let encryption = backend.registry.client().encryption();
@@ -137,8 +146,8 @@ impl ApiServer {
             store: backend.registry.client().clone(),
             address: config.advertised(),
             port: local_addr.port(),
-            service_address: IpAddr::V4(service_address),
-            dns_address: config.service_cidr.dns_address(),
+            service_address,
+            dns_address: None,
             hostname: config.hostname.clone(),
             defaults: config.cluster_defaults,
             done: bootstrapped.clone(),
@@ -150,7 +159,7 @@ impl ApiServer {
         owner.spawn("definitions", &shutdown, move |stop| definitions.afresh().run(stop));
         backend.aggregation.run_with(&loopback, published(&config, certificates), &shutdown);
         backend.start_controllers(&loopback, &shutdown);
-        let start = move |stop| bootstrap.clone().run_with(has_history, stop);
+        let start = move |stop| bootstrap.clone().run_with(has_history, ranges.dns_address(), stop);
         let bootstrapping = owner.spawn("bootstrap", &shutdown, start);
         let serving = server::spawn((listener, local_addr), tls, filters, owner, &shutdown);
         let ended = Shutdown::new();
@@ -171,6 +180,7 @@ impl ApiServer {
             pki,
             encryption,
             loopback,
+            ranges,
             local_nodes: backend.local_nodes,
             bootstrapped,
             shutdown,
@@ -183,6 +193,11 @@ impl ApiServer {
     /// Where it listens.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
+    }
+
+    /// Its own ranges of Services.
+    pub fn service_ranges(&self) -> ServiceRanges {
+        self.ranges
     }
 
     /// Its certificates and keys, for kubeconfigs.
@@ -244,7 +259,7 @@ struct Backend {
 
 impl Backend {
     fn new(
-        config: &Config,
+        (config, own): (&Config, ServiceRanges),
         pki: &Pki,
         certificates: &Certificates,
         shutdown: &Shutdown,
@@ -261,7 +276,7 @@ impl Backend {
         for (group, plural, view) in flows.views() {
             registry.keep(group, plural, view);
         }
-        let ranges = Ranges::new(config.service_cidr);
+        let ranges = Ranges::of(own);
         let (group, plural, view) = ranges.view();
         registry.keep(group, plural, view);
         let remotes = Remotes::new(certificates.proxy_client.clone());
@@ -273,7 +288,8 @@ impl Backend {
         let services = Services::new(registry.client().clone(), ranges.clone(), config.node_ports);
         let pools: Vec<Arc<dyn Allocator>> = vec![Arc::new(services.clone())];
         let admission = Chain::standard(&config.admission, &objects, &authorizer, &policies, pools)
-            .map_err(StartError::AdmissionPlugin)?;
+            .map_err(StartError::AdmissionPlugin)?
+            .with_families(own.all().families());
         let issuers = config.issuers();
         let issuer = Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys);
         let tokens = Tokens::new(keys, issuers, objects.clone());
@@ -476,6 +492,19 @@ async fn repair_when_filled(registry: Arc<Registry>, repair: Repair, shutdown: S
         }
     }
     repair.run(shutdown).await;
+}
+
+/// With IPv6 in use, a server listens on both families. Pods reach it in the primary one.
+fn fit_to_families(config: &mut Config, ranges: ServiceRanges) {
+    let advertises_ipv6 = config.advertise_address.is_some_and(|it| it.is_ipv6());
+    let is_ipv6_first = ranges.api_address().family() == Family::V6;
+    let is_chosen = config.advertise_address.is_some_and(|it| !it.is_unspecified());
+    let is_on_all = config.listen.ip().is_unspecified();
+    if is_on_all && !is_chosen && is_ipv6_first {
+        config.advertise_address = crate::config::machine_ipv6_address();
+    }
+    config.listen =
+        kijabi_net::listen::widened(config.listen, advertises_ipv6 || ranges.all().has(Family::V6));
 }
 
 fn pki_options(config: &Config, port: u16, service_address: IpAddr) -> PkiOptions {

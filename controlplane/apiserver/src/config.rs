@@ -5,10 +5,11 @@
 //! `kubernetes` and certificates tell others.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
 use kijabi_meta::kind::Kind;
 
 use crate::admission::AdmissionConfig;
@@ -49,7 +50,7 @@ pub struct Config {
     pub etcd_tls: StoreTls,
     /// The folder of certificates and keys; created at the first start.
     pub pki_dir: PathBuf,
-    /// The addresses of services.
+    /// The addresses of services, unless the server is started with [`ServiceRanges`].
     pub service_cidr: Ipv4Cidr,
     /// The ports of services of type NodePort: first and last.
     pub node_ports: (u16, u16),
@@ -205,6 +206,70 @@ fn local_addresses(routes: &str) -> impl Iterator<Item = Ipv4Addr> {
         let is_local = what.trim_start().starts_with("/32 host LOCAL");
         is_local.then(|| address.trim_start().strip_prefix("|-- ")?.parse().ok()).flatten()
     })
+}
+
+/// The machine's IPv6 address on the interface of its default route, else its first global one.
+pub(crate) fn machine_ipv6_address() -> Option<IpAddr> {
+    let routed = || {
+        let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
+        socket.connect((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9))?;
+        socket.local_addr()
+    };
+    let listed = || {
+        let all = std::fs::read_to_string("/proc/net/if_inet6").ok()?;
+        all.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [hex, _, _, "00", ..] => Some(Family::V6.address(u128::from_str_radix(hex, 16).ok()?)),
+            _ => None,
+        })
+    };
+    routed().ok().map(|it| it.ip()).filter(|it| !ip::is_link_local(*it)).or_else(listed)
+}
+
+/// The range of Services' addresses, or one of each family. It is written `A` or `A,B`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServiceRanges(Dual<IpNet>);
+
+impl ServiceRanges {
+    /// The ranges, the primary one first.
+    pub fn all(self) -> Dual<IpNet> {
+        self.0
+    }
+
+    /// The address of the Service `kubernetes`.
+    pub fn api_address(self) -> IpAddr {
+        let range = self.0.first();
+        range.family().address(ip::number(range.network()) + 1)
+    }
+
+    /// The address of the cluster's DNS, which is kubeadm's, if there is room for it.
+    pub fn dns_address(self) -> Option<IpAddr> {
+        ip::nth(self.0.first(), 10)
+    }
+
+    /// Whether a range gives addresses. With fewer than 4 it cannot hold the Service `kubernetes`.
+    pub(crate) fn check(range: IpNet) -> Result<(), String> {
+        let (longest, shortest) = (range.family().bits() - 2, range.family().pick(8, 64));
+        match range.prefix_len() {
+            it if it < shortest => Err(format!("{range} is too large: at most a /{shortest}")),
+            it if it > longest => Err(format!("{range} is too small: at least a /{longest}")),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl From<Ipv4Cidr> for ServiceRanges {
+    fn from(range: Ipv4Cidr) -> Self {
+        Self(IpNet::new_assert(range.address.into(), range.prefix.min(32)).into())
+    }
+}
+
+impl std::str::FromStr for ServiceRanges {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let ranges: Dual<IpNet> = text.parse()?;
+        ranges.iter().try_for_each(Self::check).map(|()| Self(ranges))
+    }
 }
 
 /// A range of IPv4 addresses, such as `10.96.0.0/16`.

@@ -60,7 +60,7 @@ pub mod version;
 pub mod zpages;
 
 pub use apiserver::{ApiServer, StartError};
-pub use config::{ClusterDefaults, Config, Ipv4Cidr};
+pub use config::{ClusterDefaults, Config, Ipv4Cidr, ServiceRanges};
 pub use kijabi_pki as pki;
 pub use outbound::dial::Dialer;
 pub use pki::{Pki, PkiOptions};

@@ -56,7 +56,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Listens at `address`.
 pub(crate) async fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     raise_open_files();
-    TcpListener::bind(address).await
+    kijabi_net::listen::tcp(address).await
 }
 
 /// A connection is an open file, and the soft limit of many systems is 1024.
@@ -90,6 +90,7 @@ pub(crate) async fn run(
         };
         match accepted {
             Ok((stream, peer)) => {
+                let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 let host = shares::host(peer.ip());
                 let Some(place) = room.take(host) else {
                     if warned.replace(host) != Some(host) {

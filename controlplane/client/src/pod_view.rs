@@ -91,6 +91,9 @@ pub struct Status {
     pub reason: Option<String>,
     #[serde(rename = "podIP")]
     pub pod_ip: Option<String>,
+    /// Of `podIPs`, whose first one is `podIP`.
+    #[serde(rename = "podIPs", default, deserialize_with = "second_address")]
+    pub second_ip: Option<Box<str>>,
     pub start_time: Option<Time>,
     pub conditions: Option<Vec<PodCondition>>,
     pub container_statuses: Option<Vec<ContainerStatus>>,
@@ -113,6 +116,16 @@ pub struct ContainerStatus {
 #[allow(missing_docs, reason = "the API's fields")]
 pub struct ContainerState {
     pub terminated: Option<Box<ContainerStateTerminated>>,
+}
+
+fn second_address<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Box<str>>, D::Error> {
+    #[derive(Deserialize)]
+    struct Address {
+        #[serde(default)]
+        ip: Box<str>,
+    }
+    let all = Option::<Vec<Address>>::deserialize(list)?;
+    Ok(all.into_iter().flatten().nth(1).map(|it| it.ip))
 }
 
 impl PodView {

@@ -90,7 +90,8 @@ pub struct Options {
     pub anonymous_client: Option<kube::Client>,
     /// The cluster's CA certificate, given to every namespace as `kube-root-ca.crt`.
     pub root_ca_pem: String,
-    /// The range pods' addresses come from, such as `172.16.0.0/16`; each node gets a /24 of it.
+    /// The range pods' addresses come from, such as `172.16.0.0/16`; each node gets a /24 of it, or
+    /// a /64 of an IPv6 range. One of each family may be given, as `A,B`.
     pub cluster_cidr: String,
     /// What signs approved certificate requests; without it others must.
     pub cluster_signing: Option<ClusterSigning>,
@@ -117,7 +118,7 @@ pub enum Error {
     NoIdentity,
     /// The range for pods is not one.
     #[error(
-        "invalid cluster CIDR {0:?}: want an IPv4 range of /24 or larger, such as 172.16.0.0/16"
+        "invalid cluster CIDR {0:?}: want an IPv4 range of /24 or larger, an IPv6 range of /64 or larger, or one of each"
     )]
     ClusterCidr(String),
     /// Certificates cannot be signed.

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kijabi_client::pod_view::{Container, PodView};
 use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
+use kijabi_common::ip::{Dual, Family};
 
 use crate::pods::{is_over, is_ready, node_of};
 
@@ -48,10 +49,26 @@ pub(crate) fn ports_of(service: &Service) -> &[ServicePort] {
     service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default()
 }
 
-/// The pod's IPv4 address, if it has one and is not over.
-pub(crate) fn address_of(pod: &PodView) -> Option<&str> {
-    let address = pod.status.as_ref()?.pod_ip.as_deref().filter(|address| !address.is_empty())?;
-    (!is_over(pod)).then_some(address)
+/// The Service's families, the primary one first.
+pub(crate) fn families_of(service: &Service) -> Dual<Family> {
+    let named = service.spec.iter().flat_map(|it| it.ip_families.iter().flatten());
+    // It may have been stored before there were families.
+    let by_address = || service.spec.as_ref()?.cluster_ip.as_deref().map(Family::of_text);
+    Dual::among(named.filter_map(|it| Family::named(it)))
+        .unwrap_or_else(|| by_address().unwrap_or_default().into())
+}
+
+/// The pod's address of this family, if it has one and is not over.
+pub(crate) fn address_of(pod: &PodView, family: Family) -> Option<&str> {
+    let mut all = addresses(pod).into_iter().flatten();
+    all.find(|it| !it.is_empty() && Family::of_text(it) == family).filter(|_| !is_over(pod))
+}
+
+fn addresses(pod: &PodView) -> [Option<&str>; 2] {
+    pod.status
+        .as_ref()
+        .map(|it| [it.pod_ip.as_deref(), it.second_ip.as_deref()])
+        .unwrap_or_default()
 }
 
 /// The name the pod is known by below the Service's own, if it asked for one.
@@ -145,11 +162,12 @@ pub(crate) fn wake_on_pods(
 }
 
 /// All of a pod that endpoints show; a change of anything else wakes nobody.
-type Shown<'a> = (Option<&'a str>, bool, bool, bool, &'a str, Option<&'a BTreeMap<String, String>>);
+type Shown<'a> =
+    ([Option<&'a str>; 2], bool, bool, bool, &'a str, Option<&'a BTreeMap<String, String>>);
 
 fn shown(pod: &PodView) -> Shown<'_> {
     (
-        pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()),
+        addresses(pod),
         is_over(pod),
         is_ready(pod),
         pod.metadata.deletion_timestamp.is_some(),

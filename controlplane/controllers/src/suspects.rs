@@ -46,7 +46,7 @@ pub(crate) fn discount(service: &Service, pods: &mut [Arc<PodView>], nodes: &Cac
     let serves = |pod: &&Arc<PodView>| {
         is_ready(pod)
             && pod.metadata.deletion_timestamp.is_none()
-            && service::address_of(pod).is_some()
+            && service::address_of(pod, service::families_of(service).first()).is_some()
             && !is_suspect(pod)
     };
     let has_other =

@@ -103,7 +103,8 @@ impl Backends {
             });
             let no_port = || Failure::NoPort(target.service.clone(), target.port.clone());
             if spec.type_.as_deref() != Some("ExternalName") {
-                return self.pods(&target, port.ok_or_else(no_port)?);
+                let second = spec.ip_families.as_ref().and_then(|it| it.get(1));
+                return self.pods(&target, port.ok_or_else(no_port)?, second);
             }
             let number = external_port(&target.port, port).ok_or_else(no_port)?;
             let name = spec.external_name.as_deref().unwrap_or_default();
@@ -118,10 +119,21 @@ impl Backends {
         Err(Failure::Loop)
     }
 
-    fn pods(&self, target: &Target, port: &ServicePort) -> Result<Endpoints, Failure> {
+    /// A pod is asked at one address, so the Service's `second` family counts only if it is alone.
+    fn pods(
+        &self,
+        target: &Target,
+        port: &ServicePort,
+        second: Option<&String>,
+    ) -> Result<Endpoints, Failure> {
         let name = port.name.as_deref().unwrap_or_default();
         let (mut addresses, mut has_any) = (Vec::new(), false);
-        for slice in self.slices.indexed(BY_SERVICE, &target.service.to_string()) {
+        let mut slices = self.slices.indexed(BY_SERVICE, &target.service.to_string());
+        let is_first = |slice: &Arc<EndpointSlice>| Some(&slice.address_type) != second;
+        if slices.iter().any(|it| is_first(it) && it.endpoints.iter().flatten().next().is_some()) {
+            slices.retain(is_first);
+        }
+        for slice in slices {
             let mut ports = slice.ports.iter().flatten();
             let port = ports.find(|it| it.name.as_deref().unwrap_or_default() == name);
             let Some(number) = port.and_then(|it| u16::try_from(it.port?).ok()) else { continue };

@@ -57,7 +57,7 @@ impl Server {
 
     /// Listens at a port of all addresses, IPv4 and IPv6.
     pub(crate) async fn listen(port: u16) -> std::io::Result<TcpListener> {
-        match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
+        match kijabi_net::listen::tcp((Ipv6Addr::UNSPECIFIED, port).into()).await {
             // Without IPv6.
             Err(error) if error.kind() != std::io::ErrorKind::AddrInUse => {
                 TcpListener::bind(("0.0.0.0", port)).await

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use crate::field::FieldError;
-use crate::kind::Kind;
+use crate::kind::{Kind, Strategy};
 use crate::{name, objectmeta};
 
 /// The kinds whose updates check `generateName` as a creation does.
@@ -57,7 +57,17 @@ impl Kind {
 
     /// What is wrong with an update of the main resource, `metadata` apart.
     pub fn update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        self.ratcheted(object, old, |object, old| self.rules().validate_update(object, old))
+        self.update_errors_by(self.rules(), object, old)
+    }
+
+    /// The same by rules that depend on the cluster.
+    pub fn update_errors_by(
+        &self,
+        rules: &dyn Strategy,
+        object: &Value,
+        old: &Value,
+    ) -> Vec<FieldError> {
+        self.ratcheted(object, old, |object, old| rules.validate_update(object, old))
     }
 
     /// What is wrong with an update through `/status`.

@@ -1,10 +1,11 @@
 //! Flags of the commands that make, join and take out machines: kubeadm's where it has them.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kijabi_common::ip::Dual;
 
 use super::DataDir;
 use crate::machine::ingress::IngressPorts;
@@ -32,10 +33,10 @@ pub(crate) struct Machine {
     /// This node's name; the host name if not given.
     #[arg(long)]
     pub(crate) node_name: Option<String>,
-    /// This machine's address for the others. Default: for init that of the default route, for join
-    /// the one that reaches the server.
+    /// This machine's address for the others, or one of each IP family as A,B. Default: for init that
+    /// of the default route, for join the one that reaches the server.
     #[arg(long, visible_alias = "node-ip", value_name = "ADDRESS")]
-    pub(crate) apiserver_advertise_address: Option<IpAddr>,
+    pub(crate) apiserver_advertise_address: Option<Dual<IpAddr>>,
     /// A label for the Node; may be repeated.
     #[arg(long, alias = "node-labels", value_delimiter = ',', value_name = "KEY=VALUE", value_parser = node_flags::label)]
     pub(crate) node_label: Vec<(String, String)>,
@@ -120,18 +121,18 @@ pub(crate) struct Init {
     /// A free address in the control plane's subnet. One of its machines answers for it at a time;
     /// it goes into the certificates and admin.conf.
     #[arg(long, value_name = "ADDRESS")]
-    pub(crate) floating_address: Option<Ipv4Addr>,
+    pub(crate) floating_address: Option<IpAddr>,
     /// The token that other machines join with; a random one if not given.
     #[arg(long)]
     pub(crate) token: Option<String>,
     /// Lifetime of the token, such as 24h; 0 means no expiry.
     #[arg(long, default_value = "24h0m0s")]
     pub(crate) token_ttl: String,
-    /// Range of all pods' addresses; 172.16.0.0/16 if not given.
-    #[arg(long, value_parser = super::ipv4_range)]
+    /// Range of all pods' addresses, or one of each IP family as A,B; 172.16.0.0/16 if not given.
+    #[arg(long, value_parser = super::ranges)]
     pub(crate) pod_network_cidr: Option<String>,
-    /// Range of services' addresses; 10.96.0.0/16 if not given.
-    #[arg(long, value_parser = super::ipv4_range)]
+    /// Range of services' addresses, or one of each IP family as A,B; 10.96.0.0/16 if not given.
+    #[arg(long, value_parser = super::ranges)]
     pub(crate) service_cidr: Option<String>,
     /// The cluster's DNS domain; cluster.local if not given.
     #[arg(long)]

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use k8s_openapi::jiff::SignedDuration;
+use kijabi_common::ip::{Dual, IpNet};
 
 use self::serving::ServingFlags;
 use crate::machine::ingress::IngressPorts;
@@ -130,7 +131,10 @@ pub(crate) enum Command {
     /// Run a throwaway cluster for tests: without root, on a free port, removed when it ends.
     TestCluster(testing::TestCluster),
     /// Benchmark an etcd endpoint or a Kubernetes cluster.
-    Bench(Box<kijabi_benches::load::Bench>),
+    Bench(Box<kijabi_benches::Line>),
+    /// Run an agent's DNS server alone and print its port; `bench suite` runs this.
+    #[command(hide = true)]
+    BenchDns(BenchDns),
     /// Back up a cluster; save, inspect and restore snapshots of a store.
     #[command(subcommand)]
     Backup(backup::Backup),
@@ -180,7 +184,7 @@ pub(crate) struct ApiFlags {
     /// that is unspecified or loopback, the address of the default route's interface.
     #[arg(long)]
     pub(crate) advertise_address: Option<IpAddr>,
-    /// Range of services' addresses.
+    /// Range of services' addresses, or one of each IP family as A,B.
     #[arg(long, default_value = "10.96.0.0/16")]
     pub(crate) service_cluster_ip_range: String,
     /// Answer unauthenticated requests as system:anonymous (403) instead of 401.
@@ -192,16 +196,18 @@ pub(crate) struct ApiFlags {
 }
 
 impl ApiFlags {
-    /// The API server's settings that these flags name; the others have their defaults.
+    pub(crate) fn service_ranges(&self) -> anyhow::Result<kijabi_apiserver::ServiceRanges> {
+        let ranges = self.service_cluster_ip_range.parse();
+        ranges.map_err(|why: String| anyhow::anyhow!("--service-cluster-ip-range: {why}"))
+    }
+
+    /// The API server's settings that these flags name, but for its ranges; the others have their
+    /// defaults.
     pub(crate) fn config(&self) -> anyhow::Result<kijabi_apiserver::Config> {
-        let service_cidr = self
-            .service_cluster_ip_range
-            .parse()
-            .map_err(|why: String| anyhow::anyhow!("--service-cluster-ip-range: {why}"))?;
+        self.service_ranges()?;
         Ok(self.security.apply(kijabi_apiserver::Config {
             listen: (self.bind_address, self.secure_port).into(),
             advertise_address: self.advertise_address,
-            service_cidr,
             anonymous_auth: self.anonymous_auth,
             hostname: crate::process::component::host_name(),
             ..kijabi_apiserver::Config::default()
@@ -224,8 +230,8 @@ pub(crate) struct Up {
     /// Another URL to serve the store on, without TLS, such as http://127.0.0.1:2379.
     #[arg(long)]
     pub(crate) listen_client_urls: Vec<String>,
-    /// Range of all pods' addresses.
-    #[arg(long, default_value = "172.16.0.0/16", value_parser = ipv4_range)]
+    /// Range of all pods' addresses, or one of each IP family as A,B.
+    #[arg(long, default_value = "172.16.0.0/16", value_parser = ranges)]
     pub(crate) cluster_cidr: String,
     #[command(flatten)]
     pub(crate) network: crate::cli::network_flags::NetworkFlags,
@@ -332,6 +338,13 @@ pub(crate) struct Scheduler {
 }
 
 #[derive(Args, Debug)]
+pub(crate) struct BenchDns {
+    /// Kubeconfig for the API server.
+    #[arg(long)]
+    pub(crate) kubeconfig: PathBuf,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct Ingress {
     /// Kubeconfig for the API server.
     #[arg(long)]
@@ -356,8 +369,8 @@ pub(crate) struct ControllerManager {
     /// The cluster's CA certificate, published in each namespace; the kubeconfig's if not given.
     #[arg(long)]
     pub(crate) root_ca_file: Option<PathBuf>,
-    /// Range of all pods' addresses; each node gets a part.
-    #[arg(long, default_value = "172.16.0.0/16", value_parser = ipv4_range)]
+    /// Range of all pods' addresses, or one of each IP family as A,B; each node gets a part.
+    #[arg(long, default_value = "172.16.0.0/16", value_parser = ranges)]
     pub(crate) cluster_cidr: String,
     /// CA certificate that signs approved certificate requests; none are signed without it.
     #[arg(long, requires = "cluster_signing_key_file")]
@@ -389,14 +402,14 @@ pub(crate) struct Agent {
     /// This node's name; the host name if not given.
     #[arg(long)]
     pub(crate) node_name: Option<String>,
-    /// The node's address to report.
+    /// The node's address to report, or one of each IP family as A,B.
     #[arg(long)]
-    pub(crate) node_ip: Option<IpAddr>,
+    pub(crate) node_ip: Option<Dual<IpAddr>>,
     /// The node's range of pod addresses; from its Node object if not given.
-    #[arg(long)]
+    #[arg(long, value_parser = ranges)]
     pub(crate) pod_cidr: Option<String>,
-    /// Range of all pods' addresses: traffic from pods to elsewhere leaves as the node's.
-    #[arg(long, default_value = "172.16.0.0/16", value_parser = ipv4_range)]
+    /// Range of all pods' addresses, or one of each IP family as A,B: traffic from pods to elsewhere leaves as the node's.
+    #[arg(long, default_value = "172.16.0.0/16", value_parser = ranges)]
     pub(crate) cluster_cidr: String,
     /// Service address of the cluster's DNS, for pods. The agent answers there itself, unless the service
     /// has endpoints.
@@ -447,9 +460,9 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     kijabi_common::duration::parse(text).or_else(|error| released().ok_or(error.to_string()))
 }
 
-/// An IPv4 range in CIDR notation, checked before any role starts.
-pub(crate) fn ipv4_range(text: &str) -> Result<String, String> {
-    kijabi_network::cidr::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+/// A range in CIDR notation, or one of each family, checked before any role starts.
+pub(crate) fn ranges(text: &str) -> Result<String, String> {
+    text.parse::<Dual<IpNet>>().map(|_| text.replace(' ', ""))
 }
 
 #[cfg(test)]

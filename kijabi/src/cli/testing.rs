@@ -25,6 +25,14 @@ pub(crate) struct TestCluster {
     /// Simulated nodes, with `--controllers all`.
     #[arg(long, default_value_t = NODES, value_parser = clap::value_parser!(u32).range(1..=4_096))]
     pub(crate) nodes: u32,
+    /// Range of services' addresses, or one of each IP family as A,B. Simulated nodes and their pods
+    /// get addresses of the same families.
+    #[arg(long, alias = "service-cluster-ip-range", default_value = super::machine::SERVICE_CIDR)]
+    pub(crate) service_cidr: kijabi_apiserver::ServiceRanges,
+    /// Range of all pods' addresses, or one of each IP family as A,B, of which each Node gets a part;
+    /// 172.16.0.0/12 and fd00:16::/48 if not given.
+    #[arg(long, alias = "cluster-cidr", value_parser = super::ranges)]
+    pub(crate) pod_network_cidr: Option<String>,
     /// Keep the store in /dev/shm instead of the temporary directory, so that no write waits for a disk.
     #[arg(long)]
     pub(crate) in_memory: bool,

@@ -17,6 +17,8 @@ use kube::{Api, Client};
 use ring::digest;
 use serde_json::Value;
 
+use crate::machine::settings::Cluster;
+
 pub(crate) const CA_MAP: &str = "kijabi-ca";
 pub(crate) const CA_KEY: &str = "ca.crt";
 /// The annotation in which a worker reports the [`fingerprint`] of the bundle that it runs with.
@@ -66,6 +68,24 @@ pub(crate) async fn update_address(
         }))
     };
     edit(client, ("kube-public", "cluster-info", "kubeconfig"), change).await?;
+    edit(client, ("kube-system", "kubeadm-config", "ClusterConfiguration"), change).await
+}
+
+/// Tells those who join of a second family that these settings have gained.
+pub(crate) async fn add_second_ranges(client: &Client, cluster: &Cluster) -> anyhow::Result<()> {
+    let change = |text: &str| {
+        let before: Value = serde_saphyr::from_str(text).ok()?;
+        let mut config = before.clone();
+        for (key, own) in
+            [("podSubnet", &cluster.pod_network_cidr), ("serviceSubnet", &cluster.service_cidr)]
+        {
+            let told = config.get_mut("networking")?.get_mut(key)?;
+            if own.split_once(',').is_some_and(|(first, _)| *told == first.trim()) {
+                *told = own.replace(' ', "").into();
+            }
+        }
+        serde_saphyr::to_string(&config).ok().filter(|_| config != before)
+    };
     edit(client, ("kube-system", "kubeadm-config", "ClusterConfiguration"), change).await
 }
 

@@ -4,7 +4,7 @@
 //! `kubeadm-certs`. The third one is for kubelets alone, which `kubeadm join` starts with it.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -12,7 +12,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kijabi_apiserver::Ipv4Cidr;
 use kijabi_common::clock;
 use kijabi_credentials::BootstrapToken;
 use kube::api::{Patch, PatchParams};
@@ -35,7 +34,6 @@ const ISSUER: &str = "service-account-issuer";
 const FLOATING_ADDRESS: &str = "floatingAddress";
 /// Where the cluster's DNS stands among the addresses of services.
 const BACKEND: &str = "podNetworkBackend";
-const DNS_ADDRESS: u32 = 10;
 /// How long uploaded keys stay in the cluster, as with kubeadm.
 const UPLOAD_SECONDS: u64 = 2 * 3_600;
 
@@ -197,11 +195,10 @@ fn configuration(cluster: &Cluster, server: String) -> ClusterConfiguration {
 
 /// How a kubelet of this cluster is set up: what `kubeadm init` writes.
 fn kubelet(cluster: &Cluster) -> anyhow::Result<Value> {
-    let services: Ipv4Cidr = cluster
-        .service_cidr
-        .parse()
-        .map_err(|why: String| anyhow::anyhow!("service-cidr: {why}"))?;
-    let dns = services.nth(DNS_ADDRESS).context("the range of services is too small for DNS")?;
+    let dns = cluster
+        .service_ranges()?
+        .dns_address()
+        .context("the range of services is too small for DNS")?;
     Ok(json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -228,8 +225,7 @@ pub(crate) async fn cluster(client: &Client) -> anyhow::Result<Cluster> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let config = maps.get("kubeadm-config").await.context("cannot read kubeadm-config")?;
     let mut data = config.data.unwrap_or_default();
-    let floating =
-        data.get(FLOATING_ADDRESS).map(|address| address.parse::<Ipv4Addr>()).transpose();
+    let floating = data.get(FLOATING_ADDRESS).map(|address| address.parse::<IpAddr>()).transpose();
     let floating_address = floating.context("in floatingAddress of kubeadm-config")?;
     let text = data.remove("ClusterConfiguration");
     let text = text.context("kubeadm-config has no ClusterConfiguration")?;

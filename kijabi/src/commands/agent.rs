@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_agent::{Config, ServerConfig, hollow};
+use kijabi_common::ip::{Dual, IpNet};
 use kijabi_common::metrics::Component;
 use kijabi_common::tasks::Shutdown;
 
@@ -24,7 +25,8 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
             let effect = "NoSchedule".to_owned();
             config.taints.push(Taint { key, value: Some(value), effect, time_added: None });
         }
-        return alone("hollow-nodes", config, hollow::run, shutdown).await;
+        let pods: Dual<IpNet> = args.cluster_cidr.parse().map_err(anyhow::Error::msg)?;
+        return alone("hollow-nodes", (config, pods.families()), hollow::run_in, shutdown).await;
     }
     let node_name = args.node_name.unwrap_or_else(component::host_name);
     let mut config = Config::new(node_name, client, args.data_dir);
@@ -37,7 +39,8 @@ pub(crate) async fn agent(args: cli::Agent, shutdown: Shutdown) -> anyhow::Resul
     config.settings_file = args.config;
     config.pod_cidr = args.pod_cidr;
     config.cluster_cidr = Some(args.cluster_cidr);
-    config.node_ip = args.node_ip;
+    config.node_ip = args.node_ip.map(Dual::first);
+    add_ons.second_node_ip = args.node_ip.and_then(Dual::second);
     config.cluster_dns = args.cluster_dns;
     config.cluster_domain = args.cluster_domain;
     config.labels = labels(&args.node_labels).context("--node-labels")?;

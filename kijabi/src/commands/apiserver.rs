@@ -14,7 +14,7 @@ use crate::{cli, testing};
 
 /// Runs an API server until `shutdown`.
 pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Result<()> {
-    let mut config = args.config()?;
+    let (mut config, ranges) = (args.config()?, args.api.service_ranges()?);
     let (has_own_clients, controllers) =
         (config.tls.has_own_clients, args.standalone.test_controllers);
     // kube-apiserver has no CA: the server's own keys are on disk for the start only.
@@ -22,11 +22,11 @@ pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Res
     let temporary = temporary.context("cannot create a temporary directory")?;
     if let Some(temporary) = &temporary {
         if config.tls.serving.is_none() {
-            config.tls.serving = Some(serving_pair(&config, temporary.path())?);
+            config.tls.serving = Some(serving_pair(&config, ranges, temporary.path())?);
         }
         config.pki_dir = temporary.path().join("own");
     }
-    let server = ApiServer::start(config).await?;
+    let server = ApiServer::start_with(config, ranges).await?;
     tracing::info!(address = %server.local_addr(), "the API server serves");
     let mut kubeconfig = String::new();
     if has_own_clients || args.admin_kubeconfig.is_some() {
@@ -45,7 +45,7 @@ pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Res
             shutdown.wait().await;
             return Ok(());
         }
-        let (wanted, ready) = ((controllers, NODES), Shutdown::new());
+        let (wanted, ready) = ((controllers, NODES, None), Shutdown::new());
         testing::run(wanted, &kubeconfig, &server, &ready, &shutdown).await
     };
     let ended = tokio::select! {
@@ -58,19 +58,22 @@ pub(super) async fn run(args: cli::Apiserver, shutdown: Shutdown) -> anyhow::Res
 
 /// `apiserver.crt` and `apiserver.key` in `--cert-dir`. If neither is there, they are made, with the CA
 /// that signed the certificate appended to it.
-fn serving_pair(config: &Config, scratch: &Path) -> anyhow::Result<PairFiles> {
+fn serving_pair(
+    config: &Config,
+    ranges: kijabi_apiserver::ServiceRanges,
+    scratch: &Path,
+) -> anyhow::Result<PairFiles> {
     let dir = &config.pki_dir;
     let (cert, key) = (dir.join("apiserver.crt"), dir.join("apiserver.key"));
     if cert.exists() || key.exists() {
         return Ok((cert, key));
     }
-    let defaults = PkiOptions::default();
     let options = PkiOptions {
         advertise_address: config.advertised(),
         client_address: config.client_address(),
-        service_address: config.service_cidr.nth(1).map_or(defaults.service_address, Into::into),
+        service_address: ranges.api_address(),
         hostname: config.hostname.clone(),
-        ..defaults
+        ..PkiOptions::default()
     };
     let pki = Pki::ensure(&scratch.join("serving"), &options)?;
     std::fs::create_dir_all(dir)

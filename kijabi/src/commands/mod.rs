@@ -75,7 +75,8 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Export(args) => backup::export(args),
         Command::Image(args) => component::run(|_| crate::image::run(args)),
         Command::DemoImage(args) => component::run(|_| demo_image(args)),
-        Command::Bench(args) => component::run(|_| kijabi_benches::load::run(*args)),
+        Command::Bench(args) => component::run(|_| args.run()),
+        Command::BenchDns(args) => component::run(|shutdown| bench_dns(args, shutdown)),
         Command::Store
         | Command::Kubeconfig(_)
         | Command::Inspect(_)
@@ -133,6 +134,23 @@ async fn ingress(
     let ports = (args.ports.0, args.ports.1);
     let options = kijabi_ingress::Options { client, address: args.address, ports };
     alone(clients::INGRESS, options, kijabi_ingress::run, shutdown).await
+}
+
+async fn bench_dns(
+    args: cli::BenchDns,
+    shutdown: kijabi_common::tasks::Shutdown,
+) -> anyhow::Result<()> {
+    use kijabi_common::ip::Family;
+
+    let client = component::client_of_file(&args.kubeconfig, None).await?;
+    let directory = kijabi_network::services::Directory::new();
+    directory.follow(&client, &shutdown);
+    let id = format!("{:08x}", std::process::id());
+    let sockets = kijabi_network::dns::Sockets::open_in(Family::V4, &id, None)?;
+    process::say(format_args!("port {}", sockets.port));
+    sockets.serve_at(Family::V4.localhost(), client, "cluster.local", directory, &shutdown);
+    shutdown.wait().await;
+    Ok(())
 }
 
 async fn controllers(

@@ -3,12 +3,12 @@
 //! A machine that loses its address moves to one that has newly appeared on the same device. A worker
 //! that was not given an address also takes whichever one reaches an API server.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
-use kijabi_network::Ipv4Net;
+use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 
 use super::place::{self, Place};
 use super::servers::Servers;
@@ -19,17 +19,27 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 /// The address that this machine reaches `server` from. Nothing is sent.
 pub(crate) fn toward(server: SocketAddr) -> Option<IpAddr> {
-    let any = if server.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        IpAddr::from(Ipv6Addr::UNSPECIFIED)
-    };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let family = server.ip().family();
+    let socket = UdpSocket::bind((family.unspecified(), 0)).ok()?;
     socket.connect(server).ok()?;
-    Some(socket.local_addr().ok()?.ip()).filter(|own| !own.is_loopback())
+    let own = Some(socket.local_addr().ok()?.ip()).filter(|own| !own.is_loopback())?;
+    // The kernel prefers a temporary IPv6 address.
+    if own.is_ipv4() { Some(own) } else { place::companion(own, family, &place::assigned()) }
 }
 
-fn is_gone(address: IpAddr) -> bool {
+/// The address of this family that the default route leaves from.
+pub(crate) fn by_default(family: Family) -> Option<IpAddr> {
+    let far = family.pick("192.0.2.1:9", "[2001:db8::1]:9");
+    toward(far.parse().ok()?)
+}
+
+/// The address that pods in these ranges need beside `first`: from its device, if that has one.
+pub(crate) fn second(first: IpAddr, pods: Dual<IpNet>) -> Option<IpAddr> {
+    let family = Some(first.family().other()).filter(|it| pods.has(*it))?;
+    place::companion(first, family, &place::assigned()).or_else(|| by_default(family))
+}
+
+pub(crate) fn is_gone(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_err_and(|it| it.kind() == std::io::ErrorKind::AddrNotAvailable)
 }
 
@@ -45,10 +55,11 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// An error unless the neighbours of a machine at `own` would look for `floating` beside it.
-pub(crate) fn check_floating(floating: Ipv4Addr, own: IpAddr) -> anyhow::Result<()> {
+pub(crate) fn check_floating(floating: IpAddr, own: Dual<IpAddr>) -> anyhow::Result<()> {
+    let own = own.led_by(floating.family()).first();
     let all = place::assigned();
     let net = all.iter().map(|one| one.net).find(|net| own == net.addr());
-    let is_host = |net: &Ipv4Net| ![net.addr(), net.network(), net.broadcast()].contains(&floating);
+    let is_host = |net: &IpNet| ![net.addr(), net.network(), net.broadcast()].contains(&floating);
     ensure!(
         net.filter(is_host).is_some_and(|net| net.contains(&floating)),
         "--floating-address must be a free address in the subnet of {own}"
@@ -75,6 +86,13 @@ pub(crate) fn settle(data: &Path, settings: &mut Settings) -> anyhow::Result<()>
     if let Some(new) = successor(data, settings) {
         tracing::warn!(old = %settings.node_ip, %new, "this machine's address has changed");
         settings.node_ip = new;
+        settings.save(data)?;
+    }
+    if settings.second_node_ip.is_none_or(is_gone)
+        && let Some(new) = second(settings.node_ip, settings.cluster.pod_ranges()?)
+    {
+        tracing::info!(%new, "this machine has a new address of its second IP family");
+        settings.second_node_ip = Some(new);
         settings.save(data)?;
     }
     let mut place = Place::load(data);

@@ -12,6 +12,7 @@ use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestSpec, CertificateSigningRequestStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kijabi_common::ip::Dual;
 use kube::api::PostParams;
 use kube::{Api, Client};
 use rcgen::{CertificateParams, DnType, KeyPair};
@@ -30,8 +31,8 @@ pub(crate) struct Signed {
 pub(crate) enum Purpose {
     /// To be known to the API servers as `system:node:<name>`.
     Client,
-    /// To serve its own API at this address.
-    Serving(IpAddr),
+    /// To serve its own API at these addresses.
+    Serving(Dual<IpAddr>),
 }
 
 impl Purpose {
@@ -85,7 +86,9 @@ fn request(
 ) -> anyhow::Result<CertificateSigningRequest> {
     let names = match purpose {
         Purpose::Client => Vec::new(),
-        Purpose::Serving(address) => vec![node.to_owned(), address.to_string()],
+        Purpose::Serving(own) => {
+            std::iter::once(node.to_owned()).chain(own.iter().map(|it| it.to_string())).collect()
+        }
     };
     let mut params =
         CertificateParams::new(names).context("the node name is not a valid host name")?;

@@ -116,10 +116,7 @@ pub(crate) fn is_valid(path: &Path) -> bool {
 
 /// Whether the certificate in this file is for this address.
 pub(crate) fn has_address(path: &Path, address: IpAddr) -> bool {
-    let bytes = match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    };
+    let bytes = kijabi_common::ip::octets(address);
     read(path).is_some_and(|certificate| certificate.addresses.contains(&bytes))
 }
 

@@ -187,7 +187,7 @@ impl NodeIdentity {
              token; its pods stay",
             self.path("client.pem").display()
         );
-        let (node, address) = (&settings.node_name, settings.node_ip);
+        let (node, address) = (&settings.node_name, settings.addresses());
         let ca_pem = self.ca_pem()?;
         let now = clock::wall_ms() / 1_000;
         let is_due = |name| expiry::is_due(&self.path(name), now) || !self.is_of_current_ca(name);
@@ -196,7 +196,7 @@ impl NodeIdentity {
             self.put_client(&signed.inspect_err(|_| vitals::client_renewal_failed())?, &ca_pem)?;
         }
         let serving = self.path("serving.crt");
-        let fits = self.can_serve() && expiry::has_address(&serving, address);
+        let fits = self.can_serve() && address.iter().all(|it| expiry::has_address(&serving, it));
         if all || !fits || is_due("serving.crt") {
             let client = self.client(server)?;
             announce(&client, settings).await?;
@@ -235,8 +235,14 @@ async fn announce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
         settings.cloud.register(&mut node, address);
         nodes.create(&PostParams::default(), &node).await.context("cannot register the Node")?;
     }
-    let addresses = json!([{"type": "InternalIP", "address": address.to_string()},
-                           {"type": "Hostname", "address": name}]);
+    let internal =
+        settings.addresses().iter().map(|it| json!({"type": "InternalIP", "address": it}));
+    let mut addresses: Vec<_> = internal.collect();
+    addresses.push(json!({"type": "Hostname", "address": name}));
+    if settings.second_node_ip.is_some() {
+        // The list merges by type.
+        addresses.push(json!({"$patch": "replace"}));
+    }
     let patch = Patch::Strategic(json!({"status": {"addresses": addresses}}));
     nodes
         .patch_status(name, &PatchParams::default(), &patch)

@@ -3,11 +3,11 @@
 //! It tells a new address from one that the machine had all along: a machine that loses its address
 //! for a moment must not move to its second interface.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
-use kijabi_network::Ipv4Net;
+use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub(crate) struct Place {
     prefix: u8,
     device: String,
     /// The device's other addresses.
-    others: Vec<Ipv4Addr>,
+    others: Vec<IpAddr>,
     /// The machine's earlier addresses, the latest first.
     pub(crate) former: Vec<IpAddr>,
     /// The id of its store member.
@@ -41,23 +41,28 @@ pub(crate) struct KnownStore {
     pub(crate) peers: Vec<SocketAddr>,
 }
 
-/// A global IPv4 address of this machine.
+/// A global address of this machine.
 #[derive(Debug)]
 pub(crate) struct Assigned {
     device: String,
-    pub(crate) net: Ipv4Net,
+    pub(crate) net: IpNet,
+    /// Not so an IPv6 address that is temporary, deprecated or another machine's.
+    is_lasting: bool,
 }
 
 /// The machine's addresses; none if `ip` cannot tell.
 pub(crate) fn assigned() -> Vec<Assigned> {
-    let arguments = ["-j", "-4", "address", "show", "scope", "global"];
+    let arguments = ["-j", "address", "show", "scope", "global"];
     let program = kijabi_network::command::find("ip");
     let output = program.and_then(|program| Command::new(program).args(arguments).output().ok());
     let listed: Option<Vec<Value>> = output.and_then(|it| serde_json::from_slice(&it.stdout).ok());
     let one = |device: &Value, info: &Value| {
         let prefix = u8::try_from(info["prefixlen"].as_u64()?).ok()?;
-        let net = Ipv4Net::new(info["local"].as_str()?.parse().ok()?, prefix).ok()?;
-        Some(Assigned { device: device["ifname"].as_str()?.to_owned(), net })
+        let net = IpNet::new(info["local"].as_str()?.parse().ok()?, prefix).ok()?;
+        let is_passing =
+            ["temporary", "deprecated", "dadfailed"].iter().any(|it| info[*it] == true);
+        let is_lasting = net.family() == Family::V4 || !is_passing;
+        Some(Assigned { device: device["ifname"].as_str()?.to_owned(), net, is_lasting })
     };
     let mut all = Vec::new();
     for device in listed.iter().flatten() {
@@ -65,6 +70,15 @@ pub(crate) fn assigned() -> Vec<Assigned> {
         all.extend(infos.filter_map(|info| one(device, info)));
     }
     all
+}
+
+/// A lasting address of this family on the device that has `beside`.
+pub(super) fn companion(beside: IpAddr, family: Family, all: &[Assigned]) -> Option<IpAddr> {
+    let device = &all.iter().find(|it| it.net.addr() == beside)?.device;
+    let same = all.iter().filter(|it| it.device == *device && it.net.family() == family);
+    let mut same: Vec<_> = same.filter(|it| it.is_lasting).map(|it| it.net.addr()).collect();
+    same.sort_by_key(|it| *it != beside);
+    same.first().copied()
 }
 
 impl Place {
@@ -90,18 +104,23 @@ impl Place {
         self.former.retain(|old| *old != address);
         self.former.truncate(FORMER_MAX);
         let others = all.iter().filter(|one| one.device == own.device && one.net != own.net);
+        let others = others.filter(|one| one.net.family() == address.family());
         self.others = others.map(|one| one.net.addr()).collect();
         (self.prefix, self.device) = (own.net.prefix_len(), own.device.clone());
     }
 
     /// The address that has taken the place of `lost` on its device.
     pub(super) fn successor(&self, lost: IpAddr, all: &[Assigned]) -> Option<IpAddr> {
+        let bits = lost.family().bits();
         // A /32 beside an address with a subnet is somebody's floating address.
-        let fits = |net: &Ipv4Net| net.prefix_len() < 32 || self.prefix == 32;
-        let on_device = all.iter().filter(|one| one.device == self.device).map(|one| one.net);
+        let fits = |net: &IpNet| {
+            net.family() == lost.family() && (net.prefix_len() < bits || self.prefix == bits)
+        };
+        let on_device =
+            all.iter().filter(|one| one.device == self.device && one.is_lasting).map(|one| one.net);
         let mut new = on_device.filter(fits).map(|net| net.addr());
-        let new = new.find(|one| !self.others.contains(one) && !one.is_link_local())?;
-        (self.address == Some(lost)).then_some(new.into())
+        let new = new.find(|one| !self.others.contains(one) && !ip::is_link_local(*one))?;
+        (self.address == Some(lost)).then_some(new)
     }
 }
 
@@ -111,7 +130,13 @@ mod tests {
 
     fn all(text: &str) -> Vec<Assigned> {
         let pairs = text.split_whitespace().filter_map(|word| word.split_once('='));
-        pairs.map(|(it, net)| Assigned { device: it.into(), net: net.parse().unwrap() }).collect()
+        pairs
+            .map(|(it, net)| Assigned {
+                device: it.into(),
+                net: net.parse().unwrap(),
+                is_lasting: true,
+            })
+            .collect()
     }
 
     #[test]

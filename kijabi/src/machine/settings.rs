@@ -4,11 +4,12 @@
 //! reads. People may edit it; unknown keys are an error, because a misspelled one would be ignored.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, ensure};
 use k8s_openapi::api::core::v1::Taint;
+use kijabi_common::ip::{Dual, IpNet};
 use kijabi_pki::write_private;
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +32,10 @@ pub(crate) struct Settings {
     pub(crate) node_name: String,
     /// The machine's address for the others.
     pub(crate) node_ip: IpAddr,
-    /// Whether a worker that loses that one may also move to another interface.
+    /// Its address of the other IP family.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) second_node_ip: Option<IpAddr>,
+    /// Whether a worker that loses the first one may also move to another interface.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) follow_node_ip: bool,
     /// Whether `kijabi upgrade` has to leave this machine out.
@@ -83,9 +87,9 @@ pub(crate) struct Settings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Cluster {
-    /// Range of all pods' addresses.
+    /// Range of all pods' addresses, or one of each family as `A,B`.
     pub(crate) pod_network_cidr: String,
-    /// Range of services' addresses.
+    /// The same for services. The first one's family is the cluster's primary one.
     pub(crate) service_cidr: String,
     /// The cluster's DNS domain.
     pub(crate) service_dns_domain: String,
@@ -100,7 +104,7 @@ pub(crate) struct Cluster {
     pub(crate) control_plane_endpoint: Option<String>,
     /// An address that one control plane machine at a time answers for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) floating_address: Option<Ipv4Addr>,
+    pub(crate) floating_address: Option<IpAddr>,
     /// Whether machines that join use WireGuard for the pod network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) wireguard: bool,
@@ -155,6 +159,18 @@ fn local_api_port() -> u16 {
     LOCAL_API_PORT
 }
 
+// === impl Cluster ===
+
+impl Cluster {
+    pub(crate) fn pod_ranges(&self) -> anyhow::Result<Dual<IpNet>> {
+        self.pod_network_cidr.parse().map_err(|why: String| anyhow!("pod-network-cidr: {why}"))
+    }
+
+    pub(crate) fn service_ranges(&self) -> anyhow::Result<kijabi_apiserver::ServiceRanges> {
+        self.service_cidr.parse().map_err(|why: String| anyhow!("service-cidr: {why}"))
+    }
+}
+
 // === impl Settings ===
 
 impl Settings {
@@ -164,6 +180,7 @@ impl Settings {
             version: VERSION,
             node_name,
             node_ip,
+            second_node_ip: None,
             follow_node_ip: false,
             no_remote_upgrade: false,
             node_labels: BTreeMap::new(),
@@ -181,6 +198,11 @@ impl Settings {
             cluster,
             control_plane: None,
         }
+    }
+
+    /// The machine's address, or one of each family.
+    pub(crate) fn addresses(&self) -> Dual<IpAddr> {
+        Dual::new(self.node_ip, self.second_node_ip)
     }
 
     /// Where the settings of the machine with this data folder are.
@@ -227,8 +249,8 @@ impl Settings {
     pub(crate) fn api_names(&self) -> Vec<String> {
         let own = self.control_plane.iter().flat_map(|plane| plane.cert_extra_sans.clone());
         let shared = self.cluster.control_plane_endpoint.as_deref().map(super::node_flags::host_of);
-        let floating = self.cluster.floating_address.map(|address| address.to_string());
-        own.chain(shared.map(str::to_owned)).chain(floating).collect()
+        let more = self.cluster.floating_address.iter().chain(&self.second_node_ip);
+        own.chain(shared.map(str::to_owned)).chain(more.map(IpAddr::to_string)).collect()
     }
 
     /// The administrator's kubeconfig, for the control plane endpoint or floating address if there is

@@ -58,14 +58,10 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
     let usual =
         ["kube-apiserver-arg", "kube-controller-manager-arg", "kubelet-arg", "datastore-endpoint"];
     let left_out = usual.iter().filter(|name| arguments.get(name).is_some());
-    let mut left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
-    let mut range = |name: &str, usual: &str| {
+    let left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
+    let range = |name: &str, usual: &str| {
         let ranges = arguments.all(name);
-        if ranges.is_empty() {
-            Ok(usual.into())
-        } else {
-            served_range(name, &ranges, &mut left_out)
-        }
+        if ranges.is_empty() { Ok(usual.into()) } else { served_range(name, &ranges) }
     };
     Ok(Old {
         cluster: Cluster {
@@ -81,7 +77,7 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
         names,
         address: ["advertise-address", "node-ip"]
             .iter()
-            .find_map(|name| arguments.get(name)?.parse().ok()),
+            .find_map(|name| arguments.all(name).first()?.parse().ok()),
         port: arguments.get("https-listen-port").and_then(|port| port.parse().ok()),
         files,
         objects: objects(&data, snapshot)?,

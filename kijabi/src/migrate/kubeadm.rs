@@ -82,14 +82,10 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
         "enable-admission-plugins" => api.get(name) != Some("NodeRestriction"),
         _ => !USUAL.contains(name),
     });
-    let mut left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
-    let mut range = |arguments: &Arguments, flag: &str, usual: &str| {
+    let left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
+    let range = |arguments: &Arguments, flag: &str, usual: &str| {
         let ranges = arguments.all(flag);
-        if ranges.is_empty() {
-            Ok(usual.into())
-        } else {
-            served_range(flag, &ranges, &mut left_out)
-        }
+        if ranges.is_empty() { Ok(usual.into()) } else { served_range(flag, &ranges) }
     };
     Ok(Old {
         cluster: Cluster {

@@ -12,7 +12,7 @@ mod survey;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -116,26 +116,10 @@ impl Old {
     }
 }
 
-/// The range that is served on, of those of `flag`: a cluster with addresses of both families has one
-/// for each. The other one is noted as left out.
-fn served_range(
-    flag: &str,
-    ranges: &[String],
-    left_out: &mut Vec<String>,
-) -> anyhow::Result<String> {
-    let is_v4 = |range: &str| {
-        let address = range.split_once('/').map_or(range, |(address, _)| address);
-        address.trim().parse::<Ipv4Addr>().is_ok()
-    };
-    let [first, others @ ..] = ranges else { bail!("--{flag} is empty") };
-    ensure!(
-        is_v4(first),
-        "the old cluster's --{flag} is {}: its pods and services are known by IPv6 addresses, which this version \
-         does not serve",
-        ranges.join(",")
-    );
-    left_out.extend(others.iter().map(|range| format!("{range} of --{flag}")));
-    Ok(first.trim().to_owned())
+/// The ranges of `flag`, as the settings have them.
+fn served_range(flag: &str, ranges: &[String]) -> anyhow::Result<String> {
+    crate::cli::ranges(&ranges.join(","))
+        .map_err(|why| anyhow::anyhow!("the old cluster's --{flag}: {why}"))
 }
 
 /// One of several members may lack what the others have.

@@ -115,7 +115,7 @@ fn a_server_of_k3s_is_known_by_its_files() {
     put(folder.path(), &[("db/etcd/member/snap/db", "")]);
 
     let old = k3s::read(folder.path(), &settings, None).unwrap();
-    assert_eq!(old.cluster.pod_network_cidr, "10.50.0.0/16");
+    assert_eq!(old.cluster.pod_network_cidr, "10.50.0.0/16,fd00:50::/56");
     assert_eq!(old.cluster.service_cidr, "10.43.0.0/16");
     assert_eq!(
         old.cluster.service_account_issuers,
@@ -123,7 +123,7 @@ fn a_server_of_k3s_is_known_by_its_files() {
     );
     assert_eq!((old.address, old.port), (Some([192, 0, 2, 2].into()), None));
     assert_eq!(old.names, ["192.0.2.2", "k3s.example.org", "more.example.org"]);
-    assert_eq!(old.left_out, ["fd00:50::/56 of --cluster-cidr"]);
+    assert!(old.left_out.is_empty());
     assert_eq!((text(&old, "sa.key"), text(&old, "sa.pub")), ("new".into(), "old and new".into()));
     assert_eq!(
         (text(&old, "ca.crt"), text(&old, "client-ca.crt")),
@@ -132,15 +132,7 @@ fn a_server_of_k3s_is_known_by_its_files() {
 }
 
 #[test]
-fn of_two_ranges_the_one_that_is_served_is_taken() {
-    let both = ["10.96.0.0/12".to_owned(), "fd00::/108".to_owned()];
-    let mut left_out = Vec::new();
-    let range = served_range("service-cluster-ip-range", &both, &mut left_out);
-    assert_eq!(range.unwrap(), "10.96.0.0/12");
-    assert_eq!(left_out, ["fd00::/108 of --service-cluster-ip-range"]);
-
-    let [v4, v6] = both;
-    let refused = served_range("service-cluster-ip-range", &[v6, v4], &mut left_out);
-    let refused = refused.unwrap_err().to_string();
-    assert!(refused.contains("is fd00::/108,10.96.0.0/12: its pods and services"), "{refused}");
+fn two_ranges_of_one_family_are_refused() {
+    let refused = served_range("cluster-cidr", &["fd00::/56".to_owned(), "fd01::/56".to_owned()]);
+    assert!(refused.unwrap_err().to_string().contains("--cluster-cidr: both values"));
 }

@@ -1,6 +1,7 @@
 //! The background tasks of a machine that belong to none of its roles. Each is restarted after a panic.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use kijabi_common::supervisor::Owner;
 use kijabi_common::tasks::Shutdown;
@@ -8,8 +9,11 @@ use kube::Client;
 
 use super::balancer::Balancer;
 use super::up;
-use crate::cluster::skew;
+use crate::cluster::{description, skew};
 use crate::machine::servers::Servers;
+use crate::machine::settings::Cluster;
+
+const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// The owner of such a task.
 pub(super) fn owner() -> Owner {
@@ -37,6 +41,23 @@ pub(super) fn follow_servers(servers: Servers, node: Client, balancer: Balancer,
 pub(super) fn label_node(admin: Client, node_name: String, stop: &Shutdown) {
     let label = move || up::label_control_plane(admin.clone(), node_name.clone());
     owner().spawn_until("node-role", stop, label);
+}
+
+/// Publishes the ranges of a cluster with two IP families, which may have had one before.
+pub(super) fn publish_ranges(admin: Client, cluster: Cluster, stop: &Shutdown) {
+    if !cluster.pod_network_cidr.contains(',') {
+        return;
+    }
+    let publish = move || {
+        let (admin, cluster) = (admin.clone(), cluster.clone());
+        async move {
+            while let Err(error) = description::add_second_ranges(&admin, &cluster).await {
+                tracing::debug!("cannot publish the cluster's ranges yet: {error:#}");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+    };
+    owner().spawn_until("second-ranges", stop, publish);
 }
 
 /// Keeps the metrics of this machine's certificates up to date.

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, TryFutureExt as _};
 use kijabi_apiserver::ApiServer;
+use kijabi_common::ip::{Dual, Family};
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::{OnError, supervise};
 use kijabi_common::tasks::Shutdown;
@@ -86,11 +87,16 @@ impl Roles {
     }
 
     /// Runs simulated nodes, whose usage the API server of this process may ask for.
-    pub(crate) fn start_hollow_nodes(&mut self, client: kube::Client, count: u32, api: &ApiServer) {
+    pub(crate) fn start_hollow_nodes(
+        &mut self,
+        client: kube::Client,
+        (count, families): (u32, Dual<Family>),
+        api: &ApiServer,
+    ) {
         let config = kijabi_agent::hollow::Config::new(client, count);
         let summaries = config.summaries.clone();
         api.ask_in_process(move |node| summaries.of(node));
-        self.start("hollow-nodes", config, kijabi_agent::hollow::run);
+        self.start("hollow-nodes", (config, families), kijabi_agent::hollow::run_in);
     }
 
     /// Runs the installers of manifests and HelmCharts, as the administrator `client`.

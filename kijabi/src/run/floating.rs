@@ -7,14 +7,14 @@
 //! A full store refuses to renew the Lease, just when the operator needs the API to make room. The
 //! machine of the store's leader then stands in, until the Lease is written again.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::Lease;
 use kijabi_client::election::{Election, Pace};
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
-use kijabi_network::floating::{give_up, hold_until};
+use kijabi_network::floating::{hold_until, release};
 use kube::Api;
 
 use super::probe::{ANSWER_MAX, Health, Probe};
@@ -31,7 +31,7 @@ const CONFIRM_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub(super) struct Options {
-    pub(super) address: Ipv4Addr,
+    pub(super) address: IpAddr,
     pub(super) client: kube::Client,
     pub(super) identity: String,
     /// This machine's API server, and its CA.
@@ -61,7 +61,7 @@ pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> 
                     () = hold_until(address, expiry) => {}
                 }
                 if turn.is_triggered() {
-                    give_up(address).await;
+                    release(address).await;
                 }
             }
         };
@@ -78,7 +78,7 @@ pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> 
 }
 
 /// Holds the address whenever this machine leads a full store, until `turn` ends.
-async fn stand_in(address: Ipv4Addr, election: &Election, store: &StoreClient, turn: &Shutdown) {
+async fn stand_in(address: IpAddr, election: &Election, store: &StoreClient, turn: &Shutdown) {
     let leases: Api<Lease> = Api::namespaced(election.client.clone(), election.namespace);
     loop {
         let frozen = tokio::select! {
@@ -104,7 +104,7 @@ async fn stand_in(address: Ipv4Addr, election: &Election, store: &StoreClient, t
             next = next_holder => next,
         };
         if next.as_ref() != Some(&election.identity) {
-            give_up(address).await;
+            release(address).await;
         }
     }
 }

@@ -155,7 +155,11 @@ async fn with_store(
     term: &Shutdown,
     store_ended: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    let api = ApiServer::start(apiserver_config(settings, plane, data)?).await?;
+    let api = ApiServer::start_with(
+        apiserver_config(settings, plane, data)?,
+        settings.cluster.service_ranges()?,
+    )
+    .await?;
     let pki = api.pki().clone();
     write_private(
         &data.join(layout::ADMIN_KUBECONFIG),
@@ -258,8 +262,10 @@ async fn start_control_plane_clients(
     let backups = Backups::new(data, settings, admin.clone(), holder)
         .with_context(|| format!("backup in {}", Settings::path(data).display()))?;
     roles.start("backup", backups, Backups::run);
+    chores::publish_ranges(admin.clone(), settings.cluster.clone(), stop);
     chores::label_node(admin.clone(), settings.node_name.clone(), stop);
-    let serving = pki.node_serving(&settings.node_name, &[settings.node_ip])?;
+    let serving =
+        pki.node_serving(&settings.node_name, &settings.addresses().iter().collect::<Vec<_>>())?;
     let files = NodeIdentity::new(data);
     files.put_serving(&serving.cert_pem, &serving.key_pem, pki.ca_pem())?;
     chores::follow_certificates(data, stop);
@@ -349,6 +355,7 @@ fn start_agent(
     config.server = Some(files.server(bind));
     let mut add_ons = settings.disable.apply(&mut config);
     add_ons.cloud = settings.cloud.clone();
+    add_ons.second_node_ip = settings.addresses().second();
     let options = (config, add_ons, lasting.upgrades.clone());
     roles.start(clients::AGENT, options, |(config, add_ons, upgrades), stop| {
         kijabi_agent::run_with_add_ons(config, add_ons, Some(upgrades), stop)
@@ -396,14 +403,15 @@ fn apiserver_config(
     plane: &ControlPlane,
     data: &Path,
 ) -> anyhow::Result<kijabi_apiserver::Config> {
-    let service_cidr = settings.cluster.service_cidr.parse();
     let flags = cli::SecurityFlags::of(&plane.apiserver_args).context("apiserver-args")?;
     let mut config = flags.apply(kijabi_apiserver::Config {
-        listen: (Ipv4Addr::UNSPECIFIED, plane.bind_port).into(),
+        listen: kijabi_net::listen::widened(
+            (Ipv4Addr::UNSPECIFIED, plane.bind_port).into(),
+            settings.second_node_ip.is_some(),
+        ),
         advertise_address: Some(settings.node_ip),
         etcd_endpoints: vec![layout::store_socket(data)],
         pki_dir: data.join(layout::PKI_FOLDER),
-        service_cidr: service_cidr.map_err(|why: String| anyhow::anyhow!("service-cidr: {why}"))?,
         cluster_domain: settings.cluster.service_dns_domain.clone(),
         extra_names: settings.api_names(),
         service_account_issuers: settings.cluster.service_account_issuers.clone(),

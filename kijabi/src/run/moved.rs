@@ -6,13 +6,14 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_common::ip::OfFamily as _;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use tokio::net::UdpSocket;
@@ -149,13 +150,13 @@ async fn listen(
     balancer: &Balancer,
 ) -> anyhow::Result<()> {
     let (port, probe) = (settings.kubelet_port, Probe::new(ca_pem)?);
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await;
+    let socket = UdpSocket::bind((settings.node_ip.family().unspecified(), port)).await;
     let socket = socket.with_context(|| format!("cannot listen on UDP port {port}"))?;
     let (servers, mut packet) = (Servers::new(data, None, &settings.node_name), [0; 64]);
     loop {
         let (length, from) = socket.recv_from(&mut packet).await?;
         let Some(&[high, low]) = packet[..length].strip_prefix(HINT) else { continue };
-        let server = SocketAddr::new(from.ip(), u16::from_be_bytes([high, low]));
+        let server = SocketAddr::new(from.ip().to_canonical(), u16::from_be_bytes([high, low]));
         let mut known = servers.known(&settings.api_servers);
         if known.contains(&server) {
             continue;

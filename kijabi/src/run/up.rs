@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
-use kijabi_apiserver::{ApiServer, Ipv4Cidr};
+use kijabi_apiserver::{ApiServer, ServiceRanges};
 use kijabi_client::well_known::CONTROL_PLANE;
+use kijabi_common::ip::{Dual, IpNet};
 use kijabi_common::metrics::Component;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
@@ -23,6 +24,7 @@ use serde_json::json;
 
 use super::clients::{self, ControlPlaneClients, Roles};
 use crate::cli;
+use crate::machine::address;
 use crate::machine::layout::{
     ADMIN_KUBECONFIG, AGENT_FOLDER, HISTORY_FOLDER, PID_FILE, PKI_FOLDER, STORE_FOLDER, folder,
     store_socket,
@@ -87,8 +89,7 @@ async fn with_store(
 
 /// The service address of the cluster's DNS; none if services have no room for it.
 pub(crate) fn dns_address(service_cidr: &str) -> Vec<IpAddr> {
-    let range: Option<Ipv4Cidr> = service_cidr.parse().ok();
-    range.and_then(Ipv4Cidr::dns_address).map(IpAddr::V4).into_iter().collect()
+    service_cidr.parse().ok().and_then(ServiceRanges::dns_address).into_iter().collect()
 }
 
 /// What the controllers sign nodes' certificates with.
@@ -125,7 +126,7 @@ async fn start_apiserver(args: &cli::Up, data: &Path) -> anyhow::Result<ApiServe
     };
     config.history.directory.get_or_insert_with(|| data.join(HISTORY_FOLDER));
     config.history.asks_peers = false;
-    Ok(ApiServer::start(config).await?)
+    Ok(ApiServer::start_with(config, args.api.service_ranges()?).await?)
 }
 
 /// Starts scheduler, controllers and agent, each as a client with an identity of its own.
@@ -159,11 +160,14 @@ async fn start_clients(
         let port = api.local_addr().port();
         roles.start_installers(admin.clone(), node_name.to_owned(), data, &args.disabled, port);
     }
+    let pods: Dual<IpNet> = args.cluster_cidr.parse().map_err(anyhow::Error::msg)?;
     if args.hollow > 0 {
-        roles.start_hollow_nodes(admin, args.hollow, api);
+        roles.start_hollow_nodes(admin, (args.hollow, pods.families()), api);
     } else {
         let mut config = agent_config(args, data, node_name, pki).await?;
-        let add_ons = args.disabled.apply(&mut config);
+        let mut add_ons = args.disabled.apply(&mut config);
+        add_ons.second_node_ip =
+            args.api.advertise_address.and_then(|it| address::second(it, pods));
         super::chores::follow_certificates(data, shutdown);
         super::chores::label_node(admin, node_name.to_owned(), shutdown);
         roles.start(clients::AGENT, (config, add_ons), |(config, add_ons), stop| {

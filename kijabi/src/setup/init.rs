@@ -3,12 +3,13 @@
 //! Owns: the steps and their order. Each is fine with having been done, so a run that was cut off
 //! is finished by running it again.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Node;
 use kijabi_common::clock;
+use kijabi_common::ip::{Dual, OfFamily as _};
 use kijabi_credentials::BootstrapToken;
 use kijabi_network::Backend;
 use kube::{Api, Client};
@@ -18,6 +19,7 @@ use super::preflight::{self, Plan};
 use crate::backup::cluster as cluster_backup;
 use crate::cli::machine as flags;
 use crate::cluster::{bootstrap_token, discovery, kubeadm};
+use crate::machine::address;
 use crate::machine::api::{ready, until, wait_for_api};
 use crate::machine::location::{Location, Variables};
 use crate::machine::sealed::CertificateKey;
@@ -193,7 +195,8 @@ fn first_machine(
     let (cluster, names, time) = if let Some(old) = old {
         // The files may have come from another machine.
         let own = old.address.filter(|address| TcpListener::bind((*address, 0)).is_ok());
-        machine.apiserver_advertise_address = machine.apiserver_advertise_address.or(own);
+        machine.apiserver_advertise_address =
+            machine.apiserver_advertise_address.or(own.map(Dual::from));
         plane.bind_port = old.port.unwrap_or(plane.bind_port);
         let mut cluster = old.cluster.clone();
         if args.node_monitor_grace_period.is_some() {
@@ -230,10 +233,10 @@ fn first_machine(
         settings.cluster.control_plane_endpoint = Some(endpoint.clone());
     }
     if let Some(floating) = args.floating_address {
-        crate::machine::address::check_floating(floating, settings.node_ip)?;
+        address::check_floating(floating, settings.addresses())?;
         settings.cluster.floating_address = Some(floating);
     } else if let Some(old) = settings.cluster.floating_address
-        && crate::machine::address::check_floating(old, settings.node_ip).is_err()
+        && address::check_floating(old, settings.addresses()).is_err()
     {
         say(format_args!(
             "[init] dropping the floating address {old}: it is no free one of this subnet"
@@ -250,14 +253,14 @@ pub(crate) fn machine_settings(
     machine: &flags::Machine,
     cluster: Cluster,
 ) -> anyhow::Result<Settings> {
-    let address = machine.apiserver_advertise_address;
-    let address = address.unwrap_or_else(kijabi_agent::node::machine::own_address);
+    let (address, second) = own_addresses(machine.apiserver_advertise_address, &cluster)?;
     ensure!(
         !address.is_loopback() && !address.is_unspecified(),
         "this machine has no address that others could reach it by; give --apiserver-advertise-address"
     );
     let name = machine.node_name.clone().unwrap_or_else(component::host_name);
     let mut settings = Settings::new(name, address, cluster);
+    settings.second_node_ip = second;
     settings.node_labels = machine.node_label.iter().cloned().collect();
     settings.node_taints.clone_from(&machine.node_taint);
     settings.taints()?;
@@ -280,6 +283,29 @@ pub(crate) fn machine_settings(
     settings.root_dir.clone_from(&machine.plugins.root_dir);
     settings.container_runtime_endpoint.clone_from(&machine.container_runtime_endpoint);
     Ok(settings)
+}
+
+/// The address of the cluster's primary family, and the other one. What is not given is looked for, and
+/// preflight names what is still missing.
+fn own_addresses(
+    given: Option<Dual<IpAddr>>,
+    cluster: &Cluster,
+) -> anyhow::Result<(IpAddr, Option<IpAddr>)> {
+    let primary = cluster.service_ranges()?.api_address().family();
+    let found = || address::by_default(primary).or_else(|| address::by_default(primary.other()));
+    let mut own = given.or_else(|| found().map(Dual::from)).unwrap_or(primary.localhost().into());
+    let (pods, first) = (cluster.pod_ranges()?, own.first());
+    if own.second().is_none() && (given.is_none() || pods.has(first.family())) {
+        own = Dual::new(first, address::second(first, pods));
+    }
+    let own = own.led_by(primary);
+    if given.is_some() && own.first() != first {
+        say(format_args!(
+            "[network] {} comes first, as {primary} does in the cluster",
+            own.first()
+        ));
+    }
+    Ok((own.first(), own.second()))
 }
 
 pub(crate) fn control_plane(machine: &flags::Machine) -> anyhow::Result<ControlPlane> {

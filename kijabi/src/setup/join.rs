@@ -3,7 +3,7 @@
 //! Owns: the steps and their order. Each leaves a trace that the next run finds: a join that was cut
 //! off anywhere is finished by running it again.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_common::clock;
+use kijabi_common::ip::{self, Dual, OfFamily as _};
 use kijabi_credentials::BootstrapToken;
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
@@ -118,9 +119,15 @@ async fn take_address(
 ) -> anyhow::Result<()> {
     let given = args.machine.apiserver_advertise_address;
     let found = address::toward(resolve(&args.server).await?);
-    let new = given.or(found.filter(|_| address::check(settings).is_err()));
-    let Some(new) = new.filter(|new| *new != settings.node_ip) else { return Ok(()) };
-    (settings.node_ip, settings.follow_node_ip) = (new, given.is_none());
+    let family = settings.node_ip.family();
+    let own = given.map(|it| it.led_by(family));
+    let new = own.map(Dual::first).or(found.filter(|_| address::check(settings).is_err()));
+    let second = own.and_then(Dual::second).or(settings.second_node_ip);
+    let is_new = |new: &IpAddr| (*new, second) != (settings.node_ip, settings.second_node_ip);
+    let Some(new) = new.filter(is_new) else { return Ok(()) };
+    ensure!(new.family() == family, "{new} is no {family} address, which this cluster needs");
+    (settings.node_ip, settings.second_node_ip, settings.follow_node_ip) =
+        (new, second, given.is_none());
     address::check(settings)?;
     settings.save(data)?;
     crate::machine::pid::stop_running(data).await?;
@@ -230,7 +237,8 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     let resolved = resolve(&args.server).await?;
     let mut machine = args.machine.clone();
     let given = machine.apiserver_advertise_address;
-    machine.apiserver_advertise_address = given.or_else(|| address::toward(resolved));
+    machine.apiserver_advertise_address =
+        given.or_else(|| address::toward(resolved).map(Dual::from));
     let mut settings = init::machine_settings(&machine, cluster)?;
     settings.follow_node_ip = given.is_none() && !args.control_plane;
     settings.api_servers = vec![resolved];
@@ -297,7 +305,9 @@ async fn servers_behind(
 
 fn with_port(server: &str) -> String {
     let server = server.trim_start_matches("https://").trim_end_matches('/');
-    if server.contains(':') { server.to_owned() } else { format!("{server}:{DEFAULT_PORT}") }
+    let host = server.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(server);
+    let has_port = host.contains(':') && host.parse::<IpAddr>().is_err();
+    if has_port { server.to_owned() } else { ip::host_port(host, DEFAULT_PORT) }
 }
 
 /// `HOST[:PORT]` as an address.

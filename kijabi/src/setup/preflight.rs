@@ -3,12 +3,13 @@
 //! Owns: the checks, their names and texts, which are kubeadm's where it has the same check. All of
 //! them are made, so that everything that is wrong is said at once.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::TcpListener;
 use std::path::Path;
 
 use anyhow::bail;
 use kijabi_agent::containerd::{self, Paths, extra, registries};
 use kijabi_agent::packages::{self, Package};
+use kijabi_common::ip::Family;
 
 use crate::process::say;
 
@@ -81,7 +82,11 @@ fn findings(plan: &Plan<'_>) -> Vec<Finding> {
     }
     for port in &plan.ports {
         // As the roles bind it: one that only another address uses is taken, too.
-        if let Err(error) = TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)) {
+        let has_ipv6 = plan.network.is_some_and(|it| it.addresses().has(Family::V6));
+        let bind = |family: Family| TcpListener::bind((family.unspecified(), *port)).map(drop);
+        if let Err(error) =
+            bind(Family::V4).and_then(|()| if has_ipv6 { bind(Family::V6) } else { Ok(()) })
+        {
             let text = match error.kind() {
                 std::io::ErrorKind::AddrInUse => format!("Port {port} is in use"),
                 _ => format!("Port {port} cannot be used: {error}"),
@@ -197,7 +202,7 @@ mod tests {
     #[test]
     fn a_port_in_use_and_a_bad_name_are_both_told() {
         let folder = tempfile::tempdir().unwrap();
-        let taken = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+        let taken = TcpListener::bind((Family::V4.unspecified(), 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
         let plan = Plan {
             data: folder.path(),

@@ -1,29 +1,46 @@
-//! The preflight checks of a machine's network: address ranges, nftables, its firewall.
+//! The preflight checks of a machine's network: IP families, address ranges, nftables, its firewall.
 
 use std::path::Path;
 
 use kijabi_agent::containerd::Paths;
-use kijabi_network::preflight::{self, Overlap};
-use kijabi_network::{Backend, Names, cidr, wireguard};
+use kijabi_apiserver::ServiceRanges;
+use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
+use kijabi_network::preflight::{self, Conflict};
+use kijabi_network::{Backend, wireguard};
 
+use crate::machine::address;
 use crate::machine::layout::AGENT_FOLDER;
 use crate::machine::settings::Settings;
 
 /// Reports each finding to `add`: whether it is an error, the name of its check, and its text.
 pub(super) fn check(settings: &Settings, data: &Path, add: &mut impl FnMut(bool, &str, String)) {
     let own = Paths::new(&data.join(AGENT_FOLDER)).network();
+    let (Ok(pods), Ok(services)) =
+        (settings.cluster.pod_ranges(), settings.cluster.service_ranges())
+    else {
+        return add(
+            true,
+            "Networking",
+            "the ranges of pods and Services cannot be read".to_owned(),
+        );
+    };
+    check_ranges(pods, services, add);
+    check_families(settings, pods, services.api_address().family(), add);
     if settings.cni.is_none() && settings.container_runtime_endpoint.is_none() {
-        let pods = &settings.cluster.pod_network_cidr;
-        for overlap in overlaps(pods, &own) {
-            add(!overlap.is_minor, "PodNetworkCIDR", in_pod_range(&overlap, pods));
+        for pods in pods.iter() {
+            for overlap in preflight::conflicts(pods, &own) {
+                add(!overlap.is_minor, "PodNetworkCIDR", in_pod_range(&overlap, pods));
+            }
         }
     }
-    let services = &settings.cluster.service_cidr;
-    for overlap in overlaps(services, &own).iter().filter(|it| !it.is_minor) {
+    let conflicts =
+        |range| preflight::conflicts(range, &own).into_iter().map(move |it| (range, it));
+    for (services, overlap) in services.all().iter().flat_map(conflicts).filter(|it| !it.1.is_minor)
+    {
         let text = format!(
             "{} overlaps the Service range {services}: a host there cannot be reached once a Service \
              has its address; `kijabi init --service-cidr` chooses another range",
-            place(overlap)
+            place(&overlap)
         );
         add(false, "ServiceCIDR", text);
     }
@@ -35,14 +52,14 @@ pub(super) fn check(settings: &Settings, data: &Path, add: &mut impl FnMut(bool,
     if !rustix::process::geteuid().is_root() {
         return;
     }
-    if let Some(cause) = preflight::nft_problem() {
+    if let Some(cause) = pods.families().iter().find_map(preflight::nft_problem_in) {
         let text = format!(
             "nft cannot load the rules for Services ({cause}); install nftables 1.0.6 or newer, and \
              a kernel with nf_tables and its modules for NAT, fib, numgen and reject"
         );
         add(true, "Nftables", text);
     }
-    if let Some(table) = preflight::input_filter() {
+    if let Some(table) = pods.families().iter().find_map(preflight::input_filter_in) {
         let plane = settings.control_plane.iter();
         let ports = plane.flat_map(|it| [it.bind_port, it.store_client_port, it.store_peer_port]);
         let ports: Vec<_> = ports.chain([settings.kubelet_port]).map(|it| it.to_string()).collect();
@@ -55,17 +72,72 @@ pub(super) fn check(settings: &Settings, data: &Path, add: &mut impl FnMut(bool,
     }
 }
 
-fn overlaps(range: &str, own: &Names) -> Vec<Overlap> {
-    cidr::parse(range).map(|range| preflight::overlaps(range, own)).unwrap_or_default()
+fn check_ranges(
+    pods: Dual<IpNet>,
+    services: ServiceRanges,
+    add: &mut impl FnMut(bool, &str, String),
+) {
+    for range in pods.iter() {
+        let of_node = range.family().pick(24, 64);
+        if range.prefix_len() > of_node {
+            let text =
+                format!("the pod range {range} is too small: each node gets a /{of_node} of it");
+            add(true, "PodNetworkCIDR", text);
+        }
+    }
+    if services.dns_address().is_none() {
+        let text = format!(
+            "the Service range {} is too small: DNS has its tenth address",
+            services.all().first()
+        );
+        add(true, "ServiceCIDR", text);
+    }
+    for range in services.all().iter() {
+        let text = match pods.of(range.family()) {
+            Some(pods) if ip::overlap(pods, range) => {
+                format!("the Service range {range} overlaps the pod range {pods}")
+            }
+            Some(_) => continue,
+            None => format!(
+                "the Service range {range} is {}, and the pod range {pods} is not; give \
+                 --pod-network-cidr and --service-cidr the same families",
+                range.family()
+            ),
+        };
+        add(true, "ServiceCIDR", text);
+    }
 }
 
-fn place(Overlap { network, device, .. }: &Overlap) -> String {
+fn check_families(
+    settings: &Settings,
+    pods: Dual<IpNet>,
+    primary: Family,
+    add: &mut impl FnMut(bool, &str, String),
+) {
+    if let Some(remedy) = preflight::ipv6_switch().filter(|_| pods.has(Family::V6)) {
+        add(true, "IPv6", format!("the cluster uses IPv6, which is turned off here: {remedy}"));
+    }
+    let needed = Dual::new(primary, pods.of(primary.other()).map(IpNet::family));
+    for family in needed.iter().filter(|it| !settings.addresses().has(*it)) {
+        let text = format!(
+            "the cluster uses {family}, and this node has no {family} address, only {}; give the \
+             machine one, and name it in --node-ip",
+            settings.node_ip
+        );
+        add(true, "NodeIP", text);
+    }
+    if let Some(second) = settings.second_node_ip.filter(|it| address::is_gone(*it)) {
+        add(true, "NodeIP", format!("{second} is no address of this machine"));
+    }
+}
+
+fn place(Conflict { network, device, .. }: &Conflict) -> String {
     device
         .as_ref()
         .map_or_else(|| format!("the route to {network}"), |it| format!("{network} on {it}"))
 }
 
-fn in_pod_range(overlap: &Overlap, pods: &str) -> String {
+fn in_pod_range(overlap: &Conflict, pods: IpNet) -> String {
     const OF_POD_NETWORKS: [&str; 7] = ["cni", "flannel", "cali", "tunl", "vxlan", "cilium", "kj"];
     let is_left_over = |device: &String| OF_POD_NETWORKS.iter().any(|it| device.starts_with(it));
     let remedy = match &overlap.device {

@@ -104,7 +104,7 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
             let restored = prepared.restore(&socket, &pki).await;
             is_whole.await?;
             restored.context("cannot load the saved cluster")?;
-            anyhow::Ok(ApiServer::start(config).await?)
+            anyhow::Ok(ApiServer::start_with(config, args.service_cidr).await?)
         };
         (member, server.await)
     } else {
@@ -112,7 +112,7 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
         while !socket_file.exists() && !starting.is_finished() {
             tokio::time::sleep(POLL).await;
         }
-        let server = ApiServer::start(config).await;
+        let server = ApiServer::start_with(config, args.service_cidr).await;
         (starting.await??, server.map_err(Into::into))
     };
     let ended = async {
@@ -139,8 +139,14 @@ async fn with_server(
     // The controllers outlive the command, which may clean up when it is told to stop.
     let (ready, stop) = (Shutdown::new(), Shutdown::new());
     let controllers = async {
-        let ended =
-            super::run((args.controllers, args.nodes), &kubeconfig, server, &ready, &stop).await;
+        let ended = super::run(
+            (args.controllers, args.nodes, args.pod_network_cidr.as_deref()),
+            &kubeconfig,
+            server,
+            &ready,
+            &stop,
+        )
+        .await;
         shutdown.trigger();
         ended
     };

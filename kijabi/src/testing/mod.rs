@@ -13,6 +13,7 @@ use futures::future::try_join;
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kijabi_apiserver::ApiServer;
 use kijabi_common::clock;
+use kijabi_common::ip::{Dual, Family, IpNet};
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
 use kijabi_pki::Pki;
@@ -30,7 +31,7 @@ const START_MAX: Duration = Duration::from_secs(60);
 /// triggered once pods can be created and every node is Ready; the controllers may still be filling
 /// their caches then.
 pub(crate) async fn run(
-    (controllers, nodes): (Controllers, u32),
+    (controllers, nodes, pods): (Controllers, u32, Option<&str>),
     kubeconfig: &str,
     server: &ApiServer,
     ready: &Shutdown,
@@ -38,11 +39,14 @@ pub(crate) async fn run(
 ) -> anyhow::Result<()> {
     let client = component::client(kubeconfig).await?;
     let mut roles = Roles::new(OnError::Return, shutdown.child());
+    let usual = |it: Family| it.pick("172.16.0.0/12", "fd00:16::/48");
+    let usual: Vec<_> = server.service_ranges().all().families().iter().map(usual).collect();
+    let pods: Dual<IpNet> = pods.unwrap_or(&usual.join(",")).parse().map_err(anyhow::Error::msg)?;
     let running = async {
         if controllers == Controllers::All {
             // The nodes register while the server bootstraps.
             wait_for(&client, "/api/v1/namespaces/kube-node-lease", |_| true).await?;
-            roles.start_hollow_nodes(client.clone(), nodes, server);
+            roles.start_hollow_nodes(client.clone(), (nodes, pods.families()), server);
             let serving = async {
                 wait_for_bootstrap(server).await;
                 try_join(wait_for(&client, "/readyz", |_| true), wait_for_nodes(&client, nodes))
@@ -62,7 +66,7 @@ pub(crate) async fn run(
         ready.trigger();
         // The cluster is handed over before the controllers take the processor.
         tokio::task::yield_now().await;
-        start_controllers(controllers, client.clone(), server.pki(), &mut roles);
+        start_controllers((controllers, pods), client.clone(), server.pki(), &mut roles);
         roles.first_end().await
     };
     let ended = tokio::select! {
@@ -109,14 +113,19 @@ async fn wait_for_nodes(client: &kube::Client, nodes: u32) -> anyhow::Result<()>
     Ok(())
 }
 
-fn start_controllers(controllers: Controllers, client: kube::Client, pki: &Pki, roles: &mut Roles) {
+fn start_controllers(
+    (controllers, pods): (Controllers, Dual<IpNet>),
+    client: kube::Client,
+    pki: &Pki,
+    roles: &mut Roles,
+) {
     // One name for every start: a server that is restarted need not wait for its own Leases.
     let identity = "kijabi-test".to_owned();
     let options = kijabi_controllers::Options {
         client: client.clone(),
         anonymous_client: None,
         root_ca_pem: pki.ca_pem().to_owned(),
-        cluster_cidr: "172.16.0.0/12".into(),
+        cluster_cidr: pods.to_string(),
         cluster_signing: None,
         identity: identity.clone(),
         node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,

@@ -15,6 +15,8 @@ MASTER = "m-k8s"
 WORKERS = ["w1-k8s", "w2-k8s"]
 # The tests run in the master's network namespace.
 ADDRESSES = {MASTER: "192.168.1.10", "w1-k8s": "192.168.1.101", "w2-k8s": "192.168.1.102"}
+# The shared lab is dual-stack, with these as the second addresses.
+IPV6_ADDRESSES = {name: f"fd00:1::{address.split('.')[-1]}" for name, address in ADDRESSES.items()}
 
 
 def data(machine):

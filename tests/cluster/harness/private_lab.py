@@ -89,11 +89,12 @@ def _enter(namespace):
 
 
 @contextlib.contextmanager
-def private_lab(suffix, masters, *flags, workers=1):
+def private_lab(suffix, masters, *flags, workers=1, families="4"):
     """Runs masters and workers. Meanwhile this thread is a host on their LAN, as a laptop would be."""
     lab = Lab(os.environ["KIJABI_LAB"] + suffix)
     try:
-        lab.control("up", "--masters", str(masters), "--workers", str(workers), "--", *flags)
+        shape = ["--masters", str(masters), "--workers", str(workers), "--families", families]
+        lab.control("up", *shape, "--", *flags)
         if workers:
             images.load(lab.data(WORKER) / "agent", f"docker.io/library/{IMAGE}")
         with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/{lab.name}-lan") as lan:

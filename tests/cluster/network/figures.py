@@ -220,7 +220,9 @@ def main():
         {"name": "udp", "port": IPERF, "protocol": "UDP"},
     ]
     affinity = {"sessionAffinity": "ClientIP"} if MIXED else {}
-    load = expose(api, "load", ports=ports, **affinity)["clusterIP"]
+    load, load6 = expose(api, "load", ports=ports, ipFamilyPolicy="RequireDualStack", **affinity)[
+        "clusterIPs"
+    ]
     probe = expose(api, "probe", selector=None, **affinity)["clusterIP"]
     api.endpointslices.create(endpoint_slice("probe", "probe", [ip], port=REDIS))
     print("| figure | value |\n|---|---|")
@@ -235,6 +237,7 @@ def main():
         report(f"{size}: cluster DNS", dns_rate(api))
         report(f"{size}: idle agent (no pods, without containerd)", idle_cost())
         paths = {f"{size}: directly to the pod": (CLIENT, ip), f"{size}: through a Service": (CLIENT, load)}
+        paths[f"{size}: through a Service, IPv6"] = (CLIENT, load6)
         with kube_proxy(api) if KUBE_PROXY else contextlib.nullcontext() as peer:
             if peer:
                 eventually(lambda: lab.on(peer, f"timeout 1 redis-cli -h {load} ping"), timeout=900)

@@ -4,8 +4,7 @@ import http.client
 import multiprocessing
 import socket
 import subprocess
-import threading
-from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import pytest

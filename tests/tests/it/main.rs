@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests may")]
 
 mod bench;
+mod bench_suite;
 mod clients;
 mod control_plane;
 mod crash;

@@ -5,7 +5,7 @@ use hickory_proto::ProtoError;
 use hickory_proto::op::{
     Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode, emit_message_parts,
 };
-use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::rr::{Name, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinEncodable, BinEncoder};
 
 use super::decode::decode;
@@ -133,22 +133,21 @@ impl BinEncodable for Answer<'_> {
     fn emit(&self, encoder: &mut BinEncoder<'_>) -> Result<(), ProtoError> {
         const POINTER_TO_QUERY: u16 = 0xc00c;
         let Self(queried, record) = *self;
-        match &record.data {
-            RData::A(address) if record.name == *queried => {
-                encoder.emit_u16(POINTER_TO_QUERY)?;
-                RecordType::A.emit(encoder)?;
-                record.dns_class.emit(encoder)?;
-                encoder.emit_u32(record.ttl)?;
-                encoder.emit_u16(4)?;
-                address.emit(encoder)
-            }
-            _ => record.emit(encoder),
-        }
+        let Some(address) = record.data.ip_addr().filter(|_| record.name == *queried) else {
+            return record.emit(encoder);
+        };
+        encoder.emit_u16(POINTER_TO_QUERY)?;
+        record.record_type().emit(encoder)?;
+        record.dns_class.emit(encoder)?;
+        encoder.emit_u32(record.ttl)?;
+        encoder.emit_u16(if address.is_ipv4() { 4 } else { 16 })?;
+        record.data.emit(encoder)
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use hickory_proto::rr::RData;
     use hickory_proto::rr::rdata::A;
 
     use super::*;

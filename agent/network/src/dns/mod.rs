@@ -29,13 +29,13 @@ mod upstream;
 mod zone;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::{RData, RecordType};
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::ip::{Family, OfFamily as _};
 use kijabi_common::rng;
 use kijabi_common::tasks::{self, Shutdown};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -97,42 +97,50 @@ struct Server {
 impl Sockets {
     /// Opens them at a port that stays the same over restarts, if nobody else has it: the kernel
     /// remembers where it sent a client's last question. `id` tells agents on one machine apart.
-    pub fn open(id: &str, node_ip: Option<Ipv4Addr>) -> io::Result<Self> {
+    pub fn open_in(family: Family, id: &str, node_ip: Option<IpAddr>) -> io::Result<Self> {
         let number = u32::from_str_radix(id.get(..8).unwrap_or_default(), 16).unwrap_or_default();
         let first = PORTS.start + (number % PORTS.len() as u32) as u16;
         (first..PORTS.end)
             .chain(PORTS.start..first)
-            .find_map(|port| Self::at(port, node_ip).ok())
+            .find_map(|port| Self::at(family, port, node_ip).ok())
             .ok_or_else(|| {
                 io::Error::new(io::ErrorKind::AddrInUse, format!("no port of {PORTS:?} is free"))
             })
     }
 
-    fn at(port: u16, node_ip: Option<Ipv4Addr>) -> io::Result<Self> {
-        let any = (Ipv4Addr::UNSPECIFIED, port);
+    fn at(family: Family, port: u16, node_ip: Option<IpAddr>) -> io::Result<Self> {
+        let any = (family.unspecified(), port);
+        let new = |kind, protocol| -> io::Result<Socket> {
+            let socket =
+                Socket::new(family.pick(Domain::IPV4, Domain::IPV6), kind, Some(protocol))?;
+            if family == Family::V6 {
+                socket.set_only_v6(true)?;
+            }
+            Ok(socket)
+        };
         // Whoever listens there for TCP keeps others away; UDP sockets have to share the port.
-        let tcp = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
+        let tcp = new(Type::STREAM, Protocol::TCP)?;
         tcp.set_reuse_address(true)?;
         tcp.set_nonblocking(true)?;
         tcp.bind(&SocketAddr::from(any).into())?;
         tcp.listen(128)?;
-        let udp = |address: Ipv4Addr| -> io::Result<UdpSocket> {
-            let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
+        let udp = |address: IpAddr| -> io::Result<UdpSocket> {
+            let socket = new(Type::DGRAM, Protocol::UDP)?;
             // Only for sockets of the same user; with SO_REUSEADDR anybody could take the questions.
             socket.set_reuse_port(true)?;
             socket.set_nonblocking(true)?;
             socket.bind(&SocketAddr::from((address, port)).into())?;
             UdpSocket::from_std(socket.into())
         };
-        let addresses = [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST].into_iter().chain(node_ip);
+        let addresses = [family.unspecified(), family.localhost()].into_iter().chain(node_ip);
         let udp = addresses.map(udp).collect::<io::Result<_>>()?;
         Ok(Self { udp, tcp: TcpListener::from_std(tcp.into())?, port })
     }
 
     /// Answers until the shutdown. `service` is the address by which clients know the server.
-    pub fn serve(
+    pub fn serve_at(
         self,
-        service: Ipv4Addr,
+        service: IpAddr,
         client: kube::Client,
         domain: &str,
         directory: Directory,
@@ -175,10 +183,11 @@ impl Sockets {
 impl Server {
     /// Sends an empty datagram from the server's port to itself, once it knows the cluster's names.
     async fn send_heartbeats(self: Arc<Self>, socket: Arc<UdpSocket>, port: u16) {
+        let family = socket.local_addr().map(|it| it.ip().family()).unwrap_or_default();
         loop {
             if self.zone.is_ready() {
                 // If it is lost, other nodes answer for a while.
-                let _ = socket.send_to(&[], (Ipv4Addr::LOCALHOST, port)).await;
+                let _ = socket.send_to(&[], (family.localhost(), port)).await;
             }
             tokio::time::sleep(HEARTBEAT_EVERY).await;
         }
@@ -306,14 +315,11 @@ impl Server {
     async fn outside(&self, request: &Request, is_tcp: bool) -> Option<Message> {
         let (name, asked) = (&request.query.name, request.query.query_type);
         let custom = self.upstream.custom.lock().hosts.get(name).cloned();
-        let known = custom.or_else(|| Some(vec![self.zone.node(name)?.into()]));
+        let known = custom.or_else(|| Some(self.zone.node(name)?.iter().collect()));
         let Some(addresses) = known.filter(|_| asked.is_ip_addr()) else {
             return self.upstream.ask(request, is_tcp).await;
         };
-        let records = addresses.into_iter().map(|address| match address {
-            IpAddr::V4(it) => zone::record(name, RData::A(it.into())),
-            IpAddr::V6(it) => zone::record(name, RData::AAAA(it.into())),
-        });
+        let records = addresses.into_iter().map(|address| zone::address_record(name, address));
         let mut message = response(ResponseCode::NoError);
         message.metadata.authoritative = true;
         message.answers = records.filter(|it| it.record_type() == asked).collect();
@@ -323,7 +329,7 @@ impl Server {
     fn answer(&self, found: Found) -> Message {
         let mut answers = found.answers;
         // Clients take the first address: each endpoint has its turn.
-        if answers.len() > 1 && answers.iter().all(|record| record.record_type() == RecordType::A) {
+        if answers.len() > 1 && answers.iter().all(|record| record.record_type().is_ip_addr()) {
             let first = rng::below(answers.len() as u64) as usize;
             answers.rotate_left(first);
         }

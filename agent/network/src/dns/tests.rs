@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use hickory_proto::rr::RecordType;
 use serde_json::json;
 
 use super::message::{parse_name, tests::resolved};
@@ -35,8 +36,8 @@ async fn server(directory: Directory) -> (SocketAddr, Arc<AtomicUsize>, Shutdown
     let (other, count) = other_server().await;
     let shutdown = Shutdown::new();
     let sockets = Sockets::open("0badcafe", None).unwrap();
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, sockets.port));
-    let upstream = Upstream::new(Ipv4Addr::UNSPECIFIED);
+    let address = SocketAddr::from((Family::V4.localhost(), sockets.port));
+    let upstream = Upstream::new(Family::V4.unspecified());
     upstream.configure(&[("upstreamNameservers".into(), json!([other]).to_string())].into());
     sockets.serve_with(upstream, "cluster.local", directory, &shutdown);
     (address, count, shutdown)

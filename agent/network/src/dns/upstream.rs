@@ -4,7 +4,7 @@
 //! trap: an answer counts only if it has our number and our question; anybody can send a packet.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,13 +59,13 @@ pub(super) struct Upstream {
     health: Arc<Mutex<Health>>,
     started: Instant,
     /// Our own service address, at which we would ask ourselves.
-    own: Ipv4Addr,
+    own: IpAddr,
 }
 
 // === impl Upstream ===
 
 impl Upstream {
-    pub(super) fn new(own: Ipv4Addr) -> Arc<Self> {
+    pub(super) fn new(own: IpAddr) -> Arc<Self> {
         Arc::new(Self {
             answers: Mutex::default(),
             forwarders: Mutex::default(),
@@ -100,7 +100,7 @@ impl Upstream {
         let cache = Cache::<ConfigMap>::new(&[]);
         cache.subscribe(move |change| {
             let data = change.new.as_ref().and_then(|it| it.data.as_ref());
-            let custom = data.map(|it| Custom::parse(it, self.own.into())).unwrap_or_default();
+            let custom = data.map(|it| Custom::parse(it, self.own)).unwrap_or_default();
             if !custom.ignored.is_empty() {
                 let message = format!("{UNSUPPORTED}: {}", custom.ignored.join("; "));
                 events.note(&**change.latest(), EventType::Warning, "Unsupported", "", message);
@@ -120,7 +120,7 @@ impl Upstream {
 
     /// Applies the ConfigMap's data. If it is invalid, the previous settings stay in force.
     pub(super) fn configure(&self, data: &BTreeMap<String, String>) {
-        match Forwarders::parse(data, self.own.into()) {
+        match Forwarders::parse(data, self.own) {
             Ok(forwarders) => {
                 *self.forwarders.lock() = forwarders;
                 *self.answers.lock() = Answers::default();
@@ -219,20 +219,20 @@ impl Upstream {
 /// loopback, so they get the servers behind it, as kubeadm arranges.
 pub fn resolv_conf_for_pods() -> String {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    if servers_in(&text, Ipv4Addr::UNSPECIFIED).iter().all(|server| server.ip().is_loopback()) {
+    if servers_in(&text, [0; 4].into()).iter().all(|server| server.ip().is_loopback()) {
         return std::fs::read_to_string("/run/systemd/resolve/resolv.conf").unwrap_or(text);
     }
     text
 }
 
 /// The servers of a resolv.conf, without ourselves.
-fn servers_in(resolv_conf: &str, own: Ipv4Addr) -> Vec<SocketAddr> {
+fn servers_in(resolv_conf: &str, own: IpAddr) -> Vec<SocketAddr> {
     let words = resolv_conf.lines().map(str::split_whitespace);
     let servers = words.filter_map(|mut words| {
         let is_server = words.next() == Some("nameserver");
         words.next().filter(|_| is_server)?.parse::<IpAddr>().ok()
     });
-    servers.filter(|it| *it != IpAddr::V4(own)).map(|it| SocketAddr::new(it, 53)).collect()
+    servers.filter(|it| *it != own).map(|it| SocketAddr::new(it, 53)).collect()
 }
 
 /// Decodes `bytes` if they are the response to `question`.

@@ -5,16 +5,18 @@
 //! type asked for is answered with success and nothing, or else clients that ask for IPv6 first give
 //! up before they ask for IPv4.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use hickory_proto::rr::{Name, RData, Record, RecordType, rdata};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kijabi_client::Key;
+use kijabi_common::ip::Dual;
 
 use super::message::parse_name;
-use crate::services::Directory;
+use crate::services::{Directory, cluster_ips};
 
 /// Seconds for which answers hold: services come and go quickly.
 const TTL: u32 = 5;
@@ -98,10 +100,10 @@ impl Zone {
             [namespace, "svc"] => {
                 Found { exists: self.directory.services.has_any_in(namespace), ..Found::default() }
             }
-            [address, _, "pod"] => match address.replace('-', ".").parse::<Ipv4Addr>() {
-                Ok(address) => addresses(name, asked, [address]),
-                Err(_) => Found::default(),
-            },
+            [address, _, "pod"] => {
+                let found = [".", ":"].iter().find_map(|it| address.replace('-', it).parse().ok());
+                found.map(|address| addresses(name, asked, [address])).unwrap_or_default()
+            }
             [ref more @ .., service, namespace, "svc"] => {
                 let key = Key::new(namespace, service);
                 let service = self.directory.services.get(&key);
@@ -111,9 +113,9 @@ impl Zone {
         })
     }
 
-    /// The address of the Node of this name.
-    pub(super) fn node(&self, name: &Name) -> Option<Ipv4Addr> {
-        self.directory.nodes.get(&Key::new("", words(name).join(".")))?.internal_address()
+    /// The addresses of the Node of this name.
+    pub(super) fn node(&self, name: &Name) -> Option<Dual<IpAddr>> {
+        self.directory.nodes.get(&Key::new("", words(name).join(".")))?.internal_addresses()
     }
 
     /// Says who has the zone, and how long "there is no such name" holds.
@@ -143,7 +145,7 @@ impl Zone {
                 ..Found::with(vec![record(name, RData::CNAME(rdata::CNAME(target)))])
             };
         }
-        let address = spec.cluster_ip.as_deref().and_then(|it| it.parse::<Ipv4Addr>().ok());
+        let address = cluster_ips(service);
         match (more, address) {
             ([], _) if asked == RecordType::SRV => self.ports(name, key, service, address, None),
             ([port, protocol], _) if port.starts_with('_') && protocol.starts_with('_') => {
@@ -155,7 +157,7 @@ impl Zone {
                 }
                 found
             }
-            ([], Some(address)) => addresses(name, asked, [address]),
+            ([], Some(all)) => addresses(name, asked, all.iter()),
             ([], None) => {
                 let slices = self.directory.slices_of(key);
                 let all = ready(&slices, |_, address, _| Some(address));
@@ -178,7 +180,7 @@ impl Zone {
         name: &Name,
         key: &Key,
         service: &Service,
-        address: Option<Ipv4Addr>,
+        address: Option<Dual<IpAddr>>,
         wanted: Option<(&str, &str)>,
     ) -> Found {
         let mut found = Found::nothing();
@@ -186,15 +188,21 @@ impl Zone {
             wanted.is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol)
         };
         let Some(own) = self.name_of_service(key) else { return found };
-        let mut add = |ports: &[Port], target: &Name, address: Ipv4Addr| {
+        let mut named = BTreeSet::new();
+        let mut add = |ports: &[Port], target: &Name, address: IpAddr| {
             for port in ports.iter().filter(|port| is_wanted(port)) {
                 let srv = RData::SRV(rdata::SRV::new(0, 100, port.number, target.clone()));
-                found.answers.push(record(name, srv));
+                // A target with two addresses is named once.
+                if named.insert((target.clone(), port.number, port.protocol.clone())) {
+                    found.answers.push(record(name, srv));
+                }
             }
-            found.additionals.push(record(target, RData::A(address.into())));
+            found.additionals.push(address_record(target, address));
         };
-        if let Some(address) = address {
-            add(&ports_of(service), &own, address);
+        if let Some(all) = address {
+            for address in all.iter() {
+                add(&ports_of(service), &own, address);
+            }
         } else {
             let slices = self.directory.slices_of(key);
             let ports = slices.iter().map(|slice| {
@@ -224,16 +232,11 @@ impl Zone {
 
     /// The way back from an address of a service, or of a ready endpoint.
     fn name_of(&self, name: &Name, words: &[String]) -> Option<Found> {
-        let [bytes @ .., arpa, root] = words else { return None };
-        let [d, c, b, a] = bytes else { return None };
-        let address = format!("{a}.{b}.{c}.{d}");
-        if arpa != "in-addr" || root != "arpa" {
-            return None;
-        }
+        let ip = reversed(words)?;
+        let address = ip.to_string();
         let services = self.directory.services_at(&address);
         let services = services.iter().filter_map(|it| self.name_of_service(&Key::of(&**it)));
         let mut names: Vec<Name> = services.collect();
-        let ip: Ipv4Addr = address.parse().ok()?;
         let mut hosts = Vec::new();
         for (key, slice) in self.directory.slices_at(&address) {
             let Some(service) = self.name_of_service(&key) else { continue };
@@ -265,7 +268,7 @@ impl Port {
 /// The ready endpoints of a service, each once; `take` is told which slice each is in.
 fn ready<T: Ord>(
     slices: &[Arc<EndpointSlice>],
-    take: impl Fn(usize, Ipv4Addr, &Endpoint) -> Option<T>,
+    take: impl Fn(usize, IpAddr, &Endpoint) -> Option<T>,
 ) -> Vec<T> {
     let mut all = Vec::new();
     for (index, slice) in slices.iter().enumerate() {
@@ -289,19 +292,44 @@ fn ports_of(service: &Service) -> Vec<Port> {
 }
 
 /// An endpoint's name below its service: its hostname, or one made of its address.
-fn host_of(endpoint: &Endpoint, address: Ipv4Addr) -> String {
+fn host_of(endpoint: &Endpoint, address: IpAddr) -> String {
     let own = endpoint.hostname.as_ref().filter(|it| !it.is_empty());
-    own.map_or_else(|| address.to_string().replace('.', "-"), |it| it.to_ascii_lowercase())
+    own.map_or_else(|| dashed(address), |it| it.to_ascii_lowercase())
 }
 
-fn addresses(name: &Name, asked: RecordType, all: impl IntoIterator<Item = Ipv4Addr>) -> Found {
-    if !matches!(asked, RecordType::A | RecordType::ANY) {
-        return Found::nothing();
-    }
-    Found::with(all.into_iter().map(|address| record(name, RData::A(address.into()))).collect())
+/// As in CoreDNS, a label does not end in a dash.
+fn dashed(address: IpAddr) -> String {
+    let label = address.to_string().replace(['.', ':'], "-");
+    if label.ends_with('-') { label + "0" } else { label }
 }
 
-pub(super) fn record(name: &Name, data: RData) -> Record {
+/// The address of a name in `in-addr.arpa` or `ip6.arpa`.
+fn reversed(words: &[String]) -> Option<IpAddr> {
+    let words: Vec<&str> = words.iter().rev().map(String::as_str).collect();
+    let text = match &words[..] {
+        ["arpa", "in-addr", bytes @ ..] if bytes.len() == 4 => bytes.join("."),
+        ["arpa", "ip6", digits @ ..]
+            if digits.len() == 32 && digits.iter().all(|it| it.len() == 1) =>
+        {
+            digits.chunks(4).map(<[&str]>::concat).collect::<Vec<_>>().join(":")
+        }
+        _ => return None,
+    };
+    text.parse().ok()
+}
+
+fn addresses(name: &Name, asked: RecordType, all: impl IntoIterator<Item = IpAddr>) -> Found {
+    let records = all.into_iter().map(|address| address_record(name, address));
+    Found::with(
+        records.filter(|it| asked == RecordType::ANY || it.record_type() == asked).collect(),
+    )
+}
+
+pub(super) fn address_record(name: &Name, address: IpAddr) -> Record {
+    record(name, address.into())
+}
+
+fn record(name: &Name, data: RData) -> Record {
     Record::from_rdata(name.clone(), TTL, data)
 }
 
@@ -331,6 +359,7 @@ mod tests {
             json!([{"name": "http", "port": 80}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
         service("web", json!({"clusterIP": "10.96.0.7", "ports": ports}));
         service("db", json!({"clusterIP": "None", "ports": [{"name": "sql", "port": 5432}]}));
+        service("both", json!({"clusterIPs": ["fd00:96::7", "10.96.0.8"], "ports": ports}));
         service("empty", json!({"clusterIP": "None"}));
         service("far", json!({"type": "ExternalName", "externalName": "example.org"}));
         let slice = json!({"metadata": {"name": "db-1", "namespace": "a", "labels": {"kubernetes.io/service-name": "db"}},
@@ -393,6 +422,16 @@ mod tests {
             ("2.0.16.172.in-addr.arpa.", PTR, &["db-0.db.a.svc.cluster.local."]),
             ("3.0.16.172.in-addr.arpa.", PTR, &["172-16-0-3.db.a.svc.cluster.local."]),
             ("4.0.16.172.in-addr.arpa.", PTR, &["?"]),
+            ("both.a.svc.cluster.local.", A, &["10.96.0.8"]),
+            ("both.a.svc.cluster.local.", AAAA, &["fd00:96::7"]),
+            ("_http._tcp.both.a.svc.cluster.local.", SRV, &["0 100 80 both.a.svc.cluster.local."]),
+            ("fd00-16--9.a.pod.cluster.local.", AAAA, &["fd00:16::9"]),
+            ("fd00-16--9.a.pod.cluster.local.", A, none),
+            (
+                "7.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.6.9.0.0.0.0.d.f.ip6.arpa.",
+                PTR,
+                &["both.a.svc.cluster.local."],
+            ),
             ("example.org.", A, &["?"]),
         ] {
             assert_eq!(ask(&zone, name, kind), wanted, "{name} {kind}");

@@ -9,14 +9,15 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{Family, IpNet, OfFamily as _};
 use kijabi_common::tasks;
 
 use self::plan::Wanted;
 use crate::command::{output, require, with_input};
-use crate::nft::nft;
+pub use crate::ipv4::Firewall;
+use crate::nft::{Words as _, nft};
 use crate::ruleset::{self, Hook, Table};
-use crate::{Backend, Error, Monitor, Names};
+use crate::{Error, Monitor, Names, PodNetwork};
 
 /// The name of firewalld's table.
 const FIREWALLD: &str = "firewalld";
@@ -28,44 +29,41 @@ const CHAINS: [(&str, Hook); 2] = [("INPUT", Hook::Input), ("FORWARD", Hook::For
 
 /// The programs that list and change the rules of one kind of iptables.
 type Iptables = (&'static str, &'static str);
-const IPTABLES_NFT: Iptables = ("iptables-nft", "iptables-nft-restore");
-const IPTABLES_LEGACY: Iptables = ("iptables-legacy", "iptables-legacy-restore");
 
-/// The rules of one agent in the host's firewall.
-#[derive(Debug)]
-pub struct Firewall {
-    /// The names of the agent's devices.
-    pub names: Names,
-    /// The range of all pods. With `None` the agent's rules are removed.
-    pub pods: Option<Ipv4Net>,
+fn iptables_nft(family: Family) -> Iptables {
+    family
+        .pick(("iptables-nft", "iptables-nft-restore"), ("ip6tables-nft", "ip6tables-nft-restore"))
 }
 
-impl Firewall {
-    /// Keeps the rules until dropped.
-    pub async fn run(self, monitor: Arc<Monitor>) {
-        self.run_for(Backend::default(), monitor).await;
-    }
+fn iptables_legacy(family: Family) -> Iptables {
+    let ipv6 = ("ip6tables-legacy", "ip6tables-legacy-restore");
+    family.pick(("iptables-legacy", "iptables-legacy-restore"), ipv6)
+}
 
-    /// The same, with the port of this backend's tunnel.
-    pub async fn run_for(self, backend: Backend, monitor: Arc<Monitor>) {
-        let Self { names, pods } = self;
-        Rules { names, pods, port: backend.port() }.keep(monitor).await;
+impl PodNetwork {
+    /// Keeps the rules in the host's firewall until dropped. Unless they `are_wanted`, it removes them.
+    pub async fn keep_firewall(self, are_wanted: bool, monitor: Arc<Monitor>) {
+        let pods = self.pods.iter().filter(|_| are_wanted).map(|it| self.cluster_of(it)).collect();
+        Rules { names: self.names, pods, port: self.backend.port() }.keep(monitor).await;
     }
 }
 
-struct Rules {
-    names: Names,
-    pods: Option<Ipv4Net>,
-    port: u16,
+/// The rules of one agent.
+pub(crate) struct Rules {
+    pub(crate) names: Names,
+    /// The ranges of all pods. Without any the agent's rules are removed.
+    pub(crate) pods: Vec<IpNet>,
+    /// The tunnel's.
+    pub(crate) port: u16,
 }
 
 impl Rules {
-    async fn keep(self, monitor: Arc<Monitor>) {
+    pub(crate) async fn keep(self, monitor: Arc<Monitor>) {
         let (mut changes, mut checked) = (monitor.rules(), Vec::new());
         loop {
             changes.mark_unchanged();
             let outcome = self.apply(&mut checked).await;
-            if self.pods.is_some() {
+            if !self.pods.is_empty() {
                 monitor.report("let pods through the host's firewall", &outcome);
             }
             tokio::time::sleep(PAUSE).await;
@@ -89,36 +87,50 @@ impl Rules {
                 Err(error) => outcome = Err(error),
             }
         }
-        if uses_legacy("filter") && require(IPTABLES_LEGACY.0, "").is_ok() {
-            let listing = output(IPTABLES_LEGACY.0, &["-w", "5", "-S"]).await?;
-            self.open_iptables(IPTABLES_LEGACY, &listing).await?;
+        for family in Family::ALL.into_iter().filter(|it| has_legacy(*it, "filter")) {
+            let programs = iptables_legacy(family);
+            if require(programs.0, "").is_ok() {
+                let listing = output(programs.0, &["-w", "5", "-S"]).await?;
+                self.open_iptables(family, programs, &listing).await?;
+            }
         }
         outcome
     }
 
     async fn open(&self, table: &Table) -> Result<(), Error> {
         // iptables refuses a whole table once it has a rule that only `nft` can write.
-        let is_of_iptables = (table.family, table.name.as_str()) == ("ip", "filter")
+        let is_of_iptables = table.name == "filter"
             && table.chains.iter().all(|chain| CHAINS.iter().any(|it| it.0 == chain.name));
-        if is_of_iptables && let Ok(listing) = output(IPTABLES_NFT.0, &["-S"]).await {
-            return self.open_iptables(IPTABLES_NFT, &listing).await;
+        if let Some(family) = Family::ALL.into_iter().find(|it| it.ip() == table.family)
+            && is_of_iptables
+            && let Ok(listing) = output(iptables_nft(family).0, &["-S"]).await
+        {
+            return self.open_iptables(family, iptables_nft(family), &listing).await;
         }
-        let commands = table.chains.iter().map(|it| self.wanted(it.hook).for_nft(table, it));
-        let commands: String = commands.collect();
-        match (nft(&commands).await, self.pods) {
+        let wanted = |hook| self.wanted(hook, |family| table.sees(family));
+        let commands: String =
+            table.chains.iter().map(|it| wanted(it.hook).for_nft(table, it)).collect();
+        match nft(&commands).await {
             // From version 2.2 on, only firewalld itself can change its table.
-            (Err(_), Some(pods)) if table.name == FIREWALLD => {
-                output("firewall-cmd", &["--zone=trusted", &format!("--add-source={pods}")])
-                    .await?;
+            Err(_) if table.name == FIREWALLD && !self.pods.is_empty() => {
+                for pods in &self.pods {
+                    output("firewall-cmd", &["--zone=trusted", &format!("--add-source={pods}")])
+                        .await?;
+                }
                 output("firewall-cmd", &[&format!("--add-port={}/udp", self.port)]).await.map(drop)
             }
-            (outcome, _) => outcome,
+            outcome => outcome,
         }
     }
 
-    async fn open_iptables(&self, (_, restore): Iptables, listing: &str) -> Result<(), Error> {
-        let lines =
-            CHAINS.map(|(chain, hook)| self.wanted(hook).for_iptables(chain, listing)).concat();
+    async fn open_iptables(
+        &self,
+        family: Family,
+        (_, restore): Iptables,
+        listing: &str,
+    ) -> Result<(), Error> {
+        let wanted = |hook| self.wanted(hook, |it| it == family);
+        let lines = CHAINS.map(|(chain, hook)| wanted(hook).for_iptables(chain, listing)).concat();
         if lines.is_empty() {
             return Ok(());
         }
@@ -126,18 +138,24 @@ impl Rules {
         with_input(restore, &["-w", "5", "--noflush"], &format!("*filter\n{lines}COMMIT\n")).await
     }
 
-    fn wanted(&self, hook: Hook) -> Wanted {
-        Wanted::new(&self.names, self.pods, self.port, hook)
+    /// For a chain that `sees` some families.
+    fn wanted(&self, hook: Hook, sees: impl Fn(Family) -> bool) -> Wanted {
+        let pods: Vec<_> = self.pods.iter().copied().filter(|it| sees(it.family())).collect();
+        Wanted::new(&self.names, &pods, self.port, hook)
     }
 }
 
-/// Whether iptables-legacy has this table.
+/// Whether iptables-legacy has this table in any family.
 pub(crate) fn uses_legacy(table: &str) -> bool {
-    let tables = std::fs::read_to_string("/proc/net/ip_tables_names").unwrap_or_default();
-    tables.lines().any(|it| it == table)
+    Family::ALL.into_iter().any(|family| has_legacy(family, table))
+}
+
+fn has_legacy(family: Family, table: &str) -> bool {
+    let tables = std::fs::read_to_string(format!("/proc/net/{}_tables_names", family.ip()));
+    tables.unwrap_or_default().lines().any(|it| it == table)
 }
 
 /// Removes the agent's rules, once it does not run any more.
 pub async fn remove(names: &Names) -> Result<(), Error> {
-    Rules { names: names.clone(), pods: None, port: 0 }.apply(&mut Vec::new()).await
+    Rules { names: names.clone(), pods: Vec::new(), port: 0 }.apply(&mut Vec::new()).await
 }

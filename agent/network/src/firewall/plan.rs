@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{IpNet, OfFamily as _};
 use sha2::{Digest as _, Sha256};
 
 use crate::Names;
+use crate::nft::Words as _;
 use crate::ruleset::{Chain, Hook, Table};
 
 /// A rule's match, as `iptables` and as `nft` write it.
@@ -32,21 +33,23 @@ struct Seen {
 
 impl Wanted {
     /// Without a range of pods, nothing is wanted.
-    pub(super) fn new(names: &Names, pods: Option<Ipv4Net>, port: u16, hook: Hook) -> Self {
+    pub(super) fn new(names: &Names, pods: &[IpNet], port: u16, hook: Hook) -> Self {
         let from = |device: String| (format!("-i {device}"), format!("iifname \"{device}\""));
-        let matches = match (pods, hook) {
-            (None, _) => Vec::new(),
-            (Some(_), Hook::Input) => vec![
+        let ends = |pods: &IpNet| {
+            let ip = pods.family().ip();
+            [("-s", "saddr"), ("-d", "daddr")]
+                .map(|(flag, end)| (format!("{flag} {pods}"), format!("{ip} {end} {pods}")))
+        };
+        // A Service's endpoints need not be pods.
+        let translated = ("-m conntrack --ctstate DNAT".to_owned(), "ct status dnat".to_owned());
+        let matches = match hook {
+            _ if pods.is_empty() => Vec::new(),
+            Hook::Input => vec![
                 from(names.bridge()),
                 from(names.tunnel()),
                 (format!("-p udp --dport {port}"), format!("udp dport {port}")),
             ],
-            (Some(pods), Hook::Forward) => vec![
-                (format!("-s {pods}"), format!("ip saddr {pods}")),
-                (format!("-d {pods}"), format!("ip daddr {pods}")),
-                // A Service's endpoints need not be pods.
-                ("-m conntrack --ctstate DNAT".to_owned(), "ct status dnat".to_owned()),
-            ],
+            Hook::Forward => pods.iter().flat_map(ends).chain([translated]).collect(),
         };
         let prefix = format!("{}-", names.nft_table());
         let digest = format!("{:x}", Sha256::digest(format!("{matches:?}")));
@@ -133,9 +136,9 @@ fn is_end_in_iptables(rule: &str) -> bool {
         rule = end.map_or(rule, |(_, rest)| rest);
     }
     let target = rule.strip_prefix("-j ").and_then(|it| it.split(' ').next()).unwrap_or_default();
+    let of_ufw = target.strip_prefix("ufw-").or_else(|| target.strip_prefix("ufw6-"));
     matches!(target, "DROP" | "REJECT")
-        || target.starts_with("ufw-after-logging-")
-        || target.starts_with("ufw-reject-")
+        || of_ufw.is_some_and(|it| it.starts_with("after-logging-") || it.starts_with("reject-"))
 }
 
 #[cfg(test)]
@@ -144,7 +147,7 @@ mod tests {
 
     fn wanted(pods: &str) -> Wanted {
         let names = Names { id: "0123abcd".to_owned(), dir: "/".into() };
-        Wanted::new(&names, pods.parse().ok(), 4789, Hook::Forward)
+        Wanted::new(&names, pods.parse().ok().as_slice(), 4789, Hook::Forward)
     }
 
     /// Where the first rule is inserted, if any.

@@ -3,9 +3,13 @@
 //! A connection has to pass both, so this one must never lag: if it cannot be written, it is removed.
 //! The first table remains for kernels before 5.12, and for when somebody kills the owner.
 
+use kijabi_common::ip::Family;
+
 use super::plan::Rules;
+use super::rule_set::{RuleSet, removal};
 use super::table::{self, Leftovers};
-use crate::bridge::{has_ipv6, link_local_chain};
+use crate::bridge::{configured_ranges, link_local_chain};
+use crate::nft::{self, TableId};
 use crate::owner::Owner;
 use crate::{Error, Names};
 
@@ -16,7 +20,7 @@ const TRANSACTIONS_MAX: usize = 10_000;
 pub(super) struct OwnedCopy {
     owner: Owner,
     table: String,
-    bridge: String,
+    names: Names,
     /// Transactions since the owner was started or adopted.
     transactions: usize,
     /// Until it is next written whole, there is no copy.
@@ -28,15 +32,15 @@ impl OwnedCopy {
         Self {
             owner: Owner::new(&names.dir),
             table: format!("{}-owned", super::table_name(names)),
-            bridge: names.bridge(),
+            names: names.clone(),
             transactions: 0,
             has_failed: false,
         }
     }
 
     /// Writes the whole table. Without rules, no process is left.
-    pub(super) async fn replace(&mut self, rules: &Rules) -> Result<(), Error> {
-        let is_empty = *rules == Rules::default();
+    pub(super) async fn replace(&mut self, rules: &RuleSet) -> Result<(), Error> {
+        let is_empty = rules.is_empty();
         if is_empty || self.transactions > TRANSACTIONS_MAX {
             self.transactions = 0;
             self.owner.stop().await?;
@@ -53,8 +57,8 @@ impl OwnedCopy {
         self.owner.stop().await
     }
 
-    pub(super) async fn change(&mut self, old: &Rules, new: &Rules) -> Result<(), Error> {
-        let commands = table::change(&self.table, old, new);
+    pub(super) async fn change(&mut self, old: &RuleSet, new: &RuleSet) -> Result<(), Error> {
+        let commands = new.change_from(old, &self.table);
         if self.has_failed || commands.is_empty() {
             return Ok(());
         }
@@ -66,21 +70,26 @@ impl OwnedCopy {
     }
 
     /// What cannot be removed does no harm, and goes when the table is next written whole.
-    pub(super) async fn remove(&self, leftovers: &Leftovers) {
-        if !self.has_failed && *leftovers != Leftovers::default() {
-            let _ = self.owner.apply(&leftovers.commands(&self.table)).await;
+    pub(super) async fn remove(&self, leftovers: &[Leftovers; 2]) {
+        let commands = removal(leftovers, &self.table);
+        if !self.has_failed && !commands.is_empty() {
+            let _ = self.owner.apply(&commands).await;
         }
     }
 
-    fn whole(&self, rules: &Rules) -> String {
-        let name = &self.table;
-        let anew = |family: &str, chains: &str| {
-            let add = format!("add table {family} {name} {{ flags owner; }}\n");
+    fn whole(&self, rules: &RuleSet) -> String {
+        let has_ipv6_pods = configured_ranges(&self.names).is_some_and(|it| it.has(Family::V6));
+        let guard = link_local_chain(&self.names.bridge(), has_ipv6_pods);
+        let anew = |family: Family| {
+            let (id, rules) = (TableId::new(family, &self.table), rules.of(family));
+            let contents = (*rules != Rules::default()).then(|| table::contents(&id, rules));
             format!(
-                "{add}delete table {family} {name}\ntable {family} {name} {{ flags owner;\n{chains}}}\n"
+                "add table {id} {{ flags owner; }}\ndelete table {id}\n\
+                 table {id} {{ flags owner;\n{}}}\n{}",
+                family.pick("", &guard),
+                contents.unwrap_or_default()
             )
         };
-        let ipv6 = has_ipv6().then(|| anew("ip6", &link_local_chain(&self.bridge)));
-        [anew("ip", ""), table::contents(name, rules), ipv6.unwrap_or_default()].concat()
+        nft::families().map(anew).collect()
     }
 }

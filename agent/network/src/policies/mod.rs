@@ -1,6 +1,6 @@
 //! NetworkPolicies: which connections this node's pods may take and make.
 //!
-//! Owns: one nftables table and its copy, and that a pod is isolated before its first container starts. Like the
+//! Owns: an nftables table a family and its copy, and that a pod is isolated before its first container starts. Like the
 //! proxy's, the table stays when the agent stops, and one that starts writes nothing before it knows
 //! everything. Pods of the whole cluster are only followed once there is a policy.
 //!
@@ -8,20 +8,22 @@
 //! seen.rs     what is kept of every pod
 //! plan.rs     PURE: policies and pods → rules for this node
 //! table.rs    PURE: rules → transactions for `nft`
+//! rule_set.rs PURE: those of both families together
 //! copy.rs     the same rules in a table that outlasts `nft flush ruleset`
 //! ```
 
-// Differs from Kubernetes: this is part of the node agent, and knows IPv4 only.
+// Differs from Kubernetes: this is part of the node agent.
 
 mod copy;
 mod plan;
+mod rule_set;
 mod seen;
 mod table;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,6 +33,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kijabi_client::cache::{Cache, Key, spawn_watch};
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::ip::{Family, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
 use kube::runtime::watcher;
 use parking_lot::Mutex;
@@ -38,12 +41,12 @@ use tokio::sync::{Notify, watch};
 
 use self::copy::OwnedCopy;
 use self::plan::{Rules, World, plan};
+use self::rule_set::{RuleSet, removal};
 use self::seen::{Member, SeenPod};
 use self::table::Leftovers;
 use crate::limits::NAMESPACE_POLICY_RULES_MAX;
 use crate::links::batch;
-use crate::netlink::IPV4;
-use crate::nft::nft;
+use crate::nft::{TableId, nft};
 use crate::proxy::kernel::filter_bridges;
 use crate::ruleset::Written;
 use crate::services::Directory;
@@ -70,27 +73,27 @@ pub struct Isolation {
     node: String,
     names: Names,
     /// The service address of the cluster DNS.
-    dns: Option<Ipv4Addr>,
+    dns: Option<IpAddr>,
     policies: Arc<Cache<NetworkPolicy>>,
     pods: Arc<Cache<SeenPod>>,
     namespaces: Arc<Cache<Namespace>>,
-    /// Pods that have an address which the API does not show yet, by uid.
-    starting: Mutex<BTreeMap<String, (Instant, Member)>>,
+    /// Pods that have an address which the API does not show yet, by uid and family.
+    starting: Mutex<BTreeMap<(String, Family), (Instant, Member)>>,
     /// Counts pods that wait for their rules; `written` is how many of them have them.
     asked: AtomicU64,
     written: watch::Sender<u64>,
     wake: Notify,
     /// Where the built-in ingress connects from, by node.
-    ingress: Mutex<BTreeMap<Key, Vec<Ipv4Addr>>>,
+    ingress: Mutex<BTreeMap<Key, Vec<IpAddr>>>,
     /// The pods that the table has rules for.
-    isolated: Mutex<BTreeSet<Ipv4Addr>>,
+    isolated: Mutex<BTreeSet<IpAddr>>,
 }
 
 /// What the kernel has besides the rules.
 struct Tables {
-    /// The first table, if there is one.
-    written: Option<Written>,
-    leftovers: Leftovers,
+    /// The first table of each family that has one.
+    written: Vec<Written>,
+    leftovers: [Leftovers; 2],
     copy: OwnedCopy,
 }
 
@@ -98,7 +101,7 @@ struct Tables {
 
 impl Isolation {
     /// Enforces nothing until it [runs](Self::run). `dns` is the address of the cluster DNS.
-    pub fn new(node: &str, names: &Names, dns: Option<Ipv4Addr>) -> Arc<Self> {
+    pub fn with_dns(node: &str, names: &Names, dns: Option<IpAddr>) -> Arc<Self> {
         Arc::new(Self {
             node: node.to_owned(),
             names: names.clone(),
@@ -130,9 +133,12 @@ impl Isolation {
         });
     }
 
-    /// Returns once the rules of a pod are in force that has just been given this address.
-    pub async fn isolate(&self, pod: &Pod, address: &str) -> Result<(), String> {
-        let Ok(address) = address.parse::<Ipv4Addr>() else { return Ok(()) };
+    /// Returns once the rules of a pod are in force that has just been given these addresses.
+    pub async fn isolate_all(&self, pod: &Pod, addresses: &[String]) -> Result<(), String> {
+        let addresses: Vec<IpAddr> = addresses.iter().filter_map(|it| it.parse().ok()).collect();
+        if addresses.is_empty() {
+            return Ok(());
+        }
         if tokio::time::timeout(RULES_WAIT_MAX, self.policies.wait_synced()).await.is_err() {
             return Err("the pod's network policies are not known: the node has not been able to \
                         list NetworkPolicies"
@@ -142,24 +148,30 @@ impl Isolation {
             return Ok(());
         }
         let uid = pod.metadata.uid.clone().unwrap_or_default();
-        let member = Member::starting(pod, address);
-        let is_known = |(_, known): &(Instant, Member)| *known == member;
-        if self.starting.lock().get(&uid).is_some_and(is_known) {
+        let mut is_known = true;
+        for address in &addresses {
+            let (key, member) = ((uid.clone(), address.family()), Member::starting(pod, *address));
+            let mut starting = self.starting.lock();
+            if starting.get(&key).is_none_or(|(_, known)| *known != member) {
+                starting.insert(key, (clock::now(), member));
+                is_known = false;
+            }
+        }
+        if is_known {
             // An earlier container has waited.
             return Ok(());
         }
-        self.starting.lock().insert(uid.clone(), (clock::now(), member));
         let number = self.asked.fetch_add(1, Ordering::SeqCst) + 1;
         self.wake.notify_one();
         let mut written = self.written.subscribe();
         let written = written.wait_for(|written| *written >= number);
         if tokio::time::timeout(RULES_WAIT_MAX, written).await.is_err() {
-            self.starting.lock().remove(&uid);
+            self.starting.lock().retain(|key, _| key.0 != uid);
             return Err("the pod's network policies are not in force".to_owned());
         }
-        let is_isolated = self.isolated.lock().contains(&address);
+        let is_isolated = addresses.iter().any(|it| self.isolated.lock().contains(it));
         if is_isolated && !filter_bridges().await {
-            self.starting.lock().remove(&uid);
+            self.starting.lock().retain(|key, _| key.0 != uid);
             let why = "without the kernel module br_netfilter, network policies do not apply between \
                        the pods of a node";
             return Err(why.to_owned());
@@ -195,7 +207,7 @@ impl Isolation {
         self.policies.wait_synced().await;
         let (mut is_following, mut changes) = (false, monitor.rules());
         let (mut rules, copy) = (None, OwnedCopy::new(&self.names));
-        let mut tables = Tables { written: None, leftovers: Leftovers::default(), copy };
+        let mut tables = Tables { written: Vec::new(), leftovers: Default::default(), copy };
         let mut anew = clock::now() + ANEW_EVERY;
         loop {
             // One list for both steps: rules must not be planned for policies whose pods are unknown.
@@ -211,12 +223,14 @@ impl Isolation {
                 (rules, anew) = (None, began + ANEW_EVERY);
             }
             let this = self.clone();
-            let Ok(wanted) = tasks::blocking(move || this.rules(policies)).await else { return };
+            let planning = move || RuleSet(Family::ALL.map(|it| this.rules(&policies, it)));
+            let Ok(wanted) = tasks::blocking(planning).await else { return };
             self.report_over_budget(rules.as_ref(), &wanted, events);
             let mut due = anew;
             match self.write(rules.take(), &wanted, &mut tables).await {
                 Ok(()) => {
-                    *self.isolated.lock() = wanted.pods.keys().map(|(_, pod)| *pod).collect();
+                    let pods = wanted.0.iter().flat_map(|it| it.pods.keys());
+                    *self.isolated.lock() = pods.map(|(_, pod)| *pod).collect();
                     rules = Some(wanted);
                     self.written.send_replace(asked);
                 }
@@ -230,7 +244,7 @@ impl Isolation {
             tokio::select! {
                 () = tokio::time::sleep_until(due) => {}
                 () = woken => {}
-                () = lost(tables.written.as_ref(), &mut changes) => {
+                () = lost(&tables.written, &mut changes) => {
                     tracing::warn!("the table of network policies was removed; restoring it");
                     rules = None;
                 }
@@ -249,12 +263,12 @@ impl Isolation {
     }
 
     /// Tells the owners of policies that have just ceased to fit.
-    fn report_over_budget(&self, old: Option<&Rules>, new: &Rules, events: &Recorder) {
-        let keys = new
-            .over_budget
-            .iter()
-            .filter(|it| old.is_none_or(|old| !old.over_budget.contains(*it)));
-        for policy in keys.filter_map(|key| self.policies.get(key)) {
+    fn report_over_budget(&self, old: Option<&RuleSet>, new: &RuleSet, events: &Recorder) {
+        let over = |rules: &RuleSet| -> BTreeSet<Key> {
+            rules.0.iter().flat_map(|it| it.over_budget.iter().cloned()).collect()
+        };
+        let (old, new) = (old.map(over).unwrap_or_default(), over(new));
+        for policy in new.difference(&old).filter_map(|key| self.policies.get(key)) {
             let why = format!(
                 "some of its rules allow nothing on node {}: the pods of its namespace there need more \
                  than {NAMESPACE_POLICY_RULES_MAX} pairs of a peer and a port",
@@ -284,58 +298,65 @@ impl Isolation {
         self.namespaces.wait_synced().await;
     }
 
-    /// The rules as they should be now.
-    fn rules(&self, policies: Vec<Arc<NetworkPolicy>>) -> Rules {
+    /// The rules of one family as they should be now.
+    fn rules(&self, policies: &[Arc<NetworkPolicy>], family: Family) -> Rules {
         if policies.is_empty() {
             return Rules::default();
         }
         let mut starting = self.starting.lock().clone();
+        starting.retain(|key, _| key.1 == family);
         let mut pods = Vec::new();
         for pod in self.pods.all() {
-            let Some(member) = pod.member(&self.node) else { continue };
-            let uid = kube::Resource::meta(&*pod).uid.clone().unwrap_or_default();
+            let Some(member) = pod.member(&self.node, family) else { continue };
+            let key = (kube::Resource::meta(&*pod).uid.clone().unwrap_or_default(), family);
             // The API may still show the address that the pod had before.
-            if starting.get(&uid).is_some_and(|(_, it)| it.address == member.address) {
-                starting.remove(&uid);
+            if starting.get(&key).is_some_and(|(_, it)| it.address == member.address) {
+                starting.remove(&key);
             }
             pods.push(member);
         }
         starting.retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
         self.starting.lock().retain(|_, (since, _)| since.elapsed() < STARTING_MAX);
         pods.extend(starting.into_values().map(|(_, member)| member));
-        let ingress = self.ingress.lock().values().flatten().copied().collect();
-        plan(&World { policies, ingress, namespaces: self.namespaces.all(), pods, dns: self.dns })
+        let is_of_it = |address: &IpAddr| address.family() == family;
+        let ingress = self.ingress.lock().values().flatten().copied().filter(is_of_it).collect();
+        let (policies, dns) = (policies.to_vec(), self.dns.filter(is_of_it));
+        plan(&World { family, policies, ingress, namespaces: self.namespaces.all(), pods, dns })
     }
 
     /// Tells the kernel. `old`: what it has; none: nobody knows.
     async fn write(
         &self,
-        old: Option<Rules>,
-        new: &Rules,
+        old: Option<RuleSet>,
+        new: &RuleSet,
         tables: &mut Tables,
     ) -> Result<(), Error> {
         let (Tables { written, leftovers, copy }, name) = (tables, table_name(&self.names));
-        if old.as_ref() == Some(new) && *leftovers == Leftovers::default() {
+        if old.as_ref() == Some(new) && leftovers.iter().all(|it| *it == Leftovers::default()) {
             return Ok(());
         }
-        match old.filter(|old| *old != Rules::default() && *new != Rules::default()) {
+        match old.filter(|old| !new.is_empty() && old.families().eq(new.families())) {
             None => {
-                *written = None;
-                nft(&table::whole(&name, new)).await?;
-                if *new != Rules::default() {
-                    *written = Some(Written::note(IPV4, &name, "to-pods").await);
+                written.clear();
+                nft(&new.whole(&name)).await?;
+                for family in new.families() {
+                    written.push(Written::note(&TableId::new(family, &name), "to-pods").await);
+                }
+                if !new.is_empty() {
                     self.filter_own_bridge().await;
                 }
                 copy.replace(new).await?;
-                *leftovers = Leftovers::default();
+                *leftovers = Default::default();
             }
             Some(old) => {
-                nft(&table::change(&name, &old, new)).await?;
+                nft(&new.change_from(&old, &name)).await?;
                 copy.change(&old, new).await?;
-                leftovers.follow(&old, new);
+                for (family, left) in Family::ALL.into_iter().zip(&mut *leftovers) {
+                    left.follow(old.of(family), new.of(family));
+                }
             }
         }
-        match nft(&leftovers.commands(&name)).await {
+        match nft(&removal(leftovers, &name)).await {
             Ok(()) => copy.remove(&std::mem::take(leftovers)).await,
             Err(error) => tracing::debug!(%error, "rules that nothing uses stay for now"),
         }
@@ -353,12 +374,14 @@ impl Isolation {
     }
 }
 
-/// Resolves when the table, if there is one, has been removed or replaced.
-async fn lost(table: Option<&Written>, changes: &mut watch::Receiver<()>) {
+/// Resolves when one of the tables has been removed or replaced.
+async fn lost(tables: &[Written], changes: &mut watch::Receiver<()>) {
     // It checks first: an earlier call may have been cancelled after it had seen a change.
-    while let Some(table) = table {
-        if table.is_lost().await {
-            return;
+    while !tables.is_empty() {
+        for table in tables {
+            if table.is_lost().await {
+                return;
+            }
         }
         let _ = changes.changed().await;
     }
@@ -367,8 +390,8 @@ async fn lost(table: Option<&Written>, changes: &mut watch::Receiver<()>) {
 
 /// Removes the tables, once no agent runs here any more.
 pub async fn remove(names: &Names) -> Result<(), Error> {
-    OwnedCopy::new(names).replace(&Rules::default()).await?;
-    nft(&table::whole(&table_name(names), &Rules::default())).await
+    OwnedCopy::new(names).replace(&RuleSet::default()).await?;
+    nft(&RuleSet::default().whole(&table_name(names))).await
 }
 
 fn table_name(names: &Names) -> String {

@@ -5,9 +5,8 @@
 //! budget; a rule that does not fit allows nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
@@ -15,13 +14,14 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kijabi_client::Key;
+use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use kube::core::{Selector, SelectorExt as _};
 use sha2::{Digest as _, Sha256};
 
 use super::seen::{Member, protocol};
-use crate::cidr;
 use crate::dns::STANDBY_PORT;
 use crate::limits::NAMESPACE_POLICY_RULES_MAX;
+use crate::nft::Words as _;
 
 /// Which way a connection goes, seen from the pod that a policy is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,21 +39,22 @@ pub(super) struct Rules {
     pub(super) sets: BTreeMap<String, (bool, BTreeSet<String>)>,
     pub(super) chains: BTreeMap<String, Vec<String>>,
     /// The chains of this node's isolated pods.
-    pub(super) pods: BTreeMap<(Way, Ipv4Addr), String>,
+    pub(super) pods: BTreeMap<(Way, IpAddr), String>,
     /// Policies of which something was left out.
     pub(super) over_budget: BTreeSet<Key>,
 }
 
-/// What the rules follow from.
+/// What the rules of one family follow from. All its addresses are of that family.
 #[derive(Debug)]
 pub(super) struct World {
+    pub(super) family: Family,
     pub(super) policies: Vec<std::sync::Arc<NetworkPolicy>>,
     pub(super) namespaces: Vec<std::sync::Arc<Namespace>>,
     pub(super) pods: Vec<Member>,
     /// The service address of the cluster DNS.
-    pub(super) dns: Option<Ipv4Addr>,
+    pub(super) dns: Option<IpAddr>,
     /// Where the built-in ingress connects from.
-    pub(super) ingress: BTreeSet<Ipv4Addr>,
+    pub(super) ingress: BTreeSet<IpAddr>,
 }
 
 /// A policy, read once.
@@ -116,7 +117,7 @@ pub(super) fn plan(world: &World) -> Rules {
     let labels = world.namespaces.iter().filter_map(|it| {
         Some((it.metadata.name.as_deref()?, it.metadata.labels.as_ref().unwrap_or(&NONE)))
     });
-    let (rules, spent) = Default::default();
+    let ((rules, spent), ip) = (Default::default(), world.family.ip());
     let mut writer = Writer { world, labels: labels.collect(), rules, spent };
     for pod in world.pods.iter().filter(|pod| pod.is_here) {
         let Some(address) = pod.address else { continue };
@@ -128,7 +129,7 @@ pub(super) fn plan(world: &World) -> Rules {
             let mut allowed = those.iter().filter_map(|it| Some((*it, it.ways.get(&way)?)));
             let Some(first) = allowed.next() else { continue };
             // Nobody can be kept from himself, which he may reach through a service.
-            let mut chain = vec![format!("ip {} {address} accept", way.other())];
+            let mut chain = vec![format!("{ip} {} {address} accept", way.other())];
             for (policy, rules) in std::iter::once(first).chain(allowed) {
                 let mut is_whole = true;
                 for rule in rules {
@@ -139,7 +140,7 @@ pub(super) fn plan(world: &World) -> Rules {
                 }
             }
             chain.push("drop".to_owned());
-            let name = format!("{}/{address}", way.name());
+            let name = format!("{}/{address}", way.name()).replace(':', "-");
             writer.rules.chains.insert(name.clone(), chain);
             writer.rules.pods.insert((way, address), name);
         }
@@ -262,11 +263,12 @@ impl Writer<'_> {
         {
             return None;
         }
-        let sources: Vec<_> = self.world.ingress.iter().map(Ipv4Addr::to_string).collect();
+        let sources: Vec<_> = self.world.ingress.iter().map(IpAddr::to_string).collect();
         let accept = self.accept(Way::Ingress, namespace, None, rule.ports, pod);
         let chain = self.shared_chain(accept);
+        let (ip, ttl) = (self.world.family.ip(), self.world.family.pick("ttl", "hoplimit"));
         Some(format!(
-            "meta l4proto tcp ip ttl 254 ip saddr {{ {} }} jump {chain}",
+            "meta l4proto tcp {ip} {ttl} 254 {ip} saddr {{ {} }} jump {chain}",
             sources.join(", ")
         ))
     }
@@ -290,8 +292,9 @@ impl Writer<'_> {
         let open = ["udp", "tcp"].into_iter().filter(is_open);
         // This node's agent, or another's in its place.
         let agents = ["fib daddr type local".to_owned(), format!("th dport {STANDBY_PORT}")];
+        let ip = service.family().ip();
         let accept = |over: &str, agent: &String| {
-            format!("meta l4proto {over} ct original ip daddr {service} {agent} accept")
+            format!("meta l4proto {over} ct original {ip} daddr {service} {agent} accept")
         };
         open.flat_map(|over| agents.iter().map(move |agent| accept(over, agent))).collect()
     }
@@ -308,7 +311,7 @@ impl Writer<'_> {
         if ports.is_empty() {
             return vec!["accept".to_owned()];
         }
-        let mut all = Vec::new();
+        let (mut all, ip) = (Vec::new(), self.world.family.ip());
         for port in ports {
             let Some(protocol) = protocol(port.protocol.as_deref()) else { continue };
             match &port.port {
@@ -333,7 +336,7 @@ impl Writer<'_> {
                         break;
                     }
                     let set = self.named_ports(namespace, peer, name, protocol);
-                    all.push(format!("ip daddr . meta l4proto . th dport @{set} accept"));
+                    all.push(format!("{ip} daddr . meta l4proto . th dport @{set} accept"));
                 }
             }
         }
@@ -347,11 +350,11 @@ impl Writer<'_> {
         namespace: &str,
         peer: &NetworkPolicyPeer,
     ) -> Option<(String, Vec<String>)> {
-        let other = way.other();
+        let (other, ip) = (way.other(), self.world.family.ip());
         if let Some(block) = &peer.ip_block {
-            let (range, except) = ranges(block)?;
-            let except = except.iter().map(|it| format!("ip {other} {it} return"));
-            return Some((format!("ip {other} {range} "), except.collect()));
+            let (range, except) = ranges(block, self.world.family)?;
+            let except = except.iter().map(|it| format!("{ip} {other} {it} return"));
+            return Some((format!("{ip} {other} {range} "), except.collect()));
         }
         let set = format!("peers/{}", digest(&peer_id(namespace, peer)));
         if !self.rules.sets.contains_key(&set) {
@@ -360,7 +363,7 @@ impl Writer<'_> {
             let elements = elements.collect();
             self.add_set(namespace, &set, false, elements);
         }
-        Some((format!("ip {other} @{set} "), Vec::new()))
+        Some((format!("{ip} {other} @{set} "), Vec::new()))
     }
 
     /// Where pods have a port of this name: each may have another number.
@@ -419,14 +422,14 @@ impl Writer<'_> {
     }
 }
 
-/// An IPv4 block: the range, and what is not meant of it.
-fn ranges(block: &IPBlock) -> Option<(Ipv4Net, Vec<Ipv4Net>)> {
-    let except = block.except.iter().flatten().filter_map(|it| cidr::parse(it).ok()).collect();
-    Some((cidr::parse(&block.cidr).ok()?, except))
+/// A block of this family: the range, and what is not meant of it.
+fn ranges(block: &IPBlock, family: Family) -> Option<(IpNet, Vec<IpNet>)> {
+    let range = |text: &String| ip::range(text).filter(|it| it.family() == family);
+    Some((range(&block.cidr)?, block.except.iter().flatten().filter_map(range).collect()))
 }
 
-fn covers(block: &IPBlock, address: Ipv4Addr) -> bool {
-    ranges(block).is_some_and(|(range, except)| {
+fn covers(block: &IPBlock, address: IpAddr) -> bool {
+    ranges(block, address.family()).is_some_and(|(range, except)| {
         range.contains(&address) && !except.iter().any(|it| it.contains(&address))
     })
 }

@@ -4,11 +4,12 @@
 //! memory on each node.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodIP};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_client::pods::is_terminal;
+use kijabi_common::ip::{Dual, Family};
 use serde::Deserialize;
 
 use crate::dns::{POD_CONTAINER, POD_IMAGE};
@@ -57,14 +58,16 @@ struct Status {
     phase: Option<String>,
     #[serde(rename = "podIP")]
     pod_ip: Option<String>,
+    #[serde(default, rename = "podIPs")]
+    pod_ips: Vec<PodIP>,
 }
 
-/// A pod with an address of its own.
+/// A pod with an address of its own, in one family.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) namespace: String,
     pub(super) labels: BTreeMap<String, String>,
-    pub(super) address: Option<Ipv4Addr>,
+    pub(super) address: Option<IpAddr>,
     /// Its named ports: name, protocol as `nft` writes it, and number.
     pub(super) ports: Vec<(String, &'static str, u16)>,
     /// Whether it runs on this node.
@@ -76,10 +79,12 @@ pub(super) struct Member {
 kijabi_client::stands_for_pods!(SeenPod);
 
 impl SeenPod {
-    /// None if it has no address of its own, or somebody else may have that by now.
-    pub(super) fn member(&self, node: &str) -> Option<Member> {
+    /// None if it has no such address of its own, or somebody else may have that by now.
+    pub(super) fn member(&self, node: &str, family: Family) -> Option<Member> {
         let is_over = is_terminal(self.status.phase.as_deref());
-        let address = self.status.pod_ip.as_deref().and_then(|it| it.parse().ok());
+        let all = self.status.pod_ip.iter().chain(self.status.pod_ips.iter().map(|it| &it.ip));
+        let address =
+            Dual::among(all.filter_map(|it| it.parse().ok())).and_then(|it| it.of(family));
         address.filter(|_| !is_over && !self.spec.host_network && !self.is_built_in_dns())?;
         let ports = self.spec.containers.iter().flat_map(|container| &container.ports);
         let ports = ports.filter_map(|port| {
@@ -106,7 +111,7 @@ impl SeenPod {
 
 impl Member {
     /// A pod of this node that was just given an address, which the API does not know yet.
-    pub(super) fn starting(pod: &Pod, address: Ipv4Addr) -> Self {
+    pub(super) fn starting(pod: &Pod, address: IpAddr) -> Self {
         let spec = pod.spec.as_ref();
         let containers = spec.into_iter().flat_map(|spec| &spec.containers);
         let ports = containers.flat_map(|container| container.ports.iter().flatten());

@@ -7,7 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
+use kijabi_common::ip::Family;
+
 use super::plan::{Rules, Way};
+use crate::bridge::NEIGHBOUR_DISCOVERY;
+use crate::nft::{TableId, Words as _};
 
 /// Chains and sets that nothing leads to any more. The kernel may take a moment to see that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,19 +22,19 @@ pub(super) struct Leftovers {
 
 /// The transaction that makes the whole table, in place of one that may be there. Without rules there
 /// is none: packets then cost nothing.
-pub(super) fn whole(table: &str, rules: &Rules) -> String {
-    let deletion = format!("add table ip {table}\ndelete table ip {table}\n");
+pub(super) fn whole(table: &TableId, rules: &Rules) -> String {
+    let deletion = table.deletion();
     if *rules == Rules::default() {
         return deletion;
     }
-    format!("{deletion}add table ip {table}\n{}", contents(table, rules))
+    format!("{deletion}add table {table}\n{}", contents(table, rules))
 }
 
 /// The commands that fill an empty table.
-pub(super) fn contents(table: &str, rules: &Rules) -> String {
-    let mut text = String::new();
+pub(super) fn contents(table: &TableId, rules: &Rules) -> String {
+    let (mut text, ip, address) = (String::new(), table.family.ip(), table.family.address_type());
     for way in Way::BOTH {
-        let _ = writeln!(text, "add map ip {table} {} {{ type ipv4_addr : verdict; }}", way.name());
+        let _ = writeln!(text, "add map {table} {} {{ type {address} : verdict; }}", way.name());
     }
     // Before the node's own rules, which need not be asked then.
     for (chain, hook, way) in [
@@ -41,24 +45,29 @@ pub(super) fn contents(table: &str, rules: &Rules) -> String {
         let (map, own) = (way.name(), way.own());
         let _ = write!(
             text,
-            "add chain ip {table} {chain} {{ type filter hook {hook}; policy accept; }}\n\
-             add rule ip {table} {chain} ct state established,related accept\n\
-             add rule ip {table} {chain} ip {own} vmap @{map}\n"
+            "add chain {table} {chain} {{ type filter hook {hook}; policy accept; }}\n\
+             add rule {table} {chain} ct state established,related accept\n"
         );
+        // "Packet too big" is related to its connection.
+        if table.family == Family::V6 {
+            let _ = writeln!(text, "add rule {table} {chain} {NEIGHBOUR_DISCOVERY} accept");
+        }
+        let _ = writeln!(text, "add rule {table} {chain} {ip} {own} vmap @{map}");
     }
     text + &change(table, &Rules::default(), rules)
 }
 
 /// The transaction that carries out a change, but for what it leaves over.
-pub(super) fn change(table: &str, old: &Rules, new: &Rules) -> String {
+pub(super) fn change(table: &TableId, old: &Rules, new: &Rules) -> String {
     let mut text = String::new();
     for (name, (has_ports, elements)) in &new.sets {
         let before = old.sets.get(name);
         if before.is_none() {
             let ports = if *has_ports { " . inet_proto . inet_service" } else { "" };
+            let address = table.family.address_type();
             // It may be left from before.
-            let _ = writeln!(text, "add set ip {table} {name} {{ type ipv4_addr{ports}; }}");
-            let _ = writeln!(text, "flush set ip {table} {name}");
+            let _ = writeln!(text, "add set {table} {name} {{ type {address}{ports}; }}");
+            let _ = writeln!(text, "flush set {table} {name}");
         }
         let none = BTreeSet::new();
         let before = before.map_or(&none, |(_, elements)| elements);
@@ -66,7 +75,7 @@ pub(super) fn change(table: &str, old: &Rules, new: &Rules) -> String {
             if !elements.is_empty() {
                 let elements: Vec<&str> = elements.into_iter().map(String::as_str).collect();
                 let elements = elements.join(", ");
-                let _ = writeln!(text, "{verb} element ip {table} {name} {{ {elements} }}");
+                let _ = writeln!(text, "{verb} element {table} {name} {{ {elements} }}");
             }
         };
         tell("delete", before.difference(elements).collect());
@@ -74,20 +83,20 @@ pub(super) fn change(table: &str, old: &Rules, new: &Rules) -> String {
     }
     // All chains come before the rules that lead to them.
     for name in new.chains.keys().filter(|name| !old.chains.contains_key(*name)) {
-        let _ = writeln!(text, "add chain ip {table} {name}");
+        let _ = writeln!(text, "add chain {table} {name}");
     }
     for (name, rules) in new.chains.iter().filter(|(name, it)| old.chains.get(*name) != Some(it)) {
-        let _ = writeln!(text, "flush chain ip {table} {name}");
+        let _ = writeln!(text, "flush chain {table} {name}");
         for rule in rules {
-            let _ = writeln!(text, "add rule ip {table} {name} {rule}");
+            let _ = writeln!(text, "add rule {table} {name} {rule}");
         }
     }
     for ((way, address), _) in old.pods.iter().filter(|(pod, _)| !new.pods.contains_key(*pod)) {
-        let _ = writeln!(text, "delete element ip {table} {} {{ {address} }}", way.name());
+        let _ = writeln!(text, "delete element {table} {} {{ {address} }}", way.name());
     }
     for ((way, address), chain) in new.pods.iter().filter(|(pod, _)| !old.pods.contains_key(*pod)) {
         let map = way.name();
-        let _ = writeln!(text, "add element ip {table} {map} {{ {address} : goto {chain} }}");
+        let _ = writeln!(text, "add element {table} {map} {{ {address} : goto {chain} }}");
     }
     text
 }
@@ -110,10 +119,10 @@ impl Leftovers {
     }
 
     /// The transaction that removes them. Chains are emptied first: they may lead to each other.
-    pub(super) fn commands(&self, table: &str) -> String {
-        let flush = self.chains.iter().map(|name| format!("flush chain ip {table} {name}\n"));
-        let chains = self.chains.iter().map(|name| format!("delete chain ip {table} {name}\n"));
-        let sets = self.sets.iter().map(|name| format!("delete set ip {table} {name}\n"));
+    pub(super) fn commands(&self, table: &TableId) -> String {
+        let flush = self.chains.iter().map(|name| format!("flush chain {table} {name}\n"));
+        let chains = self.chains.iter().map(|name| format!("delete chain {table} {name}\n"));
+        let sets = self.sets.iter().map(|name| format!("delete set {table} {name}\n"));
         flush.chain(chains).chain(sets).collect()
     }
 }

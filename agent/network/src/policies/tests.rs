@@ -3,11 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kijabi_common::ip::Family;
 use serde_json::{Value, json};
 
 use super::plan::{Rules, World, plan};
 use super::seen::{Member, SeenPod};
 use super::table::{Leftovers, change, whole};
+use crate::nft::TableId;
+
+fn table() -> TableId {
+    TableId::new(Family::V4, "t")
+}
 
 /// A pod by its last byte; those below 100 are on this node.
 fn pod(namespace: &str, last: u8, app: &str, port: u16) -> Member {
@@ -16,7 +22,7 @@ fn pod(namespace: &str, last: u8, app: &str, port: u16) -> Member {
         "spec": {"nodeName": node, "containers": [{"name": "c", "ports": [
             {"name": "http", "containerPort": port}, {"containerPort": 9}]}]},
         "status": {"phase": "Running", "podIP": format!("172.16.0.{last}")}});
-    serde_json::from_value::<SeenPod>(pod).unwrap().member("here").unwrap()
+    serde_json::from_value::<SeenPod>(pod).unwrap().member("here", Family::V4).unwrap()
 }
 
 fn world(policies: &[Value]) -> World {
@@ -30,6 +36,7 @@ fn world(policies: &[Value]) -> World {
         Arc::new(serde_json::from_value(namespace).unwrap())
     };
     World {
+        family: Family::V4,
         policies: policies.iter().map(policy).collect(),
         dns: None,
         ingress: [].into(),
@@ -144,8 +151,8 @@ fn a_pod_that_joins_a_set_costs_one_element() {
     let new = plan(&world);
     let set = new.sets.keys().next().unwrap();
     let added = format!("add element ip t {set} {{ 172.16.0.110 }}\n");
-    assert_eq!(change("t", &old, &new), added);
-    assert_eq!(change("t", &new, &new), "");
+    assert_eq!(change(&table(), &old, &new), added);
+    assert_eq!(change(&table(), &new, &new), "");
 }
 
 #[test]
@@ -191,13 +198,13 @@ fn the_kernel_takes_every_transaction() {
         vec![all("web", json!("http"))],
     ];
     let steps: Vec<Rules> = steps.iter().map(|policies| plan(&world(policies))).collect();
-    let mut transactions = vec![whole("t", &steps[0]), whole("t", &steps[0])];
+    let mut transactions = vec![whole(&table(), &steps[0]), whole(&table(), &steps[0])];
     let mut leftovers = Leftovers::default();
     for pair in steps.windows(2) {
-        transactions.push(change("t", &pair[0], &pair[1]));
+        transactions.push(change(&table(), &pair[0], &pair[1]));
         leftovers.follow(&pair[0], &pair[1]);
     }
-    transactions.push(leftovers.commands("t"));
+    transactions.push(leftovers.commands(&table()));
     let out = crate::nft::ruleset_after(&transactions);
     let chains: BTreeSet<&str> = out
         .lines()
@@ -218,4 +225,27 @@ fn a_rule_beyond_the_budget_allows_nothing_and_leaves_the_others_in_force() {
     let allowed = ["ip saddr .2 accept", "meta l4proto tcp th dport 80 accept", "drop"];
     assert_eq!(chain(&rules, "to-pods", 2), allowed);
     assert_eq!(rules.over_budget, [kijabi_client::Key::new("a", "p")].into());
+}
+
+#[test]
+fn a_pods_second_address_has_the_same_rules_and_only_blocks_of_its_family() {
+    let pod = json!({"metadata": {"namespace": "a"}, "spec": {"nodeName": "here"},
+        "status": {"podIP": "172.16.0.2", "podIPs": [{"ip": "172.16.0.2"}, {"ip": "fd00:16::2"}]}});
+    let pod = serde_json::from_value::<SeenPod>(pod).unwrap().member("here", Family::V6).unwrap();
+    let blocks =
+        [json!({"cidr": "0.0.0.0/0"}), json!({"cidr": "fd00::/8", "except": ["fd01::/16"]})];
+    let [any, private] = blocks.map(|it| json!({"ipBlock": it}));
+    let system = json!({"namespaceSelector": {}});
+    let spec = json!({"policyTypes": ["Ingress", "Egress"], "ingress": [{"from": [any, private, system]}],
+        "egress": [{"ports": [{"port": "http"}, {"port": 53}]}]});
+    let (dns, ingress) = ("fd00:96::a".parse().ok(), ["fd00::1".parse().unwrap()].into());
+    let rules =
+        plan(&World { family: Family::V6, pods: vec![pod], dns, ingress, ..world(&[spec]) });
+    let listed = crate::nft::ruleset_after(&[whole(&TableId::new(Family::V6, "t"), &rules)]);
+    for part in
+        ["fd00:16::2 : goto to-pods/", "ip6 saddr fd01::/16 return", "hoplimit 254", "fd00:96::a"]
+    {
+        assert!(listed.contains(part), "{part}: {listed}");
+    }
+    assert!(!listed.contains("0.0.0.0"), "{listed}");
 }

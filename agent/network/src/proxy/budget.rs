@@ -4,7 +4,6 @@
 //! for more entries than a node has memory. The count is made before any of them.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
@@ -12,6 +11,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::Key;
 
 use crate::limits::NAMESPACE_SERVICE_ENTRIES_MAX;
+use crate::services::cluster_ips;
 
 /// What Services take, and those that did not fit.
 #[derive(Debug, Default)]
@@ -72,8 +72,7 @@ fn entries(service: &Service, slices: &[Arc<EndpointSlice>]) -> usize {
     fn count<T>(list: Option<&Vec<T>>) -> u128 {
         list.map_or(0, Vec::len) as u128
     }
-    let has_address = |text: &String| text.parse::<Ipv4Addr>().is_ok();
-    let spec = service.spec.as_ref().filter(|it| it.cluster_ip.as_ref().is_some_and(has_address));
+    let spec = service.spec.as_ref().filter(|_| cluster_ips(service).is_some());
     let Some(spec) = spec else { return 0 };
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let balancers = count(status.and_then(|it| it.ingress.as_ref()));

@@ -5,14 +5,15 @@
 //! and a client that goes on sending would reach a pod that is gone for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
+use kijabi_common::ip::{self, Family, OfFamily as _};
 use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
 
 use super::plan::Front;
-use crate::netlink::{self, IPV4, REQUEST, attribute, attributes, message};
+use crate::netlink::{self, REQUEST, attribute, attributes, message};
 
 const SUBSYSTEM: u16 = 1 << 8;
 const GET: u16 = SUBSYSTEM | 1;
@@ -28,28 +29,37 @@ const ASSURED: u32 = 1 << 2;
 struct Flow {
     /// What the kernel calls it.
     tuple: Vec<u8>,
-    asked: SocketAddrV4,
+    asked: SocketAddr,
     /// Who really answers.
-    answers: SocketAddrV4,
+    answers: SocketAddr,
 }
 
 /// Forgets the flows from `fronts` to whoever is not among their endpoints. An endpoint without an
 /// address stands for its port at every address.
-pub(super) fn forget(fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> Result<usize, Errno> {
+pub(super) fn forget(
+    family: Family,
+    fronts: &BTreeMap<Front, BTreeSet<SocketAddr>>,
+) -> Result<usize, Errno> {
     let mut gone = Vec::new();
-    let socket = dump(|entry| gone.extend(flow(entry).filter(|flow| is_stale(flow, fronts))))?;
+    let socket = dump(netlink::family(family), |entry| {
+        gone.extend(flow(entry).filter(|flow| is_stale(flow, fronts)));
+    })?;
     for flow in &gone {
         // One that has ended meanwhile is as good; there is no answer to wait for.
-        send(&socket, &message(DELETE, REQUEST, IPV4, &flow.tuple), SendFlags::empty())?;
+        send(
+            &socket,
+            &message(DELETE, REQUEST, netlink::family(family), &flow.tuple),
+            SendFlags::empty(),
+        )?;
     }
     Ok(gone.len())
 }
 
 /// The number of assured connections that each address has opened. The others do not count: the kernel
 /// evicts them when it needs room, and their source may be forged.
-pub(super) fn count_by_client() -> Result<BTreeMap<Ipv4Addr, usize>, Errno> {
+pub(super) fn count_by_client() -> Result<BTreeMap<IpAddr, usize>, Errno> {
     let mut clients = BTreeMap::new();
-    dump(|entry| {
+    dump(netlink::ANY_FAMILY, |entry| {
         if let Some(client) = assured_client(entry) {
             *clients.entry(client).or_default() += 1;
         }
@@ -57,25 +67,29 @@ pub(super) fn count_by_client() -> Result<BTreeMap<Ipv4Addr, usize>, Errno> {
     Ok(clients)
 }
 
-fn assured_client(entry: &[u8]) -> Option<Ipv4Addr> {
+fn assured_client(entry: &[u8]) -> Option<IpAddr> {
     let status = u32::from_be_bytes(attribute(entry, STATUS)?.try_into().ok()?);
-    let addresses = attribute(attribute(entry, ORIGINAL)?, 1)?;
-    let source: [u8; 4] = attribute(addresses, 1)?.try_into().ok()?;
-    (status & ASSURED != 0).then_some(source.into())
+    address(attribute(entry, ORIGINAL)?, true).filter(|_| status & ASSURED != 0)
 }
 
-/// Visits the attributes of each IPv4 entry, and returns the socket for further requests.
-fn dump(visit: impl FnMut(&[u8])) -> Result<OwnedFd, Errno> {
+/// The source or the destination of a tuple, which has attributes of its own for each family.
+fn address(tuple: &[u8], is_source: bool) -> Option<IpAddr> {
+    let (addresses, kinds) = (attribute(tuple, 1)?, if is_source { [1, 3] } else { [2, 4] });
+    ip::from_octets(kinds.into_iter().find_map(|kind| attribute(addresses, kind))?)
+}
+
+/// Visits the attributes of each entry, and returns the socket for further requests.
+fn dump(family: u8, visit: impl FnMut(&[u8])) -> Result<OwnedFd, Errno> {
     let socket = netlink::netfilter()?;
-    netlink::dump(&socket, (GET, IPV4), &[], visit)?;
+    netlink::dump(&socket, (GET, family), &[], visit)?;
     Ok(socket)
 }
 
-fn is_stale(flow: &Flow, fronts: &BTreeMap<Front, BTreeSet<SocketAddrV4>>) -> bool {
+fn is_stale(flow: &Flow, fronts: &BTreeMap<Front, BTreeSet<SocketAddr>>) -> bool {
     let port = flow.asked.port();
-    let anywhere = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, flow.answers.port());
+    let anywhere = SocketAddr::new(flow.answers.ip().family().unspecified(), flow.answers.port());
     let has = |ends: &BTreeSet<_>| ends.contains(&flow.answers) || ends.contains(&anywhere);
-    match fronts.get(&(Some(*flow.asked.ip()), port)) {
+    match fronts.get(&(Some(flow.asked.ip()), port)) {
         Some(endpoints) => !has(endpoints),
         // A port of the node: what was not forwarded is somebody else's.
         None => {
@@ -93,21 +107,19 @@ fn flow(bytes: &[u8]) -> Option<Flow> {
 }
 
 /// The source or the destination of one direction of a UDP flow.
-fn end(tuple: &[u8], is_source: bool) -> Option<SocketAddrV4> {
-    let (addresses, protocol) = (attribute(tuple, 1)?, attribute(tuple, 2)?);
+fn end(tuple: &[u8], is_source: bool) -> Option<SocketAddr> {
+    let protocol = attribute(tuple, 2)?;
     if attribute(protocol, 1)? != [UDP] {
         return None;
     }
-    let (address, port) = if is_source { (1, 2) } else { (2, 3) };
-    let address: [u8; 4] = attribute(addresses, address)?.try_into().ok()?;
-    let port: [u8; 2] = attribute(protocol, port)?.try_into().ok()?;
-    Some(SocketAddrV4::new(Ipv4Addr::from(address), u16::from_be_bytes(port)))
+    let port: [u8; 2] = attribute(protocol, if is_source { 2 } else { 3 })?.try_into().ok()?;
+    Some(SocketAddr::new(address(tuple, is_source)?, u16::from_be_bytes(port)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::netlink::{DONE, FAMILY_BYTES, messages};
+    use crate::netlink::{DONE, FAMILY_BYTES, IPV4, messages};
 
     fn put(kind: u16, value: &[u8]) -> Vec<u8> {
         let mut bytes = ((value.len() + 4) as u16).to_ne_bytes().to_vec();
@@ -117,9 +129,9 @@ mod tests {
         bytes
     }
 
-    fn tuple(kind: u16, protocol: u8, from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
+    fn tuple(kind: u16, protocol: u8, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         const NESTED: u16 = 0x8000;
-        let addresses = [put(1, &from.ip().octets()), put(2, &to.ip().octets())].concat();
+        let addresses = [put(1, &ip::octets(from.ip())), put(2, &ip::octets(to.ip()))].concat();
         let ports = [
             put(1, &[protocol]),
             put(2, &from.port().to_be_bytes()),
@@ -133,10 +145,10 @@ mod tests {
 
     #[test]
     fn flows_to_endpoints_that_are_gone_are_found() {
-        let at = |text: &str| text.parse::<SocketAddrV4>().unwrap();
+        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
         let (client, service) = (at("172.16.0.2:4000"), at("10.96.0.7:53"));
-        let fronts: BTreeMap<Front, BTreeSet<SocketAddrV4>> = [
-            ((Some(*service.ip()), 53), [at("172.16.0.3:5353")].into()),
+        let fronts: BTreeMap<Front, BTreeSet<SocketAddr>> = [
+            ((Some(service.ip()), 53), [at("172.16.0.3:5353")].into()),
             ((None, 30053), [at("172.16.0.3:5353")].into()),
             ((Some([10, 96, 0, 10].into()), 53), [at("0.0.0.0:20053")].into()),
         ]

@@ -6,57 +6,62 @@
 //! nodes and belongs to no pod.
 
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kijabi_common::ip::{self, IpNet, OfFamily as _};
 
 use crate::dns::{HEARTBEAT_EVERY, STANDBY_PORT};
+use crate::nft::{TableId, Words as _};
 
 /// Heartbeats that may be missing before the standbys take over.
 const HEARTBEATS_MISSED_MAX: u32 = 3;
 
 /// Where this node's DNS server is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DnsServer {
+pub struct LocalDns {
     /// The address of the Service `kube-dns`.
-    pub service: Ipv4Addr,
+    pub service: IpAddr,
     /// The port of its sockets.
     pub port: u16,
     /// Where queries are sent. `None` is the address of the interface they arrive at, which some CNI
     /// plugins leave without one.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
     /// Where it takes other nodes' queries. The node's `coredns` pods show this address.
-    pub standby: Option<Ipv4Addr>,
+    pub standby: Option<IpAddr>,
 }
 
-// === impl DnsServer ===
+// === impl LocalDns ===
 
-impl DnsServer {
+impl LocalDns {
     /// Declares its sets and chains inside a table's block. The chain `to-dns` forwards queries.
-    pub(super) fn declare(&self, cluster: Option<Ipv4Net>, text: &mut String) {
+    pub(super) fn declare(&self, cluster: Option<IpNet>, text: &mut String) {
         let Self { service, port, .. } = self;
         let timeout = (HEARTBEAT_EVERY * HEARTBEATS_MISSED_MAX).as_secs();
-        let target =
-            self.address.map_or_else(|| "redirect to ".to_owned(), |ip| format!("dnat to {ip}"));
+        let family = service.family();
+        let (ip, address, icmp) =
+            (family.ip(), family.address_type(), family.pick("icmp", "icmpv6"));
+        let forward = match self.address {
+            Some(node) => format!("dnat to {}", SocketAddr::new(node, *port)),
+            None => format!("redirect to :{port}"),
+        };
         let to = |port: u16| format!("meta l4proto {{ tcp, udp }} th dport {port}");
-        let (query, own, forward) = (to(53), to(*port), format!("{target}:{port}"));
+        let (query, own) = (to(53), to(*port));
         // The service's address. `nft` could not read its own listing of a literal in this place.
-        let key = format!("ip daddr & 0.0.0.0 | {service}");
+        let key = format!("{ip} daddr & {} | {service}", family.unspecified());
         let (mut for_others, mut is_not_for_others) = (String::new(), String::new());
         if let Some(standby) = self.standby {
             for_others = format!(
-                "ip daddr {standby} {} {forward}\nip daddr {standby} {query} {forward}\n",
+                "{ip} daddr {standby} {} {forward}\n{ip} daddr {standby} {query} {forward}\n",
                 to(STANDBY_PORT)
             );
-            is_not_for_others = format!("ct original ip daddr != {standby} ");
+            is_not_for_others = format!("ct original {ip} daddr != {standby} ");
         } else if let Some(node) = self.address {
             // For service proxies that go by the endpoints of `kube-dns`. Others on the LAN get no answer.
-            for from in cluster.iter().map(Ipv4Net::to_string).chain(["@node-addresses".to_owned()])
-            {
+            for from in cluster.iter().map(IpNet::to_string).chain(["@node-addresses".to_owned()]) {
                 let _ = writeln!(
                     for_others,
-                    "ip saddr {from} ip daddr {node} {} {forward}",
+                    "{ip} saddr {from} {ip} daddr {node} {} {forward}",
                     to(STANDBY_PORT)
                 );
             }
@@ -68,28 +73,28 @@ impl DnsServer {
         let _ = write!(
             text,
             "set dns-alive {{\n\
-               type ipv4_addr; flags dynamic, timeout; timeout {timeout}s; elements = {{ {service} }}\n\
+               type {address}; flags dynamic, timeout; timeout {timeout}s; elements = {{ {service} }}\n\
              }}\n\
-             map dns-standbys {{ type ipv4_addr : classid; }}\n\
-             set dns-replicated {{ type ipv4_addr; }}\n\
+             map dns-standbys {{ type {address} : classid; }}\n\
+             set dns-replicated {{ type {address}; }}\n\
              chain to-dns {{\n\
-               ip daddr != @dns-alive {query} meta priority set ip daddr map @dns-standbys goto balance\n\
-               ip daddr {service} {query} {forward}\n\
+               {ip} daddr != @dns-alive {query} meta priority set {ip} daddr map @dns-standbys goto balance\n\
+               {ip} daddr {service} {query} {forward}\n\
                {for_others}\
              }}\n\
              chain dns-input {{\n\
                type filter hook input priority 0; policy accept;\n\
-               {own} ct direction original ct original ip daddr != {service} {is_not_for_others}drop\n\
+               {own} ct direction original ct original {ip} daddr != {service} {is_not_for_others}drop\n\
              }}\n\
              chain dns-output {{\n\
                type filter hook output priority 0; policy accept;\n\
                udp dport {port} udp sport {port} oifname \"lo\" update @dns-alive {{ {key} }}\n\
-               icmp type destination-unreachable ct state related ct original ip daddr {service} \
+               {icmp} type destination-unreachable ct state related ct original {ip} daddr {service} \
                  ct status dnat jump dns-closed\n\
              }}\n\
              chain dns-closed {{\n\
                delete @dns-alive {{ {key} }}\n\
-               ct original ip daddr != @dns-replicated drop\n\
+               ct original {ip} daddr != @dns-replicated drop\n\
              }}\n"
         );
     }
@@ -99,12 +104,14 @@ impl DnsServer {
 /// have the first address of a node's range on the built-in network; `range_of` gives one of that size.
 pub(super) fn without_agents(
     slice: &EndpointSlice,
-    range_of: impl Fn(&str) -> Option<Ipv4Net>,
+    range_of: impl Fn(&str) -> Option<IpNet>,
 ) -> EndpointSlice {
     let is_agent = |endpoint: &Endpoint| {
         let range = range_of(endpoint.node_name.as_deref().unwrap_or_default());
-        let address = endpoint.addresses.first().and_then(|it| it.parse::<Ipv4Addr>().ok());
-        address.zip(range).is_some_and(|(it, range)| (it & range.hostmask()).is_unspecified())
+        let address = endpoint.addresses.first().and_then(|it| it.parse::<IpAddr>().ok());
+        let is_first =
+            |(it, range): (IpAddr, IpNet)| ip::number(it) & ip::number(range.hostmask()) == 0;
+        address.zip(range).is_some_and(is_first)
     };
     let has_only_agents =
         slice.ports.iter().flatten().any(|it| it.port == Some(STANDBY_PORT.into()));
@@ -116,6 +123,6 @@ pub(super) fn without_agents(
 }
 
 /// The transaction by which an agent that stops hands over to the standbys.
-pub(super) fn handover(table: &str) -> String {
-    format!("flush set ip {table} dns-alive\n")
+pub(super) fn handover(table: &TableId) -> String {
+    format!("flush set {table} dns-alive\n")
 }

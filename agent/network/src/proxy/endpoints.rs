@@ -3,15 +3,18 @@
 //! Owns: readiness, draining, and the hints of topology, by kube-proxy's rules. Pure.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kijabi_common::ip::{Family, OfFamily as _};
 
 /// Where this node stands among the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) node: String,
+    /// Endpoints of the other family do not count.
+    pub(super) family: Family,
     /// Its label `topology.kubernetes.io/zone`.
     pub(super) zone: Option<String>,
 }
@@ -20,9 +23,9 @@ pub(super) struct Place {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
     /// For connections that may go to any node.
-    pub(super) all: Vec<SocketAddrV4>,
+    pub(super) all: Vec<SocketAddr>,
     /// For those that must stay on this one.
-    pub(super) local: Vec<SocketAddrV4>,
+    pub(super) local: Vec<SocketAddr>,
     /// How many local endpoints are ready. Load balancers must leave a node with only draining ones.
     pub(super) local_ready: usize,
 }
@@ -41,13 +44,13 @@ pub(super) fn targets<'a>(
     port: &ServicePort,
     place: &Place,
 ) -> Targets {
-    let mut found: BTreeMap<SocketAddrV4, Candidate<'a>> = BTreeMap::new();
-    for slice in slices.into_iter().filter(|slice| slice.address_type == "IPv4") {
+    let mut found: BTreeMap<SocketAddr, Candidate<'a>> = BTreeMap::new();
+    for slice in slices.into_iter().filter(|slice| slice.address_type == place.family.name()) {
         let Some(number) = port_number(slice, port) else { continue };
         for endpoint in slice.endpoints.iter().flatten() {
-            let address = endpoint.addresses.first().and_then(|it| it.parse::<Ipv4Addr>().ok());
-            let Some(address) = address else { continue };
-            let (key, candidate) = (SocketAddrV4::new(address, number), candidate(endpoint, place));
+            let address = endpoint.addresses.first().and_then(|it| it.parse::<IpAddr>().ok());
+            let Some(address) = address.filter(|it| it.family() == place.family) else { continue };
+            let (key, candidate) = (SocketAddr::new(address, number), candidate(endpoint, place));
             // For a moment an endpoint may be in two slices: what is ready counts.
             if found.get(&key).is_none_or(|known| candidate.is_ready && !known.is_ready) {
                 found.insert(key, candidate);
@@ -86,10 +89,10 @@ fn port_number(slice: &EndpointSlice, port: &ServicePort) -> Option<u16> {
 
 /// Those that are ready; if there are none, those that end but still answer.
 fn usable(
-    found: &BTreeMap<SocketAddrV4, Candidate<'_>>,
+    found: &BTreeMap<SocketAddr, Candidate<'_>>,
     may: impl Fn(&Candidate<'_>) -> bool,
-) -> Vec<SocketAddrV4> {
-    let those = |wanted: fn(&Candidate<'_>) -> bool| -> Vec<SocketAddrV4> {
+) -> Vec<SocketAddr> {
+    let those = |wanted: fn(&Candidate<'_>) -> bool| -> Vec<SocketAddr> {
         let chosen = found.iter().filter(|(_, it)| wanted(it) && may(it));
         chosen.map(|(address, _)| *address).collect()
     };
@@ -153,11 +156,12 @@ mod tests {
     fn chosen(endpoints: Value, zone: Option<&str>) -> (Vec<u8>, Vec<u8>) {
         let port: ServicePort =
             serde_json::from_value(json!({"name": "http", "port": 80})).unwrap();
-        let place = Place { node: "here".into(), zone: zone.map(str::to_owned) };
+        let place =
+            Place { node: "here".into(), family: Family::V4, zone: zone.map(str::to_owned) };
         let targets = targets([&slice(endpoints)], &port, &place);
-        let last = |all: Vec<SocketAddrV4>| {
+        let last = |all: Vec<SocketAddr>| {
             assert!(all.iter().all(|it| it.port() == 8080));
-            all.iter().map(|it| it.ip().octets()[3]).collect()
+            all.iter().map(|it| kijabi_common::ip::octets(it.ip())[3]).collect()
         };
         (last(targets.all), last(targets.local))
     }

@@ -9,15 +9,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use kijabi_common::clock::{self, Instant};
+use kijabi_common::ip::IpNet;
 use kijabi_common::tasks;
 
 use super::{conntrack, kernel};
-use crate::nft::nft;
+use crate::nft::{TableId, nft};
 
 /// How often the number of entries is read.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -27,7 +27,7 @@ const COUNT_EVERY: Duration = Duration::from_secs(10);
 const REFUSAL_SECONDS: u32 = 60;
 
 /// Maintains the set `flooding` of `table` for the clients in `pods`.
-pub(super) async fn run(table: String, pods: Ipv4Net) {
+pub(super) async fn run(table: TableId, pods: IpNet) {
     let mut refused = Vec::new();
     // The time and the size of the last count.
     let mut counted: Option<(Instant, usize)> = None;
@@ -51,10 +51,10 @@ pub(super) async fn run(table: String, pods: Ipv4Net) {
         if wanted.is_empty() && refused.is_empty() {
             continue;
         }
-        let mut commands = format!("flush set ip {table} flooding\n");
+        let mut commands = format!("flush set {table} flooding\n");
         for pod in &wanted {
             let element = format!("{pod} timeout {REFUSAL_SECONDS}s");
-            let _ = writeln!(commands, "add element ip {table} flooding {{ {element} }}");
+            let _ = writeln!(commands, "add element {table} flooding {{ {element} }}");
             if !refused.contains(pod) {
                 tracing::warn!(%pod, used, max, "a pod is filling the conntrack table; refusing its new connections");
             }
@@ -66,11 +66,7 @@ pub(super) async fn run(table: String, pods: Ipv4Net) {
     }
 }
 
-fn over_their_share(
-    clients: &BTreeMap<Ipv4Addr, usize>,
-    max: usize,
-    pods: Ipv4Net,
-) -> Vec<Ipv4Addr> {
+fn over_their_share(clients: &BTreeMap<IpAddr, usize>, max: usize, pods: IpNet) -> Vec<IpAddr> {
     let free = max.saturating_sub(clients.values().sum());
     let share = (2 * free).max(max / 64);
     let over = clients.iter().filter(|(client, held)| **held > share && pods.contains(*client));
@@ -91,9 +87,9 @@ mod tests {
             (&[990, 10], &[0]),
             (&[10, 0, 0, 0, 990], &[]),
         ] {
-            let clients = (0..).zip(held).map(|(n, held)| (Ipv4Addr::new(10, 0, 0, n), *held));
+            let clients = (0..).zip(held).map(|(n, held)| (IpAddr::from([10, 0, 0, n]), *held));
             let over = over_their_share(&clients.collect(), 1_000, "10.0.0.0/30".parse().unwrap());
-            let over: Vec<u8> = over.iter().map(|it| it.octets()[3]).collect();
+            let over: Vec<u8> = over.iter().map(|it| kijabi_common::ip::octets(*it)[3]).collect();
             let expected: &[u8] = expected;
             assert_eq!(over, expected, "{held:?}");
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use kijabi_client::Key;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::metrics::{self, Component};
 use kijabi_common::tasks::{self, Shutdown};
+use kijabi_net::listen;
 use kijabi_net::shares::{Shares, host};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -79,21 +80,23 @@ pub(super) struct Servers {
     pending: BTreeMap<u16, Asked>,
     /// Those of the services' ports.
     connections: Arc<Shares<IpAddr>>,
+    /// Where they listen.
+    any: IpAddr,
     shutdown: Shutdown,
 }
 
 // === impl Servers ===
 
 impl Servers {
-    pub(super) fn new(shutdown: Shutdown) -> Self {
+    pub(super) fn new(any: IpAddr, shutdown: Shutdown) -> Self {
         let connections = Shares::new(HEALTH_CONNECTIONS_MAX);
         let (running, pending) = Default::default();
-        Self { health: Arc::default(), running, pending, connections, shutdown }
+        Self { health: Arc::default(), running, pending, connections, any, shutdown }
     }
 
     /// Serves the proxy's own health. If the port is taken, Services work all the same.
     pub(super) async fn serve_health(&self, port: u16) {
-        match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+        match listen::tcp((self.any, port).into()).await {
             Ok(listener) => {
                 let health = self.health.clone();
                 let answer = move |path: &str| health.lock().answer(path);
@@ -132,7 +135,7 @@ impl Servers {
             }
         }
         for (port, asked) in std::mem::take(&mut self.pending) {
-            let listener = match TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await {
+            let listener = match listen::tcp((self.any, port).into()).await {
                 Ok(listener) => listener,
                 Err(error) => {
                     tracing::warn!(%error, port, service = %asked.0, "cannot listen on a health check node port");

@@ -7,11 +7,13 @@
 
 use std::path::{Path, PathBuf};
 
+use kijabi_common::ip::{Dual, Family};
+
 use crate::Names;
 use crate::command::command;
 
 const ROUTE_LOOPBACK: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
-const FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
+const IPV6_DEVICES: &str = "/proc/sys/net/ipv6/conf";
 const FILTER_BRIDGES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 const FILTER_BRIDGES_V6: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
 const CONNTRACK_COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
@@ -22,7 +24,7 @@ fn mark(names: &Names) -> PathBuf {
     names.dir.join("route_localnet")
 }
 
-fn is_on(setting: &str) -> bool {
+fn is_on(setting: impl AsRef<Path>) -> bool {
     std::fs::read_to_string(setting).is_ok_and(|value| value.trim() == "1")
 }
 
@@ -55,23 +57,53 @@ pub(crate) async fn filter_bridges() -> bool {
 }
 
 /// Turns the settings on again that `sysctl --system` or a firewall may have turned off.
-pub(crate) fn keep_settings() {
-    for setting in [FILTER_BRIDGES, FILTER_BRIDGES_V6, FORWARD] {
+pub(crate) fn keep_settings(families: Dual<Family>) {
+    for setting in [FILTER_BRIDGES, FILTER_BRIDGES_V6] {
         if !is_on(setting) {
-            // The first attempt has reported why it fails.
             let _ = std::fs::write(setting, "1");
         }
+    }
+    for family in families.iter() {
+        // The first attempt has reported why it fails.
+        let _ = forward(family);
     }
 }
 
 /// Turns IP forwarding on. The bridge plugin does so only with the node's first pod, and node ports
 /// must lead to other nodes before that.
-pub(super) fn enable_forwarding() {
-    if !is_on(FORWARD)
-        && let Err(error) = std::fs::write(FORWARD, "1")
-    {
-        tracing::warn!(%error, "cannot enable IP forwarding");
+pub(crate) fn enable_forwarding(family: Family) {
+    if let Err(error) = forward(family) {
+        tracing::warn!(%error, "cannot enable {family} forwarding");
     }
+}
+
+fn forward(family: Family) -> std::io::Result<()> {
+    let setting =
+        family.pick("/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding");
+    if is_on(setting) {
+        return Ok(());
+    }
+    if family == Family::V6 {
+        keep_listening_to_routers()?;
+    }
+    std::fs::write(setting, "1")
+}
+
+/// With forwarding on, a device drops the default route that a router has advertised, and hears no
+/// more of it, unless its `accept_ra` is 2. Devices that lead to containers must not get that.
+fn keep_listening_to_routers() -> std::io::Result<()> {
+    for device in std::fs::read_dir(IPV6_DEVICES)?.flatten() {
+        let (name, setting) = (device.file_name(), device.path().join("accept_ra"));
+        let name = name.to_string_lossy();
+        let is_inner = ["all", "default", "lo"].contains(&&*name)
+            || ["veth", "docker", "cni", "cali"].iter().any(|it| name.starts_with(it))
+            || Names::is_device_of_an_agent(&name);
+        if !is_inner && is_on(&setting) && !is_on(device.path().join("forwarding")) {
+            // If this fails, the device is gone.
+            let _ = std::fs::write(setting, "2");
+        }
+    }
+    Ok(())
 }
 
 fn number(setting: &str) -> Option<usize> {

@@ -1,6 +1,6 @@
 //! The service proxy: connections to a service's address reach one of its endpoints.
 //!
-//! Owns: one nftables table, which the kernel consults for the first packet of each connection; what a
+//! Owns: an nftables table a family, which the kernel consults for the first packet of each connection; what a
 //! packet costs and a change writes does not grow with the number of services. Must not know: pods. A
 //! newcomer's trap: the table stays when the agent stops, and an agent that starts writes nothing
 //! before it knows all services, so connections are forwarded all the time.
@@ -19,7 +19,7 @@
 //! flood.rs       pods that fill the connection tracking table
 //! ```
 //!
-// Differs from Kubernetes: the proxy is a part of the node agent, and knows IPv4 only.
+// Differs from Kubernetes: the proxy is a part of the node agent.
 
 use kijabi_common::backoff::Backoff;
 
@@ -39,26 +39,27 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use kijabi_client::Key;
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_common::clock;
+use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
 use tokio::sync::{Notify, oneshot, watch};
 
 use self::budget::Budget;
-pub use self::dns::DnsServer;
+pub use self::dns::LocalDns;
 use self::endpoints::Place;
 use self::frame::Frame;
 use self::health::Servers;
 use self::plan::Around;
 use self::table::{Table, TableDiff};
-use crate::netlink::IPV4;
-use crate::nft::nft;
+pub use crate::ipv4::{DnsServer, Proxy};
+use crate::nft::{self, TableId, nft};
 use crate::nodes::SeenNode;
 use crate::ruleset::Written;
 use crate::services::{Changes, Directory};
@@ -70,21 +71,21 @@ const PAUSE: Duration = Duration::from_millis(50);
 const RETRY: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(4) };
 
 /// What the proxy of one node needs.
-pub struct Proxy {
+pub struct ServiceProxy {
     /// The name of the Node.
     pub node: String,
     /// The names of the table and of this node's devices.
     pub names: Names,
     /// The Services and their endpoints.
     pub directory: Directory,
-    /// The range of all pods.
-    pub cluster: Option<Ipv4Net>,
-    /// The range of this node's pods on the built-in network.
-    pub own: Option<Ipv4Net>,
+    /// The ranges of all pods.
+    pub cluster: Option<Dual<IpNet>>,
+    /// The ranges of this node's pods on the built-in network.
+    pub own: Option<Dual<IpNet>>,
     /// This node's DNS server.
-    pub dns: Option<DnsServer>,
+    pub dns: Option<LocalDns>,
     /// Other nodes that answer DNS queries while this agent does not.
-    pub dns_standbys: watch::Receiver<Vec<Ipv4Addr>>,
+    pub dns_standbys: watch::Receiver<Vec<IpAddr>>,
     /// The port of `/healthz` and `/livez`.
     pub health_port: Option<u16>,
     /// Where `/metrics` is served.
@@ -108,7 +109,7 @@ pub struct Control {
     pub resync: Notify,
 }
 
-/// What the kernel has been told.
+/// What the kernel has been told in one family.
 struct State {
     table: Table,
     budget: Budget,
@@ -118,9 +119,9 @@ struct State {
     written: Option<Written>,
 }
 
-// === impl Proxy ===
+// === impl ServiceProxy ===
 
-impl Proxy {
+impl ServiceProxy {
     /// Keeps the table until the shutdown. It stays then: containers go on. `ready` is told once the
     /// table is there.
     pub async fn run(self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
@@ -144,8 +145,8 @@ impl Proxy {
             () = shutdown.wait() => {}
             () = self.keep_table(is_only_for_dns, ready, &shutdown) => {}
         }
-        if self.dns.is_some()
-            && let Err(error) = nft(&dns::handover(&table_name(&self.names))).await
+        if let Some(dns) = self.dns
+            && let Err(error) = nft(&dns::handover(&table(&self.names, dns.service.family()))).await
         {
             tracing::debug!(%error, "cannot hand DNS queries over to other nodes");
         }
@@ -153,9 +154,9 @@ impl Proxy {
 
     /// A node's pod range, unless it is another node and has another CNI plugin. A `coredns` pod of this
     /// node keeps its address of the built-in network after a change of plugin.
-    fn built_in_range(&self, name: &str) -> Option<Ipv4Net> {
+    fn built_in_range(&self, name: &str, family: Family) -> Option<IpNet> {
         let node = self.directory.nodes.get(&Key::new("", name))?;
-        node.pod_range().filter(|_| node.backend().is_some() || name == self.node)
+        node.pod_range(family).filter(|_| node.backend().is_some() || name == self.node)
     }
 
     async fn keep_table(
@@ -170,13 +171,18 @@ impl Proxy {
         self.directory.wait_synced().await;
         self.directory.nodes.wait_synced().await;
         changes.add(self.all_services().into_iter().chain([reserved_key()]));
-        let mut state = self.initial_state().await;
-        state.frame.is_only_for_dns = is_only_for_dns;
-        if let Some(pods) = state.frame.cluster {
-            let limiting = flood::run(state.frame.table.clone(), pods);
-            tasks::spawn_until("conntrack-limit", shutdown.clone(), limiting);
+        let families = self.own.or(self.cluster).map(Dual::families).unwrap_or_default();
+        let mut states = Vec::new();
+        for family in families.iter() {
+            let state = self.initial_state(family, is_only_for_dns).await;
+            if let Some(pods) = state.frame.cluster {
+                let limiting = flood::run(state.frame.table.clone(), pods);
+                tasks::spawn_until("conntrack-limit", shutdown.clone(), limiting);
+            }
+            states.push(state);
         }
-        let mut servers = Servers::new(shutdown.clone());
+        let any = families.led_by(Family::V6).first().unspecified();
+        let mut servers = Servers::new(any, shutdown.clone());
         if let Some(port) = self.health_port {
             servers.serve_health(port).await;
         }
@@ -186,11 +192,13 @@ impl Proxy {
         let (mut ready, mut retries) = (Some(ready), RETRY.retries());
         loop {
             let began = clock::now();
-            if self.sync(&changes, &mut state, &mut servers).await {
+            if self.sync(&changes, &mut states, &mut servers).await {
                 if let Some(ready) = ready.take() {
-                    kernel::enable_forwarding();
+                    families.iter().for_each(kernel::enable_forwarding);
                     kernel::size_conntrack();
-                    kernel::route_loopback(&self.names);
+                    if families.has(Family::V4) {
+                        kernel::route_loopback(&self.names);
+                    }
                     // Nobody may wait for it any more.
                     let _ = ready.send(());
                 }
@@ -201,43 +209,53 @@ impl Proxy {
             }
             tokio::select! {
                 _ = rules.changed() => {
-                    if let Some(written) = &state.written && written.is_lost().await {
-                        tracing::warn!("the table of Services was removed; restoring it");
-                        state.written = None;
+                    for state in &mut states {
+                        state.notice_loss().await;
                     }
                 }
                 () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
                 Ok(()) = self.dns_standbys.changed() => {}
-                () = self.control.resync.notified() => state.written = None,
+                () = self.control.resync.notified() => {
+                    for state in &mut states {
+                        state.written = None;
+                    }
+                }
             }
         }
     }
 
     /// Writes what has changed, and returns whether the kernel took it.
-    async fn sync(&self, changes: &Changes, state: &mut State, servers: &mut Servers) -> bool {
+    async fn sync(&self, changes: &Changes, states: &mut [State], servers: &mut Servers) -> bool {
         let own = self.directory.nodes.get(&Key::new("", self.node.clone()));
         let (zone, is_draining) = zone_and_draining(own.as_deref());
-        if zone != state.around.place.zone {
-            state.around.place.zone = zone;
+        for state in states.iter_mut().filter(|it| it.around.place.zone != zone) {
+            state.around.place.zone.clone_from(&zone);
             changes.add(self.all_services());
         }
         servers.health.lock().is_draining = is_draining;
         servers.health.lock().sync_started();
-        let began = clock::now();
-        let triggers = changes.take_triggers();
-        let change = self.plan(changes.take(), state);
-        for (service, why) in state.budget.untold.drain(..) {
-            self.events.note(&*service, EventType::Warning, "TooManyRules", "Forward", why);
+        let (triggers, changed) = (changes.take_triggers(), changes.take());
+        let (mut written, mut ports) = (Ok(()), BTreeSet::new());
+        for state in &mut *states {
+            let (began, family) = (clock::now(), state.frame.table.family);
+            let mut change = self.plan(&changed, state);
+            for (service, why) in state.budget.untold.drain(..) {
+                self.events.note(&*service, EventType::Warning, "TooManyRules", "Forward", why);
+            }
+            for key in state.budget.retries() {
+                changes.add([key]);
+            }
+            ports.append(&mut change.health_ports);
+            let outcome = state.write(change).await;
+            metrics::synced(family, began.elapsed(), outcome.is_ok());
+            for (_, time) in triggers.values().filter(|it| it.0 == family && outcome.is_ok()) {
+                metrics::programmed(family, *time);
+            }
+            written = written.and(outcome);
         }
-        for key in state.budget.retries() {
-            changes.add([key]);
-        }
-        let health = change.health_ports.iter().map(|it| (*it, state.table.health(*it))).collect();
-        let written = state.write(change).await;
-        metrics::synced(began.elapsed(), written.is_ok());
-        if written.is_ok() {
-            triggers.into_values().for_each(metrics::programmed);
-        }
+        // A pod with two addresses counts once.
+        let health = |port| states.iter().filter_map(|it| it.table.health(port)).max();
+        let health = ports.into_iter().map(|port| (port, health(port))).collect();
         self.monitor.report("load the rules of Services", &written);
         self.control.is_synced.send_if_modified(|is_synced| {
             std::mem::replace(is_synced, written.is_ok()) != written.is_ok()
@@ -255,63 +273,64 @@ impl Proxy {
     }
 
     /// Brings the table up to date with these services and the DNS standbys.
-    fn plan(&self, changed: impl IntoIterator<Item = Key>, state: &mut State) -> TableDiff {
+    fn plan(&self, changed: &BTreeSet<Key>, state: &mut State) -> TableDiff {
         let mut change = TableDiff::default();
-        let api = Key::new("default", "kubernetes");
+        let (api, family) = (Key::new("default", "kubernetes"), state.frame.table.family);
+        let Frame { dns, own, .. } = state.frame;
         for key in changed {
-            if key == api || key == reserved_key() {
+            if *key == api || *key == reserved_key() {
                 let (nodes, slices) = (self.directory.nodes.all(), self.directory.slices_of(&api));
                 let addresses = nodes.iter().flat_map(|it| it.addresses());
-                let rules =
-                    reserved::rules(&self.reserved, addresses, slices.iter().map(AsRef::as_ref));
+                let rules = reserved::rules(
+                    family,
+                    &self.reserved,
+                    addresses,
+                    slices.iter().map(AsRef::as_ref),
+                );
                 state.table.set(&reserved_key(), rules, &mut change);
             }
-            let is_ours = !state.frame.is_only_for_dns || (self.dns.is_some() && is_kube_dns(&key));
-            if key == reserved_key() || !is_ours {
+            let is_ours = !state.frame.is_only_for_dns || (dns.is_some() && is_kube_dns(key));
+            if *key == reserved_key() || !is_ours {
                 continue;
             }
-            let service = self.directory.services.get(&key);
-            let mut slices = self.directory.slices_of(&key);
-            if self.dns.is_some() && is_kube_dns(&key) {
-                let range_of = |node: &str| self.own.or_else(|| self.built_in_range(node));
+            let service = self.directory.services.get(key);
+            let mut slices = self.directory.slices_of(key);
+            slices.retain(|it| it.address_type == family.name());
+            if dns.is_some() && is_kube_dns(key) {
+                let range_of = |node: &str| own.or_else(|| self.built_in_range(node, family));
                 slices =
                     slices.iter().map(|it| Arc::new(dns::without_agents(it, range_of))).collect();
             }
-            let service = state.budget.admit(&key, service, &slices);
+            let service = state.budget.admit(key, service, &slices);
             let slices = slices.iter().map(AsRef::as_ref);
             let rules = service.map(|it| plan::rules(&it, slices, &state.around));
-            state.table.set(&key, rules.unwrap_or_default(), &mut change);
+            state.table.set(key, rules.unwrap_or_default(), &mut change);
         }
-        if let Some(dns) = self.dns {
-            let rules = plan::dns_standbys(dns.service, &self.dns_standbys.borrow());
+        if let Some(dns) = dns {
+            let mut standbys = self.dns_standbys.borrow().clone();
+            standbys.retain(|it| it.family() == family);
+            let rules = plan::dns_standbys(dns.service, &standbys);
             // No Service is without a namespace.
             state.table.set(&Key::new("", "dns-standbys"), rules, &mut change);
         }
         change
     }
 
-    async fn initial_state(&self) -> State {
-        let place = Place { node: self.node.clone(), zone: None };
-        State {
-            table: Table::default(),
-            budget: Budget::default(),
-            around: Around { place, cluster: self.cluster },
-            frame: self.frame().await,
-            written: None,
-        }
-    }
-
-    async fn frame(&self) -> Frame {
-        Frame {
-            table: table_name(&self.names),
+    async fn initial_state(&self, family: Family, is_only_for_dns: bool) -> State {
+        let place = Place { node: self.node.clone(), family, zone: None };
+        let [cluster, own] = [self.cluster, self.own].map(|it| it?.of(family));
+        let frame = Frame {
+            table: table(&self.names, family),
             bridge: self.names.bridge(),
             tunnel: self.names.tunnel(),
-            cluster: self.cluster.or(self.own),
-            own: self.own,
+            cluster: cluster.or(own),
+            own,
             bridge_is_filtered: kernel::filter_bridges().await,
-            dns: self.dns,
-            is_only_for_dns: false,
-        }
+            dns: self.dns.filter(|it| it.service.family() == family),
+            is_only_for_dns,
+        };
+        let (table, budget) = Default::default();
+        State { table, budget, around: Around { place, cluster }, frame, written: None }
     }
 }
 
@@ -336,7 +355,17 @@ fn reserved_key() -> Key {
 // === impl State ===
 
 impl State {
+    async fn notice_loss(&mut self) {
+        if let Some(written) = &self.written
+            && written.is_lost().await
+        {
+            tracing::warn!("the table of Services was removed; restoring it");
+            self.written = None;
+        }
+    }
+
     async fn write(&mut self, change: TableDiff) -> Result<(), Error> {
+        let family = self.frame.table.family;
         // Until the transaction is through, nobody knows what the kernel has.
         let mut flows = if let Some(written) = self.written.take() {
             nft(&self.table.commands(&self.frame.table, &change)).await?;
@@ -344,19 +373,19 @@ impl State {
             change.flows
         } else {
             nft(&self.table.whole(&self.frame)).await?;
-            self.written = Some(Written::note(IPV4, &self.frame.table, "forward-services").await);
-            tracing::info!(table = self.frame.table, "wrote the rules of all Services");
+            self.written = Some(Written::note(&self.frame.table, "forward-services").await);
+            tracing::info!(table = %self.frame.table, "wrote the rules of all Services");
             self.table.flows()
         };
-        if let Some(DnsServer { service, port, .. }) = self.frame.dns
+        if let Some(LocalDns { service, port, .. }) = self.frame.dns
             && let Some(endpoints) = flows.get_mut(&(Some(service), 53))
             && endpoints.is_empty()
         {
             // The agent itself answers there, at whichever address of the node.
-            endpoints.insert(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port));
+            endpoints.insert(SocketAddr::new(family.unspecified(), port));
         }
         if !flows.is_empty() {
-            match tasks::blocking(move || conntrack::forget(&flows)).await {
+            match tasks::blocking(move || conntrack::forget(family, &flows)).await {
                 Ok(Ok(0)) | Err(_) => {}
                 Ok(Ok(count)) => {
                     tracing::debug!(count, "UDP flows to former endpoints are forgotten");
@@ -373,26 +402,25 @@ impl State {
 /// Removes the table and what was changed for it, once no agent runs here any more.
 pub async fn remove(names: &Names) -> Result<(), Error> {
     kernel::restore(names);
-    let table = table_name(names);
-    // Adding first makes the deletion succeed whether or not the table was there.
-    nft(&format!("add table ip {table}\ndelete table ip {table}\n")).await
+    nft::remove_tables(&table(names, Family::V4).name).await
 }
 
-fn table_name(names: &Names) -> String {
-    format!("{}-services", names.nft_table())
+fn table(names: &Names, family: Family) -> TableId {
+    TableId::new(family, format!("{}-services", names.nft_table()))
 }
 
 /// The transaction for a table without Services, which uses every feature of nftables that the proxy needs.
-pub(crate) fn sample_table() -> String {
-    let (address, pods) = (Ipv4Addr::new(192, 0, 2, 1), "192.0.2.0/24".parse().ok());
+pub(crate) fn sample_table(family: Family) -> String {
+    let pods = family.pick("192.0.2.0/24", "2001:db8::/64").parse::<IpNet>().ok();
+    let address = pods.unwrap_or_default().network();
     Table::default().whole(&Frame {
-        table: "kijabi-preflight".to_owned(),
+        table: TableId::new(family, "kijabi-preflight"),
         bridge: "kj0".to_owned(),
         tunnel: "kjt0".to_owned(),
         cluster: pods,
         own: pods,
         bridge_is_filtered: true,
         is_only_for_dns: false,
-        dns: Some(DnsServer { service: address, port: 53, address: None, standby: Some(address) }),
+        dns: Some(LocalDns { service: address, port: 53, address: None, standby: Some(address) }),
     })
 }

@@ -6,19 +6,18 @@
 //! of Kubernetes gets in.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::{ANNOUNCED_BY, Key};
+use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 
 use super::endpoints::{Place, Targets, targets};
 use super::pools::{DEFAULT_TIMEOUT, PoolSpec};
 use super::sets::{Entry, Group};
-use crate::cidr;
 use crate::dns::STANDBY_PORT;
-use crate::services::has_node_addresses;
+use crate::services::{cluster_ips, has_node_addresses};
 
 /// What the table has for one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +26,7 @@ pub(super) struct Rules {
     /// Entries in the sets and maps, by key.
     pub(super) elements: BTreeMap<(Group, String), Entry<PoolName>>,
     /// Where UDP is forwarded to, for the kernel's memory of earlier packets.
-    pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddrV4>>,
+    pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
     /// For load balancers: the port, and how many endpoints this node has.
     pub(super) health: Option<(u16, usize)>,
 }
@@ -48,14 +47,14 @@ enum Scope {
 }
 
 /// An address and port of a service; no address: a port of the node.
-pub(super) type Front = (Option<Ipv4Addr>, u16);
+pub(super) type Front = (Option<IpAddr>, u16);
 
 /// What of the node and its network the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Around {
     pub(super) place: Place,
     /// All pods' range.
-    pub(super) cluster: Option<Ipv4Net>,
+    pub(super) cluster: Option<IpNet>,
 }
 
 /// One port of a service, while its rules are written.
@@ -68,7 +67,7 @@ struct Port<'a> {
     around: &'a Around,
 }
 
-/// The rules of a service; none if it has no address.
+/// The rules of a service in one family; none if it has no address there.
 pub(super) fn rules<'a>(
     service: &Service,
     slices: impl IntoIterator<Item = &'a EndpointSlice> + Clone,
@@ -76,13 +75,11 @@ pub(super) fn rules<'a>(
 ) -> Rules {
     let mut rules = Rules::default();
     let Some(spec) = service.spec.as_ref().filter(|_| is_ours(service)) else { return rules };
-    let address = spec.cluster_ip.as_deref().and_then(|it| it.parse::<Ipv4Addr>().ok());
-    let Some(address) = address.filter(|_| spec.type_.as_deref() != Some("ExternalName")) else {
-        return rules;
-    };
+    let family = around.place.family;
+    let Some(address) = cluster_ips(service).and_then(|it| it.of(family)) else { return rules };
     let named = Entry::Named(Key::of(service).to_string());
     rules.elements.insert((Group::ClusterIps, address.to_string()), named);
-    let balancers = balancers(service);
+    let balancers = balancers(service, family);
     let notes = service.metadata.annotations.as_ref();
     if notes.is_some_and(|notes| notes.contains_key(ANNOUNCED_BY)) && !has_node_addresses(service) {
         let own = balancers.iter().map(|it| ((Group::Announced, it.to_string()), Entry::Member));
@@ -93,10 +90,8 @@ pub(super) fn rules<'a>(
         port.endpoints(&mut rules);
         let inside = port.inside(spec, &mut rules);
         rules.open(Group::Services, (Some(address), port.number), &port, &inside);
-        let mut external: BTreeSet<Ipv4Addr> = balancers.clone();
-        external.extend(
-            spec.external_ips.iter().flatten().filter_map(|it| it.parse::<Ipv4Addr>().ok()),
-        );
+        let mut external: BTreeSet<IpAddr> = balancers.clone();
+        external.extend(spec.external_ips.iter().flatten().filter_map(|it| address_in(family, it)));
         let node_port = one.node_port.and_then(|it| u16::try_from(it).ok()).filter(|it| *it > 0);
         if external.is_empty() && node_port.is_none() {
             continue;
@@ -119,11 +114,11 @@ pub(super) fn rules<'a>(
 }
 
 /// The rules that lead queries for the cluster DNS at `service` to these standbys; see `dns.rs`.
-pub(super) fn dns_standbys(service: Ipv4Addr, standbys: &[Ipv4Addr]) -> Rules {
+pub(super) fn dns_standbys(service: IpAddr, standbys: &[IpAddr]) -> Rules {
     let mut rules = Rules::default();
     if !standbys.is_empty() {
         let pool = PoolName { protocol: "udp", port: 53, scope: Scope::Cluster };
-        let endpoints = standbys.iter().map(|it| SocketAddrV4::new(*it, STANDBY_PORT)).collect();
+        let endpoints = standbys.iter().map(|it| SocketAddr::new(*it, STANDBY_PORT)).collect();
         rules.pools.insert(pool, PoolSpec { endpoints, affinity: None });
         rules.elements.insert((Group::DnsStandbys, service.to_string()), Entry::Forward(pool));
         rules.elements.insert((Group::DnsReplicated, service.to_string()), Entry::Member);
@@ -138,11 +133,15 @@ fn is_ours(service: &Service) -> bool {
 }
 
 /// Addresses of load balancers that hand packets on as they are.
-fn balancers(service: &Service) -> BTreeSet<Ipv4Addr> {
+fn balancers(service: &Service, family: Family) -> BTreeSet<IpAddr> {
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
     let direct = ingress.filter(|it| it.ip_mode.as_deref() != Some("Proxy"));
-    direct.filter_map(|it| it.ip.as_ref()?.parse().ok()).collect()
+    direct.filter_map(|it| address_in(family, it.ip.as_ref()?)).collect()
+}
+
+fn address_in(family: Family, text: &str) -> Option<IpAddr> {
+    text.parse().ok().filter(|it: &IpAddr| it.family() == family)
 }
 
 fn port<'a, 'b>(
@@ -173,7 +172,7 @@ fn port<'a, 'b>(
 /// Where a connection goes.
 struct Way {
     entry: Entry<PoolName>,
-    endpoints: BTreeSet<SocketAddrV4>,
+    endpoints: BTreeSet<SocketAddr>,
 }
 
 // === impl Port ===
@@ -182,9 +181,9 @@ impl Port<'_> {
     /// What the sets have to know of the endpoints.
     fn endpoints(&self, rules: &mut Rules) {
         for target in self.targets.all.iter().chain(&self.targets.local) {
-            let is_pod = self.around.cluster.is_some_and(|pods| pods.contains(target.ip()));
+            let is_pod = self.around.cluster.is_some_and(|pods| pods.contains(&target.ip()));
             if !is_pod {
-                let key = self.key(Some(*target.ip()), target.port());
+                let key = self.key(Some(target.ip()), target.port());
                 rules.elements.insert((Group::Outside, key), Entry::Member);
             } else if self.targets.local.contains(target) {
                 let key = format!("{0} . {0}", target.ip());
@@ -229,7 +228,7 @@ impl Port<'_> {
         Some(name)
     }
 
-    fn targets_in(&self, scope: Scope) -> &[SocketAddrV4] {
+    fn targets_in(&self, scope: Scope) -> &[SocketAddr] {
         match scope {
             Scope::Cluster => &self.targets.all,
             Scope::Node => &self.targets.local,
@@ -237,18 +236,20 @@ impl Port<'_> {
     }
 
     /// Closes the load balancers' addresses to all but those who are named.
-    fn guard(&self, spec: &ServiceSpec, balancers: &BTreeSet<Ipv4Addr>, rules: &mut Rules) {
+    fn guard(&self, spec: &ServiceSpec, balancers: &BTreeSet<IpAddr>, rules: &mut Rules) {
         let ranges = spec.load_balancer_source_ranges.as_ref().filter(|it| !it.is_empty());
         let Some(ranges) = ranges else { return };
+        // Differs from Kubernetes: kube-proxy leaves a family open to all if no range is of it.
+        let ranges = ranges.iter().filter_map(|it| ip::range(it.trim()));
         let sources =
-            Entry::Sources(ranges.iter().filter_map(|it| cidr::parse(it.trim()).ok()).collect());
+            Entry::Sources(ranges.filter(|it| it.family() == self.around.place.family).collect());
         for address in balancers {
             let key = self.key(Some(*address), self.number);
             rules.elements.insert((Group::Guarded, key), sources.clone());
         }
     }
 
-    fn key(&self, address: Option<Ipv4Addr>, port: u16) -> String {
+    fn key(&self, address: Option<IpAddr>, port: u16) -> String {
         match address {
             Some(address) => format!("{address} . {} . {port}", self.protocol),
             None => format!("{} . {port}", self.protocol),

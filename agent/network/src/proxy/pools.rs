@@ -15,10 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
+
+use kijabi_common::ip::Family;
 
 use super::sets::Elements;
 use crate::limits::{AFFINITY_CLIENTS_MAX, AFFINITY_TIMEOUTS_MAX};
+use crate::nft::{TableId, Words as _};
 
 const ENDPOINT_BITS: u32 = 14;
 /// Endpoints of one pool; further ones get no connections.
@@ -41,7 +44,7 @@ pub(super) struct PoolId(u32);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PoolSpec {
     /// At least one, without duplicates.
-    pub(super) endpoints: Vec<SocketAddrV4>,
+    pub(super) endpoints: Vec<SocketAddr>,
     /// Seconds for which a client stays with its endpoint.
     pub(super) affinity: Option<u32>,
 }
@@ -51,7 +54,7 @@ pub(super) struct PoolSpec {
 pub(super) struct Pool {
     pub(super) id: PoolId,
     /// Each endpoint with its number. It keeps that while it is in the pool, for its clients' sake.
-    slots: Vec<(SocketAddrV4, u32)>,
+    slots: Vec<(SocketAddr, u32)>,
     affinity: Option<u32>,
 }
 
@@ -135,7 +138,7 @@ impl Allocator {
 
 impl Pool {
     /// Moves as few endpoints to other slots as it can, so that a change writes little.
-    fn set_endpoints(&mut self, endpoints: &[SocketAddrV4]) {
+    fn set_endpoints(&mut self, endpoints: &[SocketAddr]) {
         let mut missing: BTreeSet<_> = endpoints.iter().take(ENDPOINTS_MAX).copied().collect();
         for slot in (0..self.slots.len()).rev() {
             if !missing.remove(&self.slots[slot].0) {
@@ -172,17 +175,18 @@ impl Pool {
 /// whose priority is a pool's number.
 ///
 /// A lookup can miss while a transaction changes the pool. The packet is dropped then, and sent again.
-pub(super) fn declare(text: &mut String) {
+pub(super) fn declare(family: Family, text: &mut String) {
+    let (ip, address) = (family.ip(), family.address_type());
     let (pool_and_number, mask) = ("meta priority . numgen random mod 1", Priority(POOL_MASK));
     let _ = write!(
         text,
         "set sizes {{ typeof {pool_and_number}; }}\n\
          map slots {{ typeof {pool_and_number} : meta priority; }}\n\
-         map endpoints {{ type classid : ipv4_addr . inet_service; }}\n\
+         map endpoints {{ type classid : {address} . inet_service; }}\n\
          set sticky {{ type classid; }}\n\
          set timeouts {{ typeof {pool_and_number}; }}\n\
          map affinity {{\n\
-           type ipv4_addr . classid : classid; flags dynamic, timeout; size {AFFINITY_CLIENTS_MAX};\n\
+           type {address} . classid : classid; flags dynamic, timeout; size {AFFINITY_CLIENTS_MAX};\n\
          }}\n\
          chain balance {{\n\
            meta priority @sticky goto balance-sticky\n\
@@ -191,16 +195,16 @@ pub(super) fn declare(text: &mut String) {
            drop\n\
          }}\n\
          chain balance-sticky {{\n\
-           meta priority set ip saddr . meta priority map @affinity jump remember\n\
+           meta priority set {ip} saddr . meta priority map @affinity jump remember\n\
            meta priority set meta priority & {mask}\n\
-           delete @affinity {{ ip saddr . meta priority : meta priority }}\n\
+           delete @affinity {{ {ip} saddr . meta priority : meta priority }}\n\
            jump pick\n\
            jump remember\n\
            drop\n\
          }}\n\
          chain remember {{\n}}\n\
          chain translate {{\n\
-           meta l4proto {{ tcp, udp, sctp }} dnat ip to meta priority map @endpoints\n\
+           meta l4proto {{ tcp, udp, sctp }} dnat {ip} to meta priority map @endpoints\n\
          }}\n"
     );
     let draw =
@@ -219,19 +223,19 @@ pub(super) fn declare(text: &mut String) {
 
 /// The commands that fill the chain `remember`. It notes a client's endpoint and forwards there, or
 /// returns if that endpoint has left the pool. A timeout is a constant of a rule, so each has its own.
-pub(super) fn remember_commands(table: &str, timeouts: &BTreeSet<u32>) -> String {
-    let pool = format!("meta priority & {}", Priority(POOL_MASK));
-    let mut text = format!("flush chain ip {table} remember\n");
+pub(super) fn remember_commands(table: &TableId, timeouts: &BTreeSet<u32>) -> String {
+    let (ip, pool) = (table.family.ip(), format!("meta priority & {}", Priority(POOL_MASK)));
+    let mut text = format!("flush chain {table} remember\n");
     for seconds in timeouts {
         let _ = writeln!(
             text,
-            "add rule ip {table} remember {pool} . {} @timeouts \
-             update @affinity {{ ip saddr . {pool} timeout {seconds}s : meta priority }} goto translate",
+            "add rule {table} remember {pool} . {} @timeouts \
+             update @affinity {{ {ip} saddr . {pool} timeout {seconds}s : meta priority }} goto translate",
             constant(*seconds)
         );
     }
     // While the map is full, new clients are served without affinity.
-    text + &format!("add rule ip {table} remember goto translate\n")
+    text + &format!("add rule {table} remember goto translate\n")
 }
 
 /// A number as part of a key, where `nft` takes no literal.
@@ -244,7 +248,7 @@ mod tests {
     use super::*;
 
     fn spec(ports: impl IntoIterator<Item = u16>, affinity: Option<u32>) -> PoolSpec {
-        let endpoints = ports.into_iter().map(|port| SocketAddrV4::new([10, 0, 0, 1].into(), port));
+        let endpoints = ports.into_iter().map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
         PoolSpec { endpoints: endpoints.collect(), affinity }
     }
 

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{Family, IpNet};
 
 use super::pools::PoolId;
+use crate::nft::{TableId, Words as _};
 
 const PORT: &str = "meta l4proto . th dport";
 const PORT_TYPE: &str = "inet_proto . inet_service";
@@ -62,7 +62,7 @@ pub(super) enum Entry<P> {
     Drop,
     Refuse,
     /// Connections from anywhere else are dropped.
-    Sources(BTreeSet<Ipv4Net>),
+    Sources(BTreeSet<IpNet>),
 }
 
 /// Elements that were touched, each with its text before and now.
@@ -166,29 +166,30 @@ impl Group {
 }
 
 /// Declares the services' groups inside a table's block. `cluster` is the range of all pods.
-pub(super) fn declare(cluster: Option<Ipv4Net>, text: &mut String) {
-    let (kind, key) = (format!("ipv4_addr . {PORT_TYPE}"), format!("ip daddr . {PORT}"));
+pub(super) fn declare(family: Family, cluster: Option<IpNet>, text: &mut String) {
+    let (ip, address) = (family.ip(), family.address_type());
+    let (kind, key) = (format!("{address} . {PORT_TYPE}"), format!("{ip} daddr . {PORT}"));
     // Pods and the node itself are no clients whose address could be lost.
-    let is_no_pod = cluster.map_or_else(String::new, |pods| format!("ip saddr != {pods} "));
+    let is_no_pod = cluster.map_or_else(String::new, |pods| format!("{ip} saddr != {pods} "));
     let is_outsider = format!("{is_no_pod}fib saddr type != local");
     Group::Services.declare(&kind, &key, None, text);
     Group::External.declare(&kind, &key, Some(&is_outsider), text);
     Group::NodePorts.declare(PORT_TYPE, PORT, Some(&is_outsider), text);
     let _ = write!(
         text,
-        "set cluster-ips {{ type ipv4_addr; }}\n\
-         set announced {{ type ipv4_addr; }}\n\
-         set hairpins {{ type ipv4_addr . ipv4_addr; }}\n\
+        "set cluster-ips {{ type {address}; }}\n\
+         set announced {{ type {address}; }}\n\
+         set hairpins {{ type {address} . {address}; }}\n\
          set outside {{ type {kind}; }}\n\
          set guarded {{ type {kind}; }}\n\
-         set allowed-sources {{ type {kind} . ipv4_addr . ipv4_addr; }}\n\
+         set allowed-sources {{ type {kind} . {address} . {address}; }}\n\
          chain check-source {{\n"
     );
     // A range is its first and last address, looked up for each prefix length. A set of intervals
     // would need one rule, but both `nft` and the kernel copy all of it for each change.
-    for prefix in 0..=32 {
-        let hosts = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, prefix).hostmask();
-        let range = format!("ip saddr & {} . ip saddr | {hosts}", !hosts);
+    for prefix in 0..=family.bits() {
+        let all = IpNet::new_assert(family.unspecified(), prefix);
+        let range = format!("{ip} saddr & {} . {ip} saddr | {}", all.netmask(), all.hostmask());
         let _ = writeln!(text, "{key} . {range} @allowed-sources return");
     }
     text.push_str("drop\n}\n");
@@ -215,7 +216,7 @@ impl ElementDiff {
     }
 
     /// The commands that carry it out, at most two for each set.
-    pub(super) fn commands(&self, table: &str) -> String {
+    pub(super) fn commands(&self, table: &TableId) -> String {
         let mut deleted = BTreeMap::<&str, Vec<String>>::new();
         let mut added = deleted.clone();
         for ((set, key), [before, now]) in self.0.iter().filter(|(_, [before, now])| before != now)
@@ -231,7 +232,7 @@ impl ElementDiff {
         for (verb, sets) in [("delete", deleted), ("add", added)] {
             for (set, elements) in sets {
                 let elements = elements.join(", ");
-                let _ = writeln!(text, "{verb} element ip {table} {set} {{ {elements} }}");
+                let _ = writeln!(text, "{verb} element {table} {set} {{ {elements} }}");
             }
         }
         text

@@ -5,7 +5,7 @@
 //! is added that is there and nothing removed that is not.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use kijabi_client::Key;
 
@@ -13,6 +13,7 @@ use super::frame::Frame;
 use super::plan::{Front, PoolName, Rules};
 use super::pools::{self, Allocator, Pool, PoolId, PoolSpec};
 use super::sets::{self, ElementDiff, Elements, Entry, Group};
+use crate::nft::TableId;
 
 type Element = (Group, String);
 
@@ -32,7 +33,7 @@ pub(super) struct Table {
 struct Installed {
     elements: Vec<Element>,
     pools: Vec<(PoolName, Pool)>,
-    flows: BTreeMap<Front, BTreeSet<SocketAddrV4>>,
+    flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
     health_port: Option<u16>,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct TableDiff {
     /// The affinity timeouts before the first change.
     timeouts: Option<BTreeSet<u32>>,
     /// Where UDP goes now, from fronts that changed.
-    pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddrV4>>,
+    pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
     /// Health check ports that may have to answer differently.
     pub(super) health_ports: BTreeSet<u16>,
 }
@@ -142,7 +143,7 @@ impl Table {
     }
 
     /// Where UDP goes from all fronts.
-    pub(super) fn flows(&self) -> BTreeMap<Front, BTreeSet<SocketAddrV4>> {
+    pub(super) fn flows(&self) -> BTreeMap<Front, BTreeSet<SocketAddr>> {
         let all = self.services.iter().flat_map(|(key, installed)| {
             installed.flows.iter().filter(|(front, _)| !self.is_of_another(key, **front))
         });
@@ -150,7 +151,7 @@ impl Table {
     }
 
     /// The transaction that carries out a change.
-    pub(super) fn commands(&self, table: &str, change: &TableDiff) -> String {
+    pub(super) fn commands(&self, table: &TableId, change: &TableDiff) -> String {
         let (mut text, timeouts) = (change.elements.commands(table), self.allocator.timeouts());
         if change.timeouts.as_ref().is_some_and(|before| *before != timeouts) {
             text += &pools::remember_commands(table, &timeouts);
@@ -161,10 +162,9 @@ impl Table {
     /// The transaction that makes the whole table, in place of one that may be there.
     pub(super) fn whole(&self, frame: &Frame) -> String {
         let table = &frame.table;
-        let mut text =
-            format!("add table ip {table}\ndelete table ip {table}\ntable ip {table} {{\n");
-        sets::declare(frame.cluster, &mut text);
-        pools::declare(&mut text);
+        let mut text = format!("{}table {table} {{\n", table.deletion());
+        sets::declare(table.family, frame.cluster, &mut text);
+        pools::declare(table.family, &mut text);
         frame.chains(&mut text);
         text.push_str("}\n");
         let of_pools = self.services.iter().flat_map(|(key, installed)| {

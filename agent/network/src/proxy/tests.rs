@@ -1,19 +1,20 @@
 //! Services, what becomes of them in the table, and what one change costs.
 
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::Key;
+use kijabi_common::ip::Family;
 use serde_json::{Value, json};
 
-use super::DnsServer;
+use super::LocalDns;
 use super::dns::handover;
 use super::endpoints::Place;
 use super::frame::Frame;
 use super::plan::{Around, Rules, dns_standbys, rules};
 use super::table::{Table, TableDiff};
-use crate::nft::ruleset_after;
+use crate::nft::{TableId, ruleset_after};
 
 fn service(name: &str, address: &str, more: Value) -> Service {
     let mut spec = json!({"clusterIP": address, "type": "ClusterIP",
@@ -39,7 +40,7 @@ fn slice(endpoints: &[(u8, &str)]) -> EndpointSlice {
 }
 
 fn around() -> Around {
-    let place = Place { node: "here".into(), zone: None };
+    let place = Place { node: "here".into(), family: Family::V4, zone: None };
     Around { place, cluster: Some("172.16.0.0/16".parse().unwrap()) }
 }
 
@@ -50,13 +51,13 @@ fn planned(more: Value, endpoints: &[(u8, &str)]) -> Rules {
 fn frame() -> Frame {
     Frame {
         is_only_for_dns: false,
-        table: "t".into(),
+        table: TableId::new(Family::V4, "t"),
         bridge: "kj1".into(),
         tunnel: "kjt1".into(),
         cluster: Some("172.16.0.0/16".parse().unwrap()),
         own: Some("172.16.0.0/24".parse().unwrap()),
         bridge_is_filtered: true,
-        dns: Some(DnsServer {
+        dns: Some(LocalDns {
             service: [10, 96, 0, 10].into(),
             port: 5353,
             address: None,
@@ -75,7 +76,7 @@ fn shown(rules: Rules) -> Vec<String> {
 /// Changes these services, and returns the transaction.
 fn apply(table: &mut Table, services: Vec<(Key, Rules)>) -> String {
     let change = change(table, services);
-    table.commands("t", &change)
+    table.commands(&frame().table, &change)
 }
 
 fn change(table: &mut Table, services: Vec<(Key, Rules)>) -> TableDiff {
@@ -198,7 +199,7 @@ fn udp_flows_are_known_by_their_fronts() {
     let mut slice = slice(&[(2, "here")]);
     slice.ports.as_mut().unwrap()[0].protocol = Some("UDP".into());
     let rules = rules(&service("web", "10.96.0.7", ports), [&slice], &around());
-    let endpoint: SocketAddrV4 = "172.16.0.2:8080".parse().unwrap();
+    let endpoint: SocketAddr = "172.16.0.2:8080".parse().unwrap();
     let front = (Some([10, 96, 0, 7].into()), 53);
     assert_eq!(
         rules.flows,
@@ -245,8 +246,9 @@ fn the_kernel_takes_every_transaction_and_keeps_nothing_of_a_removed_service() {
     let many: Vec<(u8, &str)> = (1..=40).map(|last| (last, "there")).collect();
     let mut table = Table::default();
     // Without the element that expires by itself.
-    let at_rest =
-        |transactions: &[String]| ruleset_after(&[transactions, &[handover("t")]].concat());
+    let at_rest = |transactions: &[String]| {
+        ruleset_after(&[transactions, &[handover(&frame().table)]].concat())
+    };
     let empty = at_rest(&[table.whole(&frame())]);
     let other = |endpoints| named("other", "10.96.0.8", endpoints);
     change(&mut table, vec![sticky(60, &[(2, "here"), (3, "there")]), other(&many)]);
@@ -310,4 +312,38 @@ fn nobody_takes_over_another_services_own_address() {
     assert!(at("jump to-services") < at("ip daddr @cluster-ips return"));
     assert!(at("ip daddr @cluster-ips return") < at("jump to-external\n"));
     assert!(at("ip daddr @cluster-ips goto refuse") < at("jump close-external"));
+}
+
+#[test]
+fn each_family_has_its_own_addresses_and_the_kernel_takes_them() {
+    let mut fields = everything();
+    fields["clusterIPs"] = json!(["10.96.0.7", "FD00:96:0::7"]);
+    fields["externalIPs"] = json!(["192.0.2.9", "2001:db8::9"]);
+    fields["loadBalancerSourceRanges"] = json!(["198.51.100.0/24", "2001:db8:1::/48"]);
+    fields["status"]["loadBalancer"]["ingress"] =
+        json!([{"ip": "192.0.2.8"}, {"ip": "2001:db8::8"}]);
+    let (service, ipv4) = (service("web", "10.96.0.7", fields), slice(&[(2, "here")]));
+    let mut ipv6 = EndpointSlice { address_type: "IPv6".into(), ..ipv4.clone() };
+    ipv6.endpoints.as_mut().unwrap()[0].addresses = vec!["fd00:16::2".into()];
+    let listed = |around: &Around, frame: &Frame| {
+        let mut table = Table::default();
+        change(&mut table, vec![(Key::of(&service), rules(&service, [&ipv4, &ipv6], around))]);
+        ruleset_after(&[ruleset_after(&[table.whole(frame)])])
+    };
+    let four = listed(&around(), &frame());
+    assert!(four.contains("172.16.0.2 . 8080") && !four.contains("fd00") && !four.contains("db8"));
+    let (cluster, own) = ("fd00:16::/56".parse().ok(), "fd00:16::/64".parse().ok());
+    let around = Around { place: Place { family: Family::V6, ..around().place }, cluster };
+    for (address, standby) in [(None, "fd00:16::".parse().ok()), ("fd00::1".parse().ok(), None)] {
+        let dns =
+            Some(LocalDns { service: "fd00:96::a".parse().unwrap(), port: 5353, address, standby });
+        let table = TableId::new(Family::V6, "t");
+        let six = listed(&around, &Frame { table, cluster, own, dns, ..frame() });
+        for part in
+            ["fd00:96::7 . tcp . 80", "fd00:16::2 . 8080", "2001:db8::9 . tcp", ". 2001:db8:1:: ."]
+        {
+            assert!(six.contains(part), "{part}: {six}");
+        }
+        assert!(!six.contains("192.0.2") && !six.contains("172.16"), "{six}");
+    }
 }

@@ -5,20 +5,21 @@
 
 mod plan;
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
 use kijabi_common::clock;
+use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 use tokio::sync::{Notify, watch};
 
 use self::plan::{Local, Remote, Way};
+use crate::command::output;
+pub use crate::ipv4::Routes;
 use crate::links::{Links, batch};
-use crate::netlink::IPV4;
-use crate::nft::{KeptTable, delete_table, nft};
+use crate::nft::{self, KeptTable, TableId, nft};
 use crate::services::Directory;
-use crate::{Backend, Error, Monitor, Names, wireguard};
+use crate::{Backend, Error, Monitor, Names, PodNetwork, wireguard};
 
 /// The routes of this agent are told from others by it; see `man 8 ip-route`, "proto".
 pub(crate) const PROTOCOL: &str = "75";
@@ -31,54 +32,48 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// How often all neighbour and forwarding entries are written; their loss alone is not noticed.
 const REWRITE_EVERY: Duration = Duration::from_secs(60);
 
-/// One node's place among the others.
-#[derive(Clone, Debug)]
-pub struct Routes {
-    /// The name of the Node.
-    pub node: String,
-    /// The names of the tunnel and its table.
-    pub names: Names,
-    /// The node's address.
-    pub address: Ipv4Addr,
-    /// The pods of this node.
-    pub pods: Ipv4Net,
-    /// The range of all pods. Nothing outside it is routed.
-    pub cluster: Option<Ipv4Net>,
-    /// How this node wants to reach the others.
-    pub backend: Backend,
-    /// The MTU of the tunnel, if it is not derived from the node's interface.
-    pub mtu: Option<u16>,
-    /// Has the Nodes.
-    pub directory: Directory,
-    /// Is told which other nodes can answer DNS queries in place of this one.
-    pub dns_standbys: watch::Sender<Vec<Ipv4Addr>>,
+impl PodNetwork {
+    /// Keeps the routes of the Node `node` until dropped. They stay then: containers go on.
+    /// `dns_standbys` is told which other nodes can answer DNS queries in place of this one.
+    pub async fn keep_routes(
+        self,
+        node: String,
+        directory: Directory,
+        dns_standbys: watch::Sender<Vec<IpAddr>>,
+        monitor: Arc<Monitor>,
+    ) {
+        Router { network: self, node, directory, dns_standbys }.run(monitor).await;
+    }
 }
 
-// === impl Routes ===
+struct Router {
+    network: PodNetwork,
+    node: String,
+    directory: Directory,
+    dns_standbys: watch::Sender<Vec<IpAddr>>,
+}
 
-impl Routes {
-    /// Keeps the routes until dropped. They stay then: containers go on.
-    pub async fn run(self, monitor: Arc<Monitor>) {
+// === impl Router ===
+
+impl Router {
+    async fn run(self, monitor: Arc<Monitor>) {
         let (mut rules, mut links) = (monitor.rules(), monitor.links());
         let nodes = Arc::new(Notify::new());
         let waking = nodes.clone();
         self.directory.on_node_change(move || waking.notify_one());
-        if self.backend == Backend::Wireguard {
+        if self.network.backend == Backend::Wireguard {
             // Pods may run before the Nodes are known. A failure is retried below.
-            let closed = plan::dead_ends(self.backend, self.cluster, &[], &Links::default());
+            let closed =
+                plan::dead_ends(Backend::Wireguard, &self.cluster(), &[], &Links::default());
             let _ = batch("ip", &closed).await;
         }
         self.directory.nodes.wait_synced().await;
-        let mut guard = KeptTable::new(IPV4, &table_name(&self.names), "input");
+        let mut guards = self.guards().await;
         let (mut remotes, mut written) = (self.remotes(), Vec::new());
         let (mut are_set, mut rewrite_at) = (false, clock::now() + REWRITE_EVERY);
         loop {
             // The table comes first: the tunnel would accept packets from anybody.
-            let chain = match self.backend {
-                Backend::Wireguard => plan::clear_text_guard(self.pods),
-                Backend::Vxlan | Backend::HostGw => plan::guard(&remotes),
-            };
-            let mut outcome = guard.ensure(chain).await;
+            let mut outcome = self.guard(&mut guards, &remotes).await;
             if outcome.is_ok() && !are_set {
                 outcome = self.set(&remotes, &mut written).await.map(|all| are_set = all);
             }
@@ -99,15 +94,54 @@ impl Routes {
         }
     }
 
-    fn local(&self) -> Local<'_> {
-        let Self { address, pods, cluster, .. } = *self;
-        Local { name: &self.node, address, pods, cluster }
+    /// The tables that this backend needs. That of another backend is removed.
+    async fn guards(&self) -> Vec<(Family, KeptTable)> {
+        let (network, name) = (&self.network, table_name(&self.network.names));
+        let families = match network.backend {
+            Backend::Wireguard => network.pods.families(),
+            Backend::Vxlan | Backend::HostGw => network.underlay().family().into(),
+        };
+        for unused in nft::families().filter(|it| !families.has(*it)) {
+            let _ = nft(&TableId::new(unused, &name).deletion()).await;
+        }
+        families.iter().map(|it| (it, KeptTable::new(it, &name, "input"))).collect()
     }
 
+    async fn guard(
+        &self,
+        tables: &mut [(Family, KeptTable)],
+        remotes: &[Remote],
+    ) -> Result<(), Error> {
+        for (family, table) in tables {
+            let encrypted = self
+                .network
+                .pods
+                .of(*family)
+                .filter(|_| self.network.backend == Backend::Wireguard);
+            table
+                .ensure(encrypted.map_or_else(|| plan::guard(remotes), plan::clear_text_guard))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The ranges of all pods, in the families that this node has.
+    fn cluster(&self) -> Vec<IpNet> {
+        let all = self.network.cluster.into_iter().flat_map(Dual::iter);
+        all.filter(|it| self.network.pods.has(it.family())).collect()
+    }
+
+    /// In the order of their pod ranges.
     fn remotes(&self) -> Vec<Remote> {
-        let nodes = self.directory.nodes.all();
-        let remotes = plan::remotes(self.local(), nodes.iter().map(AsRef::as_ref));
-        let standbys = plan::dns_standbys(self.pods, &remotes);
+        let (nodes, address) = (self.directory.nodes.all(), self.network.underlay());
+        let (mut remotes, mut standbys) = (Vec::new(), Vec::new());
+        for pods in self.network.pods.led_by(Family::V4).iter() {
+            let cluster = self.network.cluster.and_then(|it| it.of(pods.family()));
+            let local = Local { name: &self.node, address, pods, cluster };
+            let found = plan::remotes(local, nodes.iter().map(AsRef::as_ref));
+            standbys.extend(plan::dns_standbys(pods, &found));
+            remotes.extend(found);
+        }
         if *self.dns_standbys.borrow() != standbys {
             self.dns_standbys.send_replace(standbys);
         }
@@ -117,16 +151,19 @@ impl Routes {
     /// Changes what differs, and returns whether all routes are set. `written` are the nodes whose
     /// neighbour and forwarding entries were written before.
     async fn set(&self, remotes: &[Remote], written: &mut Vec<Remote>) -> Result<bool, Error> {
-        let (links, device) = (Links::read().await?, self.names.tunnel());
-        let mtu = self.mtu.unwrap_or_else(|| links.pod_mtu(self.address.into()));
-        batch("ip", &plan::dead_ends(self.backend, self.cluster, remotes, &links)).await?;
-        let peers = plan::peers(self.backend, remotes, &links);
-        if self.backend == Backend::Wireguard {
-            wireguard::set(&self.names, self.pods.network(), mtu, &plan::encrypted(&peers)).await?;
-            let commands = plan::commands(&peers, &[], &Links::read().await?, &device);
+        let PodNetwork { names, pods, backend, mtu, .. } = &self.network;
+        let (address, read) = (self.network.underlay(), || Links::read(pods.families().iter()));
+        let (links, device) = (read().await?, names.tunnel());
+        let mtu = mtu.unwrap_or_else(|| links.pod_mtu(address));
+        batch("ip", &plan::dead_ends(*backend, &self.cluster(), remotes, &links)).await?;
+        let peers = plan::peers(*backend, remotes, &links);
+        let own: Vec<IpNet> = pods.iter().map(|it| it.network().into()).collect();
+        if *backend == Backend::Wireguard {
+            wireguard::set(names, &own, mtu, &plan::encrypted(&peers)).await?;
+            let commands = plan::commands(&peers, &[], &read().await?, &device);
             return batch("ip", &commands.ip).await.map(|()| true);
         }
-        let tunnel = plan::tunnel(self.local(), &links, &device, mtu);
+        let tunnel = plan::tunnel((address, &own), &links, &device, mtu);
         if !tunnel.is_empty() {
             written.clear();
         }
@@ -156,6 +193,8 @@ fn table_name(names: &Names) -> String {
 
 /// Removes the routes and the tunnel's table, once no agent runs here any more.
 pub async fn remove(names: &Names) -> Result<(), Error> {
-    let _ = batch("ip", &[format!("route flush proto {PROTOCOL}")]).await;
-    nft(&delete_table(IPV4, &table_name(names))).await
+    for family in nft::families() {
+        let _ = output("ip", &[family.pick("-4", "-6"), "route", "flush", "proto", PROTOCOL]).await;
+    }
+    nft::remove_tables(&table_name(names)).await
 }

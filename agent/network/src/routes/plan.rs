@@ -1,15 +1,17 @@
 //! Which way leads to the pods of each other node, and the commands that make it so. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{self, IpNet, OfFamily as _};
+use sha2::{Digest as _, Sha256};
 
 use super::{PROTOCOL, VXLAN_ID, VXLAN_PORT};
+use crate::Backend;
 use crate::links::{Links, Route, address_commands};
+use crate::nft::Words as _;
 use crate::nodes::SeenNode;
 use crate::wireguard::{Peer, PublicKey};
-use crate::{Backend, cidr};
 
 /// Nodes that answer DNS queries in place of one.
 const DNS_STANDBYS: usize = 2;
@@ -24,20 +26,24 @@ pub(super) enum Way {
     Encrypted(PublicKey),
 }
 
-/// This node, and the range that all pods are in.
+/// This node in one family of pods, and the range that all those are in.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Local<'a> {
     pub(super) name: &'a str,
-    pub(super) address: Ipv4Addr,
-    pub(super) pods: Ipv4Net,
-    pub(super) cluster: Option<Ipv4Net>,
+    /// Its end of the tunnel.
+    pub(super) address: IpAddr,
+    pub(super) pods: IpNet,
+    pub(super) cluster: Option<IpNet>,
 }
 
-/// Another node whose pod range is routed to it.
+/// Another node with one of its pod ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Remote {
-    pods: Ipv4Net,
-    address: Ipv4Addr,
+    pods: IpNet,
+    /// Its end of the tunnel.
+    address: IpAddr,
+    /// Its address in the family of these pods.
+    direct: Option<IpAddr>,
     backend: Option<Backend>,
     key: Option<PublicKey>,
     is_ready: bool,
@@ -56,28 +62,30 @@ pub(super) fn remotes<'a>(
     // The ranges are disjoint, so only the last one that starts before a range's end can overlap it.
     let mut granted = BTreeMap::from([(local.pods.network(), (local.pods, None))]);
     for node in nodes.into_iter().filter(|it| it.metadata.name.as_deref() != Some(local.name)) {
-        let Some(pods) = node.pod_range() else { continue };
+        let Some(pods) = node.pod_range(local.pods.family()) else { continue };
         let before = granted.range(..=pods.broadcast()).next_back();
-        let is_taken = before.is_some_and(|(_, (other, _))| cidr::overlap(*other, pods));
+        let is_taken = before.is_some_and(|(_, (other, _))| ip::overlap(*other, pods));
         if !is_taken && local.cluster.is_none_or(|cluster| cluster.contains(&pods)) {
             granted.insert(pods.network(), (pods, Some(node)));
         }
     }
-    let found = granted.into_values().filter_map(|(pods, node)| remote(pods, node?));
+    let found = granted.into_values().filter_map(|(pods, node)| remote(local, pods, node?));
     found.filter(|it| it.address != local.address).collect()
 }
 
-fn remote(pods: Ipv4Net, node: &SeenNode) -> Option<Remote> {
-    let address = node.internal_address()?;
+fn remote(local: Local<'_>, pods: IpNet, node: &SeenNode) -> Option<Remote> {
+    let addresses = node.internal_addresses()?;
+    let address = addresses.of(local.address.family())?;
     let is_ready = !NOT_READY_TAINTS.iter().any(|key| node.has_taint(key));
     // Simulated nodes are at loopback: nobody is there.
     let is_host = !(address.is_loopback()
         || address.is_unspecified()
         || address.is_multicast()
-        || address.is_broadcast());
+        || address == IpAddr::from([255; 4]));
     is_host.then_some(Remote {
         pods,
         address,
+        direct: addresses.of(pods.family()),
         backend: node.backend(),
         key: node.wireguard_key(),
         is_ready,
@@ -86,7 +94,7 @@ fn remote(pods: Ipv4Net, node: &SeenNode) -> Option<Remote> {
 
 /// The first pod addresses of the nodes that answer DNS queries while this one's agent does not: the
 /// next ready ones by pod CIDR, so that each node stands by for as many as any other.
-pub(super) fn dns_standbys(own: Ipv4Net, remotes: &[Remote]) -> Vec<Ipv4Addr> {
+pub(super) fn dns_standbys(own: IpNet, remotes: &[Remote]) -> Vec<IpAddr> {
     let (before, after) = remotes.split_at(remotes.partition_point(|it| it.pods < own));
     let ready = after.iter().chain(before).filter(|it| it.is_ready);
     ready.map(|it| it.pods.network()).take(DNS_STANDBYS).collect()
@@ -105,7 +113,8 @@ pub(super) fn peers(own: Backend, remotes: &[Remote], links: &Links) -> Vec<(Rem
             (false, false) => {}
             _ => return None,
         }
-        let matching = routes.iter().filter(|(range, _)| range.contains(&remote.address));
+        let matching =
+            routes.iter().filter(|it| remote.direct.is_some_and(|to| it.0.contains(&to)));
         let is_on_link = matching.max_by_key(|it| it.0.prefix_len()).is_some_and(|it| it.1);
         let may = remote.backend.is_none_or(|it| it == Backend::HostGw && own == Backend::HostGw);
         Some(if is_on_link && may { Way::Direct } else { Way::Tunnel })
@@ -125,33 +134,45 @@ pub(super) fn encrypted(peers: &[(Remote, Way)]) -> Vec<Peer> {
 /// exists.
 pub(super) fn dead_ends(
     own: Backend,
-    cluster: Option<Ipv4Net>,
+    cluster: &[IpNet],
     remotes: &[Remote],
     links: &Links,
 ) -> Vec<String> {
     let is_encrypted = |it: &&Remote| [Some(own), it.backend].contains(&Some(Backend::Wireguard));
-    let wanted: BTreeSet<Ipv4Net> = match cluster.filter(|_| own == Backend::Wireguard) {
-        Some(cluster) => [cluster].into(),
-        None => remotes.iter().filter(is_encrypted).map(|it| it.pods).collect(),
+    let wanted: BTreeSet<IpNet> = if own == Backend::Wireguard && !cluster.is_empty() {
+        cluster.iter().copied().collect()
+    } else {
+        remotes.iter().filter(is_encrypted).map(|it| it.pods).collect()
     };
     let present = links.routes.iter().filter(|it| it.protocol == PROTOCOL && it.is_unreachable());
-    let present: BTreeSet<Ipv4Net> = present.filter_map(Route::destination).collect();
-    let command =
-        |verb, range| format!("route {verb} unreachable {range} proto {PROTOCOL} metric 9");
+    let present: BTreeSet<IpNet> = present.filter_map(Route::destination).collect();
+    let command = |verb, range: &IpNet| {
+        // Above the default metric of the family.
+        let metric = range.family().pick(9, 2_048);
+        format!("route {verb} unreachable {range} proto {PROTOCOL} metric {metric}")
+    };
     let added = wanted.difference(&present).map(|it| command("replace", it));
     added.chain(present.difference(&wanted).map(|it| command("del", it))).collect()
 }
 
 /// The tunnel's hardware address at a node: it follows from the node's address, so that nobody has
 /// to tell it. The second bit says that it was not given out by a manufacturer.
-fn hardware_address(node: Ipv4Addr) -> String {
-    let [a, b, c, d] = node.octets();
-    format!("02:4b:{a:02x}:{b:02x}:{c:02x}:{d:02x}")
+fn hardware_address(node: IpAddr) -> String {
+    let bytes = match node {
+        IpAddr::V4(node) => [&[0x4b][..], &node.octets()].concat(),
+        IpAddr::V6(node) => Sha256::digest(node.octets())[..5].to_vec(),
+    };
+    bytes.iter().fold("02".to_owned(), |text, byte| format!("{text}:{byte:02x}"))
 }
 
-/// The commands for `ip -batch` that create or repair the tunnel device.
-pub(super) fn tunnel(local: Local<'_>, links: &Links, name: &str, mtu: u16) -> Vec<String> {
-    let (address, hardware) = (local.address, hardware_address(local.address));
+/// The commands for `ip -batch` that create or repair the tunnel device. It has the addresses `own`.
+pub(super) fn tunnel(
+    (address, own): (IpAddr, &[IpNet]),
+    links: &Links,
+    name: &str,
+    mtu: u16,
+) -> Vec<String> {
+    let hardware = hardware_address(address);
     let mut commands = Vec::new();
     let mut device = links.device(name);
     if device.take_if(|it| it.hardware_address != hardware).is_some() {
@@ -166,7 +187,7 @@ pub(super) fn tunnel(local: Local<'_>, links: &Links, name: &str, mtu: u16) -> V
         Some(it) if it.mtu != u32::from(mtu) => commands.push(format!("link set {name} mtu {mtu}")),
         Some(_) => {}
     }
-    commands.extend(address_commands(name, device, local.pods.network().into()));
+    commands.extend(address_commands(name, device, own));
     commands
 }
 
@@ -174,8 +195,8 @@ pub(super) fn tunnel(local: Local<'_>, links: &Links, name: &str, mtu: u16) -> V
 pub(super) fn guard(remotes: &[Remote]) -> String {
     let addresses: BTreeSet<String> = remotes.iter().map(|it| it.address.to_string()).collect();
     let addresses = Vec::from_iter(addresses).join(", ");
-    let stranger =
-        if remotes.is_empty() { String::new() } else { format!("ip saddr != {{ {addresses} }} ") };
+    let ip = remotes.first().map(|it| it.address.family().ip());
+    let stranger = ip.map(|ip| format!("{ip} saddr != {{ {addresses} }} ")).unwrap_or_default();
     format!(
         "chain input {{\n\
            type filter hook input priority -10; policy accept;\n\
@@ -186,11 +207,12 @@ pub(super) fn guard(remotes: &[Remote]) -> String {
 
 /// With WireGuard, the chain that lets nothing from other machines reach a pod's address in clear
 /// text. It comes before any address is translated.
-pub(super) fn clear_text_guard(pods: Ipv4Net) -> String {
+pub(super) fn clear_text_guard(pods: IpNet) -> String {
+    let ip = pods.family().ip();
     format!(
         "chain input {{\n\
            type filter hook prerouting priority -300; policy accept;\n\
-           ip daddr {pods} iifname != \"kj*\" iifname != \"lo\" drop\n\
+           {ip} daddr {pods} iifname != \"kj*\" iifname != \"lo\" drop\n\
          }}\n"
     )
 }
@@ -213,14 +235,14 @@ pub(super) fn commands(
     let mut present: BTreeMap<_, _> =
         own.filter_map(|it| Some((it.destination()?, it.gateway))).collect();
     let mut commands = Commands::default();
-    for (Remote { pods, address, .. }, way) in peers {
+    for (Remote { pods, address, direct, .. }, way) in peers {
         if let Way::Encrypted(_) = way {
             if present.remove(pods) != Some(None) {
                 commands.ip.push(format!("route replace {pods} dev {tunnel} proto {PROTOCOL}"));
             }
             continue;
         }
-        let gateway = if *way == Way::Direct { *address } else { pods.network() };
+        let gateway = direct.filter(|_| *way == Way::Direct).unwrap_or(pods.network());
         let is_routed = present.remove(pods) == Some(Some(gateway));
         let before = written.binary_search_by_key(pods, |it| it.pods).map(|at| written[at].address);
         let mut device = String::new();
@@ -257,7 +279,7 @@ mod tests {
 
     fn local<'a>(name: &'a str, pods: &str) -> Local<'a> {
         let (pods, cluster) = (pods.parse().unwrap(), "172.16.0.0/16".parse().ok());
-        Local { name, address: Ipv4Addr::new(192, 0, 2, 1), pods, cluster }
+        Local { name, address: [192, 0, 2, 1].into(), pods, cluster }
     }
 
     fn seen_from(name: &str, pods: &str, nodes: &[Value]) -> Vec<Remote> {
@@ -319,7 +341,7 @@ mod tests {
         let of = |n: u8, nodes: &[Value]| -> Vec<u8> {
             let (name, pods) = named(n);
             let standbys = dns_standbys(pods.parse().unwrap(), &seen_from(&name, &pods, nodes));
-            standbys.iter().map(|it| it.octets()[2]).collect()
+            standbys.iter().map(|it| ip::octets(*it)[2]).collect()
         };
         assert_eq!([0, 3, 4].map(|n| of(n, &nodes)), [[1, 3], [4, 0], [0, 1]]);
         assert!(of(0, &nodes[..1]).is_empty());
@@ -327,14 +349,14 @@ mod tests {
 
     fn peer(address: &str, backend: Option<Backend>) -> Remote {
         let (pods, address) = ("172.16.1.0/24".parse().unwrap(), address.parse().unwrap());
-        Remote { pods, address, backend, key: None, is_ready: true }
+        Remote { pods, address, direct: Some(address), backend, key: None, is_ready: true }
     }
 
     #[test]
     fn a_node_with_wireguard_and_one_without_have_no_way_to_each_other() {
         use Backend::{Vxlan, Wireguard};
         let key = PublicKey::parse(&format!("{}=", "A".repeat(43)));
-        let cluster = "172.16.0.0/16".parse().ok();
+        let cluster = &["172.16.0.0/16".parse().unwrap()];
         for (own, other, key, ways, closed) in [
             (Wireguard, Some(Wireguard), key, 1, "172.16.0.0/16"),
             (Wireguard, Some(Wireguard), None, 0, "172.16.0.0/16"),
@@ -400,7 +422,8 @@ mod tests {
         let with = |hardware: &str, mtu, address| {
             let mut device = device("t", mtu, address);
             device["address"] = json!(hardware);
-            tunnel(local("m1", "172.16.0.0/24"), &links(&[device], json!([])), "t", 1_400)
+            let own = ["172.16.0.0/32".parse().unwrap()];
+            tunnel(([192, 0, 2, 1].into(), &own), &links(&[device], json!([])), "t", 1_400)
         };
         assert!(with("02:4b:c0:00:02:01", 1_400, "172.16.0.0/32").is_empty());
         assert_eq!(

@@ -4,13 +4,14 @@
 //! server through the proxy's rules. A new `kube-proxy` pod has the proxy write all of its rules anew,
 //! which is what that pod is restarted for.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kijabi_network::proxy::{Control, DnsServer};
+use kijabi_common::ip::Dual;
+use kijabi_network::proxy::{Control, LocalDns};
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -28,12 +29,12 @@ const RETRY_EVERY: Duration = Duration::from_secs(5);
 pub(crate) struct Reporter<'a> {
     pub(crate) addons: &'a Addons,
     pub(crate) source: &'a dyn ObjectSource,
-    pub(crate) ip: IpAddr,
+    pub(crate) ip: Dual<IpAddr>,
     pub(crate) forwards_services: bool,
 }
 
 /// Keeps the add-on pods' status up to date until dropped. `dns` is the DNS server, if it runs.
-pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, dns: Option<DnsServer>) {
+pub(crate) async fn report(node: Reporter<'_>, proxy: Arc<Control>, dns: Option<LocalDns>) {
     let agent_started = time::time(time::now());
     let (mut pods, mut synced) = (node.addons.0.subscribe(), proxy.is_synced.subscribe());
     let mut resynced_for = None;
@@ -99,7 +100,7 @@ async fn sync(
     node: &Reporter<'_>,
     pod: &Pod,
     is_ready: bool,
-    address: Option<Ipv4Addr>,
+    address: Option<IpAddr>,
     agent_started: &Time,
 ) -> Result<(), ApiError> {
     let (name, uid) = (pod.name_any(), pod.uid().unwrap_or_default());
@@ -107,7 +108,7 @@ async fn sync(
         return node.source.delete_pod(NAMESPACE, &name, &uid).await;
     }
     let now = time::time(time::now());
-    let has_moved = has_other_address(pod, node.ip, address);
+    let has_moved = has_other_address(pod, node.ip.first(), address);
     let Some(run) = changed_run(pod, is_ready, has_moved, agent_started, &now) else {
         return Ok(());
     };
@@ -147,14 +148,13 @@ fn container(pod: &Pod) -> Option<&ContainerStatus> {
 }
 
 /// Whether the pod shows an address that the node or its DNS server no longer has.
-fn has_other_address(pod: &Pod, node: IpAddr, dns: Option<Ipv4Addr>) -> bool {
+fn has_other_address(pod: &Pod, node: IpAddr, dns: Option<IpAddr>) -> bool {
     let Some(status) = &pod.status else { return false };
     let differs = |shown: &Option<String>, own: Option<IpAddr>| {
         shown.as_ref().zip(own).is_some_and(|(shown, own)| shown.parse() != Ok(own))
     };
     let is_on_host = pod.spec.as_ref().and_then(|it| it.host_network) == Some(true);
-    differs(&status.host_ip, Some(node))
-        || differs(&status.pod_ip, dns.filter(|_| !is_on_host).map(IpAddr::from))
+    differs(&status.host_ip, Some(node)) || differs(&status.pod_ip, dns.filter(|_| !is_on_host))
 }
 
 /// The run to report, unless the pod shows it already. A run from before the agent's start has ended,
@@ -223,10 +223,10 @@ mod tests {
 
     #[test]
     fn a_new_address_is_reported_within_the_second_of_the_last_start() {
-        let (node, dns) = (IpAddr::from([192, 0, 2, 1]), Ipv4Addr::new(172, 16, 1, 0));
+        let (node, dns) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([172, 16, 1, 0]));
         let mut pod = pod(NAMESPACE, DNS, ADDON_IMAGE);
         let run = Run { started_at: at(10), restarts: 0, is_ready: true };
-        let shown = status(&pod, &run, node, &at(10));
+        let shown = status(&pod, &run, node.into(), &at(10));
         pod.status.insert(shown).pod_ip = Some(dns.to_string());
         let restarts = |node, dns| {
             let has_moved = has_other_address(&pod, node, dns);
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(restarts(node, Some(dns)), None);
         assert_eq!(restarts(node, None), None);
         assert_eq!(restarts([192, 0, 2, 2].into(), Some(dns)), Some(1));
-        assert_eq!(restarts(node, Some(Ipv4Addr::new(172, 16, 2, 0))), Some(1));
+        assert_eq!(restarts(node, Some(IpAddr::from([172, 16, 2, 0]))), Some(1));
     }
 
     #[test]
@@ -243,7 +243,7 @@ mod tests {
         let mut pod = pod(NAMESPACE, PROXY, ADDON_IMAGE);
         let mut report = |is_ready, agent_started, now| {
             let run = changed_run(&pod, is_ready, false, &at(agent_started), &at(now))?;
-            pod.status = Some(status(&pod, &run, [192, 0, 2, 1].into(), &at(now)));
+            pod.status = Some(status(&pod, &run, "192.0.2.1".parse().unwrap(), &at(now)));
             Some((run.started_at.0.as_second(), run.restarts, run.is_ready))
         };
         assert_eq!(report(true, 10, 11), Some((11, 0, true)));

@@ -20,6 +20,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kijabi_common::ip::Dual;
 use serde_json::json;
 
 pub(crate) use self::addons::{Reporter, report, spread};
@@ -47,7 +48,9 @@ pub(crate) struct Run {
 }
 
 /// The status of a pod whose only container is this run. `now` is when its readiness last changed.
-pub(crate) fn status(pod: &Pod, run: &Run, node_ip: IpAddr, now: &Time) -> PodStatus {
+pub(crate) fn status(pod: &Pod, run: &Run, node: Dual<IpAddr>, now: &Time) -> PodStatus {
+    let (node_ip, all) =
+        (node.first(), node.iter().map(|ip| json!({"ip": ip})).collect::<Vec<_>>());
     let started = pod.status.as_ref().and_then(|it| it.start_time.as_ref());
     let started = started.unwrap_or(&run.started_at);
     let ready = if run.is_ready { "True" } else { "False" };
@@ -68,12 +71,12 @@ pub(crate) fn status(pod: &Pod, run: &Run, node_ip: IpAddr, now: &Time) -> PodSt
     });
     let mut status = json!({
         "phase": "Running", "startTime": started, "conditions": conditions,
-        "hostIP": node_ip, "hostIPs": [{"ip": node_ip}],
+        "hostIP": node_ip, "hostIPs": all,
         "containerStatuses": containers.collect::<Vec<_>>(),
     });
     if pod.spec.as_ref().and_then(|it| it.host_network) == Some(true) {
         status["podIP"] = json!(node_ip);
-        status["podIPs"] = json!([{"ip": node_ip}]);
+        status["podIPs"] = json!(all);
     }
     kijabi_client::json::decode(&status).expect("the literal above is a pod's status")
 }

@@ -7,12 +7,13 @@
 mod usage;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_client::Cache;
+use kijabi_common::ip::{Dual, Family};
 use kijabi_common::tasks::Shutdown;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -75,13 +76,21 @@ impl Config {
 
 /// Runs the simulated nodes until `shutdown`.
 pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
+    run_in((config, Dual::default()), shutdown).await
+}
+
+/// The same with an address of each of these families for every node and pod.
+pub async fn run_in(
+    (config, families): (Config, Dual<Family>),
+    shutdown: Shutdown,
+) -> Result<(), Error> {
     if config.count > NODES_MAX {
         return Err(Error::config(format!(
             "{} hollow nodes requested; the maximum is {NODES_MAX}",
             config.count
         )));
     }
-    let addresses = Addresses::default();
+    let addresses = Addresses::of(families);
     // Simulated containers run nothing that would look for a service.
     let source = Arc::new(Kube::new(config.client.clone(), Cache::new(&[])));
     let nodes = futures::stream::FuturesUnordered::new();
@@ -107,10 +116,13 @@ async fn node(
     shutdown: Shutdown,
 ) {
     let name = format!("{}{index}", config.prefix);
+    let families = addresses.families();
+    let second_node_ip = families.second().map(|it| address(it, index));
+    let add_ons = crate::AddOns { second_node_ip, ..crate::AddOns::default() };
     let runtime: Arc<dyn Runtime> = Arc::new(Memory::new(addresses));
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let facts = Facts {
-        address: address(index),
+        address: address(families.first(), index),
         machine: Machine::hollow(&name),
         name,
         pods_max: config.pods_max,
@@ -141,7 +153,7 @@ async fn node(
         stats: Stats::default(),
         orders: Orders::default(),
         isolation: None,
-        host: Arc::default(),
+        host: Arc::new(crate::node::host::Host { add_ons, ..Default::default() }),
     });
     config.summaries.add(&shared);
     let heartbeat = Heartbeat {
@@ -163,7 +175,9 @@ async fn node(
 }
 
 /// Node addresses: 100.64.0.0/10, the range shared by carriers, which no cluster uses for itself.
-fn address(index: u32) -> IpAddr {
-    const FIRST: u32 = u32::from_be_bytes([100, 64, 0, 1]);
-    Ipv4Addr::from(FIRST + index).into()
+/// In IPv6 they follow the pods' in the range for benchmarks.
+fn address(family: Family, index: u32) -> IpAddr {
+    let first =
+        family.pick(u32::from_be_bytes([100, 64, 0, 1]).into(), (0x2001_0002_0000_0001 << 64) + 1);
+    family.address(first + u128::from(index))
 }

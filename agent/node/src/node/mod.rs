@@ -4,6 +4,7 @@
 //! the Lease is what keeps a node alive in the cluster's eyes; the status is sent only when it
 //! changed, or every five minutes.
 
+pub(crate) mod addresses;
 pub mod host;
 pub mod machine;
 pub mod settings;
@@ -76,7 +77,7 @@ impl Heartbeat {
         let cidr = node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_ref());
         let only_labels = patch.clone();
         if let (None, Some(cidr)) = (cidr, &self.facts.pod_cidr) {
-            patch["spec"] = json!({"podCIDR": cidr, "podCIDRs": [cidr]});
+            patch["spec"] = json!({"podCIDR": cidr.split(',').next(), "podCIDRs": cidr.split(',').collect::<Vec<_>>()});
         }
         self.host.add_ons.cloud.update(&node, self.facts.address, &mut patch);
         if is_labelled && patch == only_labels {
@@ -160,6 +161,7 @@ impl Heartbeat {
             let feature = kijabi_client::well_known::RESTARTS_ALL_CONTAINERS;
             status.declared_features.get_or_insert_default().push(feature.to_owned());
         }
+        addresses::show_on_node(self.host.add_ons.second_node_ip, &mut status);
         self.host.add_ons.cloud.set_addresses(&current, &mut status);
         let removed = status::adopt_extended_resources(&current, &mut status);
         let clock = kijabi_common::clock::now();
@@ -175,6 +177,7 @@ impl Heartbeat {
         for name in removed {
             patch["status"]["allocatable"][name] = serde_json::Value::Null;
         }
+        addresses::fit_patch(&current, &status, &mut patch["status"]);
         let patch = Patch::Strategic(patch);
         nodes.patch_status(&self.facts.name, &PatchParams::default(), &patch).await?;
         for short_of in status::new_pressures(&before, &status) {

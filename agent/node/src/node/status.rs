@@ -42,12 +42,14 @@ pub struct Facts {
     pub labels: BTreeMap<String, String>,
     /// Taints at registration.
     pub taints: Vec<Taint>,
-    /// The pod range, if it was given to the agent.
+    /// The pod range, or both as `A,B`, if they were given to the agent.
     pub pod_cidr: Option<String>,
 }
 
 /// The Node to be created if there is none.
 pub fn registration(facts: &Facts) -> Node {
+    let cidrs: Option<Vec<_>> =
+        facts.pod_cidr.as_ref().map(|it| it.split(',').map(str::to_owned).collect());
     Node {
         metadata: ObjectMeta {
             name: Some(facts.name.clone()),
@@ -63,8 +65,8 @@ pub fn registration(facts: &Facts) -> Node {
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
-            pod_cidr: facts.pod_cidr.clone(),
-            pod_cidrs: facts.pod_cidr.clone().map(|cidr| vec![cidr]),
+            pod_cidr: cidrs.as_ref().and_then(|all| all.first().cloned()),
+            pod_cidrs: cidrs,
             taints: (!facts.taints.is_empty()).then(|| facts.taints.clone()),
             ..NodeSpec::default()
         }),

@@ -195,7 +195,7 @@ impl Worker {
                 &std::fs::read_to_string("/etc/hosts").unwrap_or_default(),
             )
         } else {
-            files::hosts(pod, around.pod_ips.first().map(String::as_str), &self.shared.node)
+            files::hosts(pod, &around.pod_ips, &self.shared.node)
         };
         own("/etc/hosts", file("etc-hosts".to_owned(), &hosts, 0o644)?);
         let log = wanted.termination_message_path.as_deref().unwrap_or("/dev/termination-log");

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container as Wanted, EnvVarSource, Pod, Secret, Service,
 };
+use kijabi_common::ip::host_port;
 
 use super::PodError;
 use crate::downward::{self, Around};
@@ -313,7 +314,7 @@ fn service_variables(services: &[Arc<Service>]) -> Vec<(String, String)> {
         }
         for (index, port) in ports.iter().enumerate() {
             let protocol = port.protocol.as_deref().unwrap_or("TCP");
-            let url = format!("{}://{ip}:{}", protocol.to_lowercase(), port.port);
+            let url = format!("{}://{}", protocol.to_lowercase(), host_port(ip, port.port));
             if index == 0 {
                 set("PORT".to_owned(), url.clone());
             }

@@ -32,7 +32,7 @@ fn dollar_parentheses_are_expanded_as_kubernetes_expands_them() {
 fn around() -> Around {
     Around {
         pod_ips: vec!["172.16.0.2".to_owned()],
-        host_ip: [10, 0, 0, 1].into(),
+        host_ips: "10.0.0.1".parse().unwrap(),
         allocatable: (1_000, 1),
         storage_bytes: 1 << 30,
     }

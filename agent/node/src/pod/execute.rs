@@ -276,11 +276,11 @@ impl Worker {
         image: &crate::runtime::Image,
     ) -> Result<(), PodError> {
         let Some(sandbox) = observed.sandboxes.first() else { return Ok(()) };
-        if let (Some(isolation), Some(address)) = (&self.shared.isolation, sandbox.ips.first()) {
-            let isolated = isolation.isolate(pod, address).await;
+        if let Some(isolation) = &self.shared.isolation {
+            let isolated = isolation.isolate_all(pod, &sandbox.ips).await;
             isolated.map_err(|error| PodError::new("CreateContainerError", error))?;
         }
-        let around = self.shared.node.around(pod, observed);
+        let around = self.shared.around(pod, observed);
         let mut spec = self.container_spec(pod, wanted, attempt, &around, image).await?;
         if let Some(target) = ephemeral::target(pod, &wanted.name) {
             let found = observed.latest(target).filter(|it| it.state == RunState::Running);

@@ -58,7 +58,7 @@ fn domain(pod: &Pod, cluster: &str) -> Option<String> {
 }
 
 /// /etc/hosts of a pod.
-pub(super) fn hosts(pod: &Pod, ip: Option<&str>, node: &NodeContext) -> String {
+pub(super) fn hosts(pod: &Pod, ips: &[String], node: &NodeContext) -> String {
     let mut text = String::from(
         "# Kubernetes-managed hosts file.\n\
          127.0.0.1\tlocalhost\n\
@@ -69,7 +69,7 @@ pub(super) fn hosts(pod: &Pod, ip: Option<&str>, node: &NodeContext) -> String {
          fe00::2\tip6-allrouters\n",
     );
     let host = hostname(pod);
-    if let Some(ip) = ip {
+    for ip in ips {
         let line = match domain(pod, &node.cluster_domain) {
             Some(domain) => format!("{ip}\t{host}.{domain}\t{host}\n"),
             None => format!("{ip}\t{host}\n"),
@@ -257,7 +257,7 @@ mod tests {
     fn hosts_has_the_pods_names_and_aliases() {
         let pod = pod(json!({"hostname": "h", "subdomain": "s",
             "hostAliases": [{"ip": "1.2.3.4", "hostnames": ["a", "b"]}]}));
-        let hosts = hosts(&pod, Some("172.16.0.9"), &context(&[]));
+        let hosts = hosts(&pod, &["172.16.0.9".to_owned()], &context(&[]));
         assert!(hosts.contains("172.16.0.9\th.s.n.svc.cluster.local\th\n"), "{hosts}");
         assert!(hosts.ends_with("1.2.3.4\ta\tb\n"), "{hosts}");
     }

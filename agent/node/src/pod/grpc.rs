@@ -29,14 +29,15 @@ pub(super) async fn check(
     service: String,
     timeout: Duration,
 ) -> Result<(), String> {
+    let address = kijabi_common::ip::host_port(ip, port);
     let ask = async {
-        let endpoint = Endpoint::from_shared(format!("http://{ip}:{port}"))
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| error.to_string())?
             .connect_timeout(timeout);
         let channel = endpoint
             .connect()
             .await
-            .map_err(|error| format!("failed to connect service \"{ip}:{port}\": {error}"))?;
+            .map_err(|error| format!("failed to connect service \"{address}\": {error}"))?;
         let mut client = tonic::client::Grpc::new(channel);
         client.ready().await.map_err(|error| error.to_string())?;
         let path = http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");

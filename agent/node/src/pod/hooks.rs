@@ -65,7 +65,7 @@ impl Shared {
         let hook = wanted.lifecycle.as_ref().and_then(|it| it.pre_stop.as_ref());
         let Some(hook) = hook else { return };
         let observed = self.runtime.observe(uid).await.unwrap_or_default();
-        let ip = self.node.around(pod, &observed).pod_ips.first().cloned().unwrap_or_default();
+        let ip = self.around(pod, &observed).pod_ips.first().cloned().unwrap_or_default();
         let error =
             match tokio::time::timeout(grace, self.run_hook(wanted, hook, id, &ip, grace)).await {
                 Ok(Ok(())) => return,

@@ -10,6 +10,7 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container as Wanted, HTTPGetAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kijabi_common::ip::host_port;
 use kijabi_net::tls::{self, Trust};
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -49,8 +50,12 @@ impl Request {
     /// The request that a `Location` header leads to; `None` if that is on another host.
     fn redirected(&self, location: &str) -> Option<Self> {
         let scheme = if self.tls { "https" } else { "http" };
-        let base = url::Url::parse(&format!("{scheme}://{}:{}{}", self.host, self.port, self.path))
-            .ok()?;
+        let base = url::Url::parse(&format!(
+            "{scheme}://{}{}",
+            host_port(&self.host, self.port),
+            self.path
+        ))
+        .ok()?;
         let url = base.join(location).ok().filter(|it| it.host() == base.host())?;
         Some(Self {
             port: url.port_or_known_default()?,
@@ -96,7 +101,7 @@ pub(super) async fn get(request: &Request, patience: Duration) -> Result<Answer,
     answer.unwrap_or_else(|_| Err(late.to_owned())).map_err(|error| {
         let scheme = if request.tls { "https" } else { "http" };
         let Request { host, port, path, .. } = request;
-        format!("Get \"{scheme}://{host}:{port}{path}\": {error}")
+        format!("Get \"{scheme}://{}{path}\": {error}", host_port(host, port))
     })
 }
 
@@ -116,9 +121,9 @@ async fn follow(mut request: Request) -> Result<Answer, String> {
 
 async fn exchange(request: &Request) -> Result<Answer, String> {
     let Request { host, port, .. } = request;
-    let stream = TcpStream::connect((host.as_str(), *port))
-        .await
-        .map_err(|error| format!("dial tcp {host}:{port}: connect: {}", go_errno(&error)))?;
+    let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(|error| {
+        format!("dial tcp {}: connect: {}", host_port(host, port), go_errno(&error))
+    })?;
     if !request.tls {
         return speak(request, TokioIo::new(stream)).await;
     }
@@ -155,7 +160,7 @@ where
     let mut builder = http::Request::get(&request.path);
     let has = |name: &str| request.headers.iter().any(|(it, _)| it.eq_ignore_ascii_case(name));
     for (name, default) in [
-        ("Host", format!("{}:{}", request.host, request.port)),
+        ("Host", host_port(&request.host, request.port)),
         ("User-Agent", "kube-probe/1.36".to_owned()),
         ("Accept", "*/*".to_owned()),
     ] {

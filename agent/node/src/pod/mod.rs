@@ -38,6 +38,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use kijabi_common::ip::Dual;
 
 use self::backoff::{Backoff, Millis};
 pub use self::dispatch::run;
@@ -173,21 +174,26 @@ pub struct NodeContext {
     pub cgroup: String,
 }
 
-impl NodeContext {
+impl Shared {
     /// What fields of a pod may be asked for.
     pub(crate) fn around(&self, pod: &Pod, observed: &Observed) -> Around {
         let host_network = pod.spec.as_ref().and_then(|it| it.host_network).unwrap_or_default();
         let pod_ips = match observed.sandboxes.first() {
-            _ if host_network => vec![self.ip.to_string()],
-            Some(sandbox) => sandbox.ips.clone(),
+            _ if host_network => self.addresses().iter().map(|it| it.to_string()).collect(),
+            Some(sandbox) => crate::node::addresses::in_order(&sandbox.ips, self.node.ip),
             None => Vec::new(),
         };
         Around {
             pod_ips,
-            host_ip: self.ip,
-            allocatable: self.allocatable,
-            storage_bytes: self.storage_bytes,
+            host_ips: self.addresses(),
+            allocatable: self.node.allocatable,
+            storage_bytes: self.node.storage_bytes,
         }
+    }
+
+    /// The node's.
+    pub(crate) fn addresses(&self) -> Dual<IpAddr> {
+        Dual::new(self.node.ip, self.host.add_ons.second_node_ip)
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, Probe};
+use kijabi_common::ip::host_port;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -135,7 +136,8 @@ impl Probes {
                     pod.spec.as_ref().and_then(|it| it.host_network).unwrap_or_default();
                 let ip = match observed.sandboxes.first() {
                     Some(sandbox) if !host_network => {
-                        sandbox.ips.first().cloned().unwrap_or_default()
+                        let all = crate::node::addresses::in_order(&sandbox.ips, shared.node.ip);
+                        all.into_iter().next().unwrap_or_default()
                     }
                     _ => shared.node.ip.to_string(),
                 };
@@ -356,9 +358,9 @@ impl Prober {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => {
                     let what = http::go_errno(&error);
-                    Err(format!("dial tcp {host}:{port}: connect: {what}").into())
+                    Err(format!("dial tcp {}: connect: {what}", host_port(&host, port)).into())
                 }
-                Err(_) => Err(format!("dial tcp {host}:{port}: i/o timeout").into()),
+                Err(_) => Err(format!("dial tcp {}: i/o timeout", host_port(&host, port)).into()),
             };
         }
         if let Some(grpc) = &self.probe.grpc {

@@ -62,6 +62,11 @@ impl Worker {
         };
         let mut status =
             status::compute_after(Reported::of(pod, self.latest.as_deref()), view, context);
+        crate::node::addresses::show_on_pod(
+            self.shared.host.add_ons.second_node_ip,
+            pod,
+            &mut status,
+        );
         if !stopping {
             self.describe_resize(pod, &mut status);
         }

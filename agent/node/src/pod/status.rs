@@ -16,6 +16,7 @@ use super::ephemeral::ephemeral_containers;
 use super::plan::{Policy, View, current_sandbox, runs_again};
 use super::{Waiting, resources};
 use crate::known::reported::Reported;
+use crate::node::addresses;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 pub use crate::pod_state::is_ready;
 use crate::runtime::{Container, RunState};
@@ -67,7 +68,7 @@ pub(super) fn compute_after(
         view.pod.spec.as_ref().and_then(|spec| spec.host_network).unwrap_or_default();
     let ips: Vec<String> = match current_sandbox(view) {
         _ if host_network => vec![context.node_ip.to_string()],
-        Some(sandbox) => sandbox.ips.clone(),
+        Some(sandbox) => addresses::in_order(&sandbox.ips, context.node_ip),
         // A finished pod keeps showing the address it had.
         None => before.pod_ips.iter().flatten().map(|it| it.ip.clone()).collect(),
     };

@@ -351,7 +351,7 @@ impl Worker {
             return Ok(());
         }
         self.stale = false;
-        let around = self.shared.node.around(pod, observed);
+        let around = self.shared.around(pod, observed);
         let source = self.shared.source.as_ref();
         let mounted = self.mounted.get_or_insert_with(|| volumes.watch(pod, source));
         match volumes.set_up(pod, &around, source, mounted).await {

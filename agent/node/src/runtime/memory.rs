@@ -6,11 +6,11 @@
 //! one counter, in 198.18.0.0/15, the range set aside for benchmarks; nothing answers there.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kijabi_common::ip::{Dual, Family};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::DiskUse;
@@ -22,6 +22,8 @@ use super::{
 
 /// First address of the range simulated pods get theirs from.
 const FIRST_ADDRESS: u32 = u32::from_be_bytes([198, 18, 0, 0]);
+/// In IPv6 that range is 2001:2::/48 (RFC 5180).
+const FIRST_IPV6_ADDRESS: u128 = 0x2001_0002 << 96;
 /// Addresses in 198.18.0.0/15.
 const ADDRESSES: u32 = 1 << 17;
 
@@ -30,13 +32,22 @@ const IMAGE_USER: i64 = 65_532;
 
 /// Hands out pod addresses to all simulated nodes of a process.
 #[derive(Clone, Debug, Default)]
-pub struct Addresses(Arc<AtomicU32>);
+pub struct Addresses(Arc<AtomicU32>, Dual<Family>);
 
 impl Addresses {
-    /// The next address. After 131,070 of them the range starts over: nothing routes to them.
-    fn next(&self) -> Ipv4Addr {
+    pub(crate) fn of(families: Dual<Family>) -> Self {
+        Self(Arc::default(), families)
+    }
+
+    pub(crate) fn families(&self) -> Dual<Family> {
+        self.1
+    }
+
+    /// The next of each family. After 131,070 of them the range starts over: nothing routes to them.
+    fn next(&self) -> Vec<String> {
         let index = self.0.fetch_add(1, Ordering::Relaxed) % (ADDRESSES - 2);
-        Ipv4Addr::from(FIRST_ADDRESS + 1 + index)
+        let first = |it: Family| it.pick(FIRST_ADDRESS.into(), FIRST_IPV6_ADDRESS);
+        self.1.iter().map(|it| it.address(first(it) + 1 + u128::from(index)).to_string()).collect()
     }
 }
 
@@ -137,11 +148,7 @@ impl Runtime for Memory {
 
     async fn run_sandbox(&self, spec: &SandboxSpec) -> Result<String> {
         let id = self.id(&spec.uid);
-        let ips = if spec.sharing.host_network {
-            Vec::new()
-        } else {
-            vec![self.addresses.next().to_string()]
-        };
+        let ips = if spec.sharing.host_network { Vec::new() } else { self.addresses.next() };
         let mut pods = self.pods_mut();
         let pod = pods.entry(spec.uid.clone()).or_default();
         pod.name.clone_from(&spec.name);

@@ -70,7 +70,7 @@ impl Bound {
     pub async fn bind(config: &ServerConfig) -> Result<Self, Error> {
         let acceptor = tls::acceptor(config)?;
         let failed = |error: std::io::Error| Error::Server(format!("{}: {error}", config.bind));
-        let listener = TcpListener::bind(config.bind).await.map_err(failed)?;
+        let listener = kijabi_net::listen::tcp(config.bind).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         Ok(Self { listener, acceptor, address, api: None, admin: None })
     }
@@ -107,7 +107,7 @@ impl Bound {
             let _ = set_socket_keepalive(&stream, true);
             let _ = set_tcp_keepidle(&stream, HEADER_MAX);
             let (acceptor, shared, auth) = (self.acceptor.clone(), shared.clone(), auth.clone());
-            let connection = slots.accept(peer.ip());
+            let connection = slots.accept(peer.ip().to_canonical());
             let (evicted, admin) = (connection.evicted.clone(), self.admin.clone());
             let serving = async move {
                 let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await;

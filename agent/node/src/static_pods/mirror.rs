@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodStatus};
 use kijabi_client::well_known::MIRROR;
+use kijabi_common::ip::Dual;
 use kijabi_common::supervisor;
 use kube::api::{Api, PostParams};
 use kube::{Resource as _, ResourceExt as _};
@@ -30,7 +31,7 @@ const RETRY_EVERY: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy)]
 pub(crate) struct Mirrored<'a> {
     pub(crate) name: &'a str,
-    pub(crate) ip: IpAddr,
+    pub(crate) ip: Dual<IpAddr>,
     pub(crate) known: &'a Known,
     pub(crate) source: &'a dyn ObjectSource,
 }

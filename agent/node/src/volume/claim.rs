@@ -383,7 +383,7 @@ async fn mount_nfs(
         command.arg("-o").arg(options.join(","));
     }
     // What comes from the API is never taken for an option of the program.
-    command.arg("--").arg(format!("{server}:{}", nfs.path)).arg(&target);
+    command.arg("--").arg(kijabi_common::ip::host_port(&server, &nfs.path)).arg(&target);
     let output = tokio::time::timeout(NFS_MOUNT_MAX, command.output()).await;
     let output = output.map_err(|_| format!("mount: {server} does not respond"))?;
     let output = output.map_err(|error| format!("mount: {error}"))?;

@@ -77,6 +77,7 @@ impl Load for Behind {
         let watcher = |number: usize| -> (Role, Box<dyn Client>) {
             let late = Late {
                 number,
+                range: self.keys.all(),
                 from: self.first.load(Ordering::Relaxed),
                 left: self.args.revisions,
                 prev_kv: self.args.prev_kv,
@@ -141,6 +142,7 @@ impl Client for Historian {
 
 /// A watcher that begins with the first revision of the history.
 struct Late {
+    range: (bytes::Bytes, bytes::Bytes),
     number: usize,
     from: i64,
     left: u64,
@@ -154,7 +156,7 @@ impl Client for Late {
         if std::mem::replace(&mut self.opened, true) {
             return None;
         }
-        let (key, range_end) = Keys::all();
+        let (key, range_end) = self.range.clone();
         messages.push(&create(key, range_end, self.prev_kv, self.from));
         Some(Method::Watch)
     }

@@ -5,6 +5,8 @@
 //! of their numbers; values are slices of one random text, because making them would cost as much
 //! as sending them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::request_op::Request;
@@ -29,14 +31,15 @@ const POOL_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub(in crate::load) struct Keys {
     pub(super) count: u64,
+    prefix: Arc<str>,
     key_size: usize,
     val_size: usize,
     pool: Bytes,
 }
 
 impl Keys {
-    pub(super) fn new(common: &Common) -> Self {
-        Self::of_values(common, common.val_size)
+    pub(super) fn new(common: &Common, prefix: &str) -> Self {
+        Self { prefix: prefix.into(), ..Self::of_values(common, common.val_size) }
     }
 
     /// With values of up to `val_size` bytes.
@@ -45,6 +48,7 @@ impl Keys {
         SmallRng::seed_from_u64(common.seed).fill(&mut pool[..]);
         Self {
             count: common.keys.max(1),
+            prefix: "".into(),
             key_size: common.key_size.max(1),
             val_size,
             pool: pool.into(),
@@ -53,12 +57,12 @@ impl Keys {
 
     /// Key number `number`.
     pub(super) fn key(&self, number: u64) -> Bytes {
-        format!("{number:0width$}", width = self.key_size).into_bytes().into()
+        format!("{}{number:0width$}", self.prefix, width = self.key_size).into_bytes().into()
     }
 
     /// The range of all keys.
-    pub(super) fn all() -> (Bytes, Bytes) {
-        (Bytes::from_static(b"0"), Bytes::from_static(b":"))
+    pub(super) fn all(&self) -> (Bytes, Bytes) {
+        range_under(&self.prefix)
     }
 
     /// A random key.
@@ -93,6 +97,11 @@ impl Keys {
     }
 }
 
+/// The range of all keys that have this prefix and then a number.
+pub(in crate::load) fn range_under(prefix: &str) -> (Bytes, Bytes) {
+    (format!("{prefix}0").into(), format!("{prefix}:").into())
+}
+
 /// Puts its share of all keys, many in a transaction.
 struct Filler {
     keys: Keys,
@@ -125,8 +134,9 @@ mod tests {
 
     #[test]
     fn keys_are_as_wide_as_asked_for_and_lie_in_their_range() {
-        let keys = Keys { count: 1_000, key_size: 8, val_size: 0, pool: Bytes::new() };
-        let (from, to) = Keys::all();
+        let prefix = "".into();
+        let keys = Keys { count: 1_000, prefix, key_size: 8, val_size: 0, pool: Bytes::new() };
+        let (from, to) = keys.all();
         for number in [0, 7, 999] {
             let key = keys.key(number);
             assert_eq!(key.len(), 8);

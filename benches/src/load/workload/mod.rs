@@ -28,6 +28,7 @@ use super::session::Session;
 use super::wire::{Messages, Method};
 
 use keys::Keys;
+pub(super) use keys::range_under;
 
 /// A load.
 pub(super) trait Load: Send + Sync {
@@ -87,8 +88,8 @@ pub(super) trait Client: Send {
 }
 
 /// The load of a name; none for what is made of several.
-pub(super) fn of(workload: &Workload, common: &Common) -> Option<Arc<dyn Load>> {
-    let keys = Keys::new(common);
+pub(super) fn of(workload: &Workload, common: &Common, prefix: &str) -> Option<Arc<dyn Load>> {
+    let keys = Keys::new(common, prefix);
     let load: Arc<dyn Load> = match workload {
         Workload::Put => Arc::new(write::Put(keys)),
         Workload::Txn => Arc::new(write::CompareAndPut::new(keys, common)),

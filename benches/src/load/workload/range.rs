@@ -51,7 +51,7 @@ struct Reader {
 
 impl Client for Reader {
     fn request(&mut self, rng: &mut SmallRng, messages: &mut Messages<'_>) -> Option<Method> {
-        let (key, range_end) = Keys::all();
+        let (key, range_end) = self.keys.all();
         let mut request = pb::RangeRequest {
             key,
             range_end,

@@ -39,6 +39,9 @@ pub(super) struct Fanout {
 /// What the watchers have seen.
 struct Seen {
     origin: Instant,
+    range: (Bytes, Bytes),
+    /// Puts that were sent while it was measured.
+    sent: AtomicU64,
     created: AtomicUsize,
     measured_from: AtomicU64,
     /// Events that came while it was measured, and after it.
@@ -52,6 +55,8 @@ impl Fanout {
     pub(super) fn new(keys: Keys, args: WatchArgs) -> Self {
         let seen = Seen {
             origin: clock::now(),
+            range: keys.all(),
+            sent: AtomicU64::new(0),
             created: AtomicUsize::new(0),
             measured_from: AtomicU64::new(u64::MAX),
             events: AtomicU64::new(0),
@@ -88,7 +93,7 @@ impl Client for Watcher {
         if std::mem::replace(&mut self.opened, true) {
             return None;
         }
-        let (key, range_end) = Keys::all();
+        let (key, range_end) = &self.seen.range;
         for _ in 0..self.watches {
             messages.push(&create(key.clone(), range_end.clone(), self.prev_kv, 0));
         }
@@ -140,7 +145,7 @@ impl Load for Fanout {
     }
 
     fn client(&self, _number: usize) -> Option<Box<dyn Client>> {
-        Some(Box::new(Writer { keys: self.keys.clone(), origin: self.seen.origin }))
+        Some(Box::new(Writer { keys: self.keys.clone(), seen: self.seen.clone() }))
     }
 
     fn measuring(&self) {
@@ -154,7 +159,13 @@ impl Load for Fanout {
     }
 
     fn ended(&self) -> BoxFuture<'_, ()> {
-        tokio::time::sleep(DRAIN).boxed()
+        let all = self.seen.sent.load(Ordering::Relaxed) * self.args.watchers as u64;
+        let arriving = async move {
+            while self.seen.events.load(Ordering::Relaxed) < all {
+                tokio::time::sleep(DRAIN / 100).await;
+            }
+        };
+        tokio::time::timeout(DRAIN, arriving).map(drop).boxed()
     }
 
     fn extra(&self, _before: &Usage, _after: &Usage) -> Option<Extra> {
@@ -174,7 +185,7 @@ impl Load for Fanout {
 
 struct Writer {
     keys: Keys,
-    origin: Instant,
+    seen: Arc<Seen>,
 }
 
 impl Client for Writer {
@@ -183,7 +194,10 @@ impl Client for Writer {
         if value.len() < TIME_BYTES {
             value.resize(TIME_BYTES, 0);
         }
-        let sent = self.origin.elapsed().as_nanos() as u64;
+        let sent = self.seen.origin.elapsed().as_nanos() as u64;
+        if sent >= self.seen.measured_from.load(Ordering::Relaxed) {
+            self.seen.sent.fetch_add(1, Ordering::Relaxed);
+        }
         value[..TIME_BYTES].copy_from_slice(&sent.to_be_bytes());
         let key = self.keys.random(rng);
         messages.push(&pb::PutRequest { key, value: value.into(), ..Default::default() });

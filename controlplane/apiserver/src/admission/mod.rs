@@ -39,7 +39,9 @@ mod webhook;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kijabi_meta::kind::Kind;
+use kijabi_common::ip::{Dual, Family};
+use kijabi_meta::kind::{Kind, Strategy};
+use kijabi_meta::kinds::service::WithFamilies;
 use kijabi_meta::policy::{MutatingPolicy, ValidatingPolicy};
 use serde_json::Value;
 
@@ -249,6 +251,7 @@ impl Policies {
 pub struct Chain {
     plugins: Arc<[Box<dyn Plugin>]>,
     allocators: Arc<[Arc<dyn Allocator>]>,
+    services: WithFamilies,
 }
 
 impl std::fmt::Debug for Chain {
@@ -258,6 +261,20 @@ impl std::fmt::Debug for Chain {
 }
 
 impl Chain {
+    /// The same for a cluster whose Services have these families.
+    pub(crate) fn with_families(self, families: Dual<Family>) -> Self {
+        Self { services: WithFamilies(families.iter().map(Family::name).collect()), ..self }
+    }
+
+    /// What prepares and validates an object of this kind in this cluster.
+    pub(crate) fn rules<'a>(&'a self, kind: &'a Kind) -> &'a dyn Strategy {
+        if kind.group.is_empty() && kind.plural == "services" {
+            &self.services
+        } else {
+            kind.rules()
+        }
+    }
+
     // Differs from Kubernetes: ClusterTrustBundleAttest does not run, for its kind is not served.
     /// The plugins that Kubernetes runs by default, as far as their kinds are served, in its order.
     /// The error is a plugin name in `config` that is unknown.
@@ -323,7 +340,11 @@ impl Chain {
             // The same for the storage of policies.
             Box::new(policy::ParamRights::new(objects.clone(), authorizer.clone())),
         ];
-        Ok(Self { plugins: config.select(plugins)?.into(), allocators: allocators.into() })
+        Ok(Self {
+            plugins: config.select(plugins)?.into(),
+            allocators: allocators.into(),
+            ..Self::default()
+        })
     }
 
     /// A chain of `plugins`, without pools.

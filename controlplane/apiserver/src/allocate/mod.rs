@@ -11,17 +11,17 @@ mod repair;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use kijabi_common::rng;
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kinds::service::{needs_cluster_ip, needs_health_check_port, needs_node_ports};
 use serde_json::{Value, json};
 
 use crate::admission::{Allocator, Attributes, Operation, Reservation};
-use crate::config::Ipv4Cidr;
 use crate::status::ApiError;
 use crate::storage::Client;
 use pool::{Member, Owner, Pool};
@@ -118,9 +118,16 @@ impl Services {
     }
 }
 
+/// The offsets that give an address: not that of the network, nor IPv4's broadcast address.
+fn offsets_of(range: IpNet) -> std::ops::Range<u64> {
+    let last = u64::try_from(ip::number(range.hostmask())).unwrap_or(u64::MAX);
+    1..last.saturating_add(range.family().pick(0, 1))
+}
+
 /// Addresses below this offset are for those who ask for one, while there are others.
-fn static_addresses(range: Ipv4Cidr) -> u32 {
-    (range.size() / 16).clamp(16, 256).min(range.size() / 2)
+fn static_addresses(range: IpNet) -> u64 {
+    let size = ip::number(range.hostmask()).min(u32::MAX.into()) as u64 + 1;
+    (size / 16).clamp(16, 256).min(size / 2)
 }
 
 impl Allocator for Services {
@@ -167,7 +174,7 @@ struct Taking<'a> {
 impl Taking<'_> {
     async fn take(&mut self, service: &mut Value, old: &Value) -> Result<(), ApiError> {
         if needs_cluster_ip(&service["spec"]) {
-            self.take_address(&mut service["spec"], old).await?;
+            self.take_addresses(&mut service["spec"], old).await?;
         }
         if !self.errors.is_empty() {
             return Ok(());
@@ -183,52 +190,63 @@ impl Taking<'_> {
         Ok(())
     }
 
-    async fn take_address(&mut self, spec: &mut Value, old: &Value) -> Result<(), ApiError> {
-        let asked = spec["clusterIP"].as_str().unwrap_or_default().to_owned();
-        if asked == "None" || (!asked.is_empty() && addresses_of(old).contains(&asked)) {
+    /// One for each of the service's families.
+    async fn take_addresses(&mut self, spec: &mut Value, old: &Value) -> Result<(), ApiError> {
+        if spec["clusterIP"] == "None" {
             return Ok(());
         }
-        if asked.is_empty() {
-            let Some(address) = self.next_address().await? else {
-                let why = "failed to allocate a serviceIP: range is full";
-                return Err(ApiError::internal(why));
-            };
-            spec["clusterIP"] = address.as_str().into();
-            spec["clusterIPs"] = json!([address]);
-            return Ok(());
+        let texts = |list: &Value| -> Vec<String> {
+            let all = list.as_array().into_iter().flatten();
+            all.filter_map(|it| Some(it.as_str()?.to_owned())).collect()
+        };
+        let (families, mut all) = (texts(&spec["ipFamilies"]), texts(&spec["clusterIPs"]));
+        if all.is_empty() {
+            all.extend(spec["clusterIP"].as_str().map(str::to_owned));
         }
-        if let Some(why) = self.refusal_of_address(&asked).await? {
-            let detail = format!("failed to allocate IP {asked}: {why}");
-            let value = json!([asked]);
-            self.errors.push(FieldError::invalid("spec.clusterIPs", &value, &detail));
+        all.resize(families.len().max(all.len()).max(1), String::new());
+        let (held, shown) = (addresses_of(old), json!(all));
+        for (at, address) in all.iter_mut().enumerate() {
+            if address.is_empty() {
+                let family = families.get(at).and_then(|it| Family::named(it)).unwrap_or_default();
+                let full = || ApiError::internal("failed to allocate a serviceIP: range is full");
+                *address = self.next_address(family).await?.ok_or_else(full)?;
+            } else if !held.contains(&canonical(address))
+                && let Some(why) = self.refusal_of_address(address).await?
+            {
+                let detail = format!("failed to allocate IP {address}: {why}");
+                self.errors.push(FieldError::invalid("spec.clusterIPs", &shown, &detail));
+                return Ok(());
+            }
         }
+        spec["clusterIP"] = all[0].as_str().into();
+        spec["clusterIPs"] = all.into();
         Ok(())
     }
 
     /// Takes the asked address, or says why not.
     async fn refusal_of_address(&mut self, asked: &str) -> Result<Option<String>, ApiError> {
         const ELSEWHERE: &str = "the provided network does not match the current range";
-        let Ok(address) = asked.parse::<Ipv4Addr>() else { return Ok(Some(ELSEWHERE.into())) };
-        let ranges = self.services.ranges.all().into_iter();
-        let mut fitting = ranges.filter_map(|range| Some((range, range.offset_of(address)?)));
-        let Some((range, offset)) = fitting.next() else { return Ok(Some(ELSEWHERE.into())) };
-        if offset == 0 || offset == range.size() - 1 {
+        let Ok(address) = asked.parse::<IpAddr>() else { return Ok(Some(ELSEWHERE.into())) };
+        let mut ranges = self.services.ranges.all(address.family()).into_iter();
+        let Some(range) = ranges.find(|it| it.contains(&address)) else {
+            return Ok(Some(ELSEWHERE.into()));
+        };
+        if address == range.network() || address.is_ipv4() && address == range.broadcast() {
             return Ok(Some(format!(
                 "the provided IP ({address}) is not in the valid range. The range of valid IPs is {range}"
             )));
         }
-        let taken = self.claim(Member::Address, asked).await?;
+        let taken = self.claim(Member::Address, &address.to_string()).await?;
         Ok((!taken).then(|| "provided IP is already allocated".into()))
     }
 
-    async fn next_address(&mut self) -> Result<Option<String>, ApiError> {
-        for range in self.services.ranges.all() {
-            let reserved = static_addresses(range);
-            let name =
-                move |offset: u32| range.nth(offset).map(|a| a.to_string()).unwrap_or_default();
-            // The last address of a range is its broadcast address, the first its network's.
-            let last = range.size() - 1;
-            for offsets in [reserved..last, 1..reserved] {
+    async fn next_address(&mut self, family: Family) -> Result<Option<String>, ApiError> {
+        for range in self.services.ranges.all(family) {
+            let (all, reserved) = (offsets_of(range), static_addresses(range));
+            let name = move |offset: u64| {
+                ip::nth(range, offset.into()).map(|it| it.to_string()).unwrap_or_default()
+            };
+            for offsets in [reserved..all.end, all.start..reserved] {
                 if let Some(found) = self.next(Member::Address, offsets, name).await? {
                     return Ok(Some(found));
                 }
@@ -295,8 +313,8 @@ impl Taking<'_> {
 
     async fn next_port(&mut self) -> Result<i64, ApiError> {
         let services = self.services;
-        let name = |offset: u32| services.port_at(offset);
-        let found = self.next(Member::Port, 0..services.port_count(), name).await?;
+        let name = |offset: u64| services.port_at(offset as u32);
+        let found = self.next(Member::Port, 0..services.port_count().into(), name).await?;
         let port = found.and_then(|port| port.parse().ok());
         port.ok_or_else(|| ApiError::internal("failed to allocate a nodePort: range is full"))
     }
@@ -305,14 +323,14 @@ impl Taking<'_> {
     async fn next(
         &mut self,
         member: Member,
-        offsets: std::ops::Range<u32>,
-        name: impl Fn(u32) -> String,
+        offsets: std::ops::Range<u64>,
+        name: impl Fn(u64) -> String,
     ) -> Result<Option<String>, ApiError> {
         let count = offsets.end.saturating_sub(offsets.start);
         if count == 0 {
             return Ok(None);
         }
-        let any = || offsets.start + rng::below(u64::from(count)) as u32;
+        let any = || offsets.start + rng::below(count);
         for _ in 0..GUESSES {
             let guess = name(any());
             if self.claim(member, &guess).await? {
@@ -364,7 +382,12 @@ fn owner(attributes: &Attributes<'_>, service: &Value) -> Owner {
 fn addresses_of(spec: &Value) -> BTreeSet<String> {
     let first = spec["clusterIP"].as_str().into_iter();
     let all = spec["clusterIPs"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    first.chain(all).filter(|ip| !ip.is_empty() && *ip != "None").map(str::to_owned).collect()
+    first.chain(all).filter(|ip| !ip.is_empty() && *ip != "None").map(canonical).collect()
+}
+
+/// An IPv6 address has many spellings, and one claim.
+fn canonical(address: &str) -> String {
+    address.parse::<IpAddr>().map_or_else(|_| address.to_owned(), |it| it.to_string())
 }
 
 /// The node ports a service holds.

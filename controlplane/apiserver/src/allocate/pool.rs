@@ -6,6 +6,7 @@
 // Differs from Kubernetes: node ports are one key each below /registry/ranges/servicenodeports/,
 // not one bitmap; service addresses are keys of the form that IPAddress objects have.
 
+use kijabi_common::ip::Family;
 use kijabi_common::{clock, rng};
 use serde_json::{Value, json};
 
@@ -131,7 +132,7 @@ impl Pool {
             "uid": uid,
             "creationTimestamp": created.to_string(),
             "labels": {
-                "ipaddress.kubernetes.io/ip-family": "IPv4",
+                "ipaddress.kubernetes.io/ip-family": Family::of_text(name).name(),
                 "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
             },
         });

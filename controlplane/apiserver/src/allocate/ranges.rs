@@ -5,17 +5,18 @@
 //! are a controller's work. Each server does it; what they write is the same.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_common::clock;
+use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use kijabi_common::tasks::Shutdown;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 
 use crate::cache::{Selection, Start, View, WatchCache, WatchItem};
-use crate::config::Ipv4Cidr;
+use crate::config::{Ipv4Cidr, ServiceRanges};
 use crate::loopback::Loopback;
 use crate::registry::Registry;
 use crate::status::ApiError;
@@ -34,13 +35,17 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The ranges.
 #[derive(Debug)]
 pub struct Ranges {
-    own: Ipv4Cidr,
-    others: RwLock<BTreeMap<String, Ipv4Cidr>>,
+    own: ServiceRanges,
+    others: RwLock<BTreeMap<String, Vec<IpNet>>>,
 }
 
 impl Ranges {
     /// A server's own range and no other yet.
     pub fn new(own: Ipv4Cidr) -> Arc<Self> {
+        Self::of(own.into())
+    }
+
+    pub(crate) fn of(own: ServiceRanges) -> Arc<Self> {
         Arc::new(Self { own, others: RwLock::default() })
     }
 
@@ -49,13 +54,12 @@ impl Ranges {
         (GROUP, PLURAL, self.clone())
     }
 
-    /// All ranges, the server's own first.
-    pub(super) fn all(&self) -> Vec<Ipv4Cidr> {
-        let others = self.others.read();
-        [self.own]
-            .into_iter()
-            .chain(others.values().copied().filter(|one| *one != self.own))
-            .collect()
+    /// All ranges of a family, the server's own first.
+    pub(super) fn all(&self, family: Family) -> Vec<IpNet> {
+        let (own, others) = (self.own.all().of(family), self.others.read());
+        let others =
+            others.values().flatten().filter(|it| it.family() == family && Some(**it) != own);
+        own.into_iter().chain(others.copied()).collect()
     }
 
     /// Keeps the objects until `shutdown`.
@@ -104,8 +108,9 @@ impl Ranges {
         cache: &WatchCache,
         client: &Loopback,
     ) -> Result<(), ApiError> {
+        let cidrs: Vec<_> = self.own.all().iter().map(|it| it.to_string()).collect();
         if cache.get("", OWN)?.is_none() {
-            let own = json!({"metadata": {"name": OWN}, "spec": {"cidrs": [self.own.to_string()]}});
+            let own = json!({"metadata": {"name": OWN}, "spec": {"cidrs": cidrs}});
             client.ensure(PATH, &own).await.map_err(ApiError::internal)?;
         }
         for entry in cache.snapshot(&Selection::default())?.entries {
@@ -113,7 +118,16 @@ impl Ranges {
             let is_going = !object["metadata"]["deletionTimestamp"].is_null();
             let is_used = is_going && self.is_needed(registry, &object)?;
             let path = format!("{PATH}/{}", entry.name());
-            let outcome = match next(&mut object, is_going, is_used) {
+            let gains_a_family = entry.name() == OWN
+                && cidrs.len() == 2
+                && object["spec"]["cidrs"] == json!(cidrs[..1]);
+            let write = if gains_a_family {
+                object["spec"]["cidrs"] = json!(cidrs);
+                Some(Write::Object)
+            } else {
+                next(&mut object, is_going, is_used)
+            };
+            let outcome = match write {
                 None => continue,
                 Some(Write::Object) => client.update(&path, &object).await,
                 Some(Write::Status) => client.update(&format!("{path}/status"), &object).await,
@@ -131,15 +145,16 @@ impl Ranges {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let going = ranges_of(object);
         let others = self.others.read().clone();
-        let others: Vec<Ipv4Cidr> =
-            others.into_iter().filter(|(one, _)| one != name).map(|(_, range)| range).collect();
+        let others: Vec<IpNet> = others
+            .into_iter()
+            .filter(|(one, _)| one != name)
+            .flat_map(|(_, ranges)| ranges)
+            .collect();
         let kind =
             Registry::kind(GROUP, "v1", "ipaddresses").ok_or_else(ApiError::unknown_resource)?;
         let taken = registry.cache(kind)?.snapshot(&Selection::default())?.entries;
-        let mut taken = taken.iter().filter_map(|entry| entry.name().parse::<Ipv4Addr>().ok());
-        let is_in = |all: &[Ipv4Cidr], one: Ipv4Addr| {
-            all.iter().any(|range| range.offset_of(one).is_some())
-        };
+        let mut taken = taken.iter().filter_map(|entry| entry.name().parse::<IpAddr>().ok());
+        let is_in = |all: &[IpNet], one: IpAddr| all.iter().any(|range| range.contains(&one));
         Ok(taken.any(|one| is_in(&going, one) && !is_in(&others, one)))
     }
 }
@@ -188,18 +203,19 @@ fn next(object: &mut Value, is_going: bool, is_used: bool) -> Option<Write> {
     Some(Write::Status)
 }
 
-// Differs from Kubernetes: services have IPv4 addresses only, so other ranges give none.
-fn ranges_of(object: &Value) -> Vec<Ipv4Cidr> {
+fn ranges_of(object: &Value) -> Vec<IpNet> {
     let all = object["spec"]["cidrs"].as_array().into_iter().flatten();
-    all.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect()
+    all.filter_map(|cidr| ip::range(cidr.as_str()?))
+        .filter(|it| ServiceRanges::check(*it).is_ok())
+        .collect()
 }
 
-/// The range that an object gives addresses of, if it is ready.
-fn ready(object: &Value) -> Option<Ipv4Cidr> {
+/// The ranges that an object gives addresses of, if it is ready.
+fn ready(object: &Value) -> Option<Vec<IpNet>> {
     let mut conditions = object["status"]["conditions"].as_array()?.iter();
     let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
     let stays = object["metadata"]["deletionTimestamp"].is_null();
-    (is_ready && stays).then(|| ranges_of(object).into_iter().next()).flatten()
+    (is_ready && stays).then(|| ranges_of(object))
 }
 
 impl View for Ranges {
@@ -231,10 +247,10 @@ mod tests {
         assert_eq!(next(&mut object, false, false), Some(Write::Status));
         assert_eq!(next(&mut object, false, false), None);
         ranges.change("more", Some(&object));
-        assert_eq!(ranges.all().len(), 2);
+        assert_eq!(ranges.all(Family::V4).len(), 2);
         object["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         ranges.change("more", Some(&object));
-        assert_eq!(ranges.all().len(), 1);
+        assert_eq!(ranges.all(Family::V4).len(), 1);
         assert_eq!(next(&mut object, true, true), Some(Write::Status));
         assert_eq!(object["status"]["conditions"][0]["reason"], "Terminating");
         assert_eq!(next(&mut object, true, false), Some(Write::Object));

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{OptionFuture, join_all, pending};
+use kijabi_common::ip::OfFamily as _;
 use kijabi_common::tasks::Shutdown;
 use serde_json::json;
 
@@ -71,6 +72,7 @@ struct Progress {
     has_defaults: bool,
     /// Whether a new cluster gets a trash.
     wants_trash: bool,
+    dns_address: Option<IpAddr>,
 }
 
 /// Why something is not in place.
@@ -86,15 +88,23 @@ impl Bootstrap {
     /// Puts everything there and keeps it until the shutdown, at which the server leaves the
     /// endpoints.
     pub async fn run(self, shutdown: Shutdown) {
-        self.run_with(false, shutdown).await;
+        let dns_address = self.dns_address.map(IpAddr::V4);
+        self.run_with(false, dns_address, shutdown).await;
     }
 
-    /// The same; with `wants_trash` it turns the trash of a new cluster on.
-    pub(crate) async fn run_with(self, wants_trash: bool, shutdown: Shutdown) {
+    /// The same; with `wants_trash` it turns the trash of a new cluster on. `dns_address` may be of
+    /// either family, and stands in for the field.
+    pub(crate) async fn run_with(
+        self,
+        wants_trash: bool,
+        dns_address: Option<IpAddr>,
+        shutdown: Shutdown,
+    ) {
         let mut peers = Peers::new(&self.hostname, self.address, self.port);
         let mut servers = self.servers();
         let has_defaults = self.defaults == ClusterDefaults::Never;
-        let mut progress = Progress { has_defaults, wants_trash, ..Progress::default() };
+        let mut progress =
+            Progress { has_defaults, wants_trash, dns_address, ..Progress::default() };
         while !shutdown.is_triggered() {
             let pause = match self.once(&mut progress, &mut peers, servers.as_mut()).await {
                 Ok(()) => PERIOD,
@@ -121,18 +131,15 @@ impl Bootstrap {
         }
     }
 
-    /// The servers that pods reach, if this is one: service addresses are IPv4, and a loopback
-    /// address is no valid endpoint.
+    /// The servers that pods reach, if this is one: an endpoint has the Service's family, and is no
+    /// loopback address.
     fn servers(&self) -> Option<Servers> {
-        match self.address {
-            IpAddr::V4(address) if !address.is_loopback() => {
-                Some(Servers::new(self.store.clone(), address))
-            }
-            address => {
-                tracing::warn!(%address, "the advertised address is not reachable from pods; not adding it as an endpoint");
-                None
-            }
+        let address = self.address;
+        if address.is_loopback() || address.family() != self.service_address.family() {
+            tracing::warn!(%address, "the advertised address is not reachable from pods; not adding it as an endpoint");
+            return None;
         }
+        Some(Servers::new(self.store.clone(), address))
     }
 
     async fn once(
@@ -224,7 +231,7 @@ impl Bootstrap {
         }
         storage::ensure(&self.client).await?;
         // Where another service has the address already, names have none; all else works.
-        if let Some(address) = self.dns_address
+        if let Some(address) = progress.dns_address
             && let Err(error) = service::ensure_dns(&self.client, address).await
         {
             if !matches!(error.code, 400..=428) {

@@ -5,8 +5,9 @@
 //! addresses are used for.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
+use kijabi_common::ip::OfFamily as _;
 use serde_json::json;
 
 use crate::storage::{Cas, Client, Key, KeyRange, Pages, Revision, StoreError};
@@ -19,18 +20,18 @@ const TTL_SECONDS: i64 = 15;
 #[derive(Debug)]
 pub(super) struct Servers {
     client: Client,
-    address: Ipv4Addr,
+    address: IpAddr,
     /// The last write of our own key that we know of.
     written: Revision,
 }
 
 impl Servers {
-    pub(super) fn new(client: Client, address: Ipv4Addr) -> Self {
+    pub(super) fn new(client: Client, address: IpAddr) -> Self {
         Self { client, address, written: Revision::default() }
     }
 
     /// Renews our own key and says who lives.
-    pub(super) async fn renew(&mut self) -> Result<BTreeSet<Ipv4Addr>, StoreError> {
+    pub(super) async fn renew(&mut self) -> Result<BTreeSet<IpAddr>, StoreError> {
         let lease = self.client.grant_lease(TTL_SECONDS).await?;
         let value = json!({
             "kind": "Endpoints",
@@ -55,7 +56,7 @@ impl Servers {
     }
 
     /// Takes our own key away and says who is left.
-    pub(super) async fn leave(&mut self) -> Result<BTreeSet<Ipv4Addr>, StoreError> {
+    pub(super) async fn leave(&mut self) -> Result<BTreeSet<IpAddr>, StoreError> {
         // If it changed, another server has the same address.
         self.client.delete(&self.key()?, self.written).await?;
         self.alive().await
@@ -65,7 +66,7 @@ impl Servers {
         Key::object(PREFIX, "", &self.address.to_string())
     }
 
-    async fn alive(&self) -> Result<BTreeSet<Ipv4Addr>, StoreError> {
+    async fn alive(&self) -> Result<BTreeSet<IpAddr>, StoreError> {
         let range = KeyRange::resource(PREFIX, "")?;
         let mut pages = Pages::new(&self.client, &range);
         let mut alive = BTreeSet::new();
@@ -75,11 +76,11 @@ impl Servers {
                 let addresses = &object["subsets"][0]["addresses"];
                 // A server with two families has one address of each.
                 let addresses = addresses.as_array().into_iter().flatten();
-                alive.extend(
-                    addresses.filter_map(|one| one["ip"].as_str()?.parse::<Ipv4Addr>().ok()),
-                );
+                alive
+                    .extend(addresses.filter_map(|one| one["ip"].as_str()?.parse::<IpAddr>().ok()));
             }
         }
+        alive.retain(|it: &IpAddr| it.family() == self.address.family());
         Ok(alive)
     }
 }
@@ -93,7 +94,7 @@ mod tests {
     async fn a_server_is_listed_until_it_leaves_or_falls_silent() {
         let etcd = Etcd::start().await;
         let client = etcd.client();
-        let address = |last| Ipv4Addr::new(192, 0, 2, last);
+        let address = |last| IpAddr::from([192, 0, 2, last]);
         let server = |last| Servers::new(etcd.client(), address(last));
         let (mut one, mut two) = (server(1), server(2));
         assert_eq!(one.renew().await.unwrap(), [address(1)].into());

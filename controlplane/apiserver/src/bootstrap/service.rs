@@ -5,8 +5,9 @@
 //! servers live.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
+use kijabi_common::ip::OfFamily as _;
 use serde_json::{Value, json};
 
 use crate::loopback::{Loopback, Refused};
@@ -45,7 +46,7 @@ pub(super) async fn ensure(client: &Loopback, address: IpAddr, port: u16) -> Res
 
 /// Makes the service `kube-dns`, unless there is one. Its selector is that of kubeadm's add-on: pods
 /// that have these labels answer in place of the node agents.
-pub(super) async fn ensure_dns(client: &Loopback, address: Ipv4Addr) -> Result<(), Refused> {
+pub(super) async fn ensure_dns(client: &Loopback, address: IpAddr) -> Result<(), Refused> {
     if client.get(&format!("{SYSTEM_SERVICES}/kube-dns")).await?.is_some() {
         return Ok(());
     }
@@ -75,12 +76,10 @@ pub(super) async fn ensure_dns(client: &Loopback, address: Ipv4Addr) -> Result<(
 /// without any are not valid, and who asks then finds a server that is down, not none.
 pub(super) async fn reconcile_endpoints(
     client: &Loopback,
-    alive: &BTreeSet<Ipv4Addr>,
+    alive: &BTreeSet<IpAddr>,
     port: u16,
 ) -> Result<(), Refused> {
-    if alive.is_empty() {
-        return Ok(());
-    }
+    let Some(family) = alive.first().map(|it| it.family()) else { return Ok(()) };
     let alive: Vec<String> = alive.iter().map(ToString::to_string).collect();
     let named_port = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
     let addresses: Vec<Value> = alive.iter().map(|ip| json!({"ip": ip})).collect();
@@ -100,7 +99,7 @@ pub(super) async fn reconcile_endpoints(
             "namespace": "default",
             "labels": {"kubernetes.io/service-name": "kubernetes"},
         },
-        "addressType": "IPv4",
+        "addressType": family.name(),
         "endpoints": ready,
         "ports": named_port,
     });

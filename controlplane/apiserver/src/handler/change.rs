@@ -232,9 +232,9 @@ impl Handlers {
         check_version(call, stored, new)?;
         objectmeta::keep_generation(new, old);
         call.kind.drop_disabled_fields(new, old);
-        let strategy = call.kind.rules();
+        let (strategy, in_cluster) = (call.kind.rules(), self.admission().rules(&call.kind));
         match change.rules {
-            Rules::Object => strategy.prepare_update(new, old),
+            Rules::Object => in_cluster.prepare_update(new, old),
             Rules::Status => strategy.prepare_status_update(new, old),
             Rules::Approval => certificatesigningrequest::prepare_approval(new, old),
             Rules::Ephemeral => pod::prepare_ephemeral(new, old),
@@ -251,7 +251,7 @@ impl Handlers {
         let mut errors = call.kind.metadata_update_errors(new, old, change.rules == Rules::Object);
         errors.extend(match change.rules {
             Rules::Status => call.kind.status_update_errors(new, old),
-            Rules::Object => call.kind.update_errors(new, old),
+            Rules::Object => call.kind.update_errors_by(in_cluster, new, old),
             Rules::Approval => certificatesigningrequest::validate_approval(new, old),
             Rules::Ephemeral => pod::validate_ephemeral(new, old),
             Rules::Resize => pod::validate_resize(new, old),

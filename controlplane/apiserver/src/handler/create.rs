@@ -105,7 +105,7 @@ impl Handlers {
             call.kind.drop_disabled_fields(&mut object, &Value::Null);
             let keeps_labels = had_labels && call.kind.rules().inherits_labels();
             let labels = keeps_labels.then(|| object["metadata"]["labels"].clone());
-            call.kind.rules().prepare_create(&mut object);
+            self.admission().rules(&call.kind).prepare_create(&mut object);
             if let Some(labels) = labels {
                 objectmeta::set(&mut object, "labels", labels);
             }
@@ -141,7 +141,7 @@ impl Handlers {
         } else {
             objectmeta::validate_create(&object, namespaced, name_rule)
         };
-        errors.extend(call.kind.rules().validate_create(&object));
+        errors.extend(self.admission().rules(&call.kind).validate_create(&object));
         if !errors.is_empty() {
             return Err(call.invalid(&name, &errors));
         }

@@ -79,7 +79,9 @@ fn subsets(service: &Service, pods: &[Arc<PodView>]) -> Vec<EndpointSubset> {
     for pod in pods {
         // Pods being deleted are left out, unless the Service publishes them whatever their state.
         let is_going = pod.metadata.deletion_timestamp.is_some();
-        let Some(address) = service::address_of(pod).filter(|_| publishes || !is_going) else {
+        let Some(address) = service::address_of(pod, service::families_of(service).first())
+            .filter(|_| publishes || !is_going)
+        else {
             continue;
         };
         let ports = ports(service, pod);

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use kijabi_client::pod_view::PodView;
 use kijabi_client::well_known::SERVICE_LABEL;
+use kijabi_common::ip::Family;
 use kube::api::ObjectMeta;
 
 use super::hints::{self, ZoneCpu};
@@ -51,22 +52,41 @@ pub(crate) fn plan(
     if service::selector_of(service).is_none() || service.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
-    let mut groups = group(service, pods, zone_of);
+    let families = service::families_of(service);
+    let is_unwanted = |slice: &&Arc<EndpointSlice>| !families.iter().any(|it| is_of(slice, it));
+    let mut steps = Vec::new();
+    for family in families.iter() {
+        let groups = group(service, family, pods, &zone_of);
+        plan_family((service, family), groups, present, zones, &mut steps);
+    }
+    steps.extend(present.iter().filter(is_unwanted).map(|slice| delete(slice)));
+    steps
+}
+
+fn is_of(slice: &EndpointSlice, family: Family) -> bool {
+    slice.address_type == family.name()
+}
+
+fn plan_family(
+    (service, family): (&Service, Family),
+    mut groups: BTreeMap<Ports, Endpoints>,
+    present: &[Arc<EndpointSlice>],
+    zones: &ZoneCpu,
+    steps: &mut Vec<SliceWrite>,
+) {
     hints::assign(service, groups.values_mut().flat_map(BTreeMap::values_mut), zones);
     if groups.is_empty() {
         // One slice without endpoints says that there are none.
         groups.insert(Ports::new(), BTreeMap::new());
     }
-    let mut steps = Vec::new();
-    let mut unused: Vec<&Arc<EndpointSlice>> = present.iter().collect();
+    let mut unused: Vec<_> = present.iter().filter(|it| is_of(it, family)).collect();
     for (ports, endpoints) in groups {
         let (same, others): (Vec<_>, Vec<_>) =
             unused.into_iter().partition(|slice| ports_of(slice) == ports);
         unused = others;
-        share_out(service, &ports, endpoints, &same, &mut steps);
+        share_out((service, family), &ports, endpoints, &same, steps);
     }
     steps.extend(unused.into_iter().map(|slice| delete(slice)));
-    steps
 }
 
 fn delete(slice: &EndpointSlice) -> SliceWrite {
@@ -82,12 +102,13 @@ type Endpoints = BTreeMap<String, Endpoint>;
 
 fn group(
     service: &Service,
+    family: Family,
     pods: &[Arc<PodView>],
     zone_of: impl Fn(&str) -> Option<String>,
 ) -> BTreeMap<Ports, Endpoints> {
     let mut groups: BTreeMap<Ports, Endpoints> = BTreeMap::new();
     for pod in pods {
-        let Some(address) = service::address_of(pod) else { continue };
+        let Some(address) = service::address_of(pod, family) else { continue };
         let ports = ports_for(service, pod);
         if ports.is_empty() && !service::ports_of(service).is_empty() {
             continue;
@@ -158,7 +179,7 @@ fn pod_uid(endpoint: &Endpoint) -> Option<&String> {
 
 /// Keeps endpoints in the slices they are in, fills those with room, and makes as many more as needed.
 fn share_out(
-    service: &Service,
+    of: (&Service, Family),
     ports: &Ports,
     mut endpoints: Endpoints,
     slices: &[&Arc<EndpointSlice>],
@@ -188,7 +209,7 @@ fn share_out(
             continue;
         }
         has_placeholder |= is_placeholder;
-        let wanted = slice_of(service, ports, endpoints, Some(slice));
+        let wanted = slice_of(of, ports, endpoints, Some(slice));
         if wanted != normal(slice) {
             steps.push(SliceWrite::Replace(Box::new(wanted)));
         }
@@ -197,7 +218,7 @@ fn share_out(
     while first || !new.is_empty() {
         first = false;
         let endpoints = new.drain(..new.len().min(ENDPOINTS_MAX)).collect();
-        steps.push(SliceWrite::Create(Box::new(slice_of(service, ports, endpoints, None))));
+        steps.push(SliceWrite::Create(Box::new(slice_of(of, ports, endpoints, None))));
     }
 }
 
@@ -210,7 +231,7 @@ fn normal(slice: &EndpointSlice) -> EndpointSlice {
 }
 
 fn slice_of(
-    service: &Service,
+    (service, family): (&Service, Family),
     ports: &Ports,
     endpoints: Vec<Endpoint>,
     present: Option<&EndpointSlice>,
@@ -237,7 +258,7 @@ fn slice_of(
     // A list that is empty is written as none, as it reads back so.
     EndpointSlice {
         metadata,
-        address_type: "IPv4".to_owned(),
+        address_type: family.name().to_owned(),
         endpoints: (!endpoints.is_empty()).then_some(endpoints),
         ports: (!ports.is_empty()).then_some(ports),
     }

@@ -9,7 +9,7 @@ mod plan;
 mod pool;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_client::{ANNOUNCED_BY, Cache, Key, WorkQueue, time};
+use kijabi_common::ip::Dual;
 use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
@@ -137,9 +138,9 @@ pub(crate) fn start(context: &Context) {
 type Labels = BTreeMap<String, String>;
 
 /// What of a node the plans depend on.
-fn seen(node: &Node) -> (bool, Option<Ipv4Addr>, [Option<&Labels>; 2]) {
+fn seen(node: &Node) -> (bool, Option<Dual<IpAddr>>, [Option<&Labels>; 2]) {
     let maps = [node.metadata.labels.as_ref(), node.metadata.annotations.as_ref()];
-    (plan::is_ready(node), on_nodes::address(node), maps)
+    (plan::is_ready(node), on_nodes::addresses_of(node), maps)
 }
 
 fn is_local(service: &Service) -> bool {
@@ -256,7 +257,7 @@ impl LoadBalancers {
     async fn give(&self, service: &Service, share: &Share) -> Result<(), Error> {
         self.warn(service, share.problem.as_deref());
         self.annotate(service, share).await?;
-        self.show(service, share.address.as_slice(), &[]).await?;
+        self.show(service, &share.addresses, &[]).await?;
         let before = annotation(service, ANNOUNCED_BY);
         if let Some(node) = share.node.as_deref().filter(|it| before != Some(*it)) {
             let message = format!("announcing from node \"{node}\" with protocol \"layer2\"");
@@ -308,7 +309,7 @@ impl LoadBalancers {
     async fn show(
         &self,
         service: &Service,
-        addresses: &[Ipv4Addr],
+        addresses: &[IpAddr],
         holding: &[&str],
     ) -> Result<(), Error> {
         let is_right = |kind: &str| has_condition(service, kind) == holding.contains(&kind);

@@ -5,14 +5,16 @@
 //! part and which ports they keep for themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use kijabi_client::Key;
 use kijabi_client::well_known::{CONTROL_PLANE, INGRESS_PORTS, RESERVED_PORTS, SERVICE_LB};
+use kijabi_common::ip::Dual;
 
 use super::plan::{EXCLUDED, View, WANTED_POOL, annotation, is_ours, is_ready, wanted};
+use crate::service::families_of;
 
 /// The condition of a Service whose addresses are those of nodes. Agents never announce these.
 pub(super) const CONDITION: &str = "kijabi.io/NodeAddresses";
@@ -21,7 +23,7 @@ pub(super) const CONDITION: &str = "kijabi.io/NodeAddresses";
 pub(super) const BEFORE_INGRESS: &str = "kijabi.io/IngressPorts";
 
 /// The addresses of a Service, or why it has none.
-pub(super) type Addresses = Result<BTreeSet<Ipv4Addr>, String>;
+pub(super) type Addresses = Result<BTreeSet<IpAddr>, String>;
 
 pub(super) fn has_node_addresses(service: &Service) -> bool {
     has_condition(service, CONDITION)
@@ -38,7 +40,7 @@ pub(super) fn wants_ingress_port(view: &View, service: &Service) -> bool {
     view.nodes.iter().any(|node| {
         note(node, INGRESS_PORTS).split(',').any(|port| ports.iter().any(|it| it == port))
             && takes_part(node)
-            && wanted.is_none_or(|it| it.parse::<Ipv4Addr>().ok() == address(node))
+            && wanted.is_none_or(|it| is_at(node, it))
     })
 }
 
@@ -91,7 +93,7 @@ fn addresses(view: &View, service: &Service, nodes: &[&Node], ingress_is_open: b
     }
     let (ports, mut nodes) = (ports(service), nodes.to_vec());
     if let Some(wanted) = wanted(service) {
-        nodes.retain(|node| address(node).is_some_and(|it| wanted.parse() == Ok(it)));
+        nodes.retain(|node| is_at(node, wanted));
         if nodes.is_empty() {
             return Err(format!("{wanted:?} is in no pool and not the address of a ready node"));
         }
@@ -117,7 +119,14 @@ fn addresses(view: &View, service: &Service, nodes: &[&Node], ingress_is_open: b
         let names: BTreeSet<_> = ready.map(|it| &it.node_name).collect();
         nodes.retain(|node| names.contains(&node.metadata.name));
     }
-    Ok(nodes.into_iter().filter_map(address).collect())
+    let all = nodes.into_iter().filter_map(addresses_of);
+    Ok(all.flat_map(|own| families_of(service).iter().filter_map(move |it| own.of(it))).collect())
+}
+
+/// Whether a node has the address, or both addresses, of this text.
+fn is_at(node: &Node, wanted: &str) -> bool {
+    let both = wanted.parse::<Dual<IpAddr>>().ok().zip(addresses_of(node));
+    both.is_some_and(|(wanted, own)| wanted.iter().all(|it| own.iter().any(|own| own == it)))
 }
 
 /// Its ports, each written like `80/TCP`.
@@ -135,9 +144,9 @@ fn node_ports(service: &Service) -> Vec<String> {
         .collect()
 }
 
-pub(super) fn address(node: &Node) -> Option<Ipv4Addr> {
-    let mut addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
-    addresses.find(|it| it.type_ == "InternalIP")?.address.parse().ok()
+pub(super) fn addresses_of(node: &Node) -> Option<Dual<IpAddr>> {
+    let all = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
+    Dual::among(all.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok()))
 }
 
 fn note<'a>(node: &'a Node, name: &str) -> &'a str {
@@ -180,8 +189,9 @@ mod tests {
 
     fn planned(view: &View, ingress_is_open: bool) -> Vec<String> {
         let show = |(service, addresses): (Arc<Service>, Addresses)| {
-            let last =
-                |all: BTreeSet<Ipv4Addr>| all.iter().map(|it| it.octets()[3]).collect::<Vec<_>>();
+            let last = |all: BTreeSet<IpAddr>| {
+                all.iter().map(|it| kijabi_common::ip::octets(*it)[3]).collect::<Vec<_>>()
+            };
             format!("{} {:?}", Key::of(&*service).name, addresses.map(last))
         };
         plan(view, ingress_is_open).into_iter().map(show).collect()

@@ -4,17 +4,19 @@
 //! controller has given it is left alone.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kijabi_client::{ANNOUNCED_BY, Key};
+use kijabi_common::ip::{self, Dual, OfFamily as _};
 use kube::core::{Selector, SelectorExt as _};
 
 use super::on_nodes::{has_node_addresses, ports};
 use super::pool::{IpAddressPool, L2Advertisement};
+use crate::service::families_of;
 
 /// Says on a service from which pool its address is.
 pub(crate) const FROM_POOL: &str = "metallb.io/ip-allocated-from-pool";
@@ -27,7 +29,7 @@ pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load
 const TRIES_MAX: usize = 1 << 16;
 
 /// The services that have each address.
-type Holders<'a> = BTreeMap<Ipv4Addr, Vec<&'a Service>>;
+type Holders<'a> = BTreeMap<IpAddr, Vec<&'a Service>>;
 
 /// What the plan follows from.
 #[derive(Debug, Default)]
@@ -43,7 +45,8 @@ pub(crate) struct View {
 /// What one service is to have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Share {
-    pub(crate) address: Option<Ipv4Addr>,
+    /// One of each of its families that the pool has.
+    pub(crate) addresses: Vec<IpAddr>,
     pub(crate) pool: Option<String>,
     pub(crate) node: Option<String>,
     /// Why it has no address.
@@ -71,29 +74,36 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
     let mut by_age = ours.clone();
     by_age.sort_by_key(|it| it.metadata.creation_timestamp.clone());
     for service in by_age {
-        let Some(address) = shown(service).first().copied() else { continue };
-        let allowed = pools.iter().find(|pool| may_have(service, pool, address));
-        if let Some(pool) = allowed.filter(|_| is_open(&keepers, address, service)) {
-            keepers.entry(address).or_default().push(service);
-            kept.insert(Key::of(&**service), (address, pool.clone()));
+        let mut held = shown(service);
+        held.retain(|it| families_of(service).has(it.family()));
+        let is_kept = |pool: &&Arc<IpAddressPool>| {
+            held.iter().all(|it| may_have(service, pool, *it) && is_open(&keepers, *it, service))
+        };
+        if let Some(pool) = pools.iter().find(is_kept).filter(|_| !held.is_empty()) {
+            for address in &held {
+                keepers.entry(*address).or_default().push(service);
+            }
+            kept.insert(Key::of(&**service), (held, pool.clone()));
         }
     }
     let (mut all, mut announcers) = (Vec::new(), BTreeMap::new());
     for service in ours {
-        let found = match kept.remove(&Key::of(&**service)) {
-            Some(kept) => Ok(kept),
-            None => choose(service, &pools, &taken),
-        };
-        let share = match found {
-            Ok((address, pool)) => {
-                taken.entry(address).or_default().push(service);
+        let kept = kept.remove(&Key::of(&**service));
+        let kept =
+            kept.and_then(|(held, pool)| Some((from_pool(service, &pool, &held, &taken)?, pool)));
+        let share = match kept.map_or_else(|| choose(service, &pools, &taken), Ok) {
+            Ok((addresses, pool)) => {
+                for address in &addresses {
+                    taken.entry(*address).or_default().push(service);
+                }
+                let address = addresses[0];
                 // One node answers for a shared address.
                 let first = keepers.get(&address).map_or(&**service, |it| it[0]);
                 let node = announcers
                     .entry(address)
                     .or_insert_with(|| announcer(view, first, &pool, address));
                 Share {
-                    address: Some(address),
+                    addresses,
                     pool: pool.metadata.name.clone(),
                     node: node.clone(),
                     problem: None,
@@ -107,7 +117,7 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
 }
 
 /// Whether all others that have the address share it with this service.
-fn is_open(holders: &Holders<'_>, address: Ipv4Addr, service: &Service) -> bool {
+fn is_open(holders: &Holders<'_>, address: IpAddr, service: &Service) -> bool {
     holders
         .get(&address)
         .into_iter()
@@ -133,7 +143,7 @@ pub(crate) fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str
 }
 
 /// The addresses that a service shows.
-pub(crate) fn shown(service: &Service) -> Vec<Ipv4Addr> {
+pub(crate) fn shown(service: &Service) -> Vec<IpAddr> {
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
     ingress.filter_map(|one| one.ip.as_ref()?.parse().ok()).collect()
@@ -174,29 +184,58 @@ fn serves(service: &Service, pool: &IpAddressPool) -> bool {
     by_namespace && (selectors.is_empty() || selects(selectors, labels))
 }
 
-fn may_have(service: &Service, pool: &IpAddressPool, address: Ipv4Addr) -> bool {
-    let is_wanted = wanted(service).is_none_or(|wanted| wanted.parse() == Ok(address));
+fn may_have(service: &Service, pool: &IpAddressPool, address: IpAddr) -> bool {
+    let is_wanted = wanted(service).is_none_or(|text| {
+        text.parse::<Dual<IpAddr>>().is_ok_and(|it| it.of(address.family()) == Some(address))
+    });
     let by_pool = annotation(service, WANTED_POOL);
     let is_pool = by_pool.is_none_or(|name| pool.metadata.name.as_deref() == Some(name));
     is_wanted && is_pool && serves(service, pool) && pool.spec.allows(address)
 }
 
+/// The addresses that a service gets from one pool: those that it holds, and free ones for its other
+/// families. Only a service that prefers both families does with one.
+fn from_pool(
+    service: &Service,
+    pool: &IpAddressPool,
+    held: &[IpAddr],
+    taken: &Holders<'_>,
+) -> Option<Vec<IpAddr>> {
+    let asked = wanted(service).and_then(|it| it.parse::<Dual<IpAddr>>().ok());
+    let of_family = |family| {
+        let mut free = asked
+            .and_then(|it| it.of(family))
+            .into_iter()
+            .chain(pool.spec.addresses(family).take(TRIES_MAX));
+        let is_free = |it: &IpAddr| is_open(taken, *it, service) && may_have(service, pool, *it);
+        held.iter().copied().find(|it| it.family() == family).or_else(|| free.find(is_free))
+    };
+    let families = families_of(service);
+    let found: Vec<IpAddr> = families.iter().filter_map(of_family).collect();
+    let policy = service.spec.as_ref().and_then(|it| it.ip_family_policy.as_deref());
+    let needed = if policy == Some("PreferDualStack") { 1 } else { families.iter().count() };
+    (found.len() >= needed).then_some(found)
+}
+
 // Differs from Kubernetes: there is a controller for load balancers without a cloud.
-/// A free address for a service that has none, or in MetalLB's words why there is none.
+/// Free addresses for a service that has none, or in MetalLB's words why there are none.
 fn choose(
     service: &Service,
     pools: &[Arc<IpAddressPool>],
     taken: &Holders<'_>,
-) -> Result<(Ipv4Addr, Arc<IpAddressPool>), String> {
+) -> Result<(Vec<IpAddr>, Arc<IpAddressPool>), String> {
     if let Some(wanted) = wanted(service) {
-        let address: Ipv4Addr =
+        let asked: Dual<IpAddr> =
             wanted.parse().map_err(|_| format!("invalid spec.loadBalancerIP {wanted:?}"))?;
-        let pool = pools.iter().find(|pool| may_have(service, pool, address));
+        let pool = pools.iter().find(|pool| asked.iter().all(|it| may_have(service, pool, it)));
         let pool = pool.ok_or_else(|| format!("[{wanted:?}] is not allowed in config"))?;
-        if !is_open(taken, address, service) {
+        if !asked.iter().all(|it| is_open(taken, it, service)) {
             return Err(format!("can't change sharing key for {wanted:?}, address also in use"));
         }
-        return Ok((address, pool.clone()));
+        let found = from_pool(service, pool, &[], taken).map(|it| (it, pool.clone()));
+        return found.ok_or_else(|| {
+            format!("requested loadBalancer IP(s) [{wanted:?}] does not match the ipFamily of the service")
+        });
     }
     let by_name = annotation(service, WANTED_POOL);
     if let Some(name) = by_name
@@ -204,17 +243,11 @@ fn choose(
     {
         return Err(format!("unknown pool {name:?}"));
     }
-    for pool in pools {
-        if by_name.is_none() && pool.spec.auto_assign == Some(false) {
-            continue;
-        }
-        let mut all = pool.spec.ranges().into_iter().flatten().take(TRIES_MAX).map(Ipv4Addr::from);
-        let free = all.find(|it| is_open(taken, *it, service) && may_have(service, pool, *it));
-        if let Some(address) = free {
-            return Ok((address, pool.clone()));
-        }
-    }
-    Err("no available IPs".to_owned())
+    let open = pools.iter().filter(|it| by_name.is_some() || it.spec.auto_assign != Some(false));
+    let offers = open.filter_map(|it| Some((from_pool(service, it, &[], taken)?, it.clone())));
+    // The first pool with the most families.
+    let best = offers.min_by_key(|(addresses, _)| std::cmp::Reverse(addresses.len()));
+    best.ok_or_else(|| "no available IPs".to_owned())
 }
 
 /// The node that answers for an address: the one that does, if it still may.
@@ -222,7 +255,7 @@ fn announcer(
     view: &View,
     service: &Service,
     pool: &IpAddressPool,
-    address: Ipv4Addr,
+    address: IpAddr,
 ) -> Option<String> {
     let name = pool.metadata.name.clone().unwrap_or_default();
     let of_pool = view.advertisements.iter().filter(|one| {
@@ -260,7 +293,7 @@ fn announcer(
         .collect();
     let now = annotation(service, ANNOUNCED_BY).filter(|name| names.contains(name));
     // Addresses are spread over the nodes.
-    let next = || names.get(u32::from(address) as usize % names.len().max(1)).copied();
+    let next = || names.get(ip::number(address) as usize % names.len().max(1)).copied();
     now.or_else(next).map(str::to_owned)
 }
 

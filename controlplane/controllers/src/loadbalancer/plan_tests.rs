@@ -47,7 +47,7 @@ fn shares(view: &View) -> Vec<String> {
     let shares = plan(view).into_iter().map(|(service, share)| {
         let name = service.metadata.name.clone().unwrap();
         let text = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        match share.address {
+        match share.addresses.first() {
             Some(address) => format!("{name} {address} {} {}", text(share.pool), text(share.node)),
             None => format!("{name}: {}", text(share.problem)),
         }

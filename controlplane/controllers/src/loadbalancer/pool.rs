@@ -3,12 +3,12 @@
 //! Owns: reading them. Fields that mean nothing here are ignored.
 
 use std::borrow::Cow;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use ipnet::Ipv4Net;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use kijabi_common::ip::{self, Family, OfFamily as _};
 use serde::Deserialize;
 
 const GROUP: &str = "metallb.io";
@@ -111,27 +111,32 @@ resource!(L2Advertisement, "L2Advertisement", "l2advertisements");
 // === impl PoolSpec ===
 
 impl PoolSpec {
-    /// The ranges, IPv4 only.
-    // Differs from MetalLB: load balancers have IPv4 addresses only, and there is no BGP.
-    pub(crate) fn ranges(&self) -> Vec<RangeInclusive<u32>> {
-        self.addresses.iter().filter_map(|text| range(text)).collect()
+    /// The addresses of a family, in their order.
+    // Differs from MetalLB: there is no BGP.
+    pub(crate) fn addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> {
+        let ranges = self.ranges().filter(move |it| it.start().family() == family);
+        let numbers = ranges.flat_map(|it| ip::number(*it.start())..=ip::number(*it.end()));
+        numbers.map(move |it| family.address(it))
     }
 
-    pub(crate) fn allows(&self, address: Ipv4Addr) -> bool {
-        let is_buggy = matches!(address.octets()[3], 0 | 255);
-        let number = u32::from(address);
-        !(self.avoid_buggy && is_buggy) && self.ranges().iter().any(|it| it.contains(&number))
+    fn ranges(&self) -> impl Iterator<Item = RangeInclusive<IpAddr>> {
+        self.addresses.iter().filter_map(|text| range(text))
+    }
+
+    pub(crate) fn allows(&self, address: IpAddr) -> bool {
+        let is_buggy = matches!(address, IpAddr::V4(it) if matches!(it.octets()[3], 0 | 255));
+        !(self.avoid_buggy && is_buggy) && self.ranges().any(|it| it.contains(&address))
     }
 }
 
-/// `192.0.2.0/24` or `192.0.2.1-192.0.2.9`.
-fn range(text: &str) -> Option<RangeInclusive<u32>> {
-    let address = |text: &str| text.trim().parse::<Ipv4Addr>().ok().map(u32::from);
+/// `192.0.2.0/24` or `192.0.2.1-192.0.2.9`, or the same in IPv6.
+fn range(text: &str) -> Option<RangeInclusive<IpAddr>> {
     if let Some((first, last)) = text.split_once('-') {
-        return Some(address(first)?..=address(last)?);
+        let (first, last): (IpAddr, IpAddr) =
+            (first.trim().parse().ok()?, last.trim().parse().ok()?);
+        return (first.family() == last.family()).then_some(first..=last);
     }
-    let range: Ipv4Net = text.trim().parse().ok()?;
-    Some(u32::from(range.network())..=u32::from(range.broadcast()))
+    ip::range(text.trim()).map(|it| it.network()..=it.broadcast())
 }
 
 #[cfg(test)]
@@ -140,12 +145,13 @@ mod tests {
 
     #[test]
     fn ranges_are_read() {
-        let ip = |text: &str| u32::from(text.parse::<Ipv4Addr>().unwrap());
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         for (text, wanted) in [
             ("192.0.2.77/24", Some(("192.0.2.0", "192.0.2.255"))),
             ("192.0.2.7/32", Some(("192.0.2.7", "192.0.2.7"))),
             ("192.0.2.1 - 192.0.2.9", Some(("192.0.2.1", "192.0.2.9"))),
-            ("fd00::/64", None),
+            ("fd00::/120", Some(("fd00::", "fd00::ff"))),
+            ("192.0.2.1-fd00::1", None),
             ("192.0.2.1", None),
             ("192.0.2.1/33", None),
         ] {
@@ -155,7 +161,7 @@ mod tests {
             serde_json::json!({"addresses": ["192.0.2.0/24"], "avoidBuggyIPs": true}),
         )
         .unwrap();
-        let allows = |last: u8| spec.allows(Ipv4Addr::new(192, 0, 2, last));
+        let allows = |last: u8| spec.allows([192, 0, 2, last].into());
         assert!(allows(1) && !allows(0) && !allows(255));
     }
 }

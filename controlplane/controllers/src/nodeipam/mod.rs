@@ -1,4 +1,4 @@
-//! Gives each node its range of pod addresses, a /24 of the cluster's.
+//! Gives each node its ranges of pod addresses: a /24 of the cluster's IPv4 range, a /64 of its IPv6 one.
 //!
 //! Owns: handing out ranges. Must not know: pod networks. A newcomer's trap: what was handed out but is
 //! not yet in the cache is remembered here, or two nodes could get the same range.
@@ -54,8 +54,15 @@ pub(crate) fn start(context: &Context, range: Range) {
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
-fn range_of(node: &Node) -> Option<&str> {
-    node.spec.as_ref()?.pod_cidr.as_deref().filter(|range| !range.is_empty())
+fn range_of(node: &Node) -> Option<&[String]> {
+    let spec = node.spec.as_ref()?;
+    let first = spec.pod_cidr.as_ref().filter(|range| !range.is_empty())?;
+    Some(
+        spec.pod_cidrs
+            .as_deref()
+            .filter(|it| !it.is_empty())
+            .unwrap_or(std::slice::from_ref(first)),
+    )
 }
 
 impl Reconcile for NodeIpam {
@@ -77,7 +84,8 @@ impl Reconcile for NodeIpam {
             return Ok(Some(EXHAUSTED_RETRY));
         };
         let api: Api<Node> = Api::all(self.client.clone());
-        let patch = Patch::Strategic(json!({"spec": {"podCIDR": range, "podCIDRs": [range]}}));
+        let patch =
+            Patch::Strategic(json!({"spec": {"podCIDR": range.first(), "podCIDRs": range}}));
         ignore_not_found(api.patch(&key.name, &PatchParams::default(), &patch).await)?;
         Ok(None)
     }

@@ -1,85 +1,118 @@
 //! The arithmetic of address ranges. Pure.
 //!
-//! Owns: which /24 is next. Must not know: nodes. A newcomer's trap: a range outside the cluster's, set
-//! by hand on a node, takes nothing away from it.
+//! Owns: which /24 or /64 is next. Must not know: nodes. A newcomer's trap: a range outside the
+//! cluster's, set by hand on a node, takes nothing away from it.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
-use ipnet::Ipv4Net;
+use kijabi_common::ip::{self, Dual, IpNet, OfFamily as _};
 
-/// Bits of a node's range.
-const NODE_BITS: u8 = 24;
+/// Node ranges of one IPv6 range that are used, which is Kubernetes' bound.
+const IPV6_NODES_MAX: u128 = 1 << 16;
 
-/// The cluster's range.
+/// The cluster's range, or one of each family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Range(Ipv4Net);
-
-// === impl Range ===
+pub(crate) struct Range(Dual<IpNet>);
 
 impl Range {
-    /// Reads the cluster's range; it must have room for one node's at least.
+    /// Reads the cluster's ranges; each must have room for one node's at least.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let range: Ipv4Net = text.parse().ok()?;
-        (range.prefix_len() <= NODE_BITS).then_some(Self(range.trunc()))
+        let ranges: Dual<IpNet> = text.parse().ok()?;
+        ranges.iter().all(|it| it.prefix_len() <= node_prefix(it)).then_some(Self(ranges))
+    }
+}
+
+fn node_prefix(range: IpNet) -> u8 {
+    range.family().pick(24, 64)
+}
+
+/// The node ranges of one family.
+struct Parts {
+    range: IpNet,
+    /// How many nodes overlap each node range in use, by its number.
+    used: BTreeMap<u128, u32>,
+}
+
+impl Parts {
+    fn host_bits(&self) -> u8 {
+        self.range.family().bits() - node_prefix(self.range)
+    }
+
+    fn count(&self) -> u128 {
+        let all = 1 << (node_prefix(self.range) - self.range.prefix_len());
+        self.range.family().pick(all, IPV6_NODES_MAX.min(all))
     }
 
     /// The numbers of the node ranges that `cidr` overlaps.
-    fn overlapped(self, cidr: &str) -> std::ops::Range<u32> {
-        let Ok(other) = cidr.parse::<Ipv4Net>() else { return 0..0 };
-        let base = self.0.network();
-        let (first, last) = (other.network().max(base), other.broadcast().min(self.0.broadcast()));
-        let number = |address: Ipv4Addr| (address.to_bits() - base.to_bits()) >> (32 - NODE_BITS);
-        if first <= last { number(first)..number(last) + 1 } else { 0..0 }
+    fn overlapped(&self, cidr: &str) -> std::ops::Range<u128> {
+        let Some(other) = ip::range(cidr).filter(|it| ip::overlap(*it, self.range)) else {
+            return 0..0;
+        };
+        let base = self.range.network();
+        let (first, last) =
+            (other.network().max(base), other.broadcast().min(self.range.broadcast()));
+        let number = |address| (ip::number(address) - ip::number(base)) >> self.host_bits();
+        number(first)..self.count().min(number(last) + 1)
+    }
+
+    fn lowest_free(&self) -> Option<String> {
+        let taken =
+            self.used.keys().zip(0..).take_while(|(used, at)| **used == *at).count() as u128;
+        let base =
+            ip::nth(self.range, taken << self.host_bits()).filter(|_| taken < self.count())?;
+        Some(format!("{base}/{}", node_prefix(self.range)))
     }
 }
 
-/// Which node has which part of the cluster's range.
+/// Which node has which part of the cluster's ranges.
 pub(crate) struct Allocator {
-    range: Range,
-    by_node: BTreeMap<String, String>,
-    /// How many nodes overlap each node range in use, by its number.
-    used: BTreeMap<u32, u32>,
+    families: Vec<Parts>,
+    by_node: BTreeMap<String, Vec<String>>,
 }
 
 impl Allocator {
-    pub(crate) fn new(range: Range) -> Self {
-        Self { range, by_node: BTreeMap::new(), used: BTreeMap::new() }
+    pub(crate) fn new(ranges: Range) -> Self {
+        let families = ranges.0.iter().map(|range| Parts { range, used: BTreeMap::new() });
+        Self { families: families.collect(), by_node: BTreeMap::new() }
     }
 
-    /// Records the range that a node has.
-    pub(crate) fn occupy(&mut self, node: &str, cidr: &str) {
+    /// Records the ranges that a node has.
+    pub(crate) fn occupy(&mut self, node: &str, cidrs: &[String]) {
         self.release(node);
-        self.by_node.insert(node.to_owned(), cidr.to_owned());
-        for number in self.range.overlapped(cidr) {
-            *self.used.entry(number).or_default() += 1;
-        }
-    }
-
-    /// Frees the range of a node.
-    pub(crate) fn release(&mut self, node: &str) {
-        let Some(cidr) = self.by_node.remove(node) else { return };
-        for number in self.range.overlapped(&cidr) {
-            if let Some(users @ 2..) = self.used.remove(&number) {
-                self.used.insert(number, users - 1);
+        self.by_node.insert(node.to_owned(), cidrs.to_vec());
+        for parts in &mut self.families {
+            for cidr in cidrs {
+                for number in parts.overlapped(cidr) {
+                    *parts.used.entry(number).or_default() += 1;
+                }
             }
         }
     }
 
-    /// The node's range; the lowest free one if it has none yet.
-    pub(crate) fn allocate(&mut self, node: &str) -> Option<String> {
-        if let Some(cidr) = self.by_node.get(node) {
-            return Some(cidr.clone());
+    /// Frees the ranges of a node.
+    pub(crate) fn release(&mut self, node: &str) {
+        for cidr in self.by_node.remove(node).unwrap_or_default() {
+            for parts in &mut self.families {
+                for number in parts.overlapped(&cidr) {
+                    if let Some(users @ 2..) = parts.used.remove(&number) {
+                        parts.used.insert(number, users - 1);
+                    }
+                }
+            }
         }
-        let number =
-            self.used.keys().zip(0..).take_while(|(used, at)| **used == *at).count() as u32;
-        if number >= 1 << (NODE_BITS - self.range.0.prefix_len()) {
-            return None;
-        }
-        let base = Ipv4Addr::from(self.range.0.network().to_bits() + (number << (32 - NODE_BITS)));
-        let cidr = format!("{base}/{NODE_BITS}");
-        self.occupy(node, &cidr);
-        Some(cidr)
+    }
+
+    /// The node's ranges. A family that it lacks gives its lowest free one: a Node that was deleted
+    /// and is back at once keeps what its pods use.
+    pub(crate) fn allocate(&mut self, node: &str) -> Option<Vec<String>> {
+        let held = self.by_node.get(node);
+        let of = |parts: &Parts| {
+            let own = held.into_iter().flatten().find(|it| !parts.overlapped(it).is_empty());
+            own.cloned().or_else(|| parts.lowest_free())
+        };
+        let cidrs = self.families.iter().map(of).collect::<Option<Vec<_>>>()?;
+        self.occupy(node, &cidrs);
+        Some(cidrs)
     }
 }
 
@@ -91,19 +124,19 @@ mod tests {
         fn next_free<'a>(self, taken: impl Iterator<Item = &'a str>) -> Option<String> {
             let mut allocator = Allocator::new(self);
             for cidr in taken {
-                allocator.occupy(cidr, cidr);
+                allocator.occupy(cidr, &[cidr.to_owned()]);
             }
-            allocator.allocate("new")
+            allocator.allocate("new").map(|it| it.join(","))
         }
     }
 
     #[test]
     fn a_range_is_free_when_its_last_user_is_gone() {
         let mut allocator = Allocator::new(Range::parse("10.0.0.0/24").unwrap());
-        let only = Some("10.0.0.0/24".to_owned());
+        let only = Some(vec!["10.0.0.0/24".to_owned()]);
         assert_eq!(allocator.allocate("a"), only);
         assert_eq!(allocator.allocate("a"), only, "a retry gets the same range");
-        allocator.occupy("b", "10.0.0.128/25");
+        allocator.occupy("b", &["10.0.0.128/25".to_owned()]);
         allocator.release("a");
         assert_eq!(allocator.allocate("c"), None);
         allocator.release("b");
@@ -137,8 +170,20 @@ mod tests {
     }
 
     #[test]
+    fn a_node_gets_a_range_of_each_family_or_none() {
+        let range = Range::parse("fd00::/8,172.16.0.0/16").unwrap();
+        for (taken, next) in [
+            (&[][..], Some("fd00::/64,172.16.0.0/24")),
+            (&["fd00::/63", "172.16.0.0/24"], Some("fd00:0:0:2::/64,172.16.1.0/24")),
+            (&["::/0"], None),
+        ] {
+            assert_eq!(range.next_free(taken.iter().copied()).as_deref(), next, "{taken:?}");
+        }
+    }
+
+    #[test]
     fn bad_cluster_ranges() {
-        for text in ["", "172.16.0.0", "172.16.0.0/25", "172.16.0.0/40", "x/16", "fd00::/48"] {
+        for text in ["", "172.16.0.0", "172.16.0.0/25", "172.16.0.0/40", "x/16", "fd00::/65"] {
             assert_eq!(Range::parse(text), None, "{text}");
         }
     }

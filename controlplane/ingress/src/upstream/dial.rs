@@ -1,7 +1,7 @@
 //! TCP connections to backends. Those to endpoints have the highest TTL, by which the nodes'
 //! NetworkPolicies tell the ingress from what this machine forwards.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -24,16 +24,18 @@ pub(super) struct Dialer {
 
 impl Dialer {
     async fn connect(self, target: Uri) -> Result<TokioIo<TcpStream>, BoxError> {
-        let endpoint = target.host().and_then(|host| host.parse::<Ipv4Addr>().ok());
-        let Some(address) = endpoint.zip(target.port_u16()).map(SocketAddr::from) else {
+        let Some(address) =
+            target.authority().and_then(|it| it.as_str().parse::<SocketAddr>().ok())
+        else {
             let mut tcp = kijabi_net::http::tcp_with(self.resolver, Some(self.connect_timeout));
             tcp.set_tcp_user_timeout(Some(self.stalled));
             return Ok(tcp.call(target).await?);
         };
-        let socket = TcpSocket::new_v4()?;
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_nodelay(true)?;
-        socket2::SockRef::from(&socket).set_ttl_v4(255)?;
-        socket2::SockRef::from(&socket).set_tcp_user_timeout(Some(self.stalled))?;
+        let options = socket2::SockRef::from(&socket);
+        if address.is_ipv4() { options.set_ttl_v4(255) } else { options.set_unicast_hops_v6(255) }?;
+        options.set_tcp_user_timeout(Some(self.stalled))?;
         Ok(TokioIo::new(
             tokio::time::timeout(self.connect_timeout, socket.connect(address)).await??,
         ))

@@ -27,7 +27,7 @@ const SPEC: Shape = Shape(
 const STATE: Shape = Shape(&["name", "restartCount", "state", "lastState"], &[]);
 const CONDITION: Shape = Shape(&["type", "status", "reason", "message"], &[]);
 const STATUS: Shape = Shape(
-    &["phase", "reason", "podIP"],
+    &["phase", "reason", "podIP", "podIPs"],
     &[("conditions", CONDITION), ("containerStatuses", STATE), ("initContainerStatuses", STATE)],
 );
 pub(super) const PODS: Shape = Shape(

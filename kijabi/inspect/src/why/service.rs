@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kijabi_common::ip::Family;
 use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use kijabi_model::well_known::SERVICE_LABEL;
@@ -179,6 +180,19 @@ async fn unselected(
     Ok(answer)
 }
 
+/// A Service's address leads only to pods with an address of its family.
+fn check_families(spec: &Value, pods: &[Value], answer: &mut Answer) {
+    let addresses = pods.iter().flat_map(|pod| pod["status"].list("podIPs"));
+    let had: Vec<_> = addresses.map(|it| Family::of_text(it.text("ip")).name()).collect();
+    for family in spec.list("ipFamilies").iter().filter_map(Value::as_str) {
+        if !had.is_empty() && !had.contains(&family) {
+            answer.fault(Reason::new(format!(
+                "it has the family {family}, and none of its pods has an {family} address"
+            )));
+        }
+    }
+}
+
 async fn selected(
     session: &Session,
     catalog: &Catalog,
@@ -204,6 +218,7 @@ async fn selected(
         (answer.verdict, answer.excuse) = (Verdict::Unhealthy, Some(Excuse::Passing));
     }
     pod::of_many(session, &pods, &mut answer).await;
+    check_families(spec, &pods, &mut answer);
     for port in spec.list("ports") {
         let has_it = |pod: &Value| declares(pod, port) || probes(pod, port).next().is_some();
         if session.snapshot.is_none() && !pods.iter().any(has_it) {

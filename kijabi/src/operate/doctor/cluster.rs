@@ -13,6 +13,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
+use kijabi_common::ip::Dual;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt as _};
 
@@ -48,13 +49,16 @@ pub(super) async fn pod_network(
     }
     let place = |pod: Pod| {
         let spec = pod.spec.filter(|spec| spec.host_network != Some(true))?;
-        Some((spec.node_name.filter(|node| node != own)?, pod.status?.pod_ip?.parse().ok()?))
+        let all = pod.status?.pod_ips?.into_iter().filter_map(|it| it.ip.parse().ok());
+        Some((spec.node_name.filter(|node| node != own)?, Dual::among(all)?))
     };
-    let places: BTreeMap<String, std::net::Ipv4Addr> = pods.into_iter().filter_map(place).collect();
-    let reached = join_all(places.values().map(|pod| host::reach(from, *pod))).await;
-    let failed = places.iter().zip(reached).filter_map(|((node, pod), reached)| {
-        Some(format!("pod {pod} on {node}: {:#}", reached.err()?))
+    let places: BTreeMap<String, Dual<std::net::IpAddr>> =
+        pods.into_iter().filter_map(place).collect();
+    let each = places.iter().flat_map(|(node, all)| all.iter().map(move |pod| (node, pod)));
+    let tried = each.map(|(node, pod)| async move {
+        Some(format!("pod {pod} on {node}: {:#}", host::reach(from, pod).await.err()?))
     });
+    let failed = join_all(tried).await.into_iter().flatten();
     let well = match places.len() {
         0 => "not tried: no pod runs on another node".to_owned(),
         count => format!("full-size packets from {} reach pods on {count} other nodes", from.name),

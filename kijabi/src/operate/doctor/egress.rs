@@ -3,10 +3,11 @@
 //!
 //! What fails from the pod is tried from the machine, which tells whose fault it is.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use kijabi_common::ip::{Dual, Family, OfFamily as _};
 use rustix::net::{SocketType, ipproto};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
@@ -18,24 +19,33 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const PINGS: usize = 3;
 /// RFC 792: an echo request with its checksum, and the identifier 1.
 const ECHO: [u8; 8] = [8, 0, 0xf7, 0xfe, 0, 1, 0, 0];
+/// The same by RFC 4443. The kernel fills in the checksum.
+const ECHO_IPV6: [u8; 8] = [128, 0, 0, 0, 0, 1, 0, 0];
 const REMEDY: &str = "look for a NetworkPolicy, a firewall that drops forwarded packets, or a missing \
                       masquerading rule in `nft list ruleset`";
 
-/// `targets` are `HOST:PORT`.
-pub(super) async fn check(from: &Vantage, targets: &[String]) -> anyhow::Result<String> {
+/// `targets` are `HOST:PORT`. `families` are those of pods.
+pub(super) async fn check(
+    from: &Vantage,
+    families: Dual<Family>,
+    targets: &[String],
+) -> anyhow::Result<String> {
     if targets.is_empty() {
-        return to_gateway(from).await;
+        return to_gateway(from, families).await;
     }
-    let outcomes = futures::future::join_all(targets.iter().map(|it| to_target(from, it))).await;
+    let outcomes =
+        futures::future::join_all(targets.iter().map(|it| to_target(from, families, it))).await;
     let failed: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
     let failed: Vec<_> = failed.iter().map(|error| format!("{error:#}")).collect();
     verdict(&failed, format!("{} connects to {}", from.name, targets.join(", ")))
 }
 
-async fn to_target(from: &Vantage, target: &str) -> anyhow::Result<()> {
+async fn to_target(from: &Vantage, families: Dual<Family>, target: &str) -> anyhow::Result<()> {
     let found = tokio::net::lookup_host(target).await;
-    let mut found = found.with_context(|| format!("the machine cannot resolve {target}"))?;
-    let address = found.find(SocketAddr::is_ipv4).context("it has no IPv4 address")?;
+    let found: Vec<_> =
+        found.with_context(|| format!("the machine cannot resolve {target}"))?.collect();
+    let address = families.iter().find_map(|it| found.iter().find(|one| one.ip().family() == it));
+    let address = *address.with_context(|| format!("{target} has no {families} address"))?;
     if host::connects(from, address).await? {
         return Ok(());
     }
@@ -45,9 +55,13 @@ async fn to_target(from: &Vantage, target: &str) -> anyhow::Result<()> {
     bail!("not even the machine connects to {target}: check that, and the machine's routes")
 }
 
-async fn to_gateway(from: &Vantage) -> anyhow::Result<String> {
-    let routes = std::fs::read_to_string("/proc/net/route").context("cannot read the routes")?;
-    let Some(gateway) = gateway(&routes) else {
+async fn to_gateway(from: &Vantage, families: Dual<Family>) -> anyhow::Result<String> {
+    let of_family = |family: Family| {
+        let routes =
+            std::fs::read_to_string(family.pick("/proc/net/route", "/proc/net/ipv6_route")).ok()?;
+        family.pick(gateway(&routes).map(IpAddr::V4), ipv6_gateway(&routes))
+    };
+    let Some(gateway) = families.iter().find_map(of_family) else {
         return Ok("not tried: there is no default gateway; --egress names a target".to_owned());
     };
     if pings(from, gateway).await? {
@@ -69,18 +83,32 @@ fn gateway(routes: &str) -> Option<Ipv4Addr> {
     })
 }
 
-async fn pings(from: &Vantage, target: Ipv4Addr) -> anyhow::Result<bool> {
-    let socket = from.socket(SocketType::RAW, Some(ipproto::ICMP)).context("cannot ping")?;
+/// The same for IPv6. A link-local gateway cannot be asked from another link.
+fn ipv6_gateway(routes: &str) -> Option<IpAddr> {
+    routes.lines().find_map(|line| {
+        let [_, "00", _, _, gateway, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let gateway = Family::V6.address(u128::from_str_radix(gateway, 16).ok()?);
+        (!gateway.is_unspecified() && !kijabi_common::ip::is_link_local(gateway)).then_some(gateway)
+    })
+}
+
+async fn pings(from: &Vantage, target: IpAddr) -> anyhow::Result<bool> {
+    let family = target.family();
+    let socket = from
+        .socket(family, SocketType::RAW, Some(family.pick(ipproto::ICMP, ipproto::ICMPV6)))
+        .context("cannot ping")?;
     let socket = UdpSocket::from_std(socket.into())?;
     let mut packet = [0; 128];
     for _ in 0..PINGS {
         let replied = async {
             socket.connect((target, 0)).await?;
-            socket.send(&ECHO).await?;
-            // It comes with its IP header; type 0 is the reply.
+            socket.send(&family.pick(ECHO, ECHO_IPV6)).await?;
+            // In IPv4 it comes with its IP header. Type 0 or 129 is the reply.
             loop {
                 socket.recv(&mut packet).await?;
-                if packet[usize::from(packet[0] & 0xf) * 4] == 0 {
+                if family.pick(packet[usize::from(packet[0] & 0xf) * 4] == 0, packet[0] == 129) {
                     return std::io::Result::Ok(());
                 }
             }

@@ -2,15 +2,15 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail, ensure};
-use kijabi_apiserver::Ipv4Cidr;
+use anyhow::{Context as _, bail, ensure};
+use kijabi_common::ip::{self, OfFamily as _};
 use kijabi_common::{clock, tasks};
 use rustix::fs::{Mode, OFlags};
-use rustix::net::SocketType;
+use rustix::net::{SocketType, sockopt};
 use tokio::io::Interest;
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
@@ -28,8 +28,7 @@ const MEASURE_MAX: Duration = Duration::from_secs(5);
 const SYNC_MAX: Duration = Duration::from_millis(50);
 /// The port of the discard protocol, where nothing listens in a pod.
 const CLOSED_PORT: u16 = 9;
-/// The IPv4 and UDP headers.
-const HEADER_BYTES: usize = 28;
+const UDP_HEADER_BYTES: usize = 8;
 
 /// Times small writes with `fdatasync`, as the store's log makes them, in a file without a name.
 pub(super) async fn disk(data: &Path) -> anyhow::Result<String> {
@@ -53,41 +52,37 @@ pub(super) async fn disk(data: &Path) -> anyhow::Result<String> {
     Ok(found)
 }
 
-fn api_service(settings: &Settings) -> anyhow::Result<Ipv4Addr> {
-    let range: Ipv4Cidr =
-        settings.cluster.service_cidr.parse().map_err(|why: String| anyhow!(why))?;
-    range.nth(1).context("the service range is too small")
-}
-
 /// Whether a TCP connection is accepted.
 pub(super) async fn connects(from: &Vantage, to: SocketAddr) -> anyhow::Result<bool> {
-    let socket = from.socket(SocketType::STREAM, None).context("cannot open a socket")?;
+    let socket =
+        from.socket(to.ip().family(), SocketType::STREAM, None).context("cannot open a socket")?;
     let socket = TcpSocket::from_std_stream(socket.into());
     Ok(matches!(timeout(ANSWER_MAX, socket.connect(to)).await, Ok(Ok(_))))
 }
 
 pub(super) async fn service(from: &Vantage, settings: &Settings) -> anyhow::Result<String> {
-    let address = api_service(settings)?;
+    let address = settings.cluster.service_ranges()?.api_address();
+    let address = SocketAddr::new(address, 443);
     ensure!(
-        connects(from, (address, 443).into()).await?,
-        "the Service default/kubernetes ({address}:443) takes no connection from {}: look for \
+        connects(from, address).await?,
+        "the Service default/kubernetes ({address}) takes no connection from {}: look for \
          Kijabi's tables in `nft list tables`, a default route, a firewall or a NetworkPolicy",
         from.name
     );
-    Ok(format!("{address}:443 takes connections from {}", from.name))
+    Ok(format!("{address} takes connections from {}", from.name))
 }
 
 pub(super) async fn dns(from: &Vantage, settings: &Settings) -> anyhow::Result<String> {
     let servers = up::dns_address(&settings.cluster.service_cidr);
     let server = *servers.first().context("the service range has no room for DNS")?;
     let name = format!("kubernetes.default.svc.{}", settings.cluster.service_dns_domain);
-    // RFC 1035: a header with one question, then the name, type A and class IN.
+    // RFC 1035: a header with one question, then the name, type A or AAAA and class IN.
     let mut query = vec![0x6b, 0x6a, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split_terminator('.') {
         query.push(label.len() as u8);
         query.extend(label.bytes());
     }
-    query.extend([0, 0, 1, 0, 1]);
+    query.extend([0, 0, server.family().pick(1, 28), 0, 1]);
     let socket = connect(from, server, 53).await?;
     socket.send(&query).await?;
     let mut answer = [0; 512];
@@ -98,26 +93,30 @@ pub(super) async fn dns(from: &Vantage, settings: &Settings) -> anyhow::Result<S
             from.name
         );
     };
-    let address = api_service(settings)?;
+    let address = settings.cluster.service_ranges()?.api_address();
     let records = answer.get(query.len()..length).unwrap_or_default();
     ensure!(
-        records.windows(4).any(|bytes| bytes == address.octets()),
+        records
+            .windows(usize::from(address.family().bits() / 8))
+            .any(|bytes| bytes == ip::octets(address)),
         "the cluster's DNS ({server}) does not resolve {name} to {address}"
     );
     Ok(format!("{server} resolves {name} for {}", from.name))
 }
 
 async fn connect(from: &Vantage, address: IpAddr, port: u16) -> std::io::Result<UdpSocket> {
-    let socket = UdpSocket::from_std(from.socket(SocketType::DGRAM, None)?.into())?;
+    let socket =
+        UdpSocket::from_std(from.socket(address.family(), SocketType::DGRAM, None)?.into())?;
     socket.connect((address, port)).await?;
     Ok(socket)
 }
 
 /// Sends a small and a full-size packet to a pod, whose kernel answers "port unreachable". Returns
 /// the path's MTU.
-pub(super) async fn reach(from: &Vantage, pod: Ipv4Addr) -> anyhow::Result<usize> {
-    let socket = connect(from, pod.into(), CLOSED_PORT).await?;
-    let mtu = rustix::net::sockopt::ip_mtu(&socket)? as usize;
+pub(super) async fn reach(from: &Vantage, pod: IpAddr) -> anyhow::Result<usize> {
+    let socket = connect(from, pod, CLOSED_PORT).await?;
+    let mtu =
+        if pod.is_ipv4() { sockopt::ip_mtu(&socket) } else { sockopt::ipv6_mtu(&socket) }? as usize;
     let is_answered = async |bytes: usize| {
         socket.send(&vec![0; bytes]).await?;
         let _ = timeout(ANSWER_MAX, socket.ready(Interest::ERROR)).await;
@@ -131,7 +130,7 @@ pub(super) async fn reach(from: &Vantage, pod: Ipv4Addr) -> anyhow::Result<usize
         "no answer: look for a firewall between the machines, or a NetworkPolicy"
     );
     ensure!(
-        is_answered(mtu.saturating_sub(HEADER_BYTES)).await?,
+        is_answered(mtu.saturating_sub(UDP_HEADER_BYTES + pod.family().pick(20, 40))).await?,
         "small packets arrive, but not those of {mtu} bytes: lower the MTU of the machines' interfaces"
     );
     Ok(mtu)

@@ -96,7 +96,19 @@ async fn check_all(
     passed.extend([
         run("service", host::service(&from, settings)).await,
         run("dns", host::dns(&from, settings)).await,
-        run("egress", egress::check(&from, targets)).await,
+        run(
+            "egress",
+            egress::check(
+                &from,
+                settings
+                    .cluster
+                    .pod_ranges()
+                    .map(kijabi_common::ip::Dual::families)
+                    .unwrap_or_default(),
+                targets,
+            ),
+        )
+        .await,
     ]);
     if pods.is_some() {
         passed.extend([

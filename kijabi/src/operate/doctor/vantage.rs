@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
+use kijabi_common::ip::Family;
 use kijabi_common::{clock, rng};
 use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, Client, ResourceExt as _};
@@ -50,14 +51,24 @@ impl Vantage {
     }
 
     /// A socket in there, which does not block.
-    pub(super) fn socket(&self, kind: SocketType, of: Option<Protocol>) -> io::Result<OwnedFd> {
+    pub(super) fn socket(
+        &self,
+        family: Family,
+        kind: SocketType,
+        of: Option<Protocol>,
+    ) -> io::Result<OwnedFd> {
         // A thread cannot be brought back for sure, so one is used up. The socket stays in there.
         let make = || {
             if let Some(namespace) = &self.namespace {
                 move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
             }
             let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-            rustix::net::socket_with(AddressFamily::INET, kind, flags, of)
+            rustix::net::socket_with(
+                family.pick(AddressFamily::INET, AddressFamily::INET6),
+                kind,
+                flags,
+                of,
+            )
         };
         let made = std::thread::scope(|scope| scope.spawn(make).join());
         Ok(made.map_err(|_| io::Error::other("the thread panicked"))??)

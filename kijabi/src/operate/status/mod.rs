@@ -62,6 +62,9 @@ struct Machine {
     /// `None` for `kijabi up`.
     name: Option<String>,
     address: Option<IpAddr>,
+    /// That of the other IP family.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    second_address: Option<IpAddr>,
     role: &'static str,
     version: &'static str,
     commit: &'static str,
@@ -164,6 +167,7 @@ impl Report {
             machine: Machine {
                 name: settings.map(|it| it.node_name.clone()),
                 address: settings.map(|it| it.node_ip),
+                second_address: settings.and_then(|it| it.second_node_ip),
                 role: if is_worker { "worker" } else { "control-plane" },
                 version: env!("CARGO_PKG_VERSION"),
                 commit: env!("KIJABI_SHORT_COMMIT"),

@@ -10,7 +10,10 @@ pub(super) fn text(report: &Report) -> String {
     let mut add = |head: &str, text: String| lines.push(format!("{head:<14}{text}"));
     let machine = &report.machine;
     let who = match (&machine.name, machine.address) {
-        (Some(name), Some(address)) => format!("{name} ({address}), {}", machine.role),
+        (Some(name), Some(first)) => {
+            let addresses = kijabi_common::ip::Dual::new(first, machine.second_address);
+            format!("{name} ({addresses}), {}", machine.role)
+        }
         _ => "kijabi up".to_owned(),
     };
     let state = machine.pid.map_or("not running".to_owned(), |pid| format!("running as pid {pid}"));

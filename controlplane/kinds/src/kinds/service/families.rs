@@ -1,4 +1,4 @@
-//! The IP families of a Service, in a cluster whose range of service addresses is IPv4.
+//! The IP families of a Service. `cluster` are those of the ranges of Services, the primary one first.
 //!
 //! Kubernetes settles them before it validates the rest, in stages that each end the request, so these
 //! errors come alone. Families are filled in only where they would be: an error shows what was sent.
@@ -22,11 +22,14 @@ fn is_free(spec: &Value) -> bool {
 
 /// Fills in the policy and the families. `before` is null for a new Service. An ExternalName has
 /// neither, and no policy for internal traffic.
-pub(super) fn default(spec: &mut Value, before: &Value) {
+pub(super) fn default(spec: &mut Value, before: &Value, cluster: &[&str]) {
     if !needs_cluster_ip(spec) {
         if matches!(spec.text("internalTrafficPolicy"), "Cluster" | "Local") {
             spec.drop_field("internalTrafficPolicy");
         }
+        return;
+    }
+    if stays(spec, before) {
         return;
     }
     let usual = if is_free(spec) { "RequireDualStack" } else { "SingleStack" };
@@ -37,29 +40,46 @@ pub(super) fn default(spec: &mut Value, before: &Value) {
             spec.put(list, before.list(list)[..1].to_vec());
         }
     }
-    if !validate(spec, before).is_empty() {
+    if !validate(spec, before, cluster).is_empty() {
         return;
     }
     let mut families = spec.list("ipFamilies").to_vec();
+    families.extend(implied(spec).map(|(_, family)| family.into()));
     if families.is_empty() {
-        families.push("IPv4".into());
+        families.extend(cluster.first().map(|it| (*it).into()));
     }
-    if is_free(spec) && families.len() == 1 && !is_single {
+    if (is_free(spec) || cluster.len() == 2) && families.len() == 1 && !is_single {
         families.push(if families[0] == "IPv4" { "IPv6" } else { "IPv4" }.into());
     }
     spec.put("ipFamilies", families);
 }
 
+/// A Service that prefers both families keeps what it has when the cluster gains or loses one.
+fn stays(spec: &Value, before: &Value) -> bool {
+    let is_same = |field: &str| spec[field] == before[field];
+    spec.text(POLICY) == "PreferDualStack"
+        && [POLICY, "clusterIPs", "ipFamilies"].into_iter().all(is_same)
+}
+
+/// The addresses for which no family is named: the index of each, and its family.
+fn implied(spec: &Value) -> impl Iterator<Item = (usize, &'static str)> {
+    let addresses = spec.list("clusterIPs").iter().filter_map(Value::as_str);
+    let addresses = addresses.take_while(|ip| *ip != "None").enumerate();
+    let without_family = addresses.skip(spec.list("ipFamilies").len());
+    without_family.map(|(index, ip)| (index, if check::is_ipv6(ip) { "IPv6" } else { "IPv4" }))
+}
+
 /// The errors of the first stage that has any.
-pub(super) fn validate(spec: &Value, before: &Value) -> Vec<FieldError> {
-    if !needs_cluster_ip(spec) {
+pub(super) fn validate(spec: &Value, before: &Value, cluster: &[&str]) -> Vec<FieldError> {
+    if !needs_cluster_ip(spec) || stays(spec, before) {
         return Vec::new();
     }
-    let stages = [cluster_ips(spec), against_policy(spec, before), against_cluster(spec)];
+    let stages =
+        [cluster_ips(spec), against_policy(spec, before, cluster), against_cluster(spec, cluster)];
     stages.into_iter().find(|errors| !errors.is_empty()).unwrap_or_default()
 }
 
-fn against_policy(spec: &Value, before: &Value) -> Vec<FieldError> {
+fn against_policy(spec: &Value, before: &Value, cluster: &[&str]) -> Vec<FieldError> {
     let (mut errors, policy) = (Vec::new(), spec.text(POLICY));
     for (list, one, several) in LISTS {
         let count = spec.list(list).len();
@@ -76,27 +96,31 @@ fn against_policy(spec: &Value, before: &Value) -> Vec<FieldError> {
         };
         errors.push(check::invalid("spec.ipFamilyPolicy", policy, &detail));
     }
-    let without_family =
-        spec.list("clusterIPs").iter().enumerate().skip(spec.list("ipFamilies").len());
-    for (index, _) in without_family.filter(|(_, ip)| ip.as_str().is_some_and(check::is_ipv6)) {
-        let (path, detail) =
-            (format!("spec.clusterIPs[{index}]"), "IPv6 is not configured on this cluster");
-        errors.push(FieldError::invalid(path, &spec["clusterIPs"], detail));
+    for (index, family) in implied(spec).filter(|(_, family)| !cluster.contains(family)) {
+        let detail = format!("{family} is not configured on this cluster");
+        errors.push(FieldError::invalid(
+            format!("spec.clusterIPs[{index}]"),
+            &spec["clusterIPs"],
+            &detail,
+        ));
     }
     errors
 }
 
-fn against_cluster(spec: &Value) -> Vec<FieldError> {
+fn against_cluster(spec: &Value, cluster: &[&str]) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if is_free(spec) {
         return errors;
     }
-    if spec.text(POLICY) == "RequireDualStack" {
+    if spec.text(POLICY) == "RequireDualStack" && cluster.len() < 2 {
         let detail = "this cluster is not configured for dual-stack services";
         errors.push(check::invalid("spec.ipFamilyPolicy", "RequireDualStack", detail));
     }
-    for (index, family) in
-        spec.list("ipFamilies").iter().enumerate().filter(|(_, one)| *one == "IPv6")
+    for (index, family) in spec
+        .list("ipFamilies")
+        .iter()
+        .enumerate()
+        .filter(|(_, one)| cluster.iter().all(|it| *one != it))
     {
         let path = format!("spec.ipFamilies[{index}]");
         errors.push(FieldError::invalid(path, family, "not configured on this cluster"));

@@ -8,6 +8,7 @@ mod check;
 mod families;
 mod update_check;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
@@ -18,9 +19,24 @@ use super::show::{self, NONE, or};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Services.
+/// The rules of Services in a cluster with IPv4 alone.
 #[derive(Debug)]
 pub struct Service;
+
+/// The rules that prepare and validate a Service in a cluster with these IP families, the primary
+/// one first. All other rules are those of [`Service`].
+#[derive(Clone, Debug)]
+pub struct WithFamilies(pub Cow<'static, [&'static str]>);
+
+impl WithFamilies {
+    const IPV4: Self = Self(Cow::Borrowed(&["IPv4"]));
+}
+
+impl Default for WithFamilies {
+    fn default() -> Self {
+        Self::IPV4
+    }
+}
 
 impl Strategy for Service {
     fn may_create_on_update(&self) -> bool {
@@ -67,26 +83,11 @@ impl Strategy for Service {
     }
 
     fn prepare_create(&self, object: &mut Value) {
-        object.put("status", json!({"loadBalancer": {}}));
-        let spec = object.child("spec");
-        let ip = spec.text("clusterIP").to_owned();
-        if !ip.is_empty() && spec.list("clusterIPs").is_empty() {
-            spec.put("clusterIPs", vec![ip]);
-        }
-        families::default(spec, &Value::Null);
+        WithFamilies::IPV4.prepare_create(object);
     }
 
     fn prepare_update(&self, object: &mut Value, old: &Value) {
-        object.copy_field("status", old);
-        let before = old.get_or_null("spec");
-        let spec = object.child("spec");
-        agree_on_cluster_ip(spec, before);
-        drop_what_the_type_lost(spec, before);
-        keep_what_was_allocated(spec, before);
-        families::default(spec, before);
-        if spec.text("type") != "LoadBalancer" {
-            object.child("status").put("loadBalancer", json!({}));
-        }
+        WithFamilies::IPV4.prepare_update(object, old);
     }
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
@@ -99,13 +100,11 @@ impl Strategy for Service {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let errors = families::validate(&object["spec"], &Value::Null);
-        if errors.is_empty() { check::service(object) } else { errors }
+        WithFamilies::IPV4.validate_create(object)
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let errors = families::validate(&object["spec"], &old["spec"]);
-        if errors.is_empty() { update_check::update(object, old) } else { errors }
+        WithFamilies::IPV4.validate_update(object, old)
     }
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
@@ -173,6 +172,41 @@ impl Strategy for Service {
             show::age(object, now),
             show::labels(spec, "selector").into(),
         ]
+    }
+}
+
+impl Strategy for WithFamilies {
+    fn prepare_create(&self, object: &mut Value) {
+        object.put("status", json!({"loadBalancer": {}}));
+        let spec = object.child("spec");
+        let ip = spec.text("clusterIP").to_owned();
+        if !ip.is_empty() && spec.list("clusterIPs").is_empty() {
+            spec.put("clusterIPs", vec![ip]);
+        }
+        families::default(spec, &Value::Null, &self.0);
+    }
+
+    fn prepare_update(&self, object: &mut Value, old: &Value) {
+        object.copy_field("status", old);
+        let before = old.get_or_null("spec");
+        let spec = object.child("spec");
+        agree_on_cluster_ip(spec, before);
+        drop_what_the_type_lost(spec, before);
+        keep_what_was_allocated(spec, before);
+        families::default(spec, before, &self.0);
+        if spec.text("type") != "LoadBalancer" {
+            object.child("status").put("loadBalancer", json!({}));
+        }
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let errors = families::validate(&object["spec"], &Value::Null, &self.0);
+        if errors.is_empty() { check::service(object) } else { errors }
+    }
+
+    fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
+        let errors = families::validate(&object["spec"], &old["spec"], &self.0);
+        if errors.is_empty() { update_check::update(object, old) } else { errors }
     }
 }
 

@@ -1,0 +1,123 @@
+//! The sections that need a control plane: applications, their growth, the ingress and DNS.
+
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+
+use super::results::{Sample, Side};
+use super::{Run, Section};
+use crate::cluster::edge::Edge;
+use crate::cluster::report::Report;
+use crate::cluster::{self, PEER_PROGRAMS};
+use crate::load::{Bench, Workload};
+
+const GROWTH: u32 = 10;
+/// The share of all CPU time from which on the hollow nodes count as the limit.
+const GENERATOR_SHARE: f64 = 0.5;
+
+impl Run<'_> {
+    pub(super) async fn cluster(&mut self) {
+        let rounds = self.options.kubernetes_rounds;
+        let mut found = Vec::new();
+        for name in PEER_PROGRAMS.iter().filter(|_| rounds > 0) {
+            found.extend(self.peer(name).await);
+        }
+        let programs: Option<[PathBuf; 4]> = found.try_into().ok();
+        let count = self.options.applications;
+        let section = format!("{count} applications on {} nodes", self.options.nodes);
+        let peer = programs.is_some().then_some(("Kubernetes", rounds));
+        self.in_turns(&section, peer, async |run, side| {
+            let programs = programs.as_ref().filter(|_| side == Side::Peer);
+            Ok(samples(&run.applications(count, programs).await?))
+        })
+        .await;
+    }
+
+    pub(super) async fn growth(&mut self) {
+        let few = self.options.applications;
+        let section = format!("{} applications against {few}", few * GROWTH);
+        self.in_turns(&section, None, async |run, _| {
+            let few_cost = samples(&run.applications(few, None).await?);
+            let many_cost = samples(&run.applications(few * GROWTH, None).await?);
+            let pairs = few_cost.into_iter().zip(many_cost);
+            let factors = pairs.filter_map(|(few, many)| {
+                let name = few.meaning.name.strip_suffix(", ms")?;
+                Some(Sample::cost(format!("{name}, factor"), many.value / few.value))
+            });
+            Ok(factors.collect())
+        })
+        .await;
+    }
+
+    async fn applications(
+        &self,
+        count: u32,
+        peer: Option<&[PathBuf; 4]>,
+    ) -> anyhow::Result<Report> {
+        let data = TempDir::new_in(&self.data)?;
+        let bench = Bench::parse([
+            "cluster".to_owned(),
+            "--one-process".to_owned(),
+            "--quiet".to_owned(),
+            format!("--idle={}ms", self.options.nodes.min(500) * 10),
+            format!("--nodes={}", self.options.nodes),
+            format!("--applications={count}"),
+            format!("--program={}", self.program.display()),
+            format!("--data-dir={}", data.path().join("cluster").display()),
+        ])?;
+        let Workload::Cluster(options) = &bench.workload else { unreachable!("parsed above") };
+        cluster::turn(options, &bench.common, peer).await
+    }
+
+    pub(super) async fn edge(&mut self, section: Section) {
+        let is_dns = section == Section::Dns;
+        let (title, name, what) =
+            if is_dns { ("DNS", "coredns", "queries") } else { ("ingress", "nginx", "requests") };
+        if let (false, Err(error)) = (is_dns, Edge::own_address()) {
+            return self.problem(format!("{title}: not measured: {error:#}"));
+        }
+        let program = self.peer(name).await;
+        let data = self.data.path().join(format!("{title}-{}", self.results.figures.len()));
+        let edge = Edge::start(&self.program, data).await;
+        let peer = program.as_ref().filter(|_| edge.is_ok()).map(|_| (name, self.options.rounds));
+        self.in_turns(title, peer, async |run, side| {
+            let edge = edge.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+            let program = program.as_deref().filter(|_| side == Side::Peer);
+            let length = run.options.each;
+            let rate = if is_dns {
+                edge.dns(program, length).await?
+            } else {
+                edge.ingress(program, length).await?
+            };
+            Ok(vec![
+                Sample::rate(format!("{what} a second"), rate.per_second, rate.is_generator_bound),
+                Sample::cost("CPU for each, µs", rate.cpu_us),
+                Sample::cost("p99, ms", rate.latency.p99 as f64 / 1e3),
+            ])
+        })
+        .await;
+    }
+}
+
+fn samples(report: &Report) -> Vec<Sample> {
+    let is_bound = report.generator_share() >= GENERATOR_SHARE;
+    let plane = || report.control_plane();
+    let mut samples = vec![
+        Sample::rate("pods Ready a second", report.rollout.ready_per_s, is_bound),
+        Sample::cost("CPU a pod, ms", plane().map(|it| it.cpu_ms_per_pod).sum()),
+        Sample::cost("memory afterwards, MiB", plane().map(|it| it.final_mib as f64).sum()),
+        Sample::cost("p99 from a pod's creation to Ready, s", report.rollout.startup_p99_s),
+    ];
+    for phase in &report.later {
+        let name = phase.name;
+        samples.push(Sample::rate(format!("{name}: pods a second"), phase.pods_per_s, false));
+        let cpu = phase.control_plane_cpu_ms_per_pod;
+        samples.push(Sample::cost(format!("{name}: CPU a pod, ms"), cpu));
+    }
+    samples.extend([
+        Sample::cost("idle: CPU, % of a core", plane().map(|it| it.idle_cores * 100.0).sum()),
+        Sample::cost("idle: memory, MiB", plane().map(|it| it.idle_mib as f64).sum()),
+        Sample::cost("idle: disk writes, GB a day", report.idle_device_bytes_per_s * 86.4e-6),
+    ]);
+    samples
+}

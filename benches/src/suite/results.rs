@@ -1,0 +1,195 @@
+//! The figures of a run. Their JSON is what `bench diff` reads, also of older versions.
+
+use std::collections::BTreeMap;
+use std::{fmt, fs};
+
+use serde::{Deserialize, Serialize};
+
+use crate::compare::median;
+use crate::load::{server, unused};
+
+pub(super) const FORMAT: u32 = 1;
+/// The key in `versions` of a store that was given with `--endpoints`.
+pub(super) const REMOTE: &str = "the store";
+pub(super) const GENERATOR_NOTE: &str = "the load generator was the limit";
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Results {
+    pub(super) format: u32,
+    pub(super) date: String,
+    pub(super) command: String,
+    pub(super) machine: String,
+    pub(super) versions: BTreeMap<String, String>,
+    pub(super) problems: Vec<String>,
+    pub(super) figures: Vec<Figure>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    Ours,
+    Peer,
+}
+
+/// What a figure is.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Meaning {
+    pub(super) name: String,
+    pub(super) higher_is_better: bool,
+    /// For a point of a chart of latency: its title, and the offered puts a second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) point: Option<(String, f64)>,
+}
+
+/// One value of one turn.
+pub(super) struct Sample {
+    pub(super) meaning: Meaning,
+    pub(super) value: f64,
+    pub(super) is_generator_bound: bool,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Figure {
+    pub(super) section: String,
+    #[serde(flatten)]
+    pub(super) meaning: Meaning,
+    pub(super) ours: Series,
+    pub(super) peer: Series,
+}
+
+/// The values of one program, by round.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Series {
+    pub(super) program: String,
+    pub(super) values: Vec<f64>,
+    pub(super) is_generator_bound: bool,
+}
+
+impl Sample {
+    pub(super) fn rate(name: impl Into<String>, value: f64, is_generator_bound: bool) -> Self {
+        let meaning = Meaning { name: name.into(), higher_is_better: true, point: None };
+        Self { meaning, value, is_generator_bound }
+    }
+
+    pub(super) fn cost(name: impl Into<String>, value: f64) -> Self {
+        let meaning = Meaning { name: name.into(), higher_is_better: false, point: None };
+        Self { meaning, value, is_generator_bound: false }
+    }
+}
+
+impl Results {
+    pub(super) fn new() -> Self {
+        let now = kijabi_client::time::whole_seconds(kijabi_client::time::now());
+        Self {
+            format: FORMAT,
+            date: now.0.to_string(),
+            command: format!("kijabi {}", unused::arguments()[1..].join(" ")),
+            machine: machine(),
+            versions: BTreeMap::new(),
+            problems: Vec::new(),
+            figures: Vec::new(),
+        }
+    }
+
+    /// The name of what is measured.
+    pub(super) fn subject(&self) -> &'static str {
+        if self.versions.contains_key(REMOTE) { REMOTE } else { "Kijabi" }
+    }
+
+    pub(super) fn add(&mut self, section: &str, side: Side, program: &str, samples: Vec<Sample>) {
+        for Sample { meaning, value, is_generator_bound } in samples {
+            let known = self.figures.iter().position(|it| it.is(section, &meaning.name));
+            let at = known.unwrap_or_else(|| {
+                let (ours, peer) = Default::default();
+                self.figures.push(Figure { section: section.to_owned(), meaning, ours, peer });
+                self.figures.len() - 1
+            });
+            let series = self.figures[at].side(side);
+            program.clone_into(&mut series.program);
+            series.values.extend(value.is_finite().then_some(value));
+            series.is_generator_bound |= is_generator_bound;
+        }
+    }
+
+    pub(super) fn discard(&mut self, section: &str, side: Side) {
+        for figure in self.figures.iter_mut().filter(|it| it.section == section) {
+            *figure.side(side) = Series::default();
+        }
+    }
+
+    pub(super) fn sections(&self) -> impl Iterator<Item = &[Figure]> {
+        self.figures.chunk_by(|one, next| one.section == next.section)
+    }
+}
+
+impl Figure {
+    pub(super) fn is(&self, section: &str, name: &str) -> bool {
+        self.section == section && self.meaning.name == name
+    }
+
+    fn side(&mut self, side: Side) -> &mut Series {
+        if side == Side::Ours { &mut self.ours } else { &mut self.peer }
+    }
+
+    /// Ours over the peer's, for each round in which both ran.
+    pub(super) fn ratios(&self) -> Vec<f64> {
+        let pairs = self.ours.values.iter().zip(&self.peer.values);
+        pairs.map(|(ours, theirs)| ours / theirs).filter(|it| it.is_finite()).collect()
+    }
+
+    /// Our median, the peer's, and the median of the ratios with their range.
+    pub(super) fn cells(&self) -> [String; 4] {
+        let marked = |series: &Series| {
+            let mark = if series.is_generator_bound { "*" } else { "" };
+            median(series.values.iter().copied()).map(number).unwrap_or_default() + mark
+        };
+        let ratios = self.ratios();
+        let (low, high) = range(&ratios);
+        let spread = (ratios.len() > 1).then(|| format!("{} to {}", number(low), number(high)));
+        let ratio = median(ratios).map(number).unwrap_or_default();
+        [marked(&self.ours), marked(&self.peer), ratio, spread.unwrap_or_default()]
+    }
+}
+
+pub(super) fn range(values: &[f64]) -> (f64, f64) {
+    let widen = |(low, high): (f64, f64), it: &f64| (low.min(*it), high.max(*it));
+    values.iter().fold((f64::INFINITY, f64::NEG_INFINITY), widen)
+}
+
+/// With two or three significant digits, or as a whole number.
+pub(super) fn number(value: f64) -> String {
+    let decimals = [100.0, 10.0, 0.1].iter().filter(|it| value < **it).count();
+    format!("{value:.decimals$}")
+}
+
+fn machine() -> String {
+    let read = |path| fs::read_to_string(path).unwrap_or_default();
+    let processors = read("/proc/cpuinfo");
+    let model = processors.lines().find_map(|it| it.strip_prefix("model name")?.split_once(':'));
+    format!(
+        "{}, {} cores, {:.0} GiB, Linux {}",
+        model.map_or(std::env::consts::ARCH, |it| it.1.trim()),
+        std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        server::field("/proc/meminfo", "MemTotal:") as f64 / f64::from(1 << 20),
+        read("/proc/sys/kernel/osrelease").trim(),
+    )
+}
+
+/// Tables in Markdown.
+impl fmt::Display for Results {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for figures in self.sections() {
+            let Figure { section, peer, .. } = &figures[0];
+            let peer = if peer.program.is_empty() { "no peer" } else { &peer.program };
+            writeln!(f, "| {section} | {} | {peer} | ratio | range |", self.subject())?;
+            writeln!(f, "|---|---|---|---|---|")?;
+            for figure in figures {
+                writeln!(f, "| {} | {} |", figure.meaning.name, figure.cells().join(" | "))?;
+            }
+            writeln!(f)?;
+        }
+        if self.figures.iter().any(|it| it.ours.is_generator_bound || it.peer.is_generator_bound) {
+            writeln!(f, "* {GENERATOR_NOTE}")?;
+        }
+        self.problems.iter().try_for_each(|problem| writeln!(f, "problem: {problem}"))
+    }
+}

@@ -1,0 +1,140 @@
+//! `kijabi bench suite` and `bench diff`: reports, peers that fail, a store of somebody else, Ctrl-C.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use kijabi_tests::etcd::{Kind, Member};
+use kijabi_tests::poll;
+use kijabi_tests::process::{self, Program, succeed};
+use serde_json::Value;
+
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// In a network of its own, with an address that can be an endpoint's.
+fn suite(out: &Path, flags: &str) -> Command {
+    let network = "ip link set lo up; ip address add 192.0.2.1 dev lo; ip route add default dev lo";
+    let mut command = Command::new("unshare");
+    command.args(["--net", "sh", "-ec", &format!("{network}; exec \"$@\""), "sh"]);
+    command
+        .arg(process::kijabi())
+        .args(["bench", "suite", "--out"])
+        .arg(out)
+        .args(flags.split(' '));
+    command
+}
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+fn figure<'a>(results: &'a Value, section: &str, name: &str) -> &'a Value {
+    let mut figures = results["figures"].as_array().unwrap().iter();
+    let found = figures.find(|it| it["section"] == section && it["name"] == name);
+    found.unwrap_or_else(|| panic!("no {name} in {section}: {results:#}"))
+}
+
+#[test]
+fn each_section_is_reported_and_a_peer_that_fails_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let (peers, out) = (directory.path().join("peers"), directory.path().join("out"));
+    fs::create_dir(&peers).unwrap();
+    for name in ["nginx", "coredns", "kube-apiserver", "kube-scheduler", "kube-controller-manager"]
+    {
+        fs::write(peers.join(name), "#!/bin/sh\necho '<b>no licence</b>' >&2; exit 3").unwrap();
+        fs::set_permissions(peers.join(name), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let flags = "--json --rounds=1 --each=300ms --members=1 --nodes=3 --applications=6 --clients=3";
+    let output = process::run(suite(&out, flags).arg("--peers").arg(&peers));
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && log.contains("--clients has no effect"), "{log}");
+    let results: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let cluster = "6 applications on 3 nodes";
+    for (section, name, failed) in [
+        ("store of 1", "1,000 clients: puts a second", None),
+        ("store of 1", "at 50 % of etcd's peak: p99 from a put to its event, ms", None),
+        (cluster, "pods Ready a second", Some("Kubernetes")),
+        (cluster, "update: CPU a pod, ms", Some("Kubernetes")),
+        (cluster, "deletion: pods a second", Some("Kubernetes")),
+        ("ingress", "requests a second", Some("nginx")),
+        ("DNS", "queries a second", Some("coredns")),
+    ] {
+        let figure = figure(&results, section, name);
+        assert!(figure["ours"]["values"][0].as_f64() > Some(0.0), "{figure}");
+        assert_eq!(figure["peer"]["values"][0].is_number(), failed.is_none(), "{figure}");
+        assert!(
+            failed.is_none_or(|peer| log.contains(&format!("{section}: {peer} failed"))),
+            "{log}"
+        );
+    }
+    let [html, json] = &files(&out)[..] else { panic!("data is left: {:?}", files(&out)) };
+    let page = fs::read_to_string(html).unwrap();
+    assert!(
+        page.contains("offered puts a second") && page.contains("&lt;b&gt;no licence"),
+        "{page}"
+    );
+    assert!(!page.contains("<script") && !page.contains("src=") && !page.contains("href="));
+
+    let diff = |after: &Path| {
+        process::run(Command::new(process::kijabi()).args(["bench", "diff"]).args([json, after]))
+    };
+    assert!(String::from_utf8_lossy(&diff(json).stdout).contains("| too few rounds |"));
+    assert!(
+        String::from_utf8_lossy(&diff(html).stderr).contains("is not a result of `bench suite`")
+    );
+}
+
+#[test]
+fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c() {
+    let (member, directory) = (Member::start(Kind::Debians), tempfile::tempdir().unwrap());
+    let endpoints = format!("--endpoints={}", member.endpoint());
+    let etcdctl =
+        |line: &str| succeed(Command::new("etcdctl").arg(&endpoints).args(line.split(' ')));
+    for key in ["00000001", "/kijabi-bench/other/00000001", "ready"] {
+        etcdctl(&format!("put {key} theirs"));
+    }
+    let before = etcdctl("get --prefix ");
+    let suite = |each: &str| {
+        let mut command = Command::new(process::kijabi());
+        command
+            .args(["bench", "suite", "--rounds=1", each, &endpoints, "--out"])
+            .arg(directory.path());
+        command
+    };
+    assert!(succeed(&mut suite("--each=300ms")).contains("| 1,000 watchers: events a second | "));
+    assert_eq!(etcdctl("get --prefix "), before);
+
+    let mut running = Program::start(&mut suite("--each=10m"), &directory.path().join("log"));
+    poll::eventually("its keys", LIMIT, || {
+        (etcdctl("get --prefix --keys-only ").lines().count() > 6)
+            .then_some(())
+            .ok_or_else(|| "none yet".to_owned())
+    });
+    running.signal("INT");
+    assert_eq!(running.wait(LIMIT), Some(1), "{}", running.output());
+    assert_eq!(etcdctl("get --prefix "), before);
+}
+
+#[test]
+fn ctrl_c_leaves_no_process_and_no_data() {
+    let directory = tempfile::tempdir().unwrap();
+    for (section, processes) in [("store --members=3", 3), ("cluster --kubernetes-rounds=0", 2)] {
+        let out = directory.path().join("out");
+        let mut command = suite(&out, &format!("--each=10m --sections={section}"));
+        let mut running = Program::start(&mut command, &directory.path().join("log"));
+        let children = poll::eventually("the servers", LIMIT, || {
+            let found =
+                process::run(Command::new("pgrep").args(["-P", &running.pid().to_string()]));
+            let pids = String::from_utf8(found.stdout).unwrap();
+            if pids.lines().count() == processes { Ok(pids) } else { Err(running.output()) }
+        });
+        running.signal("INT");
+        assert_eq!(running.wait(LIMIT), Some(1), "{}", running.output());
+        assert!(children.lines().all(|pid| !Path::new("/proc").join(pid).exists()), "{section}");
+        assert_eq!(files(&out), [] as [PathBuf; 0], "{section}");
+    }
+}
