@@ -64,16 +64,7 @@ pub async fn run_with_add_ons(
     shutdown: Shutdown,
 ) -> Result<(), Error> {
     let paths = prepare_directories(&config)?;
-    let server = match &config.server {
-        Some(server) => {
-            let has_ipv6 =
-                config.node_ip.iter().chain(&add_ons.second_node_ip).any(|it| it.is_ipv6());
-            let bind = kijabi_net::listen::widened(server.bind, has_ipv6);
-            let server = crate::ServerConfig { bind, ..server.clone() };
-            Some(Bound::bind(&server).await?.delegating(config.client.clone()))
-        }
-        None => None,
-    };
+    let server = bind_server(&config, &add_ons).await?;
     let runtime = runtime(&config, &paths).await?;
     let has_slices = runtime.has_systemd_cgroups().await?;
     let runtime: Arc<dyn Runtime> = Arc::new(runtime);
@@ -132,6 +123,15 @@ pub async fn run_with_add_ons(
     let _ = heart.await;
     let _ = proxy.await;
     Ok(())
+}
+
+async fn bind_server(config: &Config, add_ons: &AddOns) -> Result<Option<Bound>, Error> {
+    let Some(server) = &config.server else { return Ok(None) };
+    let has_ipv6 =
+        config.node_ip.iter().chain(&add_ons.second_node_ip).any(std::net::IpAddr::is_ipv6);
+    let bind = kijabi_net::listen::widened(server.bind, has_ipv6);
+    let server = crate::ServerConfig { bind, ..server.clone() };
+    Ok(Some(Bound::bind(&server).await?.delegating(config.client.clone())))
 }
 
 fn prepare_directories(config: &Config) -> Result<Paths, Error> {

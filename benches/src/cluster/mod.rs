@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -213,13 +214,7 @@ async fn measure(
         }
     };
     let client = connect(kubeconfig).await?;
-    let namespace: Namespace = kijabi_client::json::decode(&json!({"metadata": {"name": name}}))?;
-    Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
-    network::create(&client, name, options.services, options.policies).await?;
-    let applications = options.applications.map(|count| Applications::new(options, name, count));
-    if let Some(applications) = &applications {
-        applications.prepare(&client).await?;
-    }
+    let applications = create_objects(&client, options, name).await?;
     let pods = applications.as_ref().map_or(options.pods, Applications::pods);
     let started = clock::now();
     if options.nodes > 0 {
@@ -236,19 +231,14 @@ async fn measure(
     let requests = observe::requests(&client).await;
     let before = roles.sample();
     progress(&format!("creating {pods} pods"));
-    let (path, readers) = match &applications {
-        Some(applications) => {
-            (applications.watch_of_pods(), Some(applications.read(&client).await?))
-        }
-        None => (format!("/api/v1/namespaces/{name}/pods?watch=true"), None),
-    };
-    let creating = async {
-        if let Some(applications) = &applications {
-            return applications.apply(&client, 1).await;
-        }
-        let deployments = Api::namespaced(client.clone(), name);
-        deployments.create(&PostParams::default(), &deployment(options, name)?).await?;
-        Ok(())
+    let readers = OptionFuture::from(applications.as_ref().map(|it| it.read(&client))).await;
+    let readers = readers.transpose()?;
+    let (path, creating) = match &applications {
+        Some(all) => (all.watch_of_pods(), all.apply(&client, 1).left_future()),
+        None => (
+            format!("/api/v1/namespaces/{name}/pods?watch=true"),
+            create_deployment(&client, options, name).right_future(),
+        ),
     };
     let rollout = observe::rollout(&client, &path, pods as usize, before.at, progress);
     let ((), rollout) = tokio::try_join!(creating, rollout)?;
@@ -257,18 +247,7 @@ async fn measure(
     let open_watches = observe::open_watches(&client).await;
     let mut later = Vec::new();
     if let (Some(applications), Some(readers)) = (&applications, readers) {
-        let phases = [
-            ("update", applications.update(&client).boxed_local()),
-            ("deletion", applications.delete(&client).boxed_local()),
-        ];
-        for (phase, work) in phases {
-            progress(&format!("{phase} of the applications"));
-            let (requests, before) = (observe::requests(&client).await, roles.sample());
-            work.await?;
-            let after = roles.sample();
-            let requests = report::increase(&requests, observe::requests(&client).await);
-            later.push(Phase::new(phase, [&before, &after], pods, requests));
-        }
+        later = update_and_delete(&client, roles, applications, progress).await?;
         readers.finish()?;
     }
     let leaders_after = observe::leaders(&client).await;
@@ -287,6 +266,48 @@ async fn measure(
         idle_device_bytes_per_s: (before.device_bytes - at_rest.device_bytes) as f64
             / (before.at - at_rest.at).as_secs_f64(),
     })
+}
+
+/// Creates what is there before the rollout.
+async fn create_objects<'a>(
+    client: &Client,
+    options: &'a Options,
+    name: &'a str,
+) -> anyhow::Result<Option<Applications<'a>>> {
+    let namespace: Namespace = kijabi_client::json::decode(&json!({"metadata": {"name": name}}))?;
+    Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
+    network::create(client, name, options.services, options.policies).await?;
+    let Some(count) = options.applications else { return Ok(None) };
+    let applications = Applications::new(options, name, count);
+    applications.prepare(client).await?;
+    Ok(Some(applications))
+}
+
+async fn update_and_delete(
+    client: &Client,
+    roles: &Roles,
+    applications: &Applications<'_>,
+    progress: impl Fn(&str),
+) -> anyhow::Result<Vec<Phase>> {
+    let mut phases = Vec::new();
+    for (phase, work) in [
+        ("update", applications.update(client).left_future()),
+        ("deletion", applications.delete(client).right_future()),
+    ] {
+        progress(&format!("{phase} of the applications"));
+        let (requests, before) = (observe::requests(client).await, roles.sample());
+        work.await?;
+        let after = roles.sample();
+        let requests = report::increase(&requests, observe::requests(client).await);
+        phases.push(Phase::new(phase, [&before, &after], applications.pods(), requests));
+    }
+    Ok(phases)
+}
+
+async fn create_deployment(client: &Client, options: &Options, name: &str) -> anyhow::Result<()> {
+    let deployments = Api::namespaced(client.clone(), name);
+    deployments.create(&PostParams::default(), &deployment(options, name)?).await?;
+    Ok(())
 }
 
 fn deployment(options: &Options, name: &str) -> serde_json::Result<Deployment> {

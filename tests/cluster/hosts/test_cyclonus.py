@@ -13,9 +13,11 @@ from harness.servers import Servers
 
 @pytest.mark.third_party
 @pytest.mark.timeout(4 * 3600)
-def test_every_generated_case():
+@pytest.mark.parametrize("families", ["4,6", "6,4"])
+def test_every_generated_case(families):
+    """cyclonus looks at the first address of a pod."""
     cyclonus, _ = third_party("bin/cyclonus"), third_party("bin/agnhost")
-    with own_lab() as api, Servers() as servers:
+    with own_lab("--families", families) as api, Servers() as servers:
         # The second is for a cyclonus that probes in batches.
         for image in ("e2e-test-images/agnhost:2.43", "mfenwick100/cyclonus-worker"):
             charts.push(image, "agnhost", "/agnhost", {"worker": "agnhost"})

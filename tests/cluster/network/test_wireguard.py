@@ -38,52 +38,56 @@ def tunnel(node):
     return lab.on(node, "ip -br link | grep -o '^kjt[0-9a-f]*'").strip()
 
 
+def check_encryption(api):
+    works = start_pair(api, lab.MASTER, W1)
+    works()
+    web, capture = works.ips["web"], Capture()
+    # Datagrams need no handshake, so they would show any way round the tunnel.
+    flood = f"while :; do echo {MARKER}; sleep 0.05; done | socat -u - UDP4-SENDTO:{web}:9"
+    api.exec("client", f"(while :; do {flood}; sleep 0.05; done) >/dev/null 2>&1 &")
+    api.exec("web", f"echo {MARKER} >/tmp/marker")
+
+    def answers(machine=lab.MASTER):
+        return lab.on(machine, f"curl -sm2 {web}:{HTTP}/marker || true") == f"{MARKER}\n"
+
+    def peers():
+        return lab.control("exec", lab.MASTER, "wg", "show", tunnel(lab.MASTER), "peers")
+
+    # Traffic goes on without the agent, and the key stays.
+    key = api.nodes.get(W1)["metadata"]["annotations"][KEY]
+    assert peers().split() == [key]
+    with lab.agent_down(W1, signal.SIGKILL):
+        eventually(answers)
+    eventually(lambda: api.nodes.get(f"{W1}/proxy/configz"))
+    assert api.nodes.get(W1)["metadata"]["annotations"][KEY] == key
+
+    with lab.agent_down(lab.MASTER, signal.SIGSTOP):
+        lab.on(lab.MASTER, f"ip link delete {tunnel(lab.MASTER)}")
+        route = subprocess.run(["ip", "route", "get", web], capture_output=True)
+        assert route.returncode != 0 and not answers()
+    eventually(answers)
+    expect(api, "client", "web/marker", MARKER)
+
+    lab.on("lan", f"ip route add {web} via {lab.ADDRESSES[W1]}")
+    assert not answers("lan")
+
+    from_worker = f"curl -sm2 {works.ips['client']}:{HTTP} || true"
+    eventually(lambda: lab.on(W1, from_worker) == "client\n")
+    with lab.agent_down(W1, signal.SIGSTOP):
+        api.nodes.delete(W1)
+        eventually(lambda: key not in peers())
+        assert lab.on(W1, from_worker) == ""
+
+    assert not capture.has_marker
+    lab.on("lan", f"echo {MARKER} | socat -u - UDP4-SENDTO:{lab.ADDRESSES[W1]}:9")
+    eventually(lambda: capture.has_marker, "the capture to see clear text")
+
+
 @serial
 @pytest.mark.timeout(900)
 def test_no_pod_traffic_is_in_clear_text():
     with own_lab("--", "--pod-network-backend=wireguard") as api:
-        works = start_pair(api, lab.MASTER, W1)
-        works()
-        web, capture = works.ips["web"], Capture()
-        # Datagrams need no handshake, so they would show any way round the tunnel.
-        flood = f"while :; do echo {MARKER}; sleep 0.05; done | socat -u - UDP4-SENDTO:{web}:9"
-        api.exec("client", f"(while :; do {flood}; sleep 0.05; done) >/dev/null 2>&1 &")
-        api.exec("web", f"echo {MARKER} >/tmp/marker")
-
-        def answers(machine=lab.MASTER):
-            return lab.on(machine, f"curl -sm2 {web}:{HTTP}/marker || true") == f"{MARKER}\n"
-
-        def peers():
-            return lab.control("exec", lab.MASTER, "wg", "show", tunnel(lab.MASTER), "peers")
-
-        # Traffic goes on without the agent, and the key stays.
-        key = api.nodes.get(W1)["metadata"]["annotations"][KEY]
-        assert peers().split() == [key]
-        with lab.agent_down(W1, signal.SIGKILL):
-            eventually(answers)
-        eventually(lambda: api.nodes.get(f"{W1}/proxy/configz"))
-        assert api.nodes.get(W1)["metadata"]["annotations"][KEY] == key
-
-        with lab.agent_down(lab.MASTER, signal.SIGSTOP):
-            lab.on(lab.MASTER, f"ip link delete {tunnel(lab.MASTER)}")
-            route = subprocess.run(["ip", "route", "get", web], capture_output=True)
-            assert route.returncode != 0 and not answers()
-        eventually(answers)
-        expect(api, "client", "web/marker", MARKER)
-
-        lab.on("lan", f"ip route add {web} via {lab.ADDRESSES[W1]}")
-        assert not answers("lan")
-
-        from_worker = f"curl -sm2 {works.ips['client']}:{HTTP} || true"
-        eventually(lambda: lab.on(W1, from_worker) == "client\n")
-        with lab.agent_down(W1, signal.SIGSTOP):
-            api.nodes.delete(W1)
-            eventually(lambda: key not in peers())
-            assert lab.on(W1, from_worker) == ""
-
-        assert not capture.has_marker
-        lab.on("lan", f"echo {MARKER} | socat -u - UDP4-SENDTO:{lab.ADDRESSES[W1]}:9")
-        eventually(lambda: capture.has_marker, "the capture to see clear text")
+        check_encryption(api)
 
 
 @serial

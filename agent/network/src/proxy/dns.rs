@@ -47,8 +47,9 @@ impl LocalDns {
         };
         let to = |port: u16| format!("meta l4proto {{ tcp, udp }} th dport {port}");
         let (query, own) = (to(53), to(*port));
-        // The service's address. `nft` could not read its own listing of a literal in this place.
-        let key = format!("{ip} daddr & {} | {service}", family.unspecified());
+        // The one element of `dns-alive`. `nft` could not read its own listing of a literal in its place.
+        let zero = family.unspecified();
+        let key = format!("{ip} daddr & {zero}");
         let (mut for_others, mut is_not_for_others) = (String::new(), String::new());
         if let Some(standby) = self.standby {
             for_others = format!(
@@ -73,12 +74,12 @@ impl LocalDns {
         let _ = write!(
             text,
             "set dns-alive {{\n\
-               type {address}; flags dynamic, timeout; timeout {timeout}s; elements = {{ {service} }}\n\
+               type {address}; flags dynamic, timeout; timeout {timeout}s; elements = {{ {zero} }}\n\
              }}\n\
              map dns-standbys {{ type {address} : classid; }}\n\
              set dns-replicated {{ type {address}; }}\n\
              chain to-dns {{\n\
-               {ip} daddr != @dns-alive {query} meta priority set {ip} daddr map @dns-standbys goto balance\n\
+               {key} != @dns-alive {query} meta priority set {ip} daddr map @dns-standbys goto balance\n\
                {ip} daddr {service} {query} {forward}\n\
                {for_others}\
              }}\n\

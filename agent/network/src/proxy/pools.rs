@@ -177,6 +177,7 @@ impl Pool {
 /// A lookup can miss while a transaction changes the pool. The packet is dropped then, and sent again.
 pub(super) fn declare(family: Family, text: &mut String) {
     let (ip, address) = (family.ip(), family.address_type());
+    let client = client(family);
     let (pool_and_number, mask) = ("meta priority . numgen random mod 1", Priority(POOL_MASK));
     let _ = write!(
         text,
@@ -186,7 +187,8 @@ pub(super) fn declare(family: Family, text: &mut String) {
          set sticky {{ type classid; }}\n\
          set timeouts {{ typeof {pool_and_number}; }}\n\
          map affinity {{\n\
-           type {address} . classid : classid; flags dynamic, timeout; size {AFFINITY_CLIENTS_MAX};\n\
+           typeof {client} . meta priority : meta priority;\n\
+           flags dynamic, timeout; size {AFFINITY_CLIENTS_MAX};\n\
          }}\n\
          chain balance {{\n\
            meta priority @sticky goto balance-sticky\n\
@@ -195,9 +197,9 @@ pub(super) fn declare(family: Family, text: &mut String) {
            drop\n\
          }}\n\
          chain balance-sticky {{\n\
-           meta priority set {ip} saddr . meta priority map @affinity jump remember\n\
+           meta priority set {client} . meta priority map @affinity jump remember\n\
            meta priority set meta priority & {mask}\n\
-           delete @affinity {{ {ip} saddr . meta priority : meta priority }}\n\
+           delete @affinity {{ {client} . meta priority : meta priority }}\n\
            jump pick\n\
            jump remember\n\
            drop\n\
@@ -224,18 +226,24 @@ pub(super) fn declare(family: Family, text: &mut String) {
 /// The commands that fill the chain `remember`. It notes a client's endpoint and forwards there, or
 /// returns if that endpoint has left the pool. A timeout is a constant of a rule, so each has its own.
 pub(super) fn remember_commands(table: &TableId, timeouts: &BTreeSet<u32>) -> String {
-    let (ip, pool) = (table.family.ip(), format!("meta priority & {}", Priority(POOL_MASK)));
+    let (client, pool) = (client(table.family), format!("meta priority & {}", Priority(POOL_MASK)));
     let mut text = format!("flush chain {table} remember\n");
     for seconds in timeouts {
         let _ = writeln!(
             text,
             "add rule {table} remember {pool} . {} @timeouts \
-             update @affinity {{ {ip} saddr . {pool} timeout {seconds}s : meta priority }} goto translate",
+             update @affinity {{ {client} . {pool} timeout {seconds}s : meta priority }} goto translate",
             constant(*seconds)
         );
     }
     // While the map is full, new clients are served without affinity.
     text + &format!("add rule {table} remember goto translate\n")
+}
+
+/// What tells clients apart. `nft` 1.0.6 cannot update a map whose keys have more than 16 bytes, so of
+/// an IPv6 address it is the last 12. Clients that have those in common share an endpoint.
+fn client(family: Family) -> &'static str {
+    family.pick("ip saddr", "@nh,96,32 . @nh,128,32 . @nh,160,32")
 }
 
 /// A number as part of a key, where `nft` takes no literal.
