@@ -120,7 +120,7 @@ def answers(mode, start):
 
 
 def start_kijabi(servers, flags, manager):
-    api = servers.apiserver(*flags)
+    api = servers.apiserver(*flags, flags[-1].replace("advertise", "bind"))
     servers.spawn("kijabi", "--log=error", "controller-manager", f"--kubeconfig={api.kubeconfig}", *manager)
     return api
 

@@ -103,7 +103,9 @@ class Servers(contextlib.ExitStack):
             return self._ready(command, port, store, self.file(f"admin-{port}.conf", config), stderr=log)
 
     def _ready(self, command, port, store, kubeconfig, **options):
-        flags = [f"--secure-port={port}", "--bind-address=127.0.0.1"]
+        flags = [f"--secure-port={port}"]
+        if not any(str(it).startswith("--bind-address") for it in command):
+            flags.append("--bind-address=127.0.0.1")
         process = self.spawn(*command, *flags, "--etcd-servers=" + ",".join(store or self.store()), **options)
 
         def ready():

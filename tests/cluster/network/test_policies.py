@@ -97,7 +97,7 @@ def test_link_local_ipv6_is_no_way_around_a_policy(api, world):
     if "inet6" not in api.exec("web", show, check=False):
         pytest.skip("this kernel has no IPv6")
     eventually(lambda: "tentative" not in api.exec("web", show) + api.exec("near", show))
-    address = api.exec("web", show).split("inet6 ")[1].split("/")[0]
+    address = api.exec("web", f"{show} scope link").split("inet6 ")[1].split("/")[0]
     api.exec("web", "httpd -p [::]:8086 -h /tmp")
     expect(api, "web", f"[{address}%eth0]:8086", "web")
     assert replies(api, "near", f"[{address}%eth0]:8086") == {"failed"}

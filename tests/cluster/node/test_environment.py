@@ -87,7 +87,7 @@ def test_downward_api(api):
         ran["metadata"]["uid"],
         ran["status"]["podIP"],
         host,
-        host,
+        f"{host},{ran['status']['hostIPs'][1]['ip']}",
     ]
     assert [int(limited[name]) for name in RESOURCES] == [2, 64 << 20, 10**9, 1, 32 << 20]
     allocatable = api.nodes.get(ran["spec"]["nodeName"])["status"]["allocatable"]

@@ -35,6 +35,9 @@ pub(super) fn default(spec: &mut Value, before: &Value, cluster: &[&str]) {
     let usual = if is_free(spec) { "RequireDualStack" } else { "SingleStack" };
     spec.default_to(POLICY, before[POLICY].as_str().unwrap_or(usual));
     let is_single = spec.text(POLICY) == "SingleStack";
+    if !cluster_ips(spec).is_empty() {
+        return;
+    }
     for (list, ..) in LISTS {
         if is_single && before.list(list).len() > 1 && spec[list] == before[list] {
             spec.put(list, before.list(list)[..1].to_vec());
