@@ -285,5 +285,5 @@ def test_a_deleted_table_comes_back(api):
     """A firewall's reload can remove it."""
     address = expose(api, "restored", selector={"name": "b"})["clusterIP"]
     expect(api, "client", address, "b")
-    lab.on(W1, "nft delete $(nft list tables | grep -e '-services$')")
+    lab.on(W1, "nft list tables | sed -n 's/.*-services$/delete &/p' | nft -f -")
     expect(api, "client", address, "b")

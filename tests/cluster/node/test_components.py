@@ -89,7 +89,7 @@ def test_restarting_the_proxy_restores_its_rules(api, system):
     def rules():
         return lab.on(W1, f"nft list table ip {table}")
 
-    table = lab.on(W1, "nft list tables | grep -o '[^ ]*-services$'").strip()
+    table = lab.on(W1, "nft list tables ip | grep -o '[^ ]*-services$'").strip()
     address, before = expose(api, "plain", selector=None)["clusterIP"], proxy_pod(system)
     eventually(lambda: address in rules())
     # The proxy's own periodic check only notices a missing table.

@@ -13,7 +13,7 @@ from harness.servers import Servers
 
 from . import recording, report
 from .cache import Cache
-from .client import Side, start_kijabi
+from .client import RANGES, Side, start_kijabi
 from .compare import CLASSES
 from .run import Run
 
@@ -26,8 +26,11 @@ GATES = """ClearingNominatedNodeNameAfterBinding ContainerRestartRules DRADevice
     RelaxedServiceNameValidation ResourceHealthStatus StrictIPCIDRValidation""".split()
 
 
-def start_kubernetes(servers: Servers, program: str, version: str) -> Side:
+def start_kubernetes(servers: Servers, program: str, version: str, ranges: str) -> Side:
     flags = ["--anonymous-auth=false", "--allow-privileged", "--enable-admission-plugins=NodeRestriction"]
+    if ranges != RANGES:
+        # kube-apiserver needs an address of the first family for its reconciler.
+        flags += [f"--service-cluster-ip-range={ranges}", "--endpoint-reconciler-type=none"]
     if version.startswith("v1.34."):
         flags.append("--feature-gates=" + ",".join(f"{gate}=true" for gate in GATES))
     return Side(servers.kube_apiserver(program, *flags))
@@ -47,6 +50,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--only", default="", help="mutate: a pattern for the names of objects in seeds.yaml")
     parser.add_argument("--cache", type=Path, help="mutate: a file that keeps kube-apiserver's answers")
     parser.add_argument("--again", type=differing, help="mutate: only the cases in this file of --out")
+    parser.add_argument("--ranges", default=RANGES, help="the Service ranges of both servers")
     parser.add_argument("--show", default="LAX,STRICT,CODE,OBJECT", help="of " + ",".join(CLASSES))
     parser.add_argument("--out", type=Path, help="a file for all differences with their requests")
     parser.add_argument("--record", action="store_true", help=f"mutate: rewrite {recording.FILE.name}")
@@ -57,9 +61,15 @@ def main() -> None:
     options = arguments()
     version = subprocess.check_output([options.kube_apiserver, "--version"], text=True).split()[-1]
     with Servers() as servers:
-        real = start_kubernetes(servers, options.kube_apiserver, version)
+        real = start_kubernetes(servers, options.kube_apiserver, version, options.ranges)
         log = servers.enter_context(options.out.open("w", buffering=1)) if options.out else None
-        run = Run(real, start_kijabi(servers), options, log, Cache(options.cache, [version, GATES]))
+        run = Run(
+            real,
+            start_kijabi(servers, options.ranges),
+            options,
+            log,
+            Cache(options.cache, [version, GATES, options.ranges]),
+        )
         for run.suite in options.suites:
             importlib.import_module(f"{__package__}.suites.{run.suite}").main(run)
             print(run.suite, dict(run.counts[run.suite]), flush=True)

@@ -15,6 +15,7 @@ from harness.servers import Servers
 Json = Any
 MERGE, STRATEGIC, JSON_PATCH, APPLY = (PATCH_TYPES[name] for name in ("merge", "strategic", "json", "apply"))
 ADMIN_TOKEN = "admin"
+RANGES = "10.96.0.0/16"
 NO_ANSWER = 0
 
 
@@ -89,12 +90,12 @@ class Side:
         return self.connection.getresponse()
 
 
-def start_kijabi(servers: Servers) -> Side:
+def start_kijabi(servers: Servers, ranges: str = RANGES) -> Side:
     """An API server with the settings that `Servers.kube_apiserver` gives the real one."""
     api = servers.apiserver(
         "--token-auth-file=" + servers.file("tokens.csv", f"{ADMIN_TOKEN},admin,1,system:masters"),
         "--service-account-issuer=https://kubernetes.default.svc",
-        "--service-cluster-ip-range=10.96.0.0/16",
+        f"--service-cluster-ip-range={ranges}",
         "--cluster-defaults=never",
     )
     return Side(api)
