@@ -55,6 +55,9 @@ pub struct Options {
     /// like Helm charts, each with 5 pods.
     #[arg(long, conflicts_with = "pods", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     applications: Option<u32>,
+    /// Neither update nor uninstall the applications.
+    #[arg(long, requires = "applications")]
+    install_only: bool,
     /// Give the hollow nodes the watches of a service proxy, DNS, routes and network policies.
     #[arg(long)]
     network_watches: bool,
@@ -247,7 +250,9 @@ async fn measure(
     let open_watches = observe::open_watches(&client).await;
     let mut later = Vec::new();
     if let (Some(applications), Some(readers)) = (&applications, readers) {
-        later = update_and_delete(&client, roles, applications, progress).await?;
+        if !options.install_only {
+            later = update_and_delete(&client, roles, applications, progress).await?;
+        }
         readers.finish()?;
     }
     let leaders_after = observe::leaders(&client).await;

@@ -28,7 +28,7 @@ impl Run<'_> {
         let peer = programs.is_some().then_some(("Kubernetes", rounds));
         self.in_turns(&section, peer, async |run, side| {
             let programs = programs.as_ref().filter(|_| side == Side::Peer);
-            Ok(samples(&run.applications(count, programs).await?))
+            Ok(samples(&run.applications(count, false, programs).await?))
         })
         .await;
     }
@@ -37,14 +37,10 @@ impl Run<'_> {
         let few = self.options.applications;
         let section = format!("{} applications against {few}", few * GROWTH);
         self.in_turns(&section, None, async |run, _| {
-            let few_cost = samples(&run.applications(few, None).await?);
-            let many_cost = samples(&run.applications(few * GROWTH, None).await?);
-            let pairs = few_cost.into_iter().zip(many_cost);
-            let factors = pairs.filter_map(|(few, many)| {
-                let name = few.meaning.name.strip_suffix(", ms")?;
-                Some(Sample::cost(format!("{name}, factor"), many.value / few.value))
-            });
-            Ok(factors.collect())
+            let cost =
+                async |count| anyhow::Ok(cpu_ms(&run.applications(count, true, None).await?));
+            let (few, many) = (cost(few).await?, cost(few * GROWTH).await?);
+            Ok(vec![Sample::cost("CPU a pod, ms", many), Sample::cost("as a factor", many / few)])
         })
         .await;
     }
@@ -52,10 +48,11 @@ impl Run<'_> {
     async fn applications(
         &self,
         count: u32,
+        install_only: bool,
         peer: Option<&[PathBuf; 4]>,
     ) -> anyhow::Result<Report> {
         let data = TempDir::new_in(&self.data)?;
-        let bench = Bench::parse([
+        let words = [
             "cluster".to_owned(),
             "--one-process".to_owned(),
             "--quiet".to_owned(),
@@ -64,7 +61,9 @@ impl Run<'_> {
             format!("--applications={count}"),
             format!("--program={}", self.program.display()),
             format!("--data-dir={}", data.path().join("cluster").display()),
-        ])?;
+        ];
+        let install_only = install_only.then(|| "--install-only".to_owned());
+        let bench = Bench::parse(words.into_iter().chain(install_only))?;
         let Workload::Cluster(options) = &bench.workload else { unreachable!("parsed above") };
         cluster::turn(options, &bench.common, peer).await
     }
@@ -99,12 +98,16 @@ impl Run<'_> {
     }
 }
 
+fn cpu_ms(report: &Report) -> f64 {
+    report.control_plane().map(|it| it.cpu_ms_per_pod).sum()
+}
+
 fn samples(report: &Report) -> Vec<Sample> {
     let is_bound = report.generator_share() >= GENERATOR_SHARE;
     let plane = || report.control_plane();
     let mut samples = vec![
         Sample::rate("pods Ready a second", report.rollout.ready_per_s, is_bound),
-        Sample::cost("CPU a pod, ms", plane().map(|it| it.cpu_ms_per_pod).sum()),
+        Sample::cost("CPU a pod, ms", cpu_ms(report)),
         Sample::cost("memory afterwards, MiB", plane().map(|it| it.final_mib as f64).sum()),
         Sample::cost("p99 from a pod's creation to Ready, s", report.rollout.startup_p99_s),
     ];

@@ -72,7 +72,7 @@ enum Section {
     Store,
     /// Applications on hollow nodes, beside Kubernetes.
     Cluster,
-    /// The same with ten times the applications, without a peer.
+    /// The installation of ten times the applications, without a peer.
     Growth,
     /// The ingress beside nginx.
     Ingress,

@@ -15,8 +15,9 @@ pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// How long a connection to a pod may take.
 pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// Idle connections that are kept to each pod, and for how long.
-pub(crate) const IDLE_MAX: usize = 32;
+/// Idle connections that are kept to each pod, and for how long. With fewer than requests at a time,
+/// many of those would open a connection; ingress-nginx keeps as many.
+pub(crate) const IDLE_MAX: usize = 320;
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The same for a pod that speaks HTTP/2, whose clients send many requests at a time.
 pub(crate) const HTTP2_IDLE_MAX: usize = 256;

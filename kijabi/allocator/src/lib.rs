@@ -27,11 +27,21 @@ fn is_small(size: usize) -> bool {
     size <= SMALL_BYTES_MAX
 }
 
+/// Whether every block of mimalloc's is aligned enough. Asked for an alignment, as by [`MiMalloc`], it
+/// takes a larger block whenever the page that it uses for this size has run out.
+fn is_plain(layout: Layout) -> bool {
+    layout.align() <= size_of::<usize>()
+}
+
 #[allow(unsafe_code, reason = "a block's size tells where it came from")]
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         unsafe {
-            if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) }
+            match (is_small(layout.size()), is_plain(layout)) {
+                (true, true) => libmimalloc_sys::mi_malloc(layout.size()).cast(),
+                (true, false) => MiMalloc.alloc(layout),
+                (false, _) => System.alloc(layout),
+            }
         }
     }
 
@@ -57,6 +67,9 @@ unsafe impl GlobalAlloc for Allocator {
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         match (is_small(layout.size()), is_small(size)) {
+            (true, true) if is_plain(layout) => unsafe {
+                libmimalloc_sys::mi_realloc(block.cast(), size).cast()
+            },
             (true, true) => unsafe { MiMalloc.realloc(block, layout, size) },
             (false, false) => unsafe { System.realloc(block, layout, size) },
             _ => unsafe {
