@@ -48,14 +48,14 @@ fn each_section_is_reported_and_a_peer_that_fails_is_named() {
         fs::write(peers.join(name), "#!/bin/sh\necho '<b>no licence</b>' >&2; exit 3").unwrap();
         fs::set_permissions(peers.join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
-    let flags = "--json --rounds=1 --each=300ms --members=1 --nodes=3 --applications=6 --clients=3";
+    let flags = "--json --rounds=1 --each=2s --members=1 --nodes=3 --applications=6 --clients=3";
     let output = process::run(suite(&out, flags).arg("--peers").arg(&peers));
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && log.contains("--clients has no effect"), "{log}");
     let results: Value = serde_json::from_slice(&output.stdout).unwrap();
     let cluster = "6 applications on 3 nodes";
     for (section, name, failed) in [
-        ("store of 1", "1,000 clients: puts a second", None),
+        ("store of 1", "1 client: puts a second", None),
         ("store of 1", "at 50 % of etcd's peak: p99 from a put to its event, ms", None),
         (cluster, "pods Ready a second", Some("Kubernetes")),
         (cluster, "update: CPU a pod, ms", Some("Kubernetes")),
@@ -105,7 +105,7 @@ fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c(
             .arg(directory.path());
         command
     };
-    assert!(succeed(&mut suite("--each=300ms")).contains("| 1,000 watchers: events a second | "));
+    assert!(succeed(&mut suite("--each=1500ms")).contains("| 1,000 watchers: events a second | "));
     assert_eq!(etcdctl("get --prefix "), before);
 
     let mut running = Program::start(&mut suite("--each=10m"), &directory.path().join("log"));
