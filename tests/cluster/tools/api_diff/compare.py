@@ -23,7 +23,7 @@ CLASSES = {
 NOW = re.compile(r"20(2[5-9]|[3-8]\d)-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 UID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 GENERATED = re.compile(r"(kube-api-access-|gen-)[a-z0-9]{5}\b")
-SERVICE_IP = re.compile(r"\b10\.96\.\d+\.\d+\b")
+SERVICE_IP = re.compile(r"\b10\.96\.\d+\.\d+\b|\bfd00:96::[0-9a-f]*")
 ABSENT = "<absent>"
 
 
