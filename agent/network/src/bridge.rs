@@ -140,7 +140,13 @@ impl PodNetwork {
         if bridge.is_some() || !commands.is_empty() {
             let gateway = |pods: IpNet| IpNet::new(ip::nth(pods, 1)?, pods.prefix_len()).ok();
             let gateways: Vec<_> = self.pods.iter().filter_map(gateway).collect();
-            commands.extend(address_commands(&name, bridge, &gateways));
+            let addresses = address_commands(&name, bridge, &gateways);
+            // The plugin fixes the hardware address only when it adds a gateway itself. One that is not
+            // fixed follows the ports, and each change cuts the pods off until they ask again.
+            let fixed = bridge.filter(|_| !addresses.is_empty()).map(|it| &it.hardware_address);
+            let fixed = fixed.filter(|it| it.contains(|digit| !matches!(digit, '0' | ':')));
+            commands.extend(fixed.map(|it| format!("link set {name} address {it}")));
+            commands.extend(addresses);
         }
         commands
     }
@@ -283,12 +289,15 @@ mod tests {
     #[test]
     fn the_bridge_has_only_the_gateway_of_the_current_range() {
         let with = |address| {
-            bridge().repairs(&links(&[device("kj0123abcd", 1_450, address)], json!([])), &[])
+            let mut device = device("kj0123abcd", 1_450, address);
+            device["address"] = "02:00:00:00:00:07".into();
+            bridge().repairs(&links(&[device], json!([])), &[])
         };
         assert!(with("172.16.3.1/24").is_empty());
         assert_eq!(
             with("172.16.1.1/24"),
             [
+                "link set kj0123abcd address 02:00:00:00:00:07",
                 "address del 172.16.1.1/24 dev kj0123abcd",
                 "address replace 172.16.3.1/24 dev kj0123abcd"
             ]

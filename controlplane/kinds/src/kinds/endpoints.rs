@@ -53,6 +53,19 @@ impl Strategy for Endpoints {
         self.validate_create(object)
     }
 
+    fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
+        let mut all = Vec::new();
+        for (subset, fields) in object.list("subsets").iter().enumerate() {
+            for list in ["addresses", "notReadyAddresses"] {
+                for (index, one) in fields.list(list).iter().enumerate() {
+                    let path = format!("subsets[{subset}].{list}[{index}].ip");
+                    all.extend(check::ip_warning(&path, one.text("ip")));
+                }
+            }
+        }
+        all
+    }
+
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![show::name(object), addresses(object).into(), show::age(object, now)]
     }
@@ -121,6 +134,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_address_that_is_not_canonical_gets_a_warning() {
+        let object = json!({"subsets": [{"addresses": [{"ip": "FD00:0::1"}, {"ip": "fd00::2"}]}]});
+        let wanted = r#"subsets[0].addresses[0].ip: IPv6 address "FD00:0::1" should be in RFC 5952 canonical format ("fd00::1")"#;
+        assert_eq!(Endpoints.warnings(&object, None), [wanted]);
+    }
 
     #[test]
     fn rows_show_three_addresses() {
