@@ -46,7 +46,7 @@ impl LocalDns {
             None => format!("redirect to :{port}"),
         };
         let to = |port: u16| format!("meta l4proto {{ tcp, udp }} th dport {port}");
-        let (query, own) = (to(53), to(*port));
+        let query = to(53);
         // The one element of `dns-alive`. `nft` could not read its own listing of a literal in its place.
         let zero = family.unspecified();
         let key = format!("{ip} daddr & {zero}");
@@ -68,6 +68,10 @@ impl LocalDns {
             }
             is_not_for_others = format!("ct original proto-dst != {STANDBY_PORT} ");
         }
+        // After a set of protocols, `nft` could not read its own listing of the original port.
+        let is_stray = format!(
+            "ct direction original ct original {ip} daddr != {service} {is_not_for_others}"
+        );
         // The server answers at those addresses only. A query that finds its port closed ends the wait
         // for heartbeats, and its client is told, so that it asks again at once. If nobody else can
         // answer, it is better left waiting: the agent may be back by the next attempt.
@@ -85,7 +89,8 @@ impl LocalDns {
              }}\n\
              chain dns-input {{\n\
                type filter hook input priority 0; policy accept;\n\
-               {own} ct direction original ct original {ip} daddr != {service} {is_not_for_others}drop\n\
+               tcp dport {port} {is_stray} drop\n\
+               udp dport {port} {is_stray} drop\n\
              }}\n\
              chain dns-output {{\n\
                type filter hook output priority 0; policy accept;\n\
