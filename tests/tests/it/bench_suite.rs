@@ -19,6 +19,7 @@ fn suite(out: &Path, flags: &str) -> Command {
     let mut command = Command::new("unshare");
     command.args(["--net", "sh", "-ec", &format!("{network}; exec \"$@\""), "sh"]);
     command
+        .arg("nohup")
         .arg(process::kijabi())
         .args(["bench", "suite", "--out"])
         .arg(out)
@@ -131,6 +132,11 @@ fn ctrl_c_leaves_no_process_and_no_data() {
                 process::run(Command::new("pgrep").args(["-P", &running.pid().to_string()]));
             let pids = String::from_utf8(found.stdout).unwrap();
             if pids.lines().count() == processes { Ok(pids) } else { Err(running.output()) }
+        });
+        // Under nohup only the second signal ends it.
+        running.signal("HUP");
+        poll::always("the run", Duration::from_millis(500), || {
+            if running.runs() { Ok(()) } else { Err(running.output()) }
         });
         running.signal("INT");
         assert_eq!(running.wait(LIMIT), Some(1), "{}", running.output());
