@@ -108,6 +108,7 @@ def test_no_other_address_leads_round_a_policy(api):
     check_isolation(api, ips)
     link_local = api.exec("web", "ip -6 -o address show dev eth0 scope link").split()[3].split("/")[0]
     assert fetch(api, "client", at(f"{link_local}%eth0", HTTP)) == ""
+    assert link_local in api.exec("web", f"ping -c1 -W5 -I eth0 {link_local} | grep from")
     for target in (link_local, "ff02::1"):
         assert link_local not in api.exec("client", f"ping -c2 -W1 -I eth0 {target} | grep from || true")
 
