@@ -15,6 +15,7 @@ mod load;
 mod open;
 mod range;
 mod row;
+mod sorted;
 mod store;
 mod tree;
 mod write;

@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 
 use super::entry::{Entry, Stored};
 use super::key_range::KeyRange;
+use super::sorted::{Keyed, Sorted};
 
 /// Keys in a leaf. In unit tests few, so that small trees have all shapes.
 const LEAF_KEYS: usize = if cfg!(test) { 4 } else { 128 };
@@ -26,13 +27,13 @@ pub(super) struct Tree {
 
 #[derive(Debug)]
 struct Branch {
-    leaves: Vec<Leaf>,
+    leaves: Sorted<Leaf>,
     tally: Tally,
 }
 
 #[derive(Debug)]
 struct Leaf {
-    entries: Vec<Entry>,
+    entries: Sorted<Entry>,
     tally: Tally,
 }
 
@@ -62,7 +63,19 @@ impl Tally {
     }
 }
 
+impl Keyed for Entry {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+}
+
 // === impl Leaf ===
+
+impl Keyed for Leaf {
+    fn key(&self) -> &[u8] {
+        self.entries.first().map_or(&[], Entry::key)
+    }
+}
 
 impl Leaf {
     fn of(entries: Vec<Entry>) -> Self {
@@ -70,11 +83,7 @@ impl Leaf {
             live: entries.iter().filter(|entry| entry.is_live()).count(),
             turned: entries.iter().map(Entry::last_revision).max().unwrap_or(0),
         };
-        Self { entries, tally }
-    }
-
-    fn first_key(&self) -> &[u8] {
-        self.entries.first().map_or(&[], |entry| &entry.key)
+        Self { entries: Sorted::new(entries), tally }
     }
 
     /// Takes over part of a leaf's entries.
@@ -89,7 +98,7 @@ impl Leaf {
 // === impl Branch ===
 
 impl Branch {
-    fn of(leaves: Vec<Leaf>) -> Self {
+    fn of(leaves: Sorted<Leaf>) -> Self {
         let tally = Tally {
             live: leaves.iter().map(|leaf| leaf.tally.live).sum(),
             turned: leaves.iter().map(|leaf| leaf.tally.turned).max().unwrap_or(0),
@@ -98,7 +107,7 @@ impl Branch {
     }
 
     fn first_key(&self) -> &[u8] {
-        self.leaves.first().map_or(&[], Leaf::first_key)
+        self.leaves.first().map_or(&[], Leaf::key)
     }
 }
 
@@ -111,7 +120,8 @@ impl Tree {
         let counted = entries.inspect(|_| keys += 1);
         // Not full, so that the first keys that are added do not split every leaf.
         let leaves = in_chunks(counted, LEAF_KEYS / 4 * 3).map(Leaf::of);
-        let branches = in_chunks(leaves, BRANCH_LEAVES / 4 * 3).map(Branch::of).collect();
+        let branches =
+            in_chunks(leaves, BRANCH_LEAVES / 4 * 3).map(Sorted::new).map(Branch::of).collect();
         Self { branches, keys, ..Self::default() }
     }
 
@@ -155,8 +165,8 @@ impl Tree {
     pub(super) fn record(&mut self, key: &[u8], stored: Stored, created: i64, version: i64) {
         let place = match self.locate_changing(key) {
             Ok(place) => {
-                let entry =
-                    &mut self.branches[place.branch].leaves[place.leaf].entries[place.entry];
+                let leaf = &mut self.branches[place.branch].leaves.items_mut()[place.leaf];
+                let entry = &mut leaf.entries.items_mut()[place.entry];
                 let was_live = entry.is_live();
                 entry.push(stored, created, version);
                 if was_live == entry.is_live() {
@@ -174,7 +184,7 @@ impl Tree {
         };
         let branch = &mut self.branches[place.branch];
         branch.tally.turn(!stored.is_tombstone(), stored.main);
-        branch.leaves[place.leaf].tally.turn(!stored.is_tombstone(), stored.main);
+        branch.leaves.items_mut()[place.leaf].tally.turn(!stored.is_tombstone(), stored.main);
     }
 
     /// Visits the entries of `range` in key order until `visit` breaks.
@@ -235,10 +245,10 @@ impl Tree {
         let branches = self.branches.iter_mut().enumerate().skip(start.branch);
         branches.flat_map(move |(at, branch)| {
             let first = if at == start.branch { start.leaf } else { 0 };
-            let leaves = branch.leaves.iter_mut().enumerate().skip(first);
+            let leaves = branch.leaves.items_mut().iter_mut().enumerate().skip(first);
             leaves.flat_map(move |(leaf_at, leaf)| {
                 let is_start = (at, leaf_at) == (start.branch, start.leaf);
-                leaf.entries.iter_mut().skip(if is_start { start.entry } else { 0 })
+                leaf.entries.items_mut().iter_mut().skip(if is_start { start.entry } else { 0 })
             })
         })
     }
@@ -247,11 +257,14 @@ impl Tree {
     pub(super) fn remove(&mut self, key: &[u8]) {
         let Ok(place) = self.locate(key) else { return };
         let branch = &mut self.branches[place.branch];
-        let leaf = &mut branch.leaves[place.leaf];
+        let leaf = &mut branch.leaves.items_mut()[place.leaf];
         let entry = leaf.entries.remove(place.entry);
         debug_assert!(!entry.is_live(), "only a dead key is forgotten");
         self.keys -= 1;
         let small = leaf.entries.len() < LEAF_KEYS / 4;
+        if place.entry == 0 && !leaf.entries.is_empty() {
+            branch.leaves.rekey(place.leaf);
+        }
         if small {
             Self::merge(branch, place.leaf);
         }
@@ -270,8 +283,8 @@ impl Tree {
         let fits = |next: &Leaf| small + next.entries.len() <= LEAF_KEYS / 4 * 3;
         if branch.leaves.get(at + 1).is_some_and(fits) {
             let next = branch.leaves.remove(at + 1);
-            let leaf = &mut branch.leaves[at];
-            leaf.entries.extend(next.entries);
+            let leaf = &mut branch.leaves.items_mut()[at];
+            leaf.entries.append(next.entries);
             leaf.tally.live += next.tally.live;
             leaf.tally.turned = leaf.tally.turned.max(next.tally.turned);
         }
@@ -285,10 +298,8 @@ impl Tree {
         let Some(found) = self.branches.get(branch) else {
             return Err(Place { branch: 0, leaf: 0, entry: 0 });
         };
-        let at = found.leaves.partition_point(|leaf| before(leaf.first_key()));
-        let leaf = at.saturating_sub(1);
-        let entries = &found.leaves[leaf].entries;
-        match entries.binary_search_by(|entry| entry.key[..].cmp(key)) {
+        let leaf = found.leaves.search(key).unwrap_or_else(|after| after.saturating_sub(1));
+        match found.leaves[leaf].entries.search(key) {
             Ok(entry) => Ok(Place { branch, leaf, entry }),
             Err(entry) => Err(Place { branch, leaf, entry }),
         }
@@ -328,25 +339,26 @@ impl Tree {
     fn insert(&mut self, mut place: Place, entry: Entry) -> Place {
         self.keys += 1;
         if self.branches.is_empty() {
-            let leaf = Leaf { entries: vec![entry], tally: Tally::default() };
-            self.branches.push(Branch::of(vec![leaf]));
+            let leaf = Leaf { entries: Sorted::new(vec![entry]), tally: Tally::default() };
+            self.branches.push(Branch::of(Sorted::new(vec![leaf])));
             return place;
         }
         let leaves = &mut self.branches[place.branch].leaves;
-        if leaves[place.leaf].entries.len() < LEAF_KEYS {
-            leaves[place.leaf].entries.insert(place.entry, entry);
-            return place;
+        if leaves[place.leaf].entries.len() == LEAF_KEYS {
+            // Keys that come in order leave full leaves behind, others half full ones.
+            let at = if place.entry == LEAF_KEYS { LEAF_KEYS } else { LEAF_KEYS / 2 };
+            let mut right = Leaf::split_from(&mut leaves.items_mut()[place.leaf], at);
+            if place.entry >= at {
+                right.entries.insert(place.entry - at, entry);
+                place = Place { leaf: place.leaf + 1, entry: place.entry - at, ..place };
+                leaves.insert(place.leaf, right);
+                return self.split_branch(place);
+            }
+            leaves.insert(place.leaf + 1, right);
         }
-        // Keys that come in order leave full leaves behind, others half full ones.
-        let at = if place.entry == LEAF_KEYS { LEAF_KEYS } else { LEAF_KEYS / 2 };
-        let mut right = Leaf::split_from(&mut leaves[place.leaf], at);
-        if place.entry >= at {
-            right.entries.insert(place.entry - at, entry);
-            leaves.insert(place.leaf + 1, right);
-            place = Place { leaf: place.leaf + 1, entry: place.entry - at, ..place };
-        } else {
-            leaves.insert(place.leaf + 1, right);
-            leaves[place.leaf].entries.insert(place.entry, entry);
+        leaves.items_mut()[place.leaf].entries.insert(place.entry, entry);
+        if place.entry == 0 {
+            leaves.rekey(place.leaf);
         }
         self.split_branch(place)
     }
@@ -426,7 +438,7 @@ mod tests {
                 assert!((1..=BRANCH_LEAVES).contains(&branch.leaves.len()));
                 let of = |leaf: &Leaf| leaf.entries.iter().filter(|entry| entry.is_live()).count();
                 assert_eq!(branch.tally.live, branch.leaves.iter().map(of).sum::<usize>());
-                for leaf in &branch.leaves {
+                for leaf in branch.leaves.iter() {
                     assert!((1..=LEAF_KEYS).contains(&leaf.entries.len()));
                     assert_eq!(leaf.tally.live, of(leaf));
                     assert!(leaf.tally.turned <= branch.tally.turned);
@@ -435,6 +447,7 @@ mod tests {
             }
             assert!(keys.windows(2).all(|pair| pair[0] < pair[1]), "{keys:?}");
             assert_eq!(keys.len(), self.keys);
+            assert!(keys.iter().all(|key| self.get(key).is_some_and(|it| *it.key == **key)));
         }
     }
 
