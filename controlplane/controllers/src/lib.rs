@@ -51,6 +51,7 @@ mod rootca;
 mod service;
 mod serviceaccount;
 mod statefulset;
+mod superseded;
 pub mod suspects;
 mod tainteviction;
 mod taints;

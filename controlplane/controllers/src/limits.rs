@@ -26,3 +26,5 @@ pub(crate) const CHEAP_PASS: Duration = Duration::from_micros(500);
 pub(crate) const REST_FACTOR: u32 = 16;
 /// The longest such rest.
 pub(crate) const REST_MAX: Duration = Duration::from_secs(1);
+/// How long a pass waits for the cache to show its controller's last write.
+pub(crate) const SUPERSEDED_MAX: Duration = Duration::from_secs(1);

@@ -15,8 +15,11 @@ const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Whether two templates make the same pods. The hash label does not count, nor does the
 /// difference between an empty list or map and none.
 pub(crate) fn equal_ignoring_hash(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
-    let (one, other) = (without_hash(one), without_hash(other));
-    one == other || pruned(&one) == pruned(&other)
+    let head = |it: &PodTemplateSpec| {
+        without_hash(&PodTemplateSpec { metadata: it.metadata.clone(), spec: None })
+    };
+    (one.spec == other.spec && head(one) == head(other))
+        || pruned(&without_hash(one)) == pruned(&without_hash(other))
 }
 
 fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {

@@ -41,8 +41,8 @@ impl Reconcile for Deployments {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(deployment) = self.cache.get(key) else { return Ok(None) };
-        let spec = deployment.spec.clone().unwrap_or_default();
-        let selector = Selector::try_from(spec.selector)
+        let selector = deployment.spec.as_ref().map(|spec| spec.selector.clone());
+        let selector = Selector::try_from(selector.unwrap_or_default())
             .map_err(|error| Error::NotYet(format!("invalid label selector: {error}")))?;
         if selector.selects_all() {
             let message =
@@ -69,12 +69,15 @@ impl Reconcile for Deployments {
         let sets: Vec<Set> =
             owned.iter().map(|set| Set::read(set, &deployment, running(set))).collect();
         let steps = plan(&deployment, &sets, now());
-        let mut latest = (*deployment).clone();
+        let mut latest = None;
         let mut again = None;
         for step in steps {
             match step {
                 RolloutStep::LookAgain(wait) => again = Some(wait),
-                step => self.carry_out(step, &mut latest).await?,
+                step => {
+                    let latest = latest.get_or_insert_with(|| (*deployment).clone());
+                    self.carry_out(step, latest).await?;
+                }
             }
         }
         Ok(again)

@@ -23,6 +23,7 @@ use parking_lot::RwLock;
 
 use self::reconcile::Budgets;
 use self::scale::Scales;
+use crate::superseded::Superseded;
 use crate::{Context, limits, worker};
 
 /// Starts the controller.
@@ -43,6 +44,7 @@ pub(crate) fn start(context: &Context) {
         }
     });
     let controller = Arc::new(Budgets {
+        superseded: Superseded::default(),
         cache: caches.of::<PodDisruptionBudget>(),
         pods: caches.of::<PodView>(),
         scales: Scales {

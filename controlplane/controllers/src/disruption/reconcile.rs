@@ -15,6 +15,8 @@ use kube::api::{Api, PostParams};
 use super::plan::{failed, needs_scale, plan};
 use super::scale::Scales;
 use super::{selector_of, selects};
+use crate::limits::SUPERSEDED_MAX;
+use crate::superseded::Superseded;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
 /// The disruption controller.
@@ -23,6 +25,7 @@ pub(crate) struct Budgets {
     pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) scales: Scales,
     pub(crate) events: Recorder,
+    pub(crate) superseded: Superseded,
 }
 
 impl Reconcile for Budgets {
@@ -30,7 +33,11 @@ impl Reconcile for Budgets {
     const NAME: &'static str = "disruption";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        let Some(budget) = self.cache.get(key) else { return Ok(None) };
+        let budget = self.cache.get(key);
+        if self.superseded.is_shown(key, budget.iter().map(|it| &it.metadata)) {
+            return Ok(Some(SUPERSEDED_MAX));
+        }
+        let Some(budget) = budget else { return Ok(None) };
         let mut pods = self.pods.in_namespace(&key.namespace);
         let selector = selector_of(&budget);
         pods.retain(|pod| selector.as_ref().is_some_and(|selector| selects(selector, pod)));
@@ -84,7 +91,11 @@ impl Budgets {
         let Key { namespace, name } = Key::of(budget);
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.scales.client.clone(), &namespace);
         let changed = PodDisruptionBudget { status: Some(status), ..budget.clone() };
-        ignore_not_found(api.replace_status(&name, &PostParams::default(), &changed).await)?;
+        let written = api.replace_status(&name, &PostParams::default(), &changed).await;
+        if let Ok(new) = &written {
+            self.superseded.note(&Key::of(budget), &budget.metadata, &new.metadata);
+        }
+        ignore_not_found(written)?;
         Ok(())
     }
 }

@@ -15,6 +15,7 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
 
 use self::plan::EndpointsWrite;
+use crate::superseded::Superseded;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, service, suspects, worker};
 
@@ -24,6 +25,7 @@ struct EndpointsController {
     pods: Arc<Cache<PodView>>,
     nodes: Arc<Cache<Node>>,
     endpoints: Arc<Cache<Endpoints>>,
+    superseded: Superseded,
 }
 
 /// Starts the controller.
@@ -40,6 +42,7 @@ pub(crate) fn start(context: &Context) {
         pods: caches.of::<PodView>(),
         nodes: caches.of::<Node>(),
         endpoints: caches.of::<Endpoints>(),
+        superseded: Superseded::default(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -51,6 +54,9 @@ impl Reconcile for EndpointsController {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let service = self.services.get(key);
         let present = self.endpoints.get(key);
+        if self.superseded.is_shown(key, present.iter().map(|it| &it.metadata)) {
+            return Ok(Some(limits::SUPERSEDED_MAX));
+        }
         let mut pods = Vec::new();
         if let Some(service) = &service {
             pods = self.pods.in_namespace(&key.namespace);
@@ -64,7 +70,8 @@ impl Reconcile for EndpointsController {
                 api.create(&PostParams::default(), &endpoints).await?;
             }
             Some(EndpointsWrite::Replace(endpoints)) => {
-                api.replace(&key.name, &PostParams::default(), &endpoints).await?;
+                let new = api.replace(&key.name, &PostParams::default(), &endpoints).await?;
+                self.superseded.note(key, &endpoints.metadata, &new.metadata);
             }
             Some(EndpointsWrite::Delete) => {
                 ignore_not_found(api.delete(&key.name, &DeleteParams::default()).await)?;

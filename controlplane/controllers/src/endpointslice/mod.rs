@@ -19,6 +19,7 @@ use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
 use self::plan::SliceWrite;
 use crate::expectations::Expectations;
+use crate::superseded::Superseded;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, service, suspects, worker};
 
@@ -29,6 +30,7 @@ struct EndpointSlices {
     nodes: Arc<Cache<Node>>,
     slices: Arc<Cache<EndpointSlice>>,
     expectations: Arc<Expectations>,
+    superseded: Superseded,
 }
 
 /// Starts the controller.
@@ -61,6 +63,7 @@ pub(crate) fn start(context: &Context) {
         nodes: caches.of::<Node>(),
         slices: caches.of::<EndpointSlice>(),
         expectations,
+        superseded: Superseded::default(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -84,18 +87,22 @@ impl Reconcile for EndpointSlices {
     const NAME: &'static str = "endpointslice";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        let is_met = self.expectations.are_met(key);
+        let present = self.slices.indexed("service", &key.to_string());
+        if self.superseded.is_shown(key, present.iter().map(|it| &it.metadata)) {
+            return Ok(Some(limits::SUPERSEDED_MAX));
+        }
         // Slices of a Service that is gone are the garbage collector's.
         let Some(service) = self.services.get(key) else {
             self.expectations.forget(key);
             return Ok(None);
         };
-        if !self.expectations.are_met(key) {
+        if !is_met {
             return Ok(None);
         }
         let mut pods = self.pods.in_namespace(&key.namespace);
         pods.retain(|pod| service::selects(&service, pod));
         suspects::discount(&service, &mut pods, &self.nodes);
-        let present = self.slices.indexed("service", &key.to_string());
         let zone_of = |node: &str| hints::zone_of(&*self.nodes.get(&Key::new("", node))?);
         let nodes = if hints::is_auto(&service) { self.nodes.all() } else { Vec::new() };
         for mut step in plan::plan(&service, &pods, &present, &hints::zone_cpu(&nodes), zone_of) {
@@ -121,7 +128,8 @@ impl EndpointSlices {
             }
             SliceWrite::Replace(slice) => {
                 let name = slice.metadata.name.as_deref().unwrap_or_default();
-                api.replace(name, &PostParams::default(), &slice).await?;
+                let new = api.replace(name, &PostParams::default(), &slice).await?;
+                self.superseded.note(key, &slice.metadata, &new.metadata);
             }
             SliceWrite::Delete { name, uid } => {
                 let same = Preconditions { uid: Some(uid), resource_version: None };

@@ -57,7 +57,9 @@ pub(crate) fn plan(
     let mut steps = Vec::new();
     for family in families.iter() {
         let groups = group(service, family, pods, &zone_of);
-        plan_family((service, family), groups, present, zones, &mut steps);
+        let mut own = Vec::new();
+        plan_family((service, family), groups, present, zones, &mut own);
+        steps.extend(recycled(own, present));
     }
     steps.extend(present.iter().filter(is_unwanted).map(|slice| delete(slice)));
     steps
@@ -87,6 +89,26 @@ fn plan_family(
         share_out((service, family), &ports, endpoints, &same, steps);
     }
     steps.extend(unused.into_iter().map(|slice| delete(slice)));
+}
+
+/// As in Kubernetes, a slice that would be deleted takes the place of one that would be created,
+/// unless it is the garbage collector's.
+fn recycled(mut steps: Vec<SliceWrite>, present: &[Arc<EndpointSlice>]) -> Vec<SliceWrite> {
+    for old in present.iter().filter(|it| it.metadata.deletion_timestamp.is_none()) {
+        let owners = &old.metadata.owner_references;
+        let created = steps.iter().position(
+            |step| matches!(step, SliceWrite::Create(new) if new.metadata.owner_references == *owners),
+        );
+        let Some(created) = created else { continue };
+        let deletion = delete(old);
+        let Some(deleted) = steps.iter().position(|step| *step == deletion) else { continue };
+        if let SliceWrite::Create(mut new) = std::mem::replace(&mut steps[created], deletion) {
+            new.metadata = ObjectMeta { labels: new.metadata.labels, ..old.metadata.clone() };
+            steps[created] = SliceWrite::Replace(new);
+            steps.remove(deleted);
+        }
+    }
+    steps
 }
 
 fn delete(slice: &EndpointSlice) -> SliceWrite {
@@ -331,6 +353,21 @@ mod tests {
         assert_eq!(sizes(&slices).iter().sum::<usize>(), 200);
         settle(&[], &mut slices);
         assert_eq!(sizes(&slices), [0]);
+    }
+
+    #[test]
+    fn the_empty_slice_is_filled_unless_it_is_of_an_earlier_service() {
+        let (pods, mut slices) = ([running(0, json!({}))], Vec::new());
+        settle(&[], &mut slices);
+        let name = slices[0].metadata.name.clone();
+        for pods in [&pods[..], &[]] {
+            assert_eq!(settle(pods, &mut slices), 1);
+            assert_eq!((sizes(&slices), &slices[0].metadata.name), (vec![pods.len()], &name));
+        }
+        let mut again = service();
+        again.metadata.uid = Some("other".to_owned());
+        let steps = plan(&again, &pods, &slices, &ZoneCpu::new(), |_| None);
+        assert!(matches!(steps[..], [SliceWrite::Create(_), SliceWrite::Delete { .. }]));
     }
 
     #[test]
