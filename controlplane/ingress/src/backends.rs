@@ -3,6 +3,7 @@
 //! Owns: from names to addresses, by what the watches have told. Pods are asked directly, not through
 //! the service's address: so each request may go to another one, and one that refuses is passed over.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -15,10 +16,11 @@ use kijabi_client::well_known::SERVICE_LABEL;
 use kijabi_client::{Cache, Key};
 use kijabi_common::rng;
 use kube::ResourceExt as _;
+use parking_lot::Mutex;
 
 use crate::annotations::{SHARE_WITH, is_shared_with};
 use crate::failure::Failure;
-use crate::limits::{HOPS_MAX, TRIES_MAX};
+use crate::limits::{HOPS_MAX, KNOWN_ADDRESSES_MAX, TRIES_MAX};
 
 const BY_SERVICE: &str = "service";
 /// What a service's port says of a server that speaks HTTP/2 without TLS, such as for gRPC.
@@ -29,17 +31,26 @@ const HTTP2: &str = "kubernetes.io/h2c";
 pub(crate) struct Backends {
     pub(crate) services: Arc<Cache<Service>>,
     pub(crate) slices: Arc<Cache<EndpointSlice>>,
+    known: Arc<Mutex<Known>>,
+}
+
+/// What has been found since the last change of a Service or a slice.
+#[derive(Debug, Default)]
+struct Known {
+    changes: u64,
+    endpoints: BTreeMap<Target, Arc<Endpoints>>,
+    addresses: usize,
 }
 
 /// A service and its port.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Target {
     pub(crate) service: Key,
     pub(crate) port: Port,
 }
 
 /// A port of a service.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Port {
     Name(String),
     Number(i32),
@@ -48,10 +59,25 @@ pub(crate) enum Port {
 /// Who answers for a target.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Endpoints {
-    /// Each `host:port`, in the order in which they are tried.
-    pub(crate) addresses: Vec<String>,
+    /// Each `host:port`.
+    addresses: Vec<Arc<str>>,
     pub(crate) speaks_http2: bool,
     pub(crate) is_external: bool,
+}
+
+impl Known {
+    fn forget(&mut self) {
+        *self = Self { changes: self.changes + 1, ..Self::default() };
+    }
+}
+
+impl Endpoints {
+    /// The addresses for one request, from any of them on.
+    pub(crate) fn to_try(&self) -> impl Iterator<Item = &Arc<str>> {
+        let first = rng::below(self.addresses.len() as u64) as usize;
+        let (last, first) = self.addresses.split_at(first);
+        first.iter().chain(last).take(TRIES_MAX)
+    }
 }
 
 impl Target {
@@ -78,11 +104,35 @@ impl fmt::Display for Port {
 impl Backends {
     /// Empty, until somebody fills the caches.
     pub(crate) fn new() -> Self {
-        Self { services: Cache::new(&[]), slices: Cache::new(&[(BY_SERVICE, service_of)]) }
+        let (services, slices) = (Cache::new(&[]), Cache::new(&[(BY_SERVICE, service_of)]));
+        let known: Arc<Mutex<Known>> = Arc::default();
+        let (one, other) = (known.clone(), known.clone());
+        services.subscribe(move |_| one.lock().forget());
+        slices.subscribe(move |_| other.lock().forget());
+        Self { services, slices, known }
     }
 
-    /// The ready endpoints of a target, from any of them on.
-    pub(crate) fn find(&self, first: &Target) -> Result<Endpoints, Failure> {
+    /// The ready endpoints of a target. They are remembered: a search takes longer with each pod.
+    pub(crate) fn find(&self, target: &Target) -> Result<Arc<Endpoints>, Failure> {
+        let changes = {
+            let known = self.known.lock();
+            if let Some(endpoints) = known.endpoints.get(target) {
+                return Ok(endpoints.clone());
+            }
+            known.changes
+        };
+        let endpoints = Arc::new(self.search(target)?);
+        let mut known = self.known.lock();
+        if known.addresses > KNOWN_ADDRESSES_MAX {
+            known.forget();
+        } else if known.changes == changes {
+            known.addresses += endpoints.addresses.len();
+            known.endpoints.insert(target.clone(), endpoints.clone());
+        }
+        Ok(endpoints)
+    }
+
+    fn search(&self, first: &Target) -> Result<Endpoints, Failure> {
         let mut target = first.clone();
         for _ in 0..=HOPS_MAX {
             let service = self.services.get(&target.service);
@@ -110,7 +160,7 @@ impl Backends {
             let name = spec.external_name.as_deref().unwrap_or_default();
             let labels: Vec<&str> = name.split('.').collect();
             let [service, namespace, "svc", ..] = labels.as_slice() else {
-                let addresses = vec![format!("{name}:{number}")];
+                let addresses = vec![format!("{name}:{number}").into()];
                 let speaks_http2 = port.is_some_and(speaks_http2);
                 return Ok(Endpoints { addresses, speaks_http2, is_external: true });
             };
@@ -151,9 +201,7 @@ impl Backends {
         if addresses.is_empty() {
             return Err(Failure::NotReady(target.service.clone()));
         }
-        let first = rng::below(addresses.len() as u64) as usize;
-        addresses.rotate_left(first);
-        let addresses = addresses.iter().take(TRIES_MAX).map(ToString::to_string).collect();
+        let addresses = addresses.iter().map(|it| it.to_string().into()).collect();
         Ok(Endpoints { addresses, speaks_http2: speaks_http2(port), is_external: false })
     }
 
@@ -229,8 +277,34 @@ mod tests {
         assert_eq!(find("a", "round", Port::Number(80)), "loop");
         assert_eq!(find("b", "alias", Port::Number(80)), "external_name");
         let mut shared = Service::clone(&backends.services.get(&Key::new("a", "web")).unwrap());
+        shared.metadata.resource_version = Some("2".to_owned());
         shared.annotations_mut().insert(SHARE_WITH.to_owned(), "b".to_owned());
         backends.services.upsert(shared);
         assert_eq!(find("b", "alias", Port::Number(80)), "172.16.0.2:8080 false");
+    }
+
+    #[test]
+    fn endpoints_are_recalled_until_a_service_or_a_slice_changes() {
+        let backends = Backends::new();
+        let service = json!({"metadata": {"namespace": "a", "name": "web"}, "spec": {"ports": [{"port": 80}]}});
+        backends.services.upsert(serde_json::from_value(service).unwrap());
+        let target = Target { service: Key::new("a", "web"), port: Port::Number(80) };
+        let recall = || backends.find(&target).ok();
+        for pods in [1, 5] {
+            let endpoints: Vec<_> =
+                (0..pods).map(|at| json!({"addresses": [format!("172.16.0.{at}")]})).collect();
+            let slice = json!({"addressType": "IPv4", "ports": [{"port": 80}], "endpoints": endpoints,
+                "metadata": {"namespace": "a", "name": "web-1", "resourceVersion": pods.to_string(),
+                    "labels": {SERVICE_LABEL: "web"}}});
+            backends.slices.upsert(serde_json::from_value(slice).unwrap());
+            let found = recall().unwrap();
+            assert!(Arc::ptr_eq(&found, &recall().unwrap()));
+            assert_eq!(found.to_try().count(), pods.min(TRIES_MAX));
+            let first: std::collections::BTreeSet<_> =
+                (0..500).map(|_| found.to_try().next()).collect();
+            assert_eq!(first.len(), pods);
+        }
+        backends.services.remove(&target.service);
+        assert_eq!(recall(), None);
     }
 }

@@ -207,7 +207,7 @@ impl Forwarder {
         let usual = Protocol { is_tls: false, is_http2: endpoints.speaks_http2 };
         let mut protocol = settings.protocol.unwrap_or(usual);
         protocol.is_tls |= settings.follows_scheme && asked.from.is_tls;
-        let client = prepare(&mut parts, asked, rule);
+        let client = prepare(&mut parts);
         if endpoints.is_external {
             if parts.headers.get_all(LOOP).iter().filter(|it| *it == NAME).count() >= HOPS_MAX {
                 return Err(Failure::Loop);
@@ -220,6 +220,8 @@ impl Forwarder {
         let (body, progress) = body::upload(body, settings.body_bytes_max);
         let call = Call {
             client: asked.from.client,
+            is_idempotent: parts.method.is_idempotent(),
+            request: &|body| outgoing(&parts, asked, settings, body),
             service: &target.service,
             endpoints: &endpoints,
             protocol,
@@ -228,7 +230,7 @@ impl Forwarder {
             read_timeout: settings.read_timeout.unwrap_or(ANSWER_MAX),
             progress: &progress,
         };
-        let mut response = self.ask(&call, Request::from_parts(parts, body), settings).await?;
+        let mut response = self.ask(&call, body, settings).await?;
         if has_body && progress.is_sent.load(Ordering::Relaxed) {
             response.extensions_mut().insert(BodyWasRead);
         }
@@ -251,8 +253,8 @@ impl Forwarder {
     }
 
     /// The head of the response, unless the request's body is at fault.
-    async fn ask(&self, call: &Call<'_>, request: Request<Body>, settings: &Settings) -> Answer {
-        let (answered, progress) = (self.upstream.ask(call, request).await, call.progress);
+    async fn ask(&self, call: &Call<'_>, body: Body, settings: &Settings) -> Answer {
+        let (answered, progress) = (self.upstream.ask(call, body).await, call.progress);
         if progress.is_too_large.load(Ordering::Relaxed) {
             return Err(Failure::TooLarge(settings.body_bytes_max.unwrap_or_default()));
         }
@@ -277,8 +279,8 @@ fn redirection(asked: &Asked<'_>, settings: &Settings) -> Option<(StatusCode, St
         })
 }
 
-/// Gives a request the headers that the backend gets. Returns the client if it asks for an upgrade.
-fn prepare(parts: &mut Parts, asked: &Asked<'_>, rule: &Rule) -> Option<OnUpgrade> {
+/// Takes out of a request what is about its connection. Returns the client if it asks for an upgrade.
+fn prepare(parts: &mut Parts) -> Option<OnUpgrade> {
     // After an upgrade to HTTP/2 the client could ask the backend for any path unchecked.
     let is_http2 = |it: &HeaderValue| {
         let offered = it.to_str().unwrap_or("h2").to_ascii_lowercase();
@@ -289,17 +291,23 @@ fn prepare(parts: &mut Parts, asked: &Asked<'_>, rule: &Rule) -> Option<OnUpgrad
     let client = parts.extensions.remove::<OnUpgrade>().filter(|_| upgrade.is_some());
     headers::strip(&mut parts.headers);
     headers::join_cookies(&mut parts.headers);
-    headers::identify(&mut parts.headers, &asked.host.given, asked.from);
     headers::upgrade(&mut parts.headers, upgrade);
-    let settings = &rule.site.settings;
+    client
+}
+
+/// What a backend gets.
+fn outgoing(parts: &Parts, asked: &Asked<'_>, settings: &Settings, body: Body) -> Request<Body> {
+    let mut request = Request::new(body);
+    (*request.method_mut(), *request.uri_mut()) = (parts.method.clone(), parts.uri.clone());
+    let headers = request.headers_mut();
+    *headers = headers::identified(&parts.headers, &asked.host.given, asked.from);
     if let Some(host) = &settings.upstream_host {
-        parts.headers.insert(header::HOST, host.clone());
+        headers.insert(header::HOST, host.clone());
     }
     if let Some(prefix) = &settings.forwarded_prefix {
-        parts.headers.insert("x-forwarded-prefix", prefix.clone());
+        headers.insert("x-forwarded-prefix", prefix.clone());
     }
-    parts.version = Version::HTTP_11;
-    client
+    request
 }
 
 /// Passes on what both sides say, until one of them ends.

@@ -1,7 +1,5 @@
 //! The headers that the controller reads, removes and adds. What a client says of itself is not believed.
 
-use std::net::IpAddr;
-
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
@@ -108,39 +106,38 @@ pub(crate) fn upgrade(headers: &mut HeaderMap, protocol: Option<HeaderValue>) {
     }
 }
 
-/// Says who asked, in the headers that other ingress controllers use.
-pub(crate) fn identify(headers: &mut HeaderMap, host: &str, from: &Origin) {
+/// A client's headers, with who asked in those that other ingress controllers use.
+pub(crate) fn identified(asked: &HeaderMap, host: &str, from: &Origin) -> HeaderMap {
     // CGI and its heirs do not tell `_` from `-`.
     let is_forged = |name: &str| {
         OF_PROXIES.contains(&name)
             || (name.contains('_') && OF_PROXIES.contains(&name.replace('_', "-").as_str()))
     };
-    let forged: Vec<_> = headers.keys().filter(|name| is_forged(name.as_str())).cloned().collect();
-    for name in forged {
-        headers.remove(name);
-    }
-    let (client, port) = (from.client.to_string(), from.port.to_string());
-    let protocol = from.scheme();
-    let forwarded = match from.client {
-        IpAddr::V4(_) => format!("for={client};host=\"{host}\";proto={protocol}"),
-        IpAddr::V6(_) => format!("for=\"[{client}]\";host=\"{host}\";proto={protocol}"),
-    };
-    for (name, value) in [
-        ("host", host),
-        ("forwarded", &forwarded),
-        ("x-forwarded-for", &client),
-        ("x-real-ip", &client),
-        ("x-forwarded-host", host),
-        ("x-forwarded-port", &port),
-        ("x-forwarded-proto", protocol),
-        ("x-forwarded-scheme", protocol),
-        ("x-scheme", protocol),
-    ] {
-        match HeaderValue::from_str(value) {
-            Ok(value) => drop(headers.insert(HeaderName::from_static(name), value)),
-            Err(_) => drop(headers.remove(name)),
+    let (client, protocol) = (from.client.to_string(), from.scheme());
+    let quoted = if from.client.is_ipv4() { ["", ""] } else { ["\"[", "]\""] };
+    let forwarded =
+        ["for=", quoted[0], &client, quoted[1], ";host=\"", host, "\";proto=", protocol];
+    let text = |text: &str| HeaderValue::from_str(text).ok();
+    let protocol = || Some(HeaderValue::from_static(protocol));
+    let added = [
+        (header::HOST, text(host)),
+        (header::FORWARDED, forwarded.concat().try_into().ok()),
+        (const { HeaderName::from_static("x-forwarded-for") }, text(&client)),
+        (const { HeaderName::from_static("x-real-ip") }, text(&client)),
+        (const { HeaderName::from_static("x-forwarded-host") }, text(host)),
+        (const { HeaderName::from_static("x-forwarded-port") }, Some(from.port.into())),
+        (const { HeaderName::from_static("x-forwarded-proto") }, protocol()),
+        (const { HeaderName::from_static("x-forwarded-scheme") }, protocol()),
+        (const { HeaderName::from_static("x-scheme") }, protocol()),
+    ];
+    let mut headers = HeaderMap::with_capacity(asked.len() + added.len());
+    headers.extend(added.into_iter().filter_map(|(name, value)| Some((name, value?))));
+    for (name, value) in asked {
+        if name != header::HOST && !is_forged(name.as_str()) {
+            headers.append(name, value.clone());
         }
     }
+    headers
 }
 
 #[cfg(test)]

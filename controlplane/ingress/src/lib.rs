@@ -315,7 +315,7 @@ impl Watched {
             config().fields("type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token");
         spawn_watch("ingress-secrets", api, usable, self.secrets.clone(), stop());
         let api = Api::all(client.clone());
-        let Backends { services, slices } = &self.backends;
+        let Backends { services, slices, .. } = &self.backends;
         let wake = self.wake.clone();
         services.subscribe(move |change| {
             if change.old.iter().chain(&change.new).any(|it| has_our_port(it)) {

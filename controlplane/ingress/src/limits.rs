@@ -25,6 +25,8 @@ pub(crate) const HTTP2_IDLE_MAX: usize = 256;
 pub(crate) const HTTP2_REQUESTS_MAX: usize = 16_384;
 /// What is held of such a pod's response while the client does not read.
 pub(crate) const HTTP2_WINDOW_BYTES: u32 = 128 * 1024;
+/// Addresses of endpoints that are remembered between requests.
+pub(crate) const KNOWN_ADDRESSES_MAX: usize = 100_000;
 /// Pods that are tried for one request.
 pub(crate) const TRIES_MAX: usize = 3;
 /// What is kept of a request's body to send it again, and of all of them together.

@@ -1,7 +1,9 @@
 //! Sends a request to a backend: connection pools, TLS, external names, and why it failed.
 
 mod dial;
+mod http1;
 mod http2;
+mod idle;
 mod replay;
 
 use std::collections::BTreeMap;
@@ -14,32 +16,27 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http::{Request, Response, Uri};
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::capture_connection;
+use http::uri::Authority;
+use http::{Request, Response};
 use hyper_util::client::legacy::connect::dns::Name;
 use kijabi_client::Key;
 use kijabi_common::tasks;
 use kijabi_net::shares::Shares;
-use kijabi_net::tls::{self, Trust};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use self::dial::{Connector, Dialer};
 use self::replay::Replay;
 use crate::backends::{Backends, Endpoints};
 use crate::body::{Body, BoxError, Progress};
 use crate::failure::Failure;
-use crate::limits::{HEADERS_MAX, HTTP2_REQUESTS_MAX, IDLE_MAX, IDLE_TIME, LOOKUPS_MAX};
+use crate::limits::{HTTP2_REQUESTS_MAX, LOOKUPS_MAX};
 
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-type Connector = HttpsConnector<dial::Dialer>;
-/// Whether a pool speaks HTTP/2, whether it keeps no connection, its connect timeout, which is a
-/// bounded number of seconds, and the seconds for which a backend may refuse to read.
-type PoolKey = (bool, bool, Duration, u64);
+/// A pool's protocol, its connect timeout, which is a bounded number of seconds, and the seconds for
+/// which a backend may refuse to read.
+type PoolKey = (Protocol, Duration, u64);
 
 /// How a backend is spoken to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +48,9 @@ pub(crate) struct Protocol {
 /// Where and how one request is sent.
 pub(crate) struct Call<'a> {
     pub(crate) client: IpAddr,
+    pub(crate) is_idempotent: bool,
+    /// Makes the request, for each attempt.
+    pub(crate) request: &'a (dyn Fn(Body) -> Request<Body> + Sync),
     pub(crate) service: &'a Key,
     pub(crate) endpoints: &'a Endpoints,
     pub(crate) protocol: Protocol,
@@ -95,48 +95,8 @@ enum Unanswered {
 
 #[derive(Debug)]
 enum Pool {
-    Http1(Box<Client<Connector, Body>>),
+    Http1(http1::Pool),
     Http2(http2::Pool),
-}
-
-impl Pool {
-    async fn send(
-        &self,
-        mut request: Request<Body>,
-        call: &Call<'_>,
-    ) -> Result<Response<Body>, Unanswered> {
-        let pool = match self {
-            Self::Http1(pool) => pool,
-            Self::Http2(pool) => return Box::pin(pool.send(request, call)).await,
-        };
-        // A timeout that could end while connecting must not count yet: nothing was sent.
-        let is_short = call.read_timeout.min(call.send_timeout) <= call.connect_timeout;
-        let connection = is_short.then(|| capture_connection(&mut request));
-        let (mut asking, mut answered) = (std::pin::pin!(pool.request(request)), None);
-        if let Some(mut connection) = connection {
-            let connecting = async {
-                tokio::select! {
-                    biased;
-                    answered = asking.as_mut() => Some(answered),
-                    _ = connection.wait_for_connection_metadata() => None,
-                }
-            };
-            answered = call.connecting(connecting).await?;
-        }
-        let answered = match answered {
-            Some(answered) => answered,
-            None => call.patiently(asking).await?,
-        };
-        match answered {
-            Ok(response) => Ok(response.map(boxed)),
-            Err(error) if error.is_connect() => Err(Unanswered::Connect(error.into())),
-            Err(error) => Err(Unanswered::Exchange(error.into())),
-        }
-    }
-}
-
-fn boxed(body: Incoming) -> Body {
-    body.map_err(BoxError::from).boxed()
 }
 
 #[derive(Debug)]
@@ -152,56 +112,45 @@ impl Upstream {
         Self { http2_requests, resolver: Resolver(backends), pools: Mutex::default() }
     }
 
-    fn pool(&self, call: &Call<'_>, is_fresh: bool) -> Arc<Pool> {
-        let (is_http2, connect_timeout) = (call.protocol.is_http2, call.connect_timeout);
+    fn pool(&self, call: &Call<'_>) -> Arc<Pool> {
+        let (protocol, connect_timeout) = (call.protocol, call.connect_timeout);
         // A connection that waits to write does not notice that its request has timed out, and would
         // hold the client's, too. So the kernel ends it a little later; rounded, to have few pools.
         let stalled = (call.send_timeout.max(connect_timeout).as_secs() + 1).next_power_of_two();
         let mut pools = self.pools.lock();
-        let key = (is_http2, is_fresh && !is_http2, connect_timeout, stalled);
-        let pool = pools.entry(key).or_insert_with(|| {
+        let pool = pools.entry((protocol, connect_timeout, stalled)).or_insert_with(|| {
             let (resolver, stalled) = (self.resolver.clone(), Duration::from_secs(stalled));
-            let tcp = dial::Dialer { resolver, connect_timeout, stalled };
-            // Backends are not authenticated, as by default in ingress-nginx.
-            let protocols = if is_http2 { tls::HTTP2 } else { tls::HTTP1 };
-            let tls = tls::client(Trust::Anyone, None, protocols).expect("it reads no certificate");
-            let connector = HttpsConnector::from((tcp, tls));
-            if is_http2 {
-                let requests = self.http2_requests.clone();
-                return Arc::new(Pool::Http2(http2::Pool::new(connector, requests)));
-            }
-            let pool = kijabi_net::http::client()
-                .http1_max_headers(HEADERS_MAX)
-                .http1_allow_spaces_after_header_name_in_responses(true)
-                .http1_allow_obsolete_multiline_headers_in_responses(true)
-                .http1_ignore_invalid_headers_in_responses(true)
-                .pool_idle_timeout(IDLE_TIME)
-                .pool_max_idle_per_host(if is_fresh { 0 } else { IDLE_MAX })
-                .build(connector);
-            Arc::new(Pool::Http1(Box::new(pool)))
+            let connector = Connector::new(Dialer { resolver, connect_timeout, stalled }, protocol);
+            Arc::new(if protocol.is_http2 {
+                Pool::Http2(http2::Pool::new(connector, self.http2_requests.clone()))
+            } else {
+                Pool::Http1(http1::Pool::new(connector))
+            })
         });
         pool.clone()
     }
 
     /// Asks one endpoint after the other. As in nginx, only an idempotent request is sent twice.
-    pub(crate) async fn ask(
-        &self,
-        call: &Call<'_>,
-        request: Request<Body>,
-    ) -> Result<Response<Body>, Failure> {
-        let (parts, body) = request.into_parts();
-        let is_idempotent = parts.method.is_idempotent();
+    pub(crate) async fn ask(&self, call: &Call<'_>, body: Body) -> Result<Response<Body>, Failure> {
+        let is_idempotent = call.is_idempotent;
         let body = Replay::new(body, is_idempotent);
         let mut failure = Failure::NotReady(call.service.clone());
-        let mut addresses = call.endpoints.addresses.iter();
+        let mut addresses = call.endpoints.to_try();
+        let pool = self.pool(call);
         // A kept connection may have been closed by a backend that is well. After that, only new
         // connections are used, and that backend is asked once more at the end.
         let (mut is_fresh, mut again) = (false, None);
         while let Some(address) = addresses.next().or_else(|| again.take()) {
             let Some(body) = body.next() else { break };
-            let mut request = Request::from_parts(parts.clone(), body);
-            *request.uri_mut() = self.uri(call, address, &parts.uri)?;
-            let error = match self.pool(call, is_fresh).send(request, call).await {
+            if call.endpoints.is_external {
+                self.check_external(call, address)?;
+            }
+            let request = (call.request)(body);
+            let answer = match &*pool {
+                Pool::Http1(pool) => pool.send(address, request, call, is_fresh).await,
+                Pool::Http2(pool) => Box::pin(pool.send(address, request, call)).await,
+            };
+            let error = match answer {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -219,18 +168,13 @@ impl Upstream {
         Err(failure)
     }
 
-    fn uri(&self, call: &Call<'_>, address: &str, asked: &Uri) -> Result<Uri, Failure> {
+    fn check_external(&self, call: &Call<'_>, address: &str) -> Result<(), Failure> {
         let refused = |why: &str| Failure::ExternalName(call.service.clone(), why.to_owned());
         // The connector does not ask the resolver about a literal address.
-        if call.endpoints.is_external
-            && address.parse().is_ok_and(|address| !self.resolver.is_outside(address))
-        {
+        if address.parse().is_ok_and(|address| !self.resolver.is_outside(address)) {
             return Err(refused(&Unresolved::Inside.to_string()));
         }
-        let path = asked.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
-        let scheme = if call.protocol.is_tls { "https" } else { "http" };
-        let uri = Uri::builder().scheme(scheme).authority(address).path_and_query(path);
-        uri.build().map_err(|_| refused("is not a host name"))
+        Authority::try_from(address).map(drop).map_err(|_| refused("is not a host name"))
     }
 }
 

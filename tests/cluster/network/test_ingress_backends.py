@@ -144,6 +144,50 @@ def test_clients_of_an_http2_backend_do_not_hold_each_other_up(cluster, servers)
     assert ask("rpc", "body")[0] == 200
 
 
+HTTP1_SERVER = """
+const sockets = new Set();
+let made = 0;
+const server = require('http').createServer({keepAliveTimeout: 0}, (request, response) => {
+  if (request.url == '/watch') return response.write('x');
+  if (request.url == '/leave') return response.end(() => sockets.forEach(it => it.destroy()));
+  if (request.url == '/last') response.setHeader('Connection', 'close');
+  if (request.url == '/chunked') response.write('in chunks, ');
+  request.resume().on('end', () => response.end(`${request.url} after ${made}`));
+}).on('connection', it => { made++; sockets.add(it); })
+  .listen(0, process.argv[1], () => console.log(`${server.address().port}`));
+"""
+
+
+def test_connections_to_a_backend_are_used_again_only_after_a_whole_exchange(cluster, servers):
+    def begin(path, method="GET", body=None):
+        connection = http.client.HTTPConnection("127.0.0.1", timeout=30)
+        connection.request(method, path, body, {"Host": "kept.example", "Connection": "close"})
+        return servers.enter_context(connection.getresponse())
+
+    def connections():
+        return lab.run("ss", "-Htn", "state", "established", "state", "close-wait", f"dport = {port}")
+
+    backend = servers.spawn("node", "-e", HTTP1_SERVER, BACKEND, stdout=subprocess.PIPE)
+    port = int(backend.stdout.readline())
+    route(cluster, "kept", port, {})
+    expect("kept", 200, "/a after")
+    for request in [("/a", "HEAD"), ("/chunked",), ("/a", "POST", "x" * 100_000), ("/a",)] * 10:
+        response = begin(*request)
+        assert response.status == 200 and (b" after " in response.read()) == ("HEAD" not in request)
+    assert int(ask("kept")[1].split()[-1]) < 10
+
+    # A POST is not sent twice, so it must not meet a connection that is busy or has ended.
+    watches = [begin("/watch") for _ in range(10)]
+    for path in ["/last", "/b", "/last", "/last", "/c"]:
+        assert begin(path, "POST", "x").read().startswith(f"{path} after".encode())
+    for watch in watches:
+        watch.close()
+    eventually(lambda: len(connections().splitlines()) < 5)
+    begin("/leave").read()
+    eventually(lambda: not connections())
+    assert ask("kept", "body")[0] == 200
+
+
 def test_timeouts(cluster, servers):
     # The kernel accepts connections for it, and nobody reads them.
     deaf = servers.enter_context(socket.create_server((BACKEND, 0))).getsockname()[1]

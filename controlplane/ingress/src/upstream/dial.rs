@@ -1,4 +1,4 @@
-//! TCP connections to backends. Those to endpoints have the highest TTL, by which the nodes'
+//! Connections to backends. Those to endpoints have the highest TTL, by which the nodes'
 //! NetworkPolicies tell the ingress from what this machine forwards.
 
 use std::net::SocketAddr;
@@ -7,12 +7,43 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http::Uri;
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::rt::TokioIo;
+use kijabi_net::tls::{self, Trust};
 use tokio::net::{TcpSocket, TcpStream};
 use tower::Service;
 
-use super::Resolver;
+use super::{Protocol, Resolver};
 use crate::body::BoxError;
+
+/// Adds TLS to a [`Dialer`], if the protocol has it.
+#[derive(Debug)]
+pub(super) struct Connector {
+    inner: HttpsConnector<Dialer>,
+    scheme: &'static str,
+}
+
+impl Connector {
+    pub(super) fn new(dialer: Dialer, protocol: Protocol) -> Self {
+        // Backends are not authenticated, as by default in ingress-nginx.
+        let protocols = if protocol.is_http2 { tls::HTTP2 } else { tls::HTTP1 };
+        let tls = tls::client(Trust::Anyone, None, protocols).expect("it reads no certificate");
+        let scheme = if protocol.is_tls { "https" } else { "http" };
+        Self { inner: HttpsConnector::from((dialer, tls)), scheme }
+    }
+
+    pub(super) fn uri(&self, address: &str) -> Result<Uri, BoxError> {
+        Ok(Uri::builder().scheme(self.scheme).authority(address).path_and_query("/").build()?)
+    }
+
+    pub(super) async fn connect(
+        &self,
+        address: &str,
+    ) -> Result<MaybeHttpsStream<TokioIo<TcpStream>>, BoxError> {
+        let connecting = self.inner.clone().call(self.uri(address)?);
+        connecting.await
+    }
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Dialer {

@@ -3,7 +3,6 @@
 //! On a shared connection, strangers would share its flow control windows and the backend's limit of
 //! streams, so a few that stall would stop all others.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -16,59 +15,50 @@ use http_body::{Body as HttpBody, SizeHint};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
-use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::{self, Shutdown};
 use kijabi_net::shares::{Shares, Slot, host};
-use parking_lot::Mutex;
-use tower::Service as _;
 
+use super::idle::{Idle, Keep, State};
 use super::{Call, Connector, Unanswered};
 use crate::body::{Body, BoxError, Polled};
-use crate::limits::{HTTP2_IDLE_MAX, HTTP2_WINDOW_BYTES, IDLE_TIME};
-
-/// Idle connections by scheme and address, each with the time of its last use.
-type Idle = Mutex<BTreeMap<String, Vec<(Instant, Connection)>>>;
+use crate::limits::{HTTP2_IDLE_MAX, HTTP2_WINDOW_BYTES};
 
 #[derive(Debug)]
 pub(super) struct Pool {
     connector: Connector,
-    idle: Arc<Idle>,
+    idle: Arc<Idle<Connection>>,
     requests: Arc<Shares<IpAddr>>,
 }
 
 impl Pool {
     pub(super) fn new(connector: Connector, requests: Arc<Shares<IpAddr>>) -> Self {
-        let idle: Arc<Idle> = Arc::default();
-        tasks::detach("ingress-idle-connections", expire(Arc::downgrade(&idle)));
-        Self { connector, idle, requests }
+        Self { connector, idle: Idle::new(HTTP2_IDLE_MAX), requests }
     }
 
-    /// Sends a request to the address in its URI.
     pub(super) async fn send(
         &self,
+        address: &Arc<str>,
         mut request: Request<Body>,
         call: &Call<'_>,
     ) -> Result<Response<Body>, Unanswered> {
         let slot = self.requests.take(host(call.client)).ok_or(Unanswered::TooMany)?;
-        let target = request.uri().clone();
-        let address = target.authority().map_or("", Authority::as_str);
-        let origin = format!("{}://{address}", target.scheme_str().unwrap_or_default());
-        move_host(&mut request);
+        let target = self.connector.uri(address).map_err(Unanswered::Connect)?;
+        move_host(&mut request, target);
         let (mut request, upload) = track_upload(request);
         loop {
-            let kept = self.idle.lock().get_mut(&origin).and_then(Vec::pop);
+            let kept = self.idle.take(address);
             let is_reused = kept.is_some();
             let mut connection = match kept {
-                Some((_, connection)) => connection,
-                None => call
-                    .connecting(self.connect(target.clone()))
-                    .await?
-                    .map_err(Unanswered::Connect)?,
+                Some(connection) => connection,
+                None => {
+                    call.connecting(self.connect(address)).await?.map_err(Unanswered::Connect)?
+                }
             };
             let mut error =
                 match call.patiently(connection.sender.try_send_request(request)).await? {
                     Ok(response) => {
-                        let (connection, idle) = (Some((origin, connection)), self.idle.clone());
+                        let (connection, idle) =
+                            (Some((address.clone(), connection)), self.idle.clone());
                         let answer =
                             |inner| Answer { inner, upload, connection, idle, _slot: slot };
                         return Ok(response.map(answer).map(Body::new));
@@ -81,9 +71,8 @@ impl Pool {
         }
     }
 
-    async fn connect(&self, target: Uri) -> Result<Connection, BoxError> {
-        let connecting = self.connector.clone().call(target);
-        let (stream, closed) = (connecting.await?, Shutdown::new());
+    async fn connect(&self, address: &str) -> Result<Connection, BoxError> {
+        let (stream, closed) = (self.connector.connect(address).await?, Shutdown::new());
         let mut builder = Builder::new(Tasks(closed.clone()));
         builder.initial_stream_window_size(HTTP2_WINDOW_BYTES);
         let (sender, running) = builder.handshake(stream).await?;
@@ -97,9 +86,10 @@ impl Pool {
 }
 
 /// In HTTP/2 the host is `:authority`, which no `Host` may contradict (RFC 9113, section 8.3.1).
-fn move_host(request: &mut Request<Body>) {
+fn move_host(request: &mut Request<Body>, target: Uri) {
     let host = request.headers_mut().remove(header::HOST);
-    let mut uri = request.uri().clone().into_parts();
+    let mut uri = target.into_parts();
+    uri.path_and_query = request.uri().path_and_query().cloned().or(uri.path_and_query);
     uri.authority = host.and_then(|it| Authority::try_from(it.as_bytes()).ok()).or(uri.authority);
     *request.uri_mut() = Uri::from_parts(uri).expect("it has the same parts as before");
 }
@@ -116,22 +106,17 @@ fn track_upload(request: Request<Body>) -> (Request<Body>, Weak<()>) {
     (request.map(|body| body.map_err(hold).boxed()), upload)
 }
 
-async fn expire(idle: Weak<Idle>) {
-    loop {
-        tokio::time::sleep(IDLE_TIME / 4).await;
-        let Some(idle) = idle.upgrade() else { return };
-        idle.lock().retain(|_, all| {
-            all.retain(|(used, _)| used.elapsed() < IDLE_TIME);
-            !all.is_empty()
-        });
-    }
-}
-
 /// Closed when dropped, even if an upload still waits for the backend to read.
 #[derive(Debug)]
 struct Connection {
     sender: SendRequest<Body>,
     closed: Shutdown,
+}
+
+impl Keep for Connection {
+    fn state(&self) -> State {
+        if self.sender.is_closed() { State::Closed } else { State::Ready }
+    }
 }
 
 impl Drop for Connection {
@@ -154,19 +139,16 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Tasks {
 struct Answer {
     inner: Incoming,
     upload: Weak<()>,
-    connection: Option<(String, Connection)>,
-    idle: Arc<Idle>,
+    connection: Option<(Arc<str>, Connection)>,
+    idle: Arc<Idle<Connection>>,
     _slot: Slot<IpAddr>,
 }
 
 impl Drop for Answer {
     fn drop(&mut self) {
         let is_complete = self.inner.is_end_stream() && self.upload.strong_count() == 0;
-        let Some((origin, connection)) = self.connection.take_if(|_| is_complete) else { return };
-        let mut idle = self.idle.lock();
-        let all = idle.entry(origin).or_default();
-        if all.len() < HTTP2_IDLE_MAX {
-            all.push((clock::now(), connection));
+        if let Some((address, connection)) = self.connection.take_if(|_| is_complete) {
+            self.idle.put(address, connection);
         }
     }
 }
