@@ -69,20 +69,7 @@ impl<'a> Applications<'a> {
     pub(super) async fn read(&self, client: &Client) -> anyhow::Result<Readers> {
         let mut readers = Readers(Vec::new());
         for path in WATCHED {
-            let request = http::Request::get(format!("{path}?watch=true&resourceVersion=0"));
-            let request = request.header("accept", PROTOBUF).body(Vec::new().into())?;
-            let response = client.send(request).await?;
-            let format = response.headers().get("content-type").and_then(|it| it.to_str().ok());
-            anyhow::ensure!(
-                response.status().is_success() && format.is_some_and(|it| it.starts_with(PROTOBUF)),
-                "a watch of {path} in protobuf is answered with {} and {format:?}",
-                response.status(),
-            );
-            let mut body = response.into_body();
-            readers.0.push(tasks::spawn("protobuf-watch", async move {
-                while body.frame().await.transpose()?.is_some() {}
-                anyhow::bail!("the server ended the watch of {path}")
-            }));
+            readers.0.push(follow(client, path).await?);
         }
         Ok(readers)
     }
@@ -145,6 +132,33 @@ impl<'a> Applications<'a> {
     }
 }
 
+/// Reads a watch. Kubernetes ends one that lags; it then begins anew, as its clients do.
+async fn follow(
+    client: &Client,
+    path: &'static str,
+) -> anyhow::Result<JoinHandle<anyhow::Result<()>>> {
+    let (mut body, client) = (open(client, path).await?, client.clone());
+    Ok(tasks::spawn("protobuf-watch", async move {
+        loop {
+            while body.frame().await.transpose()?.is_some() {}
+            tokio::time::sleep(POLL).await;
+            body = open(&client, path).await?;
+        }
+    }))
+}
+
+async fn open(client: &Client, path: &str) -> anyhow::Result<kube::client::Body> {
+    let request = http::Request::get(format!("{path}?watch=true&resourceVersion=0"));
+    let response = client.send(request.header("accept", PROTOBUF).body(Vec::new().into())?).await?;
+    let format = response.headers().get("content-type").and_then(|it| it.to_str().ok());
+    anyhow::ensure!(
+        response.status().is_success() && format.is_some_and(|it| it.starts_with(PROTOBUF)),
+        "a watch of {path} in protobuf is answered with {} and {format:?}",
+        response.status(),
+    );
+    Ok(response.into_body())
+}
+
 impl Readers {
     /// Fails if a watch broke: the server then had less to do than its peer.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
@@ -156,5 +170,33 @@ impl Readers {
 impl Drop for Readers {
     fn drop(&mut self) {
         self.0.iter().for_each(JoinHandle::abort);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_watch_that_ends_begins_anew_and_one_that_is_refused_is_an_error() {
+        let _ = kijabi_net::tls::provider().install_default();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let client = Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
+        let _serving = tasks::spawn("server", async move {
+            for status in ["200 OK", "200 OK", "403 Forbidden"] {
+                let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                let head = format!(
+                    "HTTP/1.1 {status}\r\ncontent-type: {PROTOBUF}\r\nconnection: close\r\n\r\n"
+                );
+                lines.get_mut().write_all(head.as_bytes()).await.unwrap();
+            }
+        });
+        let ended = follow(&client, WATCHED[0]).await.unwrap().await.unwrap();
+        let error = ended.unwrap_err().to_string();
+        assert!(error.contains("answered with 403"), "{error}");
     }
 }
