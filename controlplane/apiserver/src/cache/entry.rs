@@ -125,13 +125,7 @@ impl Entry {
 
     /// The object as a protobuf message of its type, without an envelope.
     pub fn message(&self, target: &'static Type) -> &[u8] {
-        self.message.get_or_init(|| self.transcoded(target).into())
-    }
-
-    /// The same without keeping it.
-    pub(crate) fn transcoded(&self, target: &'static Type) -> Vec<u8> {
-        protobuf::item_of_json(self.encoded.bytes(), target)
-            .unwrap_or_else(|| protobuf::item(&self.object(), target))
+        self.message.get_or_init(|| protobuf::item(&self.object(), target).into())
     }
 
     /// The same object at another revision.

@@ -79,7 +79,7 @@ impl EventWriter {
             let target = kind.schema_type();
             // A change is written once for all, but others will ask for what was there.
             let message = if event.is_change() {
-                Cow::Owned(event.entry.transcoded(target))
+                Cow::Owned(protobuf::item(&event.entry.object(), target))
             } else {
                 Cow::Borrowed(event.entry.message(target))
             };

@@ -13,62 +13,20 @@ const INSERTED_MAX: usize = 3;
 /// The value of a text; `None` if the text is malformed, too deep, or has a duplicate field, a number
 /// that is not a 64-bit integer, or an escaped surrogate.
 pub fn read(text: &[u8]) -> Option<Value> {
-    let mut reader = Reader::new(std::str::from_utf8(text).ok()?);
+    let text = std::str::from_utf8(text).ok()?;
+    let mut reader = Reader { text, at: 0, fields: Vec::with_capacity(64) };
     let value = reader.value(NESTING_MAX)?;
     reader.token().is_none().then_some(value)
 }
 
-pub(super) struct Reader<'a> {
+struct Reader<'a> {
     text: &'a str,
     at: usize,
     /// Those read so far of all objects that are open.
     fields: Vec<(String, Value)>,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(text: &'a str) -> Self {
-        Self { text, at: 0, fields: Vec::with_capacity(64) }
-    }
-
-    pub(super) fn peek(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.at).copied()
-    }
-
-    /// Passes this byte if it is the next.
-    pub(super) fn take(&mut self, byte: u8) -> bool {
-        let is_next = self.peek() == Some(byte);
-        self.at += usize::from(is_next);
-        is_next
-    }
-
-    /// Passes a string without escapes if one is next.
-    pub(super) fn unescaped(&mut self) -> Option<&'a str> {
-        let rest = self.text.get(self.at..)?.strip_prefix('"')?;
-        let (text, after) = rest.split_at_checked(literal_bytes(rest.as_bytes()))?;
-        after.starts_with('"').then(|| {
-            self.at += text.len() + 2;
-            text
-        })
-    }
-
-    /// Passes the object that begins here, without checking it.
-    pub(super) fn object_text(&mut self) -> Option<&'a str> {
-        let (start, mut depth) = (self.at, 0_usize);
-        loop {
-            match self.next()? {
-                b'{' => depth += 1,
-                b'}' if depth <= 1 => return self.text.get(start..self.at),
-                b'}' => depth -= 1,
-                b'"' => {
-                    while self.literal().is_some() && self.next()? == b'\\' {
-                        self.next()?;
-                    }
-                }
-                _ => {}
-            }
-        }
-    }
-
+impl Reader<'_> {
     fn next(&mut self) -> Option<u8> {
         let byte = *self.text.as_bytes().get(self.at)?;
         self.at += 1;
@@ -85,7 +43,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub(super) fn value(&mut self, depth: usize) -> Option<Value> {
+    fn value(&mut self, depth: usize) -> Option<Value> {
         let first = self.token()?;
         self.value_from(first, depth)
     }

@@ -35,21 +35,16 @@ pub(super) fn message(object: &Value, target: &'static Type) -> Vec<u8> {
             _ => put(&mut out, field.number, value, &field.element),
         }
     }
-    put_inlines(&mut out, object, target);
-    out
-}
-
-/// The messages of the types that `target` embeds.
-pub(super) fn put_inlines(out: &mut Vec<u8>, object: &Value, target: &Type) {
     for inline in target.inlines.iter().filter(|one| one.number != 0) {
         let inner = message(object, inline.target.get());
         if !inner.is_empty() {
-            put_bytes(out, inline.number, &inner);
+            put_bytes(&mut out, inline.number, &inner);
         }
     }
+    out
 }
 
-pub(super) fn put(out: &mut Vec<u8>, number: u32, value: &Value, element: &Element) {
+fn put(out: &mut Vec<u8>, number: u32, value: &Value, element: &Element) {
     match element.shape {
         Shape::String => put_bytes(out, number, value.as_str().unwrap_or_default().as_bytes()),
         Shape::Duration => {

@@ -6,7 +6,6 @@
 
 mod decode;
 mod encode;
-mod transcode;
 mod wire;
 
 use serde_json::Value;
@@ -77,12 +76,6 @@ pub fn encode_named(object: &Value) -> Option<Vec<u8>> {
 /// The message of an object without its envelope, as a list has its items.
 pub fn item(object: &Value, target: &'static Type) -> Vec<u8> {
     encode::message(object, target)
-}
-
-/// The same from the object's text, as [`super::plain::write`] has written it; only the order of the
-/// fields of a structure may differ. `None` for unusual text, such as a float, which has to be parsed.
-pub fn item_of_json(text: &[u8], target: &'static Type) -> Option<Vec<u8>> {
-    transcode::message(std::str::from_utf8(text).ok()?, target)
 }
 
 /// An envelope around a message.
