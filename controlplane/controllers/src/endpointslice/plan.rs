@@ -3,7 +3,7 @@
 //! Owns: sharing endpoints out over slices, changing as few as possible. Must not know: the API. A
 //! newcomer's trap: endpoints whose ports differ cannot share a slice.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ObjectReference, Service};
@@ -59,7 +59,7 @@ pub(crate) fn plan(
         let groups = group(service, family, pods, &zone_of);
         let mut own = Vec::new();
         plan_family((service, family), groups, present, zones, &mut own);
-        steps.extend(recycled(own, present));
+        steps.extend(recycled(own, service, present));
     }
     steps.extend(present.iter().filter(is_unwanted).map(|slice| delete(slice)));
     steps
@@ -93,21 +93,33 @@ fn plan_family(
 
 /// As in Kubernetes, a slice that would be deleted takes the place of one that would be created,
 /// unless it is the garbage collector's.
-fn recycled(mut steps: Vec<SliceWrite>, present: &[Arc<EndpointSlice>]) -> Vec<SliceWrite> {
-    for old in present.iter().filter(|it| it.metadata.deletion_timestamp.is_none()) {
-        let owners = &old.metadata.owner_references;
-        let created = steps.iter().position(
-            |step| matches!(step, SliceWrite::Create(new) if new.metadata.owner_references == *owners),
-        );
-        let Some(created) = created else { continue };
-        let deletion = delete(old);
-        let Some(deleted) = steps.iter().position(|step| *step == deletion) else { continue };
-        if let SliceWrite::Create(mut new) = std::mem::replace(&mut steps[created], deletion) {
-            new.metadata = ObjectMeta { labels: new.metadata.labels, ..old.metadata.clone() };
-            steps[created] = SliceWrite::Replace(new);
-            steps.remove(deleted);
+fn recycled(
+    mut steps: Vec<SliceWrite>,
+    service: &Service,
+    present: &[Arc<EndpointSlice>],
+) -> Vec<SliceWrite> {
+    let deleted_name = |step: &SliceWrite| match step {
+        SliceWrite::Delete { name, .. } => Some(name.clone()),
+        _ => None,
+    };
+    let deleted: BTreeSet<_> = steps.iter().filter_map(deleted_name).collect();
+    let owners = Some(vec![owner::reference_to(service)]);
+    let mut spare = present.iter().map(|slice| &slice.metadata).filter(|meta| {
+        meta.name.as_ref().is_some_and(|name| deleted.contains(name))
+            && meta.deletion_timestamp.is_none()
+            && meta.owner_references == owners
+    });
+    let mut reused = BTreeSet::new();
+    for step in &mut steps {
+        if let SliceWrite::Create(new) = step
+            && let Some(old) = spare.next()
+        {
+            new.metadata = ObjectMeta { labels: new.metadata.labels.take(), ..old.clone() };
+            *step = SliceWrite::Replace(std::mem::take(new));
+            reused.extend(old.name.clone());
         }
     }
+    steps.retain(|step| deleted_name(step).is_none_or(|name| !reused.contains(&name)));
     steps
 }
 
