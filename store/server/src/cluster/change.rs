@@ -56,7 +56,8 @@ impl Cluster {
 
     async fn carry_out(&self, change: &Change) -> Result<Changed, EtcdError> {
         let turn = self.0.turn.lock().await;
-        let mut may_hand_over = true;
+        let (config, begun) = (self.0.store.config(), clock::now());
+        let (needed, mut may_hand_over) = (self.0.store.applied_index(), true);
         let (index, added) = loop {
             let seen = Roster::look(&self.0.raft);
             if !seen.leads {
@@ -75,6 +76,17 @@ impl Cluster {
                 }
                 goal => goal?,
             };
+            // A voter that is being repaired answers, but commits nothing until it has caught up.
+            if matches!(change, Change::Remove { .. })
+                && config.strict_reconfig_check
+                && !self.can_commit(&goal, &seen, needed)
+            {
+                if begun.elapsed() > config.request_timeout() / 2 {
+                    return Err(EtcdError::Unhealthy);
+                }
+                tokio::time::sleep(RETRY).await;
+                continue;
+            }
             if may_hand_over && !goal.voters.contains(&self.0.store.member_id()) {
                 // Whoever leads next removes this member, and nobody is without a leader.
                 may_hand_over = false;
@@ -135,6 +147,13 @@ impl Cluster {
             }
         }
         Ok(goal)
+    }
+
+    /// Whether a quorum of the goal's voters has the log up to `index`.
+    fn can_commit(&self, goal: &Goal, seen: &Roster, index: u64) -> bool {
+        let has_it =
+            |id: &&u64| **id == self.0.store.member_id() || seen.matched.get(id) >= Some(&index);
+        goal.voters.iter().filter(has_it).count() > goal.voters.len() / 2
     }
 
     fn knows_of_all(&self, seen: &Roster) -> bool {

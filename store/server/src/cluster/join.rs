@@ -49,21 +49,42 @@ pub(crate) async fn establish(
 
 /// Finds out who this member is in the cluster it was added to.
 async fn join(config: &Config, remote: &Remote) -> Result<Identity, IdentityError> {
+    let urls = others(&config.initial_members(), &config.name);
+    loop {
+        let (existing, is_confirmed) = ask(&urls, remote).await?;
+        let member_id = validate(config, &existing).await?;
+        if existing.members.iter().any(|it| it.id == member_id && may_have_voted(it)) {
+            // It has forgotten its votes and what it has acknowledged.
+            Files::of(config).save_record(Record::Wiped)?;
+        } else if !is_confirmed {
+            tracing::warn!(
+                "waiting for a quorum to confirm that this member has never run: start the other members"
+            );
+            tokio::time::sleep(config.election_timeout).await;
+            continue;
+        }
+        return Ok(Identity { cluster_id: existing.cluster_id, member_id, joined: true });
+    }
+}
+
+/// A founder has its name and its vote from the beginning. A member that was added gets its vote
+/// only after it has published its name.
+fn may_have_voted(member: &pb::Member) -> bool {
+    !member.name.is_empty() || !member.client_ur_ls.is_empty()
+}
+
+/// Checks the settings against the cluster, and returns this member's id in it.
+async fn validate(config: &Config, existing: &MembersResponse) -> Result<u64, IdentityError> {
     let mut local = config.initial_members();
-    let existing = ask(&others(&local, &config.name), remote).await?;
     let known: Vec<String> = existing.members.iter().flat_map(|it| it.peer_ur_ls.clone()).collect();
     resolve::respell(&mut local, &known).await.map_err(wrong)?;
     let own = local.get(&config.name).cloned().unwrap_or_default();
-    let member_id = find(&local, &own, &existing)?;
+    let member_id = find(&local, &own, existing)?;
     let learners = existing.members.iter().filter(|member| member.is_learner).count();
     if learners > config.max_learners {
         return Err(wrong("membership: too many learner members in cluster".into()));
     }
-    // It has forgotten its votes and what it has acknowledged.
-    if existing.members.iter().any(|it| it.id == member_id && !it.client_ur_ls.is_empty()) {
-        Files::of(config).save_record(Record::Wiped)?;
-    }
-    Ok(Identity { cluster_id: existing.cluster_id, member_id, joined: true })
+    Ok(member_id)
 }
 
 /// Refuses to begin a cluster anew whose other members know this one: its data is gone, and with
@@ -103,9 +124,9 @@ pub(crate) fn others(members: &BTreeMap<String, Vec<String>>, own: &str) -> Vec<
     urls
 }
 
-/// The first answer that a quorum confirms, or else the first of all. A member that lags may still
-/// list the one that this member replaces.
-async fn ask(urls: &[String], remote: &Remote) -> Result<MembersResponse, IdentityError> {
+/// The first answer that a quorum confirms, or else the first of all, and which it is. A member that
+/// lags may still list the one that this member replaces, or not know that this one has run.
+async fn ask(urls: &[String], remote: &Remote) -> Result<(MembersResponse, bool), IdentityError> {
     let mut first = Err("could not retrieve cluster information from the given URLs");
     for url in urls.chunks(1) {
         match remote.members(url, 0, JOIN_TIMEOUT).await {
@@ -113,8 +134,8 @@ async fn ask(urls: &[String], remote: &Remote) -> Result<MembersResponse, Identi
                 first = first.or(Err("failed to get raft cluster member(s) from the given URLs"));
             }
             Ok(answer) => match remote.current_members(url, CONFIRM_TIMEOUT).await {
-                Ok(current) => return Ok(current),
-                Err(_) => first = first.or(Ok(answer)),
+                Ok(current) => return Ok((current, true)),
+                Err(_) => first = first.or(Ok((answer, false))),
             },
             Err(status) => {
                 tracing::warn!(address = %url[0], %status, "failed to get cluster response");
