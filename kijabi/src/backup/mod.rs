@@ -6,6 +6,7 @@
 //! error.
 
 pub(crate) mod cluster;
+mod offline;
 mod print;
 
 use kijabi_server::backup::{
@@ -81,7 +82,7 @@ pub(crate) fn import(args: &flags::Import) -> anyhow::Result<()> {
 pub(crate) fn export(args: flags::Export) -> anyhow::Result<()> {
     let format = args.output.write_out;
     if let Some(data_dir) = &args.data_dir {
-        let saved = kijabi_server::backup::export(data_dir, args.wal_dir.clone(), &args.file)?;
+        let saved = offline::export(data_dir, args.wal_dir.as_deref(), &args.file)?;
         return print::status(&saved.status, format);
     }
     component::run(|_| async move {

@@ -6,10 +6,12 @@
 
 pub mod bbolt;
 pub mod etcd_wal;
+pub mod fault;
 pub mod lock;
 pub mod reach;
 pub mod small;
 pub mod snapshot;
+pub mod space;
 pub mod state;
 pub mod vfs;
 pub mod wal;

@@ -32,6 +32,9 @@ pub(crate) struct Cluster {
     /// Those that a member took back, and until when they are listed. Only in memory: they refuse
     /// nothing.
     taken_back: BTreeMap<(i32, u64), u64>,
+    /// Whether a member raised an active alarm, or a client. Only in memory, because the rows are
+    /// part of the digest that members of all versions compare.
+    pub(crate) raised_by_member: BTreeMap<(i32, u64), bool>,
     pub(crate) members: Members,
     pub(crate) versions: Versions,
 }
@@ -43,6 +46,7 @@ impl Cluster {
         Ok(Self {
             alarms: alarms.into_iter().map(|record| (record.alarm, record.member_id)).collect(),
             taken_back: BTreeMap::new(),
+            raised_by_member: BTreeMap::new(),
             members: Members::open(state)?,
             versions: Versions::open(state)?,
         })
@@ -78,12 +82,14 @@ impl Cluster {
                     return Vec::new();
                 }
                 self.alarms.insert(row);
+                *self.raised_by_member.entry(row).or_insert(true) &= by_member;
                 self.taken_back.remove(&row);
                 batch.put(Table::Cluster, alarm_key(&one), one.encode_to_vec());
             }
             AlarmAction::Deactivate => {
                 let was_listed = self.taken_back.remove(&row).is_some();
                 if self.alarms.remove(&row) {
+                    self.raised_by_member.remove(&row);
                     batch.delete(Table::Cluster, alarm_key(&one));
                     if by_member {
                         self.taken_back.insert(row, now_ms.saturating_add(LISTED_MS));

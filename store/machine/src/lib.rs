@@ -29,7 +29,7 @@ pub use id::LeaseId;
 pub use machine::{Machine, Settings};
 pub use mvcc::{
     History, HistoryLimit, KeyRange, PreviousPlan, RangePlan, Row, is_record_head, read_history,
-    record_head,
+    record_head, record_of_head,
 };
 pub use outcome::{Applied, CompactStep, CompactionBegun, Outcome, RevisionEvents};
 pub use quota::quota_cost;

@@ -242,6 +242,12 @@ impl Machine {
         self.cluster.alarms(pb::AlarmType::None)
     }
 
+    /// Whether a member raised an active alarm rather than a client; `None` if it is older than
+    /// this machine.
+    pub fn is_raised_by_member(&self, alarm: &pb::AlarmMember) -> Option<bool> {
+        self.cluster.raised_by_member.get(&(alarm.alarm, alarm.member_id)).copied()
+    }
+
     /// The members, in the order of their ids.
     pub fn members(&self) -> Vec<MemberAttributes> {
         self.cluster.members.all()

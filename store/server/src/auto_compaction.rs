@@ -15,12 +15,14 @@ use kijabi_proto::etcdserverpb as pb;
 use crate::config::AutoCompaction;
 use crate::error::Error;
 use crate::logging::lines::{self, CompactionStage};
-use crate::store::Store;
+use crate::store::{Store, quota};
 
 /// Between two looks when revisions are counted.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Between two looks at the size while the store is written to.
 const QUOTA_INTERVAL: Duration = Duration::from_millis(50);
+/// The same without writes, as under an alarm after a compaction that failed.
+const QUOTA_IDLE_INTERVAL: Duration = Duration::from_secs(5);
 /// A longer period is still compacted this often.
 const PERIOD_MAX: Duration = Duration::from_secs(3600);
 /// Samples taken in one period.
@@ -135,15 +137,15 @@ pub(crate) async fn near_quota(store: &Store) {
     }
     let size = || store.machine().read().live_bytes();
     let (mut applied, mut left) = (store.watch_applied(), 0);
-    while applied.changed().await.is_ok() {
+    while !matches!(tokio::time::timeout(QUOTA_IDLE_INTERVAL, applied.changed()).await, Ok(Err(_)))
+    {
         tokio::time::sleep(QUOTA_INTERVAL).await;
         if !store.is_leader() {
             continue;
         }
         // Where current values fill most of the quota, compacting after each write would gain little.
         left = size().min(left);
-        let is_full =
-            store.machine().read().alarms().iter().any(|it| it.alarm() == pb::AlarmType::Nospace);
+        let is_full = !quota::alarms(store).is_empty();
         if is_full || size() >= (quota / 5 * 4).max(left.midpoint(quota)) {
             match shrink_to(store, quota / 2).await {
                 Ok(()) => left = size(),

@@ -1,11 +1,16 @@
 //! What is known to be wrong with this member's disk or data. Any part may report it; health and the
 //! watchdog read it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use kijabi_base::tasks::Shutdown;
+use kijabi_disk::fault::{Fault, Kind};
 use parking_lot::Mutex;
+
+/// Election timeouts for which I/O errors must last before they count as damage.
+pub(crate) const IO_ERROR_TIMEOUTS: u32 = 30;
+const DIVERGED: &str = "its digest differs from the majority's";
 
 /// What a disk does not complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -16,6 +21,18 @@ pub(crate) enum Stall {
     Apply,
     #[error("a snapshot does not complete")]
     Snapshot,
+    #[error("reads fail")]
+    Read,
+}
+
+/// What the last verification of the files showed.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Finding {
+    #[default]
+    Sound,
+    /// A read failed, and may work the next time.
+    Unconfirmed(Fault),
+    Damaged(Fault),
 }
 
 /// Cloning shares.
@@ -24,21 +41,56 @@ pub(crate) struct Condition(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    damage: OnceLock<String>,
+    suspicion: Mutex<Option<Fault>>,
+    finding: Mutex<Finding>,
+    diverged: AtomicBool,
     stall: Mutex<Option<Stall>>,
 }
 
 impl Condition {
-    /// The first report counts, and holds until the member starts again.
-    pub(crate) fn report_damage(&self, why: impl std::fmt::Display) {
-        self.0.damage.get_or_init(|| {
-            tracing::error!(%why, "found damage in this member's data");
-            why.to_string()
-        });
+    /// Asks the scrub to verify the files, if this fault may mean damage.
+    pub(crate) fn suspect(&self, fault: Fault) {
+        if fault.is_damage() {
+            *self.0.suspicion.lock() = Some(fault);
+        }
     }
 
-    pub(crate) fn damage(&self) -> Option<&str> {
-        self.0.damage.get().map(String::as_str)
+    pub(crate) fn take_suspicion(&self) -> Option<Fault> {
+        self.0.suspicion.lock().take()
+    }
+
+    pub(crate) fn report(&self, finding: Finding) {
+        match (std::mem::replace(&mut *self.0.finding.lock(), finding.clone()), finding) {
+            (Finding::Sound | Finding::Unconfirmed(_), Finding::Damaged(why)) => {
+                tracing::error!(%why, "found damage in this member's data");
+            }
+            (Finding::Damaged(_), Finding::Sound) => {
+                tracing::warn!("this member's data can be read again; it needs no repair");
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn finding(&self) -> Finding {
+        self.0.finding.lock().clone()
+    }
+
+    /// The data is readable but wrong, which no verification of the files takes back.
+    pub(crate) fn report_divergence(&self) {
+        if !self.0.diverged.swap(true, Ordering::Relaxed) {
+            tracing::error!(why = DIVERGED, "found damage in this member's data");
+        }
+    }
+
+    /// Damage that is confirmed.
+    pub(crate) fn damage(&self) -> Option<Fault> {
+        match self.finding() {
+            _ if self.0.diverged.load(Ordering::Relaxed) => {
+                Some(Fault::new(Kind::Corrupt, DIVERGED))
+            }
+            Finding::Damaged(fault) => Some(fault),
+            _ => None,
+        }
     }
 
     pub(crate) fn report_stall(&self, stall: Option<Stall>) {

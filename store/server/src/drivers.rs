@@ -1,4 +1,4 @@
-//! Work that nobody asks for: due compactions, the database's size, a log that has grown.
+//! Work that nobody asks for: due compactions, the database's size, unused memory.
 //!
 //! Owns: when it is done. Must not know: how (that is the machine's). A newcomer's trap: each member
 //! compacts by itself; only what is asked for goes through the log.
@@ -17,10 +17,9 @@ use crate::auto_compaction;
 use crate::fatal::Fatal;
 use crate::hub::Hub;
 use crate::leases;
-use crate::limits::LOG_BYTES_BEFORE_SNAPSHOT;
 use crate::logging::lines;
 use crate::metrics::Metrics;
-use crate::replication::consensus::{Applier, Raft};
+use crate::replication::consensus::Applier;
 use crate::store::Store;
 use crate::store::quota;
 
@@ -157,24 +156,6 @@ impl DatabaseSize {
     }
 }
 
-/// Asks for a snapshot when the log has grown by [`LOG_BYTES_BEFORE_SNAPSHOT`]: Raft itself only
-/// counts entries, and an entry may be a megabyte.
-pub(crate) async fn bound_log(raft: Raft, metrics: Arc<Metrics>) {
-    let mut interval = clock::every(SIZE_INTERVAL);
-    let mut asked_at = metrics.disk.wal_written();
-    loop {
-        interval.tick().await;
-        let written = metrics.disk.wal_written();
-        if written - asked_at < LOG_BYTES_BEFORE_SNAPSHOT {
-            continue;
-        }
-        asked_at = written;
-        if let Err(error) = raft.trigger().snapshot().await {
-            tracing::warn!(%error, "cannot trigger a snapshot");
-        }
-    }
-}
-
 /// How long at least what nobody uses stays in memory.
 const FORGET_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -207,6 +188,7 @@ pub(crate) fn spawn_all(
     let auto_compaction = auto_compaction::run(store.clone());
     spawn_until("auto-compaction", shutdown.clone(), auto_compaction);
     spawn_until("lease-expiry", shutdown.clone(), leases::expire(store.clone()));
+    spawn_until("quota-alarm", shutdown.clone(), quota::reconcile(store.clone()));
     let compaction = compact(applier.clone(), store.clone(), due, finished, fatal);
     spawn_until("compaction", shutdown.clone(), compaction);
 }

@@ -51,4 +51,4 @@ mod watchdog;
 
 pub use config::Config;
 pub use fatal::MemberError;
-pub use member::{Member, StartError, Vitals};
+pub use member::{Member, StartError, Troubles, Vitals};

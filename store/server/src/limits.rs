@@ -5,9 +5,10 @@ use std::time::Duration;
 
 /// Bytes of requests that wait for the batcher; more are refused with `too many requests`.
 pub(crate) const PROPOSAL_QUEUE_BYTES_MAX: usize = 256 << 20;
-/// Bytes written to the Raft log after which the state is made durable and the log cut, however
-/// few entries they are.
-pub(crate) const LOG_BYTES_BEFORE_SNAPSHOT: u64 = 256 << 20;
+/// Bytes of entries in the Raft log, however few they are and however large the quota is.
+pub(crate) const LOG_BYTES_MAX: u64 = 256 << 20;
+/// With room for fewer segments of the log than this, a disk is low on space.
+pub(crate) const LOG_FREE_SEGMENTS_MIN: u64 = 4;
 /// Bytes of a batch that are set aside for the answer to a request that reads.
 pub(crate) const ANSWER_ROOM_BYTES: usize = 1 << 10;
 /// Levels of a JSON body; Go's `encoding/json` goes as far.

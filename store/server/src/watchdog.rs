@@ -1,12 +1,10 @@
-//! Watches the disk. A leader whose disk hangs hands over, and a member with damaged files stops
-//! for a repair.
-// Differs from etcd: there a hung sync stops the heartbeats, and damage is left to the operator.
+//! Watches the disk for stalls. A leader whose disk hangs hands over.
+// Differs from etcd: there a hung sync stops the heartbeats.
 
 use kijabi_disk::wal::Wal;
 
-use crate::condition::{Condition, Stall};
-use crate::fatal::Fatal;
-use crate::replication::consensus::{Applier, Roster};
+use crate::condition::{Finding, Stall};
+use crate::replication::consensus::Applier;
 use crate::replication::transfer;
 use crate::store::Store;
 
@@ -35,18 +33,8 @@ impl Pending {
     }
 }
 
-/// Reports the damage that reads of the log and the state have met.
-pub(crate) fn collect_damage(condition: &Condition, wal: &Wal, applier: &Applier) {
-    if let Some(error) = wal.damage() {
-        condition.report_damage(error);
-    }
-    if let Some(error) = applier.state().damage() {
-        condition.report_damage(error);
-    }
-}
-
 /// Runs until the member stops.
-pub(crate) async fn run(store: Store, wal: Wal, applier: Applier, fatal: Fatal) {
+pub(crate) async fn run(store: Store, wal: Wal, applier: Applier) {
     let (mut log, mut apply, mut snapshot) = <(Pending, Pending, Pending)>::default();
     let (condition, mut pause) = (store.condition(), 0_u32);
     loop {
@@ -60,19 +48,14 @@ pub(crate) async fn run(store: Store, wal: Wal, applier: Applier, fatal: Fatal) 
             (Stall::Snapshot, snapshot.exceeds(applier.checkpoint_under_way(), SNAPSHOT_TIMEOUTS)),
         ];
         let stall = stalls.into_iter().find_map(|(stall, is_so)| is_so.then_some(stall));
-        condition.report_stall(stall);
-        collect_damage(condition, &wal, &applier);
+        // Failing reads make it unhealthy, but a leader can still replicate.
+        let reads_fail = matches!(condition.finding(), Finding::Unconfirmed(_));
+        condition.report_stall(stall.or(reads_fail.then_some(Stall::Read)));
         store.metrics().condition.show(condition);
         pause = pause.saturating_sub(1);
         if let Some(stall) = stall.filter(|_| leads && pause == 0) {
             pause = HANDOVER_TIMEOUTS * LOOKS;
             transfer::resign(store.node(), &stall.to_string()).await;
-        }
-        // The only voter has nobody to repair from, and goes on with what it can still read.
-        if let Some(why) = condition.damage()
-            && Roster::look(store.route().raft()).voters.iter().any(|id| *id != store.member_id())
-        {
-            return fatal.stop(why);
         }
     }
 }

@@ -1,15 +1,17 @@
 //! Simulated processes as the members of a fault schedule.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
 
 use kijabi_faults::oracle::Conditions;
-use kijabi_faults::schedule::{Schedule, Step};
+use kijabi_faults::schedule::{File, Harm, Step};
 use kijabi_faults::{Members, damage};
 use kijabi_server::config::{Config, Parsed, parse};
 
 use crate::kernel::threads::Key;
 use crate::kernel::{names, outside, with};
 use crate::process::Process;
+use crate::scenario::{Scenario, StorageFault};
 use crate::{bounds, log};
 
 const CLIENT_PORT: u16 = 2379;
@@ -19,6 +21,9 @@ const PEER_PORT: u16 = 2380;
 pub struct Cluster {
     slots: Vec<Slot>,
     snapshot_count: Option<u64>,
+    flags: Vec<String>,
+    /// Of the steps that are still to come.
+    storage_faults: VecDeque<Option<StorageFault>>,
     workers: usize,
     crashes: Vec<String>,
 }
@@ -36,11 +41,42 @@ fn data(member: usize) -> PathBuf {
     with(|kernel| kernel.machines[member].disk.storage.root.join("data"))
 }
 
+fn damage_file(member: usize, file: File, harm: Harm, number: u32) -> Result<String, String> {
+    log::expect_damage(member);
+    let files = data(member).join("member");
+    let done = outside(|| damage(&files, file, harm, number as usize));
+    let synced = with(|kernel| kernel.machines[member].disk.storage.sync_all());
+    let done = synced.and(done).map_err(|error| error.to_string())?;
+    tracing::info!("{done}");
+    Ok(done)
+}
+
+fn strike(fault: StorageFault, conditions: &Conditions) -> Result<String, String> {
+    tracing::info!("{fault:?}");
+    match fault {
+        StorageFault::ReadErrors(role, ms) => {
+            with(|kernel| kernel.fail_reads(conditions.member(role), ms))
+        }
+        StorageFault::BadSector(role, number) => {
+            log::expect_damage(conditions.member(role));
+            with(|kernel| {
+                kernel.machines[conditions.member(role)].disk.spoil_file(number as usize)
+            });
+        }
+        StorageFault::Rot(role, file, number) => {
+            return damage_file(conditions.member(role), file, Harm::Flip, number);
+        }
+    }
+    Ok(format!("{fault:?}"))
+}
+
 impl Cluster {
-    pub fn start(schedule: &Schedule, workers: usize) -> Self {
+    pub fn start(schedule: &Scenario, workers: usize) -> Self {
         let (slots, snapshot_count) =
             (vec![Slot::default(); schedule.members], schedule.snapshot_count);
-        let mut cluster = Self { slots, snapshot_count, workers, crashes: Vec::new() };
+        let (flags, storage_faults) = (schedule.flags.clone(), schedule.lower().1);
+        let mut cluster =
+            Self { slots, snapshot_count, flags, storage_faults, workers, crashes: Vec::new() };
         (0..schedule.members).for_each(|member| cluster.launch(member));
         cluster
     }
@@ -62,6 +98,7 @@ impl Cluster {
             flags.push(format!("--snapshot-count={count}"));
             flags.push(format!("--snapshot-catchup-entries={}", count / 5));
         }
+        flags.extend(self.flags.clone());
         let Ok(Parsed::Run(config)) = parse(flags, []) else { panic!("the flags are refused") };
         Config { wal_file_bytes: bounds::SEGMENT_BYTES, ..*config }
     }
@@ -158,6 +195,9 @@ impl Members for Cluster {
 
     fn prepare(&mut self, step: &Step, before: &Conditions) -> Result<Option<String>, String> {
         tracing::info!(role_0 = before.first, "{step:?}");
+        if let Some(fault) = self.storage_faults.pop_front().flatten() {
+            return strike(fault, before).map(Some);
+        }
         match *step {
             Step::CutPower(role) => with(|kernel| kernel.cut_power(before.member(role))),
             Step::HangInSync(role, syncs) if self.runs(before.member(role)) => {
@@ -166,13 +206,7 @@ impl Members for Cluster {
             Step::Damage(role, file, harm, number) => {
                 let member = before.member(role);
                 self.kill(member);
-                log::expect_damage(member);
-                let files = data(member).join("member");
-                let done = outside(|| damage(&files, file, harm, number as usize));
-                let synced = with(|kernel| kernel.machines[member].disk.storage.sync_all());
-                let done = synced.and(done).map_err(|error| error.to_string())?;
-                tracing::info!("{done}");
-                return Ok(Some(done));
+                return damage_file(member, file, harm, number).map(Some);
             }
             Step::Settle => {
                 (0..self.size()).for_each(|it| bounds::check_disk(it, self.snapshot_count))

@@ -9,6 +9,7 @@ mod intercept;
 mod kernel;
 mod log;
 mod process;
+mod scenario;
 mod seed;
 mod verdict;
 
@@ -20,8 +21,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use clap::Parser;
-use kijabi_faults::schedule::Schedule;
 use tracing_subscriber::filter::Targets;
+
+use crate::scenario::Scenario;
 
 /// Real seconds for each simulated one, after which a seed is taken to hang.
 const SLOWDOWN_MAX: u64 = 10;
@@ -65,12 +67,12 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 impl Arguments {
-    fn schedule(&self, seed: u64) -> Result<Schedule, String> {
+    fn schedule(&self, seed: u64) -> Result<Scenario, String> {
         let Some(path) = &self.schedule else {
-            return Ok(seed::schedule(seed, Duration::from_secs(self.seconds)));
+            return Ok(Scenario::draw(seed, Duration::from_secs(self.seconds)));
         };
         let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-        text.and_then(|text| Schedule::parse(&text))
+        text.and_then(|text| Scenario::parse(&text))
             .map_err(|why| format!("{}: {why}", path.display()))
     }
 

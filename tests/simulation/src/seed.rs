@@ -4,7 +4,7 @@ use std::hash::Hasher as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_faults::schedule::{Schedule, Step};
+use kijabi_faults::schedule::Step;
 use kijabi_faults::{Load, Outcome};
 use rand::Rng as _;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
@@ -13,15 +13,11 @@ use tracing_subscriber::filter::Targets;
 
 use crate::cluster::Cluster;
 use crate::kernel::{self, SECOND, with};
+use crate::scenario::{Action, Scenario};
 use crate::{intercept, log, verdict};
 
-/// The schedule that a seed draws.
-pub fn schedule(seed: u64, span: Duration) -> Schedule {
-    Schedule::mixed(seed, [3, 5, 3, 1, 3, 3][seed as usize % 6], span)
-}
-
 /// Runs in the current directory, prints the verdict and exits.
-pub fn run(seed: u64, mut schedule: Schedule, shown: Option<Targets>) -> ! {
+pub fn run(seed: u64, mut schedule: Scenario, shown: Option<Targets>) -> ! {
     // Threads are switched fastest on one core, and a member counts the cores that it has.
     let mut core = CpuSet::new();
     core.set(sched_getcpu());
@@ -30,7 +26,7 @@ pub fn run(seed: u64, mut schedule: Schedule, shown: Option<Targets>) -> ! {
     log::init(shown);
     verdict::fail_on_panic();
     kernel::boot(seed, schedule.members);
-    schedule.steps.insert(0, Step::Settle);
+    schedule.steps.insert(0, Action::Step(Step::Settle));
     // A new thread, because this one has drawn real randomness for its hash tables.
     let outcome = std::thread::spawn(move || simulate(seed, &schedule)).join();
     let Outcome { report, leases, .. } = outcome.expect("a panic ends the process");
@@ -62,7 +58,7 @@ fn disable_fair_unlocking() {
     std::thread::scope(|scope| (0..THREADS).for_each(|_| _ = scope.spawn(park)));
 }
 
-fn simulate(seed: u64, schedule: &Schedule) -> Outcome {
+fn simulate(seed: u64, schedule: &Scenario) -> Outcome {
     disable_fair_unlocking();
     // The members share RocksDB's thread pools, which one hung disk must not use up.
     let mut pools = rocksdb::Env::new().expect("the default environment");
@@ -80,5 +76,5 @@ fn simulate(seed: u64, schedule: &Schedule) -> Outcome {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let cluster = Arc::new(RwLock::new(Cluster::start(schedule, workers)));
-    runtime.expect("a runtime").block_on(kijabi_faults::run(cluster, load, schedule))
+    runtime.expect("a runtime").block_on(kijabi_faults::run(cluster, load, &schedule.lower().0))
 }

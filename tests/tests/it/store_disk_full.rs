@@ -1,5 +1,5 @@
 //! A disk that is full under the Raft log: nothing is acknowledged that is not durable, the member
-//! stops with one clear line, and goes on when there is room.
+//! stops with one clear line, and makes room at its next start.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,11 +20,6 @@ impl Tmpfs {
         let options = format!("size={size},mode=700");
         succeed(Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(at));
         Self(at.to_owned())
-    }
-
-    fn grow(&self, size: &str) {
-        let options = format!("remount,size={size}");
-        succeed(Command::new("mount").args(["-o", &options]).arg(&self.0));
     }
 }
 
@@ -63,7 +58,7 @@ fn endpoint(program: &Program) -> String {
 async fn a_full_disk_stops_the_member_and_loses_nothing_acknowledged() {
     let folder = tempfile::tempdir().expect("make a folder");
     // Room for one file of the log, not for two.
-    let disk = Tmpfs::mount(&folder.path().join("disk"), "96m");
+    let _disk = Tmpfs::mount(&folder.path().join("disk"), "96m");
     let mut program = start(folder.path(), "first");
     let mut client = Client::connect([endpoint(&program)], None).await.expect("connect");
     let value = "x".repeat(1_000_000);
@@ -82,22 +77,15 @@ async fn a_full_disk_stops_the_member_and_loses_nothing_acknowledged() {
     let output = program.output();
     assert!(output.contains("No space left on device"), "{output}");
 
-    // Without room it does not start, and says so in one line.
-    let mut program = start(folder.path(), "second");
-    let refused = program.wait(LIMIT);
-    let output = program.output();
-    if refused.is_some() {
-        assert_eq!(refused, Some(1), "{output}");
-        assert!(output.contains("No space left on device"), "{output}");
-    }
-
-    disk.grow("512m");
-    let program = start(folder.path(), "third");
+    let program = start(folder.path(), "second");
     let mut client = Client::connect([endpoint(&program)], None).await.expect("connect");
     for (key, revision) in &acknowledged {
         let found = client.get(key.clone(), None).await.expect("read");
         assert_eq!(found.kvs().len(), 1, "{key} is gone");
         assert_eq!(found.kvs()[0].mod_revision(), *revision, "{key}");
     }
-    client.put("after", "x", None).await.expect("write again");
+    // More than was free.
+    for _ in 0..45 {
+        client.put("after", value.clone(), None).await.expect("write again");
+    }
 }

@@ -4,16 +4,17 @@
 //! newcomer's trap: a received snapshot becomes the state by one atomic replacement of a pointer;
 //! whatever a crash leaves half done is removed at the next start.
 
+mod open;
 mod stream;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use kijabi_machine::state::{StateError, Table};
+use kijabi_machine::state::StateError;
 
 pub use stream::{StreamError, receive, send, verify};
 
+use crate::fault::Fault;
 use crate::small;
 use crate::state::State;
 use crate::vfs::{RealVfs, Vfs};
@@ -38,43 +39,6 @@ const MEMORY: &str = "/dev/shm";
 // === impl StateHome ===
 
 impl StateHome {
-    /// Opens the current state in `dir`, or begins an empty one, and removes leftovers.
-    pub fn open(dir: &Path) -> Result<(Self, State), StateError> {
-        let failed = |error: io::Error| StateError(format!("{}: {error}", dir.display()));
-        RealVfs.create_dir(dir).map_err(failed)?;
-        let current = current(dir).map_err(failed)?;
-        // First: the others are no leftovers unless this one is good.
-        let state = State::open(&dir.join(&current));
-        let state = state.map_err(|error| failed(io::Error::other(error.0)))?;
-        remove_leftovers(&RealVfs, dir, &current).map_err(failed)?;
-        Ok((Self { dir: dir.to_owned() }, state))
-    }
-
-    /// Reads one row of the current state in `dir`, and changes no file. Also gives the file that
-    /// lists the state's tables: RocksDB takes some damage in it for its end, and
-    /// [`StateHome::open`] would then remove the tables that are listed later.
-    pub fn peek(
-        dir: &Path,
-        table: Table,
-        key: &[u8],
-    ) -> Result<(PathBuf, Option<Bytes>), StateError> {
-        if !dir.exists() {
-            return Ok((dir.to_owned(), None));
-        }
-        let failed = |error: io::Error| StateError(format!("{}: {error}", dir.display()));
-        let state = dir.join(current(dir).map_err(failed)?);
-        if !has_tables(&state).map_err(failed)? {
-            return Ok((state, None));
-        }
-        let name = std::fs::read_to_string(state.join(CURRENT)).unwrap_or_default();
-        let manifest = Some(state.join(name.trim_end())).filter(|path| path.is_file());
-        let manifest = manifest.unwrap_or_else(|| state.join(CURRENT));
-        match State::peek(&state, table, key) {
-            Ok(row) => Ok((manifest, row)),
-            Err(error) => Err(StateError(format!("{}: {}", manifest.display(), error.0))),
-        }
-    }
-
     /// Removes the files of a state, once it is closed, after another one was adopted.
     pub fn retire(state: &State) {
         state.obsolete.get_or_init(|| Checkpoint { path: state.path().to_owned() });
@@ -180,6 +144,11 @@ impl Checkpoint {
 
     /// Opens it for reading, which several may do at once.
     pub fn read(&self) -> Result<State, StateError> {
+        Ok(self.load()?)
+    }
+
+    /// [`Checkpoint::read`] with a classified fault.
+    pub fn load(&self) -> Result<State, Fault> {
         State::open_read_only(&self.path)
     }
 }
@@ -190,20 +159,6 @@ impl Drop for Checkpoint {
             tracing::warn!(%error, "cannot remove a checkpoint; the next start will");
         }
     }
-}
-
-/// The name of the current state.
-fn current(dir: &Path) -> io::Result<String> {
-    let current = match small::load(&dir.join(CURRENT))? {
-        Some(name) => String::from_utf8_lossy(&name).into_owned(),
-        None => FIRST.to_owned(),
-    };
-    if !current.starts_with("state-") || current.contains('/') {
-        let what = format!("{CURRENT} names {current:?}, which is not a state directory");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
-    }
-    check_whole(dir, &current)?;
-    Ok(current)
 }
 
 /// An empty state with its tables in `to` and all other files in memory. On a disk, RocksDB would sync
@@ -237,31 +192,6 @@ fn link_files(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn has_tables(state: &Path) -> io::Result<bool> {
-    let is_table = |name: &String| Path::new(name).extension().is_some_and(|it| it == "sst");
-    Ok(state.exists() && RealVfs.list(state)?.iter().any(is_table))
-}
-
-/// An error if an empty state would begin in place of one that has lost a file, and delete the rest.
-fn check_whole(dir: &Path, current: &str) -> io::Result<()> {
-    let missing = |path: PathBuf| {
-        Err(io::Error::new(io::ErrorKind::NotFound, format!("{} is missing", path.display())))
-    };
-    let (state, pointer) = (dir.join(current), dir.join(CURRENT));
-    if !state.exists() {
-        if pointer.exists() {
-            return missing(state);
-        }
-        let has_other = RealVfs.list(dir)?.iter().any(|name| name.starts_with("state-"));
-        return if has_other { missing(pointer) } else { Ok(()) };
-    }
-    // RocksDB's own pointer has the same name.
-    if !state.join(CURRENT).exists() && has_tables(&state)? {
-        return missing(state.join(CURRENT));
-    }
-    Ok(())
-}
-
 /// Removes every state and checkpoint but the current one.
 fn remove_leftovers(vfs: &dyn Vfs, dir: &Path, current: &str) -> io::Result<()> {
     // The process that wrote the pointer may have been killed before it was durable. If the old
@@ -288,7 +218,8 @@ fn remove(path: &Path) -> Result<(), StateError> {
 mod tests {
     use std::ops::ControlFlow;
 
-    use kijabi_machine::state::{StateBatch, StateView as _};
+    use bytes::Bytes;
+    use kijabi_machine::state::{StateBatch, StateView as _, Table};
 
     use super::*;
 

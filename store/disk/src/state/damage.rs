@@ -1,16 +1,17 @@
 //! Telling damaged files from other failures, such as a full disk or missing rights.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::Bytes;
 use kijabi_machine::state::{StateError, Table};
 use rocksdb::{DB, DEFAULT_COLUMN_FAMILY_NAME};
 
+use super::State;
 use super::options::database_options;
-use super::{State, failed};
+use crate::fault::{Fault, Kind};
 
-/// Whether the state's files are damaged, cut short or missing. RocksDB's C interface has nothing
-/// but the text to tell by.
+/// Guesses from an error's text whether the state's files are damaged. [`Fault`] is exact.
 pub fn is_damage(error: &StateError) -> bool {
     const SIGNS: [&str; 5] = [
         "Corruption:",
@@ -24,32 +25,52 @@ pub fn is_damage(error: &StateError) -> bool {
         || (text.contains("pread") && text.contains("Input/output error"))
 }
 
-pub(super) fn check_logs(state: &Path) -> Result<(), StateError> {
-    kijabi_rocksdb_log::find_damage(state)
-        .map_or(Ok(()), |file| Err(StateError(format!("{} is corrupt", file.display()))))
+pub(super) fn check_logs(state: &Path) -> Result<(), Fault> {
+    kijabi_rocksdb_log::find_damage(state).map_or(Ok(()), |file| {
+        Err(Fault::new(Kind::Corrupt, format!("{} is corrupt", file.display())))
+    })
 }
 
 impl State {
     /// The first sign of damage that a read or a write has met.
     pub fn damage(&self) -> Option<&StateError> {
-        self.damage.get()
+        self.faults.first.get()
+    }
+
+    /// The last sign of damage since this was last called.
+    pub fn take_fault(&self) -> Option<Fault> {
+        self.faults.unexamined.lock().take()
+    }
+
+    /// The fault behind an error of some work on this state.
+    pub fn fault_behind(&self, error: StateError) -> Fault {
+        self.take_fault().unwrap_or_else(|| Fault::new(Kind::Other, error.0))
+    }
+
+    /// Reads every row, and tells `progress` its size. Cached blocks are not read again.
+    pub fn verify(&self, progress: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<(), Fault> {
+        self.scan_all(&mut |_, key, value| progress(key.len() + value.len()))
+            .map_err(|error| self.fault_behind(error))
     }
 
     pub(super) fn failed(&self, error: rocksdb::Error) -> StateError {
-        let error = failed(error);
-        if is_damage(&error) {
-            let _ = self.damage.set(error.clone());
-        }
+        self.record(Fault::of_rocksdb(error))
+    }
+
+    /// Notes a fault of its files, which its checkpoints share.
+    pub fn record(&self, fault: Fault) -> StateError {
+        let error = fault.clone().into();
+        self.faults.record(&error, fault);
         error
     }
 
     /// Reads one row of the state in `path`, and changes no file.
-    pub(crate) fn peek(path: &Path, table: Table, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+    pub(crate) fn peek(path: &Path, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         check_logs(path)?;
         let families = [DEFAULT_COLUMN_FAMILY_NAME, table.name()];
         let db = DB::open_cf_for_read_only(&database_options(), path, families, false);
-        let db = db.map_err(failed)?;
+        let db = db.map_err(Fault::of_rocksdb)?;
         let family = db.cf_handle(table.name()).expect("it was opened with the database");
-        Ok(db.get_cf(family, key).map_err(failed)?.map(Bytes::from))
+        Ok(db.get_cf(family, key).map_err(Fault::of_rocksdb)?.map(Bytes::from))
     }
 }

@@ -13,6 +13,7 @@ use kijabi_machine::{is_record_head, record_head};
 use rocksdb::{ColumnFamily, DBRawIterator, ReadOptions, Snapshot, WriteBatch};
 
 use super::State;
+use crate::fault::{Fault, Kind};
 
 /// The column family's name.
 pub(super) const LARGE: &str = "large";
@@ -180,7 +181,10 @@ fn record_at<'a>(
     records.status().map_err(|error| state.failed(error))?;
     match records.item() {
         Some((found, record)) if found == key => Ok(record),
-        _ => Err(StateError(format!("the record of the row {key:?} is missing"))),
+        _ => {
+            let what = format!("the record of the row {key:?} is missing");
+            Err(state.record(Fault::new(Kind::Corrupt, what)))
+        }
     }
 }
 

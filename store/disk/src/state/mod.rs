@@ -27,6 +27,8 @@ use rocksdb::{
     WriteOptions,
 };
 
+use crate::fault::{Fault, Recorder};
+
 /// The state of one member. Readers and the one writer share it.
 pub struct State {
     db: DB,
@@ -34,7 +36,7 @@ pub struct State {
     cache: Cache,
     /// Whether there are, or may be, large records apart from their heads.
     has_large: AtomicBool,
-    damage: OnceLock<StateError>,
+    faults: Recorder<StateError>,
     /// Removes the files of a state that another has replaced. After `db`, too.
     pub(crate) obsolete: OnceLock<crate::snapshot::Checkpoint>,
     /// Those who wait in [`State::close`]. After `db`, so that it is dropped after it.
@@ -77,30 +79,30 @@ impl std::fmt::Debug for StateView<'_> {
 impl State {
     /// Opens the state in `path`, or begins an empty one.
     pub fn open(path: &Path) -> Result<Self, StateError> {
+        Ok(Self::open_writable(path)?)
+    }
+
+    pub(crate) fn open_writable(path: &Path) -> Result<Self, Fault> {
         Self::open_as(path, &database_options(), false)
     }
 
     /// Opens a state that nobody writes to, without its lock: there may be many readers.
-    pub(crate) fn open_read_only(path: &Path) -> Result<Self, StateError> {
+    pub(crate) fn open_read_only(path: &Path) -> Result<Self, Fault> {
         Self::open_as(path, &database_options(), true)
     }
 
     /// Begins a state in `path` that has its tables in another directory. Its families reach the disk
     /// one by one, so it is whole only after [`State::flush_in_parallel`].
-    pub(crate) fn create_apart(path: &Path, tables: &Path) -> Result<Self, StateError> {
+    pub(crate) fn create_apart(path: &Path, tables: &Path) -> Result<Self, Fault> {
         let mut options = database_options();
-        options.set_db_paths(&[rocksdb::DBPath::new(tables, u64::MAX).map_err(failed)?]);
+        options.set_db_paths(&[rocksdb::DBPath::new(tables, u64::MAX).map_err(Fault::of_rocksdb)?]);
         options.set_atomic_flush(false);
         #[expect(deprecated, reason = "its successor would add three compactions for each flush")]
         options.set_max_background_flushes(FAMILIES.len() as i32);
         Self::open_as(path, &options, false)
     }
 
-    fn open_as(
-        path: &Path,
-        options: &rocksdb::Options,
-        read_only: bool,
-    ) -> Result<Self, StateError> {
+    fn open_as(path: &Path, options: &rocksdb::Options, read_only: bool) -> Result<Self, Fault> {
         damage::check_logs(path)?;
         let cache = Cache::new_lru_cache(limits::STATE_BLOCK_CACHE_BYTES);
         let families = FAMILIES
@@ -111,12 +113,12 @@ impl State {
         } else {
             DB::open_cf_descriptors(options, path, families)
         };
-        let db = db.map_err(failed)?;
+        let db = db.map_err(Fault::of_rocksdb)?;
         let has_large = AtomicBool::new(false);
         let closers = parking_lot::Mutex::default();
-        let (damage, obsolete) = Default::default();
+        let (faults, obsolete) = Default::default();
         let mut state =
-            Self { db, path: path.to_owned(), cache, has_large, damage, obsolete, closers };
+            Self { db, path: path.to_owned(), cache, has_large, faults, obsolete, closers };
         state.has_large = state.has_any(large::LARGE)?.into();
         Ok(state)
     }
@@ -254,10 +256,10 @@ impl State {
         self.db.cf_handle(name).expect("all families are opened with the database")
     }
 
-    fn has_any(&self, name: &str) -> Result<bool, StateError> {
+    fn has_any(&self, name: &str) -> Result<bool, Fault> {
         let mut pairs = self.db.raw_iterator_cf(self.named(name));
         pairs.seek_to_first();
-        pairs.status().map_err(|error| self.failed(error))?;
+        pairs.status().map_err(Fault::of_rocksdb)?;
         Ok(pairs.valid())
     }
 
@@ -326,10 +328,6 @@ const FAMILIES: [&str; 5] = [
     Table::Lease.name(),
     Table::Cluster.name(),
 ];
-
-fn failed(error: rocksdb::Error) -> StateError {
-    StateError(error.into_string())
-}
 
 // === impl StateReader ===
 

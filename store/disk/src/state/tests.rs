@@ -138,7 +138,7 @@ fn a_state_opens_or_is_called_damaged_whichever_bit_of_its_manifest_flips() {
         flipped[at] ^= bit;
         std::fs::write(&path, flipped).unwrap();
         if let Err(error) = State::open_read_only(folder.path()) {
-            assert!(is_damage(&error), "byte {at}: {error}");
+            assert!(error.is_damage() && is_damage(&error.clone().into()), "byte {at}: {error}");
             damaged += 1;
         }
     }

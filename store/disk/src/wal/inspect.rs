@@ -43,7 +43,8 @@ impl Inspection {
     /// An error if the log ends before the sync that the file `mark` names; `false` if that file
     /// says nothing.
     pub fn check_end(&self, mark: &Path) -> Result<bool, WalError> {
-        let Some(synced) = Mark::read(&*self.vfs, mark) else { return Ok(false) };
+        let synced = Mark::read(&*self.vfs, mark).map_err(|error| WalError::io(mark, error))?;
+        let Some(synced) = synced else { return Ok(false) };
         let end = self.replayed.end();
         if end >= synced {
             return Ok(true);

@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use crate::fault::{Fault, Kind};
 use crate::vfs::{Vfs, VfsFile};
 
 const BYTES: usize = 20;
@@ -21,9 +22,16 @@ pub(super) struct Position {
 pub(super) struct Mark(Box<dyn VfsFile>);
 
 impl Mark {
-    pub(super) fn read(vfs: &dyn Vfs, path: &Path) -> Option<Position> {
+    /// An I/O error is no missing mark: the file may show that the log has lost its end.
+    pub(super) fn read(vfs: &dyn Vfs, path: &Path) -> io::Result<Option<Position>> {
         let mut bytes = [0; BYTES];
-        vfs.open(path, false).ok()?.read_at(0, &mut bytes).ok()?;
+        match vfs.open(path, false).and_then(|file| file.read_at(0, &mut bytes)) {
+            Err(error) if Fault::of_io(&error).kind() == Kind::Io => Err(error),
+            read => Ok(read.ok().and_then(|()| Self::decode(bytes))),
+        }
+    }
+
+    fn decode(bytes: [u8; BYTES]) -> Option<Position> {
         let number = |at: usize| bytes[at..].first_chunk().copied().map(u64::from_le_bytes);
         let position = Position { sequence: number(0)?, offset: number(8)? };
         (bytes == encode(position)).then_some(position)

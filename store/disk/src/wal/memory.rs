@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kijabi_base::limits::LOG_CACHE_APPLIED_SHARE;
 
 use super::error::WalError;
+use super::frame::{ENTRY_PREFIX_BYTES, frame_bytes};
 use super::segment::{HardState, Segment};
 use super::{LogEntry, LogId};
 
@@ -28,6 +29,8 @@ struct Slot {
     kind: u8,
     /// Tells this entry from another one that had the same index before a truncation.
     stamp: u64,
+    /// [`Memory::appended_bytes`] before it.
+    start: u64,
     place: Option<Place>,
     data: Option<Bytes>,
 }
@@ -50,6 +53,10 @@ pub(crate) struct Memory {
     cached_bytes: usize,
     cache_bytes_max: usize,
     stamps: u64,
+    /// Of all entries' frames since the log was opened. Truncated ones stay in the files, and count.
+    appended_bytes: u64,
+    /// The greatest index in the files, truncated or not.
+    pub(crate) greatest: u64,
     /// The last stamp when [`Memory::forget_old`] was called before.
     old: u64,
     /// The purged entry, while replay lets the log begin anywhere.
@@ -94,6 +101,16 @@ impl Memory {
         (!self.slots.is_empty()).then_some(self.first)
     }
 
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        let next = self.slots.get(index.saturating_add(1).saturating_sub(self.first) as usize);
+        next.map_or(0, |slot| self.appended_bytes - slot.start)
+    }
+
+    pub(crate) fn last_beyond(&self, bytes: u64) -> Option<u64> {
+        let beyond = self.slots.partition_point(|slot| self.appended_bytes - slot.start > bytes);
+        Some(self.first + beyond.checked_sub(1)? as u64)
+    }
+
     fn next_index(&self) -> Option<u64> {
         self.last().map(|id| id.index + 1)
     }
@@ -125,9 +142,12 @@ impl Memory {
             term: entry.id.term,
             kind: entry.kind,
             stamp: self.stamps,
+            start: self.appended_bytes,
             place,
             data: Some(entry.data.clone()),
         });
+        self.appended_bytes += frame_bytes(ENTRY_PREFIX_BYTES + entry.data.len()) as u64;
+        self.greatest = self.greatest.max(entry.id.index);
         self.evict();
         Ok(self.stamps)
     }

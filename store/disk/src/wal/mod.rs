@@ -35,6 +35,7 @@ use memory::Found;
 use queue::{Inner, Shared};
 use writer::{Job, Writer};
 
+use crate::fault::Fault;
 use crate::vfs::Vfs;
 
 /// Whether a file of this name belongs to a log like this.
@@ -289,12 +290,35 @@ impl Wal {
                 }
             })
             .collect::<Result<_, _>>()
-            .inspect_err(|error| _ = self.0.shared.unreadable.set(error.clone()))
+            .inspect_err(|error| self.0.shared.faults.record(error, error.clone().into()))
     }
 
-    /// The first error that a read has met.
+    /// The first sign of damage that a read has met.
     pub fn damage(&self) -> Option<&WalError> {
-        self.0.shared.unreadable.get()
+        self.0.shared.faults.first.get()
+    }
+
+    /// The last sign of damage since this was last called.
+    pub fn take_fault(&self) -> Option<Fault> {
+        self.0.shared.faults.unexamined.lock().take()
+    }
+
+    /// Begins a new segment. A purge up to the returned index removes all earlier ones.
+    pub fn rotate(&self) -> Result<u64, WalError> {
+        let mut inner = self.0.shared.lock()?;
+        let job = Job { rotates: true, durable: Some(Box::new(drop)), ..Job::default() };
+        self.0.shared.submit(&mut inner, job);
+        Ok(inner.memory.greatest)
+    }
+
+    /// The bytes on disk of the entries after `index`.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        self.0.shared.inner.lock().memory.bytes_after(index)
+    }
+
+    /// The last entry that must go for the rest to fit in `bytes`; `None` if all fit.
+    pub fn last_beyond(&self, bytes: u64) -> Option<u64> {
+        self.0.shared.inner.lock().memory.last_beyond(bytes)
     }
 
     /// A number that names the write which is under way, if one is.

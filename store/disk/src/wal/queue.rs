@@ -5,7 +5,7 @@
 //! batch writes alone until [`Shared::end_turn`], so that what is written keeps the order of calls.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use super::frame::{self, ENTRY_PREFIX_BYTES, Record};
 use super::memory::{Memory, Place};
 use super::writer::Job;
 use super::{Callback, LogId, WalError, WalOptions, Writes};
+use crate::fault::Recorder;
 use crate::vfs::Vfs;
 
 /// A sync that takes no longer costs less than waking a thread twice.
@@ -39,7 +40,7 @@ pub(super) struct Shared {
     pub(super) options: WalOptions,
     pub(super) inner: Mutex<Inner>,
     pub(super) wake: Condvar,
-    pub(super) unreadable: OnceLock<WalError>,
+    pub(super) faults: Recorder<WalError>,
 }
 
 pub(super) struct Inner {
@@ -67,7 +68,7 @@ impl Shared {
     pub(super) fn new(vfs: Arc<dyn Vfs>, dir: &Path, options: WalOptions, memory: Memory) -> Self {
         let inner = Inner::new(memory);
         let (dir, inner) = (dir.to_owned(), Mutex::new(inner));
-        Self { vfs, dir, options, inner, wake: Condvar::new(), unreadable: OnceLock::new() }
+        Self { vfs, dir, options, inner, wake: Condvar::new(), faults: Recorder::default() }
     }
 
     pub(super) fn lock(&self) -> Result<MutexGuard<'_, Inner>, WalError> {

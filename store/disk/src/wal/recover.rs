@@ -155,9 +155,20 @@ fn start_segment(
     mut segments: Vec<(Arc<Segment>, Option<u64>)>,
     options: &WalOptions,
 ) -> Result<Recovered, WalError> {
-    let (segment, offset) = segment::create(vfs, dir, sequence, &memory.hard, options)?;
+    let create = |bytes| segment::create(vfs, dir, sequence, &memory.hard, bytes);
+    let (segment, offset) = match create(options.segment_bytes) {
+        // The purge that makes room on a full disk needs a segment to be written in.
+        Err(WalError::Io { source, .. }) if is_full(&source) && !segments.is_empty() => {
+            create(segment::FIRST_WRITE_BYTES as u64)?
+        }
+        created => created?,
+    };
     segments.push((Arc::new(segment), None));
     Ok(Recovered { memory, segments, offset })
+}
+
+fn is_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 
 /// Zeros what follows the intact frames, so that it cannot be mistaken for something later.
@@ -166,8 +177,10 @@ fn cut_tail(last: &Scanned, options: &WalOptions) -> Result<(), WalError> {
     tracing::warn!(path = %segment.path.display(), offset = end, "truncated an incomplete write");
     let failed = |error| WalError::io(&segment.path, error);
     segment.file.set_size(*end).map_err(failed)?;
-    segment.file.allocate(options.segment_bytes.max(*end)).map_err(failed)?;
-    segment.file.sync_data().map_err(failed)
+    match segment.file.allocate(options.segment_bytes.max(*end)) {
+        Err(error) if !is_full(&error) => Err(failed(error)),
+        _ => segment.file.sync_data().map_err(failed),
+    }
 }
 
 /// What has been replayed so far.

@@ -62,7 +62,7 @@ pub(crate) fn create(
     dir: &Path,
     sequence: u64,
     state: &HardState,
-    options: &WalOptions,
+    reserved_bytes: u64,
 ) -> Result<(Segment, u64), WalError> {
     let path = dir.join(file_name(sequence));
     let failed = |error| WalError::io(&path, error);
@@ -81,7 +81,7 @@ pub(crate) fn create(
     let file = vfs.open(&path, true).map_err(failed)?;
     // A leftover of an interrupted creation may hold anything.
     file.set_size(0).map_err(failed)?;
-    file.allocate(options.segment_bytes).map_err(failed)?;
+    file.allocate(reserved_bytes).map_err(failed)?;
     file.write_at(0, &bytes).map_err(failed)?;
     file.sync_data().map_err(failed)?;
     vfs.sync_dir(dir).map_err(|error| WalError::io(dir, error))?;

@@ -32,6 +32,8 @@ pub(crate) struct Job {
     /// The stamps of the entries among the records, in their order.
     pub(crate) stamps: Vec<u64>,
     pub(crate) bytes: usize,
+    /// Its batch goes into a new segment.
+    pub(crate) rotates: bool,
     pub(crate) durable: Option<Callback>,
 }
 
@@ -121,9 +123,9 @@ impl Writer {
 
     fn write_batch(&mut self, jobs: &mut [Job]) -> Result<(), WalError> {
         let bytes: usize = jobs.iter().map(|job| job.bytes).sum();
-        if self.offset + bytes as u64 > self.shared.options.segment_bytes
-            && self.offset > segment::FIRST_WRITE_BYTES as u64
-        {
+        let is_full = self.offset + bytes as u64 > self.shared.options.segment_bytes
+            && self.offset > segment::FIRST_WRITE_BYTES as u64;
+        if is_full || jobs.iter().any(|job| job.rotates) {
             self.rotate()?;
         }
         let (segment, greatest) = self.segments.last_mut().expect("there is always one");
@@ -209,7 +211,7 @@ impl Writer {
         self.sync(&old)?;
         let Shared { vfs, dir, options, .. } = &*self.shared;
         let (segment, offset) =
-            segment::create(&**vfs, dir, old.sequence + 1, &self.written, options)?;
+            segment::create(&**vfs, dir, old.sequence + 1, &self.written, options.segment_bytes)?;
         self.segments.push((Arc::new(segment), None));
         (self.offset, self.reserved, self.durable) = (offset, offset, offset);
         Ok(())

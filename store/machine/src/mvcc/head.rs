@@ -7,6 +7,8 @@
 //! 0 record_bytes:varint mvccpb.KeyValue without its value
 //! ```
 
+use kijabi_proto::mvccpb::KeyValue;
+use prost::Message as _;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::load::Change;
@@ -35,6 +37,14 @@ pub fn record_head(record: &[u8]) -> Option<Vec<u8>> {
 /// Whether it is a head and not a record.
 pub fn is_record_head(bytes: &[u8]) -> bool {
     bytes.first() == Some(&MARK)
+}
+
+/// The record of a head with another value; `None` if it is no head.
+pub fn record_of_head(head: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let mut rest = head.strip_prefix(&[MARK])?;
+    decode_varint(&mut rest).ok()?;
+    let pair = KeyValue::decode(rest).ok()?;
+    Some(KeyValue { value: value.to_vec().into(), ..pair }.encode_to_vec())
 }
 
 /// The key in a record, or in the head of one, without decoding the rest: it is the first field.

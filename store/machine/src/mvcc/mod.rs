@@ -20,7 +20,7 @@ mod store;
 mod tree;
 mod write;
 
-pub use head::{is_record_head, record_head};
+pub use head::{is_record_head, record_head, record_of_head};
 pub use history::{History, HistoryLimit, PreviousPlan, read_history};
 pub use key_range::KeyRange;
 pub use range::RangePlan;

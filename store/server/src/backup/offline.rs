@@ -10,6 +10,7 @@ use std::sync::Arc;
 use kijabi_base::clock;
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::snapshot::StateHome;
+use kijabi_disk::state::State;
 use kijabi_disk::vfs::RealVfs;
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
@@ -45,12 +46,17 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
     let checkpoint = home.checkpoint(&state, "export")?;
     drop(state);
     let copy = Arc::new(checkpoint.open()?);
-    catch_up(&copy, home, &files.wal, member_id)?;
+    catch_up(&applier(&copy, home)?, &files.wal, member_id)?;
+    save(&copy, to)
+}
+
+/// Writes a state as a snapshot file.
+pub(super) fn save(state: &State, to: &Path) -> Result<Saved, BackupError> {
     let part = super::client::part_of(to);
     let mut options = std::fs::File::options();
     let file = options.read(true).write(true).create(true).truncate(true).open(&part);
     let file = file.map_err(BackupError::io(&part))?;
-    let written = write_database(&copy, file).map_err(|error| BackupError::Io {
+    let written = write_database(state, file).map_err(|error| BackupError::Io {
         path: part.clone(),
         source: std::io::Error::other(error.to_string()),
     });
@@ -64,20 +70,23 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
     finish(database.file, database.bytes, &part, to)
 }
 
-/// Applies what the log holds beyond the state.
-fn catch_up(
-    state: &Arc<kijabi_disk::state::State>,
-    home: StateHome,
-    wal_dir: &Path,
-    member_id: u64,
-) -> Result<(), BackupError> {
+/// The state machine of a member that does not run.
+pub(super) fn applier(state: &Arc<State>, home: StateHome) -> Result<Applier, BackupError> {
     let settings = Settings::default();
     let machine = Machine::open(Arc::clone(state) as _, settings)?;
     let hub = Hub::new(machine.revision());
     let machine = Arc::new(RwLock::new(machine));
     let metrics = Arc::new(Metrics::of(0, ETCD_VERSION, &Config::default(), &[]));
     let hooks = ApplyHooks::new(clock::now(), hub, 0, Outcomes::new(0, 0), metrics);
-    let applier = Applier::new(machine, Arc::clone(state), home, settings, hooks);
+    Ok(Applier::new(machine, Arc::clone(state), home, settings, hooks))
+}
+
+/// Applies what the log holds beyond the state.
+pub(super) fn catch_up(
+    applier: &Applier,
+    wal_dir: &Path,
+    member_id: u64,
+) -> Result<(), BackupError> {
     let wal = Wal::open(Arc::new(RealVfs), wal_dir, WalOptions::default())?;
     let caught_up = applier.catch_up(&wal, member_id);
     wal.close();

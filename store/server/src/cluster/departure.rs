@@ -20,14 +20,15 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// etcd's text.
 pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
 
-/// Runs until the member stops, or was removed and is told to stop.
-pub(crate) async fn watch(cluster: Cluster, fatal: Fatal) {
+/// Runs until the member stops, or was removed and is told to stop. `remembered` are the peer URLs
+/// to ask while it knows no member, as during a repair.
+pub(crate) async fn watch(cluster: Cluster, remembered: Vec<String>, fatal: Fatal) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let store = cluster.store();
         let known = store.machine().read().is_member_removed(store.member_id());
         let doubts = store.route().activity().take_disowned() || store.standing().leader == 0;
-        if known || (doubts && others_say_so(&cluster).await) {
+        if known || (doubts && others_say_so(&cluster, &remembered).await) {
             tracing::warn!(error = REMOVED, "server error");
             tracing::warn!("data-dir used by this member must be removed");
             return fatal.leave(REMOVED);
@@ -35,12 +36,17 @@ pub(crate) async fn watch(cluster: Cluster, fatal: Fatal) {
     }
 }
 
-async fn others_say_so(cluster: &Cluster) -> bool {
+async fn others_say_so(cluster: &Cluster, remembered: &[String]) -> bool {
     let store = cluster.store();
     let (me, cluster_id) = (store.member_id(), store.header(0).cluster_id);
     let members = store.machine().read().members();
-    let asked = members.into_iter().filter(|member| member.id != me).map(|member| async move {
-        let answer = cluster.remote().members(&member.peer_urls, me, ASK_TIMEOUT).await;
+    let mut others: Vec<_> =
+        members.into_iter().filter(|it| it.id != me).map(|it| it.peer_urls).collect();
+    if others.is_empty() {
+        others = remembered.iter().map(|url| vec![url.clone()]).collect();
+    }
+    let asked = others.into_iter().map(|urls| async move {
+        let answer = cluster.remote().members(&urls, me, ASK_TIMEOUT).await;
         answer.is_ok_and(|answer| answer.cluster_id == cluster_id && answer.removed)
     });
     asked.collect::<FuturesUnordered<_>>().any(std::future::ready).await

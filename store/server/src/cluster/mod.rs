@@ -156,10 +156,16 @@ impl Cluster {
 }
 
 /// Starts what goes on without being asked; it ends with `halt`.
-pub(crate) fn run(cluster: &Cluster, changes: watch::Receiver<()>, halt: &Shutdown, fatal: &Fatal) {
+pub(crate) fn run(
+    cluster: &Cluster,
+    remembered: Vec<String>,
+    changes: watch::Receiver<()>,
+    halt: &Shutdown,
+    fatal: &Fatal,
+) {
     spawn_until("voters", halt.clone(), voters::run(cluster.clone(), changes));
     spawn_until("quorum", halt.clone(), quorum::watch(cluster.0.store.node().clone()));
-    let departure = departure::watch(cluster.clone(), fatal.clone());
+    let departure = departure::watch(cluster.clone(), remembered, fatal.clone());
     spawn_until("departure", halt.clone(), departure);
     spawn_until("cluster-version", halt.clone(), downgrade::run(cluster.0.store.clone()));
 }

@@ -62,7 +62,7 @@ impl Remote {
     }
 
     /// Who the members are now. The member at `urls` needs a quorum to tell.
-    pub(super) async fn current_members(
+    pub(crate) async fn current_members(
         &self,
         urls: &[String],
         limit: Duration,

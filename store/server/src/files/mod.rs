@@ -1,20 +1,24 @@
-//! Where a member's files are, and whether they fit together. Looking changes nothing.
+//! Where a member's files are, and whether they fit together. Checks change nothing.
 
 mod record;
 
 use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kijabi_base::tasks::Shutdown;
+use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::reach::Reach;
 use kijabi_disk::snapshot::StateHome;
-use kijabi_disk::state::is_damage;
-use kijabi_disk::vfs::RealVfs;
+use kijabi_disk::space;
+use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal::{Inspection, LogId, Wal, WalError, WalOptions};
-use kijabi_machine::state::{StateError, Table};
+use kijabi_machine::state::Table;
 
 pub(crate) use self::record::{ASIDE, Floor, Record};
 use crate::config::Config;
+use crate::limits::LOG_FREE_SEGMENTS_MIN;
 use crate::replication::consensus::RAFT_APPLIED;
 use crate::replication::types::{decode, to_disk_id};
 
@@ -24,30 +28,29 @@ pub(crate) const PLACE: &str = "member";
 /// Why a member's files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FilesError {
-    /// One is damaged, cut short or missing; the text names it.
+    /// One is unreadable, damaged, cut short or missing; the text names it.
     #[error("{0}")]
-    Damaged(String),
+    Damaged(Fault),
     /// Anything else, such as a full disk or missing rights. No repair would help.
     #[error(transparent)]
     Unusable(#[from] io::Error),
 }
 
-impl From<WalError> for FilesError {
-    fn from(error: WalError) -> Self {
-        match error {
-            WalError::Corrupt { .. } => Self::Damaged(error.to_string()),
-            _ => io::Error::other(error).into(),
-        }
+impl FilesError {
+    fn corrupt(what: String) -> Self {
+        Self::Damaged(Fault::new(Kind::Corrupt, what))
     }
 }
 
-impl From<StateError> for FilesError {
-    fn from(error: StateError) -> Self {
-        if is_damage(&error) {
-            Self::Damaged(error.to_string())
-        } else {
-            io::Error::other(error).into()
-        }
+impl From<WalError> for FilesError {
+    fn from(error: WalError) -> Self {
+        Fault::from(error).into()
+    }
+}
+
+impl From<Fault> for FilesError {
+    fn from(fault: Fault) -> Self {
+        if fault.is_damage() { Self::Damaged(fault) } else { io::Error::other(fault).into() }
     }
 }
 
@@ -86,7 +89,7 @@ impl Files {
 
     /// The last entry in the state, and the file to blame if that is too early.
     pub(crate) fn applied(&self) -> Result<(PathBuf, Option<LogId>), FilesError> {
-        let (manifest, row) = StateHome::peek(&self.state(), Table::Meta, RAFT_APPLIED)?;
+        let (manifest, row) = StateHome::read_row(&self.state(), Table::Meta, RAFT_APPLIED)?;
         Ok((manifest, row.map(|row| decode(&row)).transpose()?.as_ref().map(to_disk_id)))
     }
 
@@ -95,7 +98,7 @@ impl Files {
         let (manifest, applied) = self.applied()?;
         let log = Inspection::of(Arc::new(RealVfs), &self.wal, options)?;
         if let Some(purged) = log.purged().filter(|purged| applied < Some(*purged)) {
-            return Err(FilesError::Damaged(format!(
+            return Err(FilesError::corrupt(format!(
                 "{} is damaged or missing: the state ends at entry {}, but the raft log begins after entry {}",
                 manifest.display(),
                 applied.map_or(0, |id| id.index),
@@ -108,11 +111,14 @@ impl Files {
     /// An error if the log has lost its end, and with it perhaps votes and acknowledged entries.
     pub(crate) fn check_end(&self, Checked { log, applied }: &Checked) -> Result<(), FilesError> {
         let lost = |what: String| {
-            FilesError::Damaged(format!(
+            FilesError::corrupt(format!(
                 "{what} (--force-new-cluster goes on alone with what is left)"
             ))
         };
-        log.check_end(&self.mark()).map_err(|error| lost(error.to_string()))?;
+        log.check_end(&self.mark()).map_err(|error| match error {
+            WalError::Corrupt { .. } => lost(error.to_string()),
+            _ => error.into(),
+        })?;
         // Version 0.1.0 noted an index instead.
         let reached = Reach::in_directory(&self.member).read();
         let index = |id: Option<LogId>| id.map(|id| id.index);
@@ -125,6 +131,45 @@ impl Files {
             )));
         }
         Ok(())
+    }
+
+    /// Reads all files of a member that does not run, or as many as it can before `stop`.
+    pub(crate) fn verify(&self, options: WalOptions, stop: &Shutdown) -> Result<(), FilesError> {
+        self.check_not_wiped()?;
+        self.check_end(&self.check(options)?)?;
+        let mut progress = |_| {
+            if stop.is_triggered() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        Ok(StateHome::verify(&self.state(), &mut progress)?)
+    }
+
+    /// If the disk is low on space, removes what the state does not need, so that it can be opened.
+    pub(crate) fn make_room(
+        &self,
+        checked: Checked,
+        options: WalOptions,
+    ) -> Result<Checked, FilesError> {
+        let wanted = LOG_FREE_SEGMENTS_MIN * options.segment_bytes;
+        let is_low = |dir: &Path| space::available(dir).is_some_and(|free| free < wanted);
+        let Some(applied) = checked.applied else { return Ok(checked) };
+        if is_low(&self.member) {
+            StateHome::remove_checkpoints(&self.state())?;
+        }
+        if !is_low(&self.wal)
+            || checked.log.purged() >= Some(applied)
+            || checked.log.last() < Some(applied)
+        {
+            return Ok(checked);
+        }
+        tracing::warn!(applied = applied.index, "the disk is low on space; purging the raft log");
+        // The state's last flush may be only in the page cache, if its process was killed.
+        std::fs::File::open(self.applied()?.0)?.sync_all()?;
+        RealVfs.sync_dir(&self.state())?;
+        let wal = self.open_log(checked)?;
+        wal.purge(applied)?;
+        wal.close();
+        drop(wal);
+        self.check(options)
     }
 
     /// Opens the log for writing.

@@ -6,15 +6,17 @@ use std::{fs, io};
 
 use kijabi_disk::reach::Reach;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
-use kijabi_disk::{small, wal};
+use kijabi_disk::{small, space, wal};
 
 use super::{Files, FilesError};
-use crate::replication::types::{LogId, from_disk_id};
+use crate::replication::types::{LogId, Vote, decode, from_disk_id};
 
 /// With a number, the name of a copy.
 pub(crate) const ASIDE: &str = "member.damaged.";
 /// Copies that stay after a repair.
 const COPIES_MAX: usize = 2;
+/// A larger copy stays only until the next repair begins.
+const OLD_COPY_BYTES_MAX: u64 = 256 << 20;
 
 /// Upper bounds of what a member may have promised before its data was set aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -26,6 +28,12 @@ pub(crate) struct Floor {
 }
 
 impl Floor {
+    /// Of a log with this vote and this last entry.
+    pub(crate) fn of(vote: Option<&bytes::Bytes>, last: Option<wal::LogId>) -> Option<Self> {
+        let (vote, last) = (decode::<Vote>(vote?).ok()?, last?);
+        Some(Self { term: vote.leader_id.term, last: (last.term, last.index) })
+    }
+
     pub(crate) fn last(self) -> LogId {
         from_disk_id(wal::LogId { term: self.last.0, index: self.last.1 })
     }
@@ -50,7 +58,7 @@ impl Files {
 
     pub(crate) fn record(&self) -> Result<Option<Record>, FilesError> {
         let bytes = small::load(&self.record_path()).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => FilesError::Damaged(error.to_string()),
+            io::ErrorKind::InvalidData => FilesError::corrupt(error.to_string()),
             _ => error.into(),
         })?;
         Ok(bytes
@@ -76,18 +84,34 @@ impl Files {
 
     /// Decides to set the data aside; [`Files::resume_repair`] does it.
     pub(crate) fn begin_repair(&self, floor: Floor) -> io::Result<()> {
-        let copy = self.copies()?.last().map_or(1, |last| last.saturating_add(1));
+        let copies = self.copies()?;
+        let copy = copies.last().map_or(1, |last| last.saturating_add(1));
+        // After a repair that failed, only the partial copies of further attempts may go.
+        let is_repeated = self.record_path().exists();
+        for (position, old) in copies.into_iter().enumerate() {
+            let is_large =
+                || space::used(&self.copy(old).0).is_ok_and(|it| it > OLD_COPY_BYTES_MAX);
+            let is_surplus = if is_repeated { position > COPIES_MAX } else { is_large() };
+            if is_surplus {
+                self.remove_copy(old)?;
+            }
+        }
         self.save_record(Record::Moving { floor, copy })
+    }
+
+    pub(super) fn check_not_wiped(&self) -> Result<(), FilesError> {
+        if self.record()? != Some(Record::Wiped) {
+            return Ok(());
+        }
+        let data = self.data.display();
+        Err(FilesError::corrupt(format!("{data} is empty, but this member may have run before")))
     }
 
     /// What the member must respect, if a repair is under way.
     pub(crate) fn resume_repair(&self) -> Result<Option<Floor>, FilesError> {
+        self.check_not_wiped()?;
         match self.record()? {
-            None => Ok(None),
-            Some(Record::Wiped) => Err(FilesError::Damaged(format!(
-                "{} is empty, but this member has run before",
-                self.data.display()
-            ))),
+            None | Some(Record::Wiped) => Ok(None),
             Some(Record::Moving { floor, copy }) => {
                 self.set_aside(copy)?;
                 self.save_record(Record::CatchingUp { floor })?;
@@ -101,11 +125,12 @@ impl Files {
     pub(crate) fn end_repair(&self) -> io::Result<()> {
         fs::remove_file(self.record_path())?;
         RealVfs.sync_dir(&self.member)?;
-        for old in self.copies()?.into_iter().rev().skip(COPIES_MAX) {
-            let (copy, log) = self.copy(old);
-            [log, copy].iter().filter(|dir| dir.exists()).try_for_each(fs::remove_dir_all)?;
-        }
-        Ok(())
+        self.copies()?.into_iter().rev().skip(COPIES_MAX).try_for_each(|old| self.remove_copy(old))
+    }
+
+    fn remove_copy(&self, number: u64) -> io::Result<()> {
+        let (copy, log) = self.copy(number);
+        [log, copy].iter().filter(|dir| dir.exists()).try_for_each(fs::remove_dir_all)
     }
 
     /// The numbers of the copies, ascending.

@@ -40,20 +40,29 @@ impl Comparison {
     pub(crate) async fn run(self) {
         let mut reports = Reports::of(self.store.config());
         let mut interval = clock::every(reports.shortest().max(INTERVAL_MIN));
+        let mut alarmed_at = None;
         loop {
             interval.tick().await;
             let compared = self.compare().await;
             if self.store.is_leader() {
-                reports.tell(compared.as_ref().map_or(0, |(_, others)| *others));
+                reports.tell(compared.as_ref().map_or(0, |(_, others, _)| *others));
             }
-            let Some((verdict, _)) = compared else { continue };
+            let Some((verdict, answered, index)) = compared else { continue };
+            // With a voter that lags, the comparison may be from before the difference.
+            alarmed_at = self.has_alarm().then(|| alarmed_at.unwrap_or(self.store.applied_index()));
+            if verdict == Verdict::Agree
+                && alarmed_at.is_some_and(|at| index >= at)
+                && answered == self.voters().1.len()
+            {
+                self.disarm().await;
+            }
             self.follow(verdict).await;
         }
     }
 
-    /// Compares once, with how many others; `None` if there is nobody to compare with, or nothing
-    /// yet.
-    async fn compare(&self) -> Option<(Verdict, usize)> {
+    /// Compares once, with how many others and at which index; `None` if there is nobody to compare
+    /// with, or nothing yet.
+    async fn compare(&self) -> Option<(Verdict, usize, u64)> {
         let (voters, others) = self.voters();
         if others.is_empty() {
             return None;
@@ -71,7 +80,7 @@ impl Comparison {
         let known = answers.iter().filter_map(|(id, answer)| Some((*id, answer.digest?)));
         let known: Vec<_> = known.collect();
         let judge = if others.len() < voters { judge } else { judge_learner };
-        Some((judge(own, &known, voters), known.len()))
+        Some((judge(own, &known, voters), known.len(), index))
     }
 
     /// How many voters there are, and the ids of the other ones.
@@ -114,13 +123,34 @@ impl Comparison {
                     "this member's data differs from the majority's; it stops serving"
                 );
                 self.store.integrity().lost();
-                self.store.condition().report_damage("its digest differs from the majority's");
+                self.store.condition().report_divergence();
             }
             Verdict::NoMajority => {
                 tracing::error!(
                     "no majority of members has the same data; raising the CORRUPT alarm"
                 );
                 self.raise().await;
+            }
+        }
+    }
+
+    fn has_alarm(&self) -> bool {
+        self.store.machine().read().alarms().iter().any(|it| it.alarm() == pb::AlarmType::Corrupt)
+    }
+
+    /// All voters agree, so the alarms that the comparison raised have no cause any more. One of a
+    /// client or of unknown origin may have another cause, and stays.
+    async fn disarm(&self) {
+        let alarms = self.store.machine().read().alarms();
+        for active in alarms.iter().filter(|it| it.alarm() == pb::AlarmType::Corrupt) {
+            if self.store.machine().read().is_raised_by_member(active) != Some(true) {
+                continue;
+            }
+            let action = pb::alarm_request::AlarmAction::Deactivate.into();
+            let request =
+                pb::AlarmRequest { action, member_id: active.member_id, alarm: active.alarm };
+            if self.store.propose_own(Request::Alarm(request)).await.is_ok() {
+                tracing::warn!("all voters have the same data again; CORRUPT alarm disarmed");
             }
         }
     }

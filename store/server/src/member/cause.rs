@@ -35,6 +35,7 @@ impl StartError {
             Cause::Folder(_)
                 | Cause::Identity(IdentityError::Io(_))
                 | Cause::Files(_)
+                | Cause::Incident(_)
                 | Cause::Consensus(_)
                 | Cause::Io(_)
         )
@@ -69,6 +70,8 @@ pub(super) enum Cause {
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Files(#[from] FilesError),
+    #[error("{}", .0.fault)]
+    Incident(crate::repair::Incident),
     #[error(transparent)]
     Consensus(#[from] ConsensusError),
     #[error(transparent)]

@@ -16,11 +16,13 @@ use super::running::Parts;
 use crate::cluster::{self, Cluster};
 use crate::drivers::{self, DatabaseSize};
 use crate::fatal::Fatal;
+use crate::files::Files;
 use crate::hub::Hub;
 use crate::integrity::{Comparison, scrub};
 use crate::leases;
 use crate::logging::lines;
 use crate::metrics::Metrics;
+use crate::repair;
 use crate::replication::barrier::{self, Barrier};
 use crate::replication::consensus::{self, Applier, Follow, LogStore};
 use crate::replication::demise::Demise;
@@ -82,7 +84,8 @@ impl Core {
         let comparison = Comparison { store: store.clone(), route: store.route().clone() };
         tasks::spawn_until("integrity", halt.clone(), comparison.run());
         let cluster = Cluster::new(store.clone(), raft.clone(), remote, peers, is_new);
-        cluster::run(&cluster, changes, &halt, fatal);
+        let remembered = repair::contacts(store.config()).map(|it| it.urls).unwrap_or_default();
+        cluster::run(&cluster, remembered, changes, &halt, fatal);
         let streams = Streams::default();
         let demise = Demise::new(
             store.route().clone(),
@@ -200,10 +203,9 @@ fn run_housekeeping(opened: &Opened, halt: &Shutdown) -> DatabaseSize {
     size.measure(applier);
     let measuring = size.clone().keep_measuring(applier.clone());
     tasks::spawn_until("database-size", halt.clone(), measuring);
-    let bounding = drivers::bound_log(raft.clone(), Arc::clone(metrics));
-    tasks::spawn_until("log-size", halt.clone(), bounding);
-    let (transfers, keep) = (opened.network.transfers.clone(), config.snapshot_catch_up_entries);
-    let purging = consensus::purge::run(raft.clone(), transfers, applier.watch_snapshots(), keep);
+    let (wal, retention) = (opened.wal.clone(), opened.network.retention.clone());
+    let compactor = consensus::purge::Compactor::new(config, wal, Files::of(config).wal, retention);
+    let purging = compactor.run(raft.clone(), applier.watch_snapshots());
     tasks::spawn_until("purge", halt.clone(), purging);
     let forgetting = drivers::forget_unused(Arc::clone(hub), opened.wal.clone(), applier.clone());
     tasks::spawn_until("memory", halt.clone(), forgetting);
@@ -218,10 +220,12 @@ fn run_monitors(opened: &Opened, store: &Store, halt: &Shutdown, fatal: &Fatal) 
     let timer = consensus::election::run(raft.clone(), precedence, config.pre_vote, is_fit);
     tasks::spawn_until("election-timer", halt.clone(), timer);
     tasks::spawn_until("check-quorum", halt.clone(), transfer::check_quorum(store.node().clone()));
-    let watching = watchdog::run(store.clone(), wal.clone(), applier.clone(), fatal.clone());
+    let watching = watchdog::run(store.clone(), wal.clone(), applier.clone());
     tasks::spawn_until("watchdog", halt.clone(), watching);
-    let scrubbing = scrub::run(store.clone(), wal.clone(), applier.clone());
+    let scrubbing =
+        scrub::run(store.clone(), wal.clone(), applier.clone(), network.retention.clone());
     tasks::spawn_until("scrub", halt.clone(), scrubbing);
+    tasks::spawn_until("repair", halt.clone(), repair::schedule(store.clone(), fatal.clone()));
 }
 
 /// The ways of writes and reads to the leader, wherever it is.

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kijabi_base::tasks::{self, Shutdown};
+use kijabi_disk::fault::Kind;
 use kijabi_disk::lock::DataDir;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -24,7 +25,7 @@ use crate::error::Error;
 use crate::fatal::MemberError;
 use crate::files::FilesError;
 use crate::ports::Ports;
-use crate::repair::{self, Outcome};
+use crate::repair::{self, Evidence, Incident, Outcome};
 use crate::replication::peer::connect;
 use crate::store::Store;
 
@@ -48,6 +49,18 @@ pub struct Vitals {
     pub size_bytes: u64,
     /// The quota.
     pub quota_bytes: u64,
+}
+
+/// What is wrong with a member's storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Troubles {
+    /// Its data is damaged, or it is being repaired.
+    pub is_damaged: bool,
+    /// Its disk does not complete writes, or fails reads.
+    pub is_stalled: bool,
+    /// Violations of the store's invariants in this process.
+    pub invariant_violations: u64,
 }
 
 // === impl Member ===
@@ -114,6 +127,17 @@ impl Member {
         Some(Vitals { has_leader: store.standing().leader != 0, voters, size_bytes, quota_bytes })
     }
 
+    /// What is wrong with its storage now.
+    pub fn troubles(&self) -> Troubles {
+        let condition = self.store.lock().as_ref().map(|store| store.condition().clone());
+        let is_recovering = !self.stop.is_triggered() && self.ended.borrow().is_none();
+        Troubles {
+            is_damaged: condition.as_ref().map_or(is_recovering, |it| it.damage().is_some()),
+            is_stalled: condition.is_some_and(|it| it.stall().is_some()),
+            invariant_violations: kijabi_base::invariant::violations(),
+        }
+    }
+
     /// Stops it: requests that run may finish, then everything is made durable and closed.
     ///
     /// A leader hands the lead over first, while everything still runs.
@@ -133,43 +157,48 @@ impl Member {
 
 /// Repairs in a row, without a successful start, after which the disk is taken to be broken.
 const REPAIRS_MAX: usize = 2;
+/// Starts in a row that fail on files which pass verification, after which it is taken to be, too.
+const RETRIES_MAX: usize = 5;
 
-/// Starts a member. It is repaired first if `damage` is known, or if the start finds some.
+/// Starts a member, after recovering from `incident` and from those that the start meets.
 async fn start_or_repair(
     config: &Config,
-    mut damage: Option<String>,
+    mut incident: Option<Incident>,
     stop: &Shutdown,
 ) -> Result<Running, Cause> {
-    let mut repairs = 0;
+    let (mut repairs, mut retries) = (0, 0);
     loop {
-        if let Some(why) = damage {
-            repair(config, why, stop).await?;
-            repairs += 1;
+        if let Some(incident) = &incident {
+            match recover(config, incident, stop).await? {
+                Outcome::Begun => (repairs, retries) = (repairs + 1, 0),
+                Outcome::Intact => retries += 1,
+                Outcome::PutOff => {}
+                Outcome::Removed => return Err(Cause::Removed),
+                Outcome::Stopped => return Err(Cause::NotReady(Error::Stopped)),
+            }
         }
-        match Running::start(config.clone(), stop).await {
-            Err(Cause::Files(FilesError::Damaged(why))) if repairs < REPAIRS_MAX => {
-                damage = Some(why);
+        incident = Some(match Running::start(config.clone(), stop).await {
+            started if repairs == REPAIRS_MAX || retries == RETRIES_MAX || stop.is_triggered() => {
+                return started;
+            }
+            Err(Cause::Incident(incident)) => incident,
+            Err(Cause::Files(FilesError::Damaged(fault))) => {
+                // Opening the files for writing reads a few that verification does not.
+                let is_repeated = retries > 1 && fault.kind() == Kind::Corrupt;
+                let evidence =
+                    if is_repeated { Evidence::Conclusive } else { Evidence::FailedStart };
+                // Raft has not run since, so it has promised nothing more.
+                Incident { fault, evidence, floor: incident.and_then(|before| before.floor) }
             }
             started => return started,
-        }
+        });
     }
 }
 
-async fn repair(config: &Config, why: String, stop: &Shutdown) -> Result<(), Cause> {
-    let Some(contacts) = repair::contacts(config) else {
-        return Err(FilesError::Damaged(why).into());
-    };
-    tracing::warn!(
-        why,
-        "repairing this member from the others; it neither votes nor serves until they answer"
-    );
+async fn recover(config: &Config, incident: &Incident, stop: &Shutdown) -> Result<Outcome, Cause> {
     let _locked = DataDir::open(&config.data_dir)?;
     let dial = opened::dial(config, connect::local_address(config))?;
-    match repair::begin(config, contacts, Ports::bind(config).await?, dial, stop).await? {
-        Outcome::Begun => Ok(()),
-        Outcome::Removed => Err(Cause::Removed),
-        Outcome::Stopped => Err(Cause::NotReady(Error::Stopped)),
-    }
+    Ok(repair::recover(config, incident, Ports::bind(config).await?, dial, stop).await?)
 }
 
 /// Runs a member until it is told to stop, or fails in a way that no repair mends.

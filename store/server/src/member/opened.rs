@@ -25,6 +25,7 @@ use crate::crew::RunningCrew;
 use crate::files::{Checked, Files, FilesError, Floor};
 use crate::hub::Hub;
 use crate::identity::{self, Identity};
+use crate::integrity::scrub::take_suspicion;
 use crate::logging::lines;
 use crate::metrics::Metrics;
 use crate::ports::{PortError, hosts};
@@ -36,7 +37,6 @@ use crate::replication::peer::connect::{self, Dial, Patience};
 use crate::replication::peer::{Activity, Peers};
 use crate::serve;
 use crate::tls::ClientTls;
-use crate::watchdog::collect_damage;
 
 /// What is on disk, opened, and Raft running on it.
 pub(super) struct Opened {
@@ -115,9 +115,8 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let raft =
         consensus::start(crew.spawner(), &config, parts, members).await.map_err(|error| {
             // It applies the log, and so reads what no check has read.
-            collect_damage(&network.condition, &wal, &applier);
-            let damaged = |why: &str| FilesError::Damaged(why.to_owned()).into();
-            network.condition.damage().map_or(Cause::from(error), damaged)
+            let fault = take_suspicion(&network.condition, &wal, &applier);
+            fault.map_or(Cause::from(error), |fault| FilesError::Damaged(fault).into())
         })?;
     Ok(Opened {
         changes: consensus::changes(&raft, crew.spawner()),
@@ -155,20 +154,22 @@ fn check(
     metrics.condition.damaged_copies.set(files.copies()?.len() as i64);
     let (metrics, segment_bytes) = (Arc::clone(metrics), config.wal_file_bytes);
     let on_sync = Arc::new(move |bytes, took| metrics.synced(bytes, took));
-    let checked = files.check(WalOptions { segment_bytes, on_sync, ..WalOptions::default() })?;
+    let options = WalOptions { segment_bytes, on_sync, ..WalOptions::default() };
+    let checked = files.check(options.clone())?;
     if !config.force_new_cluster {
         files.check_end(&checked)?;
     }
-    Ok((floor, checked))
+    Ok((floor, files.make_room(checked, options)?))
 }
 
 fn open_state(
     files: &Files,
     settings: Settings,
 ) -> Result<(StateHome, Arc<State>, Machine), FilesError> {
-    let (home, state) = StateHome::open(&files.state())?;
+    let (home, state) = StateHome::load(&files.state())?;
     let state = Arc::new(state);
-    let machine = Machine::open(Arc::clone(&state) as _, settings)?;
+    let machine = Machine::open(Arc::clone(&state) as _, settings)
+        .map_err(|error| state.fault_behind(error))?;
     Ok((home, state, machine))
 }
 

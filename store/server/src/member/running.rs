@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kijabi_base::tasks::{self, Shutdown};
+use kijabi_disk::fault::Fault;
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::wal::Wal;
 use kijabi_machine::Caller;
@@ -18,20 +19,21 @@ use super::cause::Cause;
 use super::core::Core;
 use super::{folder, opened};
 use crate::cluster::remote::MembershipPort;
+use crate::condition::Finding;
 use crate::config::Config;
 use crate::crew::RunningCrew;
 use crate::error::Error;
 use crate::fatal::Fatal;
-use crate::files::{Files, FilesError};
+use crate::files::{Files, Floor};
+use crate::integrity::scrub;
 use crate::limits::STATE_CLOSE_WAIT_MAX;
 use crate::logging::lines;
 use crate::ports::Ports;
-use crate::repair::Contacts;
+use crate::repair::{Contacts, Evidence, Incident};
 use crate::replication::consensus::{Applier, LogStore, Raft};
 use crate::replication::transfer;
 use crate::serve::{Bound, Clients, Endpoints, Grpc};
 use crate::store::Store;
-use crate::watchdog;
 
 /// A member that serves.
 pub(super) struct Running {
@@ -121,7 +123,7 @@ impl Running {
         };
         if let Err(cause) = ready {
             drop((core, endpoints, ports));
-            return Err(stop(parts).await.map_or(cause, |why| FilesError::Damaged(why).into()));
+            return Err(stop(parts).await.map_or(cause, Cause::Incident));
         }
         let noting = Contacts::keep(files, identity, parts.raft.clone(), changes);
         tasks::spawn_until("contacts", parts.halt.clone(), noting);
@@ -139,7 +141,7 @@ impl Running {
     }
 
     /// Hands the lead over and stops. Returns the damage that was found, if a repair may follow.
-    pub(super) async fn stop(self) -> Option<String> {
+    pub(super) async fn stop(self) -> Option<Incident> {
         transfer::before_stop(self.store().node()).await;
         stop(self.parts).await
     }
@@ -159,13 +161,12 @@ async fn end_repair(parts: &Parts, files: &Files) -> std::io::Result<()> {
 }
 
 /// Returns the damage that was found, unless the files are still open.
-async fn stop(parts: Parts) -> Option<String> {
+async fn stop(parts: Parts) -> Option<Incident> {
     let Parts { raft, crew, store, wal, applier, servers, peer_servers, peer_stop, halt, _data } =
         parts;
     let hashes = Arc::clone(store.compaction_hashes());
     let config = store.config().clone();
-    watchdog::collect_damage(store.condition(), &wal, &applier);
-    let mut damage = store.condition().damage().map(str::to_owned);
+    let mut damage = damage(&store, &wal, &applier);
     store.shutdown().trigger();
     lines::closing(&config, false);
     drop(store);
@@ -191,6 +192,7 @@ async fn stop(parts: Parts) -> Option<String> {
         Ok(Err(error)) => tracing::warn!(%error, "cannot flush the state"),
         Err(error) => tracing::warn!(%error, "cannot flush the state"),
     }
+    let floor = Floor::of(wal.vote().as_ref(), wal.last());
     let _ = tasks::blocking(move || wal.close()).await;
     // Tasks that were told to end hold the state until they have.
     if !matches!(tasks::blocking(move || state.close(STATE_CLOSE_WAIT_MAX)).await, Ok(true)) {
@@ -198,7 +200,17 @@ async fn stop(parts: Parts) -> Option<String> {
         damage = None;
     }
     lines::closing(&config, true);
-    damage
+    damage.map(|(fault, evidence)| Incident { fault, evidence, floor })
+}
+
+fn damage(store: &Store, wal: &Wal, applier: &Applier) -> Option<(Fault, Evidence)> {
+    let condition = store.condition();
+    match (condition.damage(), condition.finding()) {
+        (Some(fault), _) if store.integrity().is_corrupt() => Some((fault, Evidence::Conclusive)),
+        (Some(fault), _) => Some((fault, Evidence::Scrub)),
+        (None, Finding::Unconfirmed(fault)) => Some((fault, Evidence::FailedRun)),
+        (None, _) => Some((scrub::take_suspicion(condition, wal, applier)?, Evidence::FailedRun)),
+    }
 }
 
 /// Each connection is a descriptor; like Go's runtime, take all there may be.

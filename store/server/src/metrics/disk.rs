@@ -68,11 +68,6 @@ impl DiskMetrics {
         self.wal_written.add(bytes as i64);
     }
 
-    /// Bytes written to the log.
-    pub(crate) fn wal_written(&self) -> u64 {
-        self.wal_written.get() as u64
-    }
-
     /// An entry's changes were written.
     pub(crate) fn committed(&self, took: Duration) {
         self.commit.observe(took.as_secs_f64());

@@ -117,5 +117,12 @@ async fn without_a_majority_the_alarm_is_raised_and_writes_end() {
     .await;
     let refused = client.put("k", "v", None).await.unwrap_err().to_string();
     assert!(refused.contains("etcdserver: corrupt cluster"), "{refused}");
+    // The operator decides by emptying one. The alarms end once both have the same data.
+    cluster.stop(1).await;
+    std::fs::remove_dir_all(&cluster.configs[1].data_dir).unwrap();
+    cluster.configs[1].initial_cluster_existing = true;
+    crate::rejoin::restart(&mut cluster, 1).await;
+    eventually("a write", || async { cluster.client(0).await.put("k", "v", None).await.is_ok() })
+        .await;
     cluster.shutdown().await;
 }

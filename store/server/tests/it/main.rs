@@ -5,8 +5,10 @@
 mod answers;
 mod backup;
 mod beside;
+mod capacity;
 mod catch_up;
 mod cluster;
+mod damage;
 mod defragment;
 mod flags;
 mod flood;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use etcd_client::GetOptions;
 use http::{Method, StatusCode};
-use kijabi_base::{rng, tasks};
+use kijabi_base::{clock, rng, tasks};
 use kijabi_server::{Config, Member};
 use tokio::time::timeout;
 
@@ -18,10 +18,10 @@ use crate::support::process::copy_directory;
 use crate::support::{Cluster, PATIENCE, eventually};
 use crate::web;
 
-const KEYS: usize = 120;
+pub(crate) const KEYS: usize = 120;
 
 #[derive(Clone, Copy, Debug)]
-enum Damage {
+pub(crate) enum Damage {
     Missing,
     Empty,
     Cut,
@@ -31,7 +31,7 @@ enum Damage {
 
 impl Damage {
     /// In the middle of what was written: the rest of a log's file is reserved space.
-    fn apply(self, path: &Path) {
+    pub(crate) fn apply(self, path: &Path) {
         let bytes = fs::read(path).unwrap();
         let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap() / 2;
         let file = fs::File::options().write(true).open(path).unwrap();
@@ -50,7 +50,7 @@ impl Damage {
     }
 }
 
-fn small(config: &mut Config) {
+pub(crate) fn small(config: &mut Config) {
     short_log(config);
     config.wal_file_bytes = 1 << 20;
 }
@@ -66,20 +66,20 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// The largest file in use that has `part` in its path.
-fn file(config: &Config, part: &str) -> PathBuf {
+pub(crate) fn file(config: &Config, part: &str) -> PathBuf {
     let all = contents(&config.data_dir.join("member")).into_iter();
     let has = |path: &Path, part| path.to_str().unwrap().contains(part);
     let found = all.filter(|(path, _)| has(path, part) && !has(path, "checkpoint"));
     found.max_by_key(|(_, bytes)| bytes.len()).expect(part).0
 }
 
-async fn keys(cluster: &Cluster, member: usize) -> Option<usize> {
+pub(crate) async fn keys(cluster: &Cluster, member: usize) -> Option<usize> {
     let all = cluster.client(member).await.get("k", Some(GetOptions::new().with_prefix())).await;
     Some(all.ok()?.kvs().len())
 }
 
 /// Values that no start reads, in a table.
-async fn put_large(cluster: &mut Cluster, member: usize) {
+pub(crate) async fn put_large(cluster: &mut Cluster, member: usize) {
     let mut client = cluster.client(member).await;
     for number in 0..KEYS {
         let mut value = vec![0; 6_000];
@@ -87,6 +87,21 @@ async fn put_large(cluster: &mut Cluster, member: usize) {
         client.put(format!("k{number}"), value, None).await.unwrap();
     }
     cluster.stop(member).await;
+}
+
+/// For longer than a damaged member takes to decide on a repair.
+pub(crate) async fn assert_keeps_writing(cluster: &Cluster, member: usize) {
+    let (mut ticks, timeout) =
+        (clock::every(Duration::from_millis(200)), cluster.configs[member].election_timeout);
+    let until = clock::now() + 3 * timeout;
+    while clock::now() < until {
+        ticks.tick().await;
+        assert!(cluster.member(member).vitals().is_some(), "it has left");
+        eventually("a write", || async {
+            cluster.client(member).await.put("w", "v", None).await.is_ok()
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,6 +128,15 @@ async fn one_of_three_returns_by_itself_whichever_file_is_damaged() {
 async fn no_write_is_lost_with_a_lagging_member(lose: impl Fn(&mut Config)) {
     let mut cluster = Cluster::start_with(3, |config| config.wal_file_bytes = 1 << 20).await;
     cluster.stop(1).await;
+    lose_beside_a_lagging_member(cluster, lose).await;
+}
+
+fn wipe(config: &mut Config) {
+    fs::remove_dir_all(&config.data_dir).unwrap();
+    config.initial_cluster_existing = true;
+}
+
+async fn lose_beside_a_lagging_member(mut cluster: Cluster, lose: impl Fn(&mut Config)) {
     put_many(&cluster, 2, KEYS).await;
     cluster.stop(0).await;
     cluster.stop(2).await;
@@ -123,7 +147,7 @@ async fn no_write_is_lost_with_a_lagging_member(lose: impl Fn(&mut Config)) {
     let peer = &cluster.configs[1].listen_peer_urls[0]["http://".len()..];
     eventually("it listens", || async { tokio::net::TcpStream::connect(peer).await.is_ok() }).await;
     let damaged = start(0);
-    assert!(timeout(Duration::from_secs(4), &mut lagging).await.is_err(), "two elected a leader");
+    assert!(timeout(Duration::from_secs(7), &mut lagging).await.is_err(), "two elected a leader");
     assert!(!cluster.configs[0].data_dir.join("member.damaged.1").exists());
     for (member, starting) in [damaged, lagging, start(2)].into_iter().enumerate() {
         cluster.members[member] =
@@ -136,15 +160,22 @@ async fn no_write_is_lost_with_a_lagging_member(lose: impl Fn(&mut Config)) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_has_lost_its_log_helps_elect_nobody() {
     let lose = |damage: Damage| move |config: &mut Config| damage.apply(&file(config, ".wal"));
-    let wipe = |config: &mut Config| {
-        fs::remove_dir_all(&config.data_dir).unwrap();
-        config.initial_cluster_existing = true;
-    };
     tokio::join!(
         no_write_is_lost_with_a_lagging_member(lose(Damage::Empty)),
         no_write_is_lost_with_a_lagging_member(lose(Damage::Zeroed)),
         no_write_is_lost_with_a_lagging_member(wipe),
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_emptied_member_is_not_new_because_a_lagging_one_never_saw_it_start() {
+    let mut cluster = Cluster::prepare(3, |config| config.wal_file_bytes = 1 << 20);
+    let [first, second] = [1, 2].map(|it| Member::start(cluster.configs[it].clone()));
+    let (first, second) = tokio::try_join!(first, second).unwrap();
+    cluster.members = vec![None, Some(first), Some(second)];
+    cluster.stop(1).await;
+    restart(&mut cluster, 0).await;
+    lose_beside_a_lagging_member(cluster, wipe).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -173,7 +204,7 @@ async fn a_member_that_waits_for_the_others_says_so_and_changes_nothing() {
     cluster.shutdown().await;
 }
 
-/// With the third member down, and afterwards it can lead and send a snapshot.
+/// Not while the quorum needs it. Afterwards it can lead and send a snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_meets_a_damaged_table_sets_off_a_repair() {
     let mut cluster = Cluster::start_with(3, small).await;
@@ -181,6 +212,13 @@ async fn a_read_that_meets_a_damaged_table_sets_off_a_repair() {
     Damage::Flipped.apply(&file(&cluster.configs[0], ".sst"));
     restart(&mut cluster, 0).await;
     cluster.stop(2).await;
+    eventually("the damage is confirmed", || async {
+        keys(&cluster, 0).await.is_none() && cluster.member(0).troubles().is_damaged
+    })
+    .await;
+    assert_keeps_writing(&cluster, 0).await;
+    assert!(!cluster.configs[0].data_dir.join("member.damaged.1").exists());
+    restart(&mut cluster, 2).await;
     eventually("it has all keys", || async { keys(&cluster, 0).await == Some(KEYS) }).await;
     assert_eq!(metric(cluster.member(0), "kijabi_store_damaged_copies").await, 1);
     assert_votes(&cluster, 0).await;

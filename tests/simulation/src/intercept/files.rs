@@ -17,6 +17,14 @@ intercept! {
         status(disk::sync(file))
     }
 
+    fn pread(file: c_int, _bytes: *mut c_void, _length: usize, _offset: i64) -> isize {
+        returned(Err(disk::read(file).err()?))
+    }
+
+    fn pread64(file: c_int, _bytes: *mut c_void, _length: usize, _offset: i64) -> isize {
+        returned(Err(disk::read(file).err()?))
+    }
+
     fn pwrite64(file: c_int, _bytes: *const c_void, length: usize, offset: i64) -> isize {
         let offset = offset as usize;
         returned(Err(disk::write(file, offset..offset + length).err()?))

@@ -2,6 +2,7 @@
 
 use std::hash::Hasher as _;
 use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use kijabi_faults::schedule::Disk as Fault;
@@ -21,6 +22,10 @@ pub struct Disk {
     /// Each process gets a new directory below this one: the threads of the last may still write.
     base: PathBuf,
     mounts: u32,
+    /// All reads fail before this time.
+    readable_from: u64,
+    /// The inode of a file whose reads fail.
+    bad_file: Option<u64>,
     /// The longest sync without a fault. A member writes its log in another way on each kind of disk.
     sync_max: u64,
 }
@@ -29,12 +34,31 @@ impl Disk {
     pub(super) fn new(base: PathBuf, random: &mut StdRng) -> Self {
         let storage = Storage::create(base.join("0")).expect(WORKS);
         let sync_max = [10, 300, 2000, 8000][random.random_range(0..4)] * MICROSECOND;
-        Self { storage, syncs_left: None, base, mounts: 0, sync_max }
+        Self {
+            storage,
+            syncs_left: None,
+            base,
+            mounts: 0,
+            readable_from: 0,
+            bad_file: None,
+            sync_max,
+        }
     }
 
     fn next_root(&mut self) -> PathBuf {
         self.mounts += 1;
         self.base.join(self.mounts.to_string())
+    }
+
+    /// Makes the table or log segment that `number` selects unreadable.
+    pub fn spoil_file(&mut self, number: usize) {
+        let names = self.storage.list().expect(WORKS).into_iter();
+        let is_data = |path: &Path| {
+            path.starts_with("data/member")
+                && path.extension().is_some_and(|it| it == "sst" || it == "wal")
+        };
+        let files: Vec<_> = names.filter(|(path, _)| is_data(path)).collect();
+        self.bad_file = files.get(number % files.len().max(1)).and_then(|(_, inode)| *inode);
     }
 
     pub fn wipe(&mut self) {
@@ -43,6 +67,10 @@ impl Disk {
 }
 
 impl Kernel {
+    pub fn fail_reads(&mut self, machine: usize, ms: u64) {
+        self.machines[machine].disk.readable_from = self.now + ms * MILLISECOND;
+    }
+
     /// Prepares a machine's files for its next process.
     pub(super) fn remount(&mut self, number: usize) {
         let machine = &mut self.machines[number];
@@ -93,6 +121,20 @@ pub fn sync(descriptor: i32) -> Outcome<()> {
         machine.disk.syncs_left = machine.disk.syncs_left.map(|left| left - 1);
         machine.disk.storage.synced(&link, succeeds).expect(WORKS);
         if succeeds { Ok(()) } else { Err(libc::ENOSPC) }
+    })
+}
+
+/// Before a read at an offset.
+pub fn read(descriptor: i32) -> Outcome<()> {
+    with(|kernel| {
+        let is_away = |disk: &Disk| kernel.now < disk.readable_from;
+        if !kernel.machines.iter().any(|it| is_away(&it.disk) || it.disk.bad_file.is_some()) {
+            return Ok(());
+        }
+        let (link, path) = paths(descriptor);
+        let Some(machine) = kernel.owner(&path) else { return Ok(()) };
+        let (disk, inode) = (&kernel.machines[machine].disk, link.metadata().expect(WORKS).ino());
+        if is_away(disk) || disk.bad_file == Some(inode) { Err(libc::EIO) } else { Ok(()) }
     })
 }
 

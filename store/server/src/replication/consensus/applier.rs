@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::{Stream, TryStreamExt as _};
 use kijabi_base::{check, clock};
+use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::snapshot::{Checkpoint, StateHome};
 use kijabi_disk::state::State;
 use kijabi_disk::wal::Wal;
@@ -170,17 +171,19 @@ impl Applier {
 
     /// A durable copy of the state. Entries are applied meanwhile, since a slow disk takes many
     /// seconds for it: the copy itself says at which entry it is (APPLY-1).
-    pub(crate) async fn checkpoint(&self) -> Result<(SnapshotMeta, SnapshotData), StateError> {
+    pub(crate) async fn checkpoint(&self) -> Result<(SnapshotMeta, SnapshotData), Fault> {
         let (home, state, ended) =
             (self.0.home.clone(), self.state(), Arc::clone(&self.0.checkpoints));
         let taking = kijabi_base::tasks::blocking(move || {
             let taken = home.checkpoint(&state, &kijabi_base::rng::positive_i64().to_string());
             ended.fetch_add(1, Ordering::Relaxed);
-            let taken = taken?;
-            let meta = Self::meta(&taken.read()?).map_err(|error| StateError(error.to_string()))?;
+            let taken = taken.map_err(|error| state.fault_behind(error))?;
+            let copy = taken.load()?;
+            let meta = Self::meta(&copy)
+                .map_err(|error| copy.fault_behind(StateError(error.to_string())))?;
             Ok((meta, Arc::new(taken)))
         });
-        taking.await.map_err(|error| StateError(error.to_string()))?
+        taking.await.map_err(|error| Fault::new(Kind::Other, error.to_string()))?
     }
 
     /// A number that stays the same while a checkpoint is under way and none ends.
@@ -405,7 +408,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Applier {
         &mut self,
     ) -> io::Result<openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>> {
         lines::snapshot_begins(self.read(Machine::applied_index));
-        let (meta, checkpoint) = self.checkpoint().await.map_err(io::Error::other)?;
+        let taken = self.checkpoint().await.map_err(|fault| self.state().record(fault));
+        let (meta, checkpoint) = taken.map_err(io::Error::other)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
         lines::snapshot_saved(index);
         self.keep(meta.clone(), Arc::clone(&checkpoint));

@@ -27,6 +27,7 @@ use crate::replication::types::{to_disk, to_disk_id};
 
 /// Bytes of entries read from the log at once when there is a choice.
 const READ_BYTES_MAX: usize = REPLICATION_MESSAGE_BYTES;
+const READ_RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The log. Cloning shares.
 #[derive(Clone)]
@@ -151,8 +152,17 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(to_range(&range), usize::MAX).await
     }
 
+    /// For replication. An error would stop Raft, while no entries only delay one follower, until
+    /// the read works again or the scrub has discarded what is damaged.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start..end, READ_BYTES_MAX).await
+        match self.read(start..end, READ_BYTES_MAX).await {
+            Err(error) if error.get_ref().is_some_and(|it| it.is::<WalError>()) => {
+                tracing::warn!(%error, "cannot read the entries that a follower lacks");
+                tokio::time::sleep(READ_RETRY).await;
+                Ok(Vec::new())
+            }
+            read => read,
+        }
     }
 
     /// For applying. In pieces, so that a long catch-up does not hold the whole log in memory.

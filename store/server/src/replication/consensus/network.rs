@@ -20,14 +20,14 @@ use openraft::raft::{
 use openraft::storage::RaftLogStorage as _;
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::oneshot;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::applier::SnapshotData;
 use super::awaited::{Awaited, Waiting};
 use super::election::{Precedence, VOTE_TIMEOUTS};
 use super::log_store::LogStore;
 use super::pipeline::{ANSWER_TIMEOUT, Requests, Rhythm, Sent, Window};
-use super::purge::Transfers;
+use super::retention::Retention;
 use super::rollback::Rollbacks;
 use crate::condition::{Condition, Stall};
 use crate::metrics::Metrics;
@@ -40,8 +40,10 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDat
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 type Appended<'s> = BoxStream<'s, Rpc<AppendResult<TypeConfig>>>;
 
-/// How long a member may take to install a snapshot it has received.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a member may take for the next part of a snapshot, or to install it after the last.
+const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(600);
+/// The pause after a snapshot that its receiver rejected is as long as the attempt, within these.
+const SNAPSHOT_RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// Between two tries to reach a member that cannot be reached.
 const BACKOFF: Duration = Duration::from_millis(100);
 
@@ -55,7 +57,7 @@ pub(crate) struct Network {
     pub(crate) log: LogStore,
     pub(crate) awaited: Awaited,
     pub(crate) rollbacks: Rollbacks,
-    pub(crate) transfers: Transfers,
+    pub(crate) retention: Retention,
     pub(crate) condition: Condition,
 }
 
@@ -102,7 +104,7 @@ impl Network {
             log,
             awaited: Awaited::default(),
             rollbacks: Rollbacks::default(),
-            transfers: Transfers::default(),
+            retention: Retention::default(),
             condition: Condition::default(),
         }
     }
@@ -169,6 +171,16 @@ impl Connection {
         Ok(answer)
     }
 
+    /// Ends the stream of a follower that is too far behind; Raft then sends it a snapshot.
+    fn keeps_up(&self, answer: AppendResult<TypeConfig>) -> Rpc<AppendResult<TypeConfig>> {
+        if let Ok(matched) = &answer
+            && self.network.retention.blocks_purge(matched.map_or(0, |id| id.index))
+        {
+            return Err(self.failed(&Status::aborted("the entries that it lacks are being purged")));
+        }
+        Ok(answer)
+    }
+
     async fn beat(
         &mut self,
         beat: AppendEntriesRequest<TypeConfig>,
@@ -198,6 +210,7 @@ impl Connection {
             window: Arc::clone(&window),
             appended: self.network.log.appended(),
             waiting: Arc::clone(&self.waiting),
+            retention: self.network.retention.clone(),
             sent: Sent::default(),
             rhythm: Rhythm::default(),
         };
@@ -222,7 +235,7 @@ impl Connection {
             let (mut answers, window, wanted) = going?;
             match window.next_answer(&mut answers).await {
                 Ok(Some(answer)) => {
-                    let answer = this.checked(answer);
+                    let answer = this.checked(answer).and_then(|answer| this.keeps_up(answer));
                     let going_on = matches!(answer, Ok(Ok(_)));
                     Some((answer, going_on.then_some((answers, window, wanted))))
                 }
@@ -338,7 +351,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let last_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let transfer = self.network.transfers.begin(self.target, last_index);
+        let transfer = self.network.retention.begin(self.target, last_index);
         // Raft tries a member that is down ten times a second: the snapshot is not opened for that.
         let greeted = call(ANSWER_TIMEOUT, self.link.bulk.greet(pb::GreetRequest {})).await;
         greeted.map_err(|status| self.failed(&status))?;
@@ -347,14 +360,26 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let head = pb::SnapshotHead { vote: Some(wire::from_vote(&vote)), meta };
         let parts = snapshot::parts(head, snapshot.snapshot, self.network.condition.clone());
         let parts = tokio_stream::wrappers::ReceiverStream::new(parts);
+        let (parts, stalled) = snapshot::watch_progress(parts, SNAPSHOT_IDLE_MAX);
         let started = kijabi_base::clock::now();
         let _under_way = self.network.metrics.peers.sending_snapshot(self.target);
-        let sending = call(INSTALL_TIMEOUT, self.link.bulk.snapshot(parts));
+        let mut cancel = std::pin::pin!(cancel);
         let answer = tokio::select! {
-            closed = cancel => return Err(closed.into()),
-            answer = sending => answer,
+            closed = &mut cancel => return Err(closed.into()),
+            answer = self.link.bulk.snapshot(parts) => answer.map(tonic::Response::into_inner),
+            () = stalled => Err(Status::deadline_exceeded("the transfer makes no progress")),
         };
         self.network.metrics.peers.snapshot_sent(self.target, started.elapsed(), answer.is_ok());
+        if let Err(status) = &answer
+            && matches!(status.code(), Code::DataLoss | Code::DeadlineExceeded)
+        {
+            let to = format!("{:x}", self.target);
+            tracing::warn!(to, error = status.message(), "a snapshot was not installed");
+            drop(transfer);
+            let pause = started.elapsed().clamp(SNAPSHOT_RETRY.0, SNAPSHOT_RETRY.1);
+            let _ = tokio::time::timeout(pause, cancel).await;
+            return Err(self.failed(status).into());
+        }
         let answer = answer.map_err(|status| self.failed(&status))?;
         let vote = wire::to_vote(answer.vote).map_err(|error| self.malformed(&error))?;
         transfer.installed();

@@ -21,6 +21,7 @@ use tokio::time::Sleep;
 use tonic::Status;
 
 use super::awaited::Waiting;
+use super::retention::Retention;
 use crate::limits::REPLICATION_IN_FLIGHT_MAX;
 use crate::replication::peer::wire::{self, Malformed};
 use crate::replication::types::{LogId, TypeConfig};
@@ -54,6 +55,7 @@ pub(super) struct Requests<S> {
     /// The last entry of this member's log.
     pub(super) appended: watch::Receiver<Option<u64>>,
     pub(super) waiting: Arc<Waiting>,
+    pub(super) retention: Retention,
     pub(super) sent: Sent,
     pub(super) rhythm: Rhythm,
 }
@@ -179,6 +181,7 @@ impl<S: Stream<Item = Request> + Send + Unpin> Requests<S> {
             && self.window.has_been_answered()
             && self.window.is_empty()
             && !self.sent.ended
+            && !self.retention.blocks_purge(self.sent.last.unwrap_or(0))
     }
 
     /// Waits until there are entries to send, or nothing is under way, or somebody there waits:
@@ -303,6 +306,7 @@ mod tests {
                 window: Arc::clone(&window),
                 appended: log.subscribe(),
                 waiting: awaited.at(7),
+                retention: Retention::default(),
                 sent: Sent::default(),
                 rhythm: Rhythm { is_quick, ..Rhythm::default() },
             };

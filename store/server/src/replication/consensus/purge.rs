@@ -1,134 +1,179 @@
-//! When the Raft log is cut.
+//! Log compaction: when a snapshot is taken, and how much of the Raft log is purged behind it.
 //!
-//! Raft's own policy would purge past a snapshot that is still being sent, so that its receiver
-//! needs the next one as soon as it has installed it. Here the entries after a snapshot stay during
-//! its transfer and, as in etcd, for 30 seconds afterwards.
+//! Raft and etcd's flags count entries, but an entry here is a batch of up to a megabyte. So bytes
+//! bound the log too, and more tightly while the disk is low on space.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use kijabi_base::clock::{self, Instant};
+use kijabi_base::tasks;
+use kijabi_disk::space;
+use kijabi_disk::wal::Wal;
 use openraft::RaftMetrics;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::retention::Retention;
 use super::{Raft, TypeConfig};
+use crate::config::Config;
+use crate::limits::{LOG_BYTES_MAX, LOG_FREE_SEGMENTS_MIN};
 
-/// How long the receiver of a snapshot has to fetch the entries after it.
-const RELEASE_DELAY: Duration = Duration::from_secs(30);
 /// The log is purged in steps of this many entries: its files go as a whole anyway.
 const BATCH_ENTRIES: u64 = 16;
 /// Between two looks if no snapshot is taken.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The same while the log grows quickly.
+const INTERVAL_BUSY: Duration = Duration::from_millis(100);
+/// Free space is measured this many times in each segment.
+const MEASUREMENTS: u64 = 32;
 
-/// The snapshots that are being sent, or were a moment ago. Cloning shares.
-#[derive(Clone, Default)]
-pub(crate) struct Transfers(Arc<Mutex<BTreeMap<u64, Hold>>>);
-
-/// What is kept for one member.
+/// Sizes of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Hold {
-    /// The snapshot's last entry.
-    index: u64,
-    begun: Instant,
-    /// `None` during the transfer.
-    until: Option<Instant>,
+struct Budget {
+    /// After the last snapshot, before the next is taken.
+    snapshot: u64,
+    /// Kept in case a follower lags.
+    kept: u64,
+    /// Kept for a follower that is catching up. Beyond the quota, a snapshot is smaller.
+    held: u64,
 }
 
-/// One transfer. Dropped without [`Transfer::installed`], it keeps nothing.
-pub(super) struct Transfer {
-    transfers: Transfers,
-    target: u64,
-    hold: Hold,
-}
-
-impl Transfers {
-    pub(super) fn begin(&self, target: u64, index: u64) -> Transfer {
-        let hold = Hold { index, begun: clock::now(), until: None };
-        self.0.lock().insert(target, hold);
-        Transfer { transfers: self.clone(), target, hold }
+impl Budget {
+    fn of(quota: u64, segment: u64) -> Self {
+        let quota = if quota == 0 { Config::default().quota_bytes } else { quota };
+        let usual = (quota / 4).max(segment).min(LOG_BYTES_MAX);
+        Self { snapshot: usual, kept: usual, held: quota.max(2 * usual) }
     }
 
-    /// The last entry that no receiver needs. `matched` tells how far a member's log goes.
-    fn unneeded(&self, matched: impl Fn(u64) -> u64) -> u64 {
-        let (mut holds, now) = (self.0.lock(), clock::now());
-        holds.retain(|_, hold| hold.until.is_none_or(|until| now < until));
-        let reached = holds.iter().map(|(target, hold)| hold.index.max(matched(*target)));
-        reached.min().unwrap_or(u64::MAX)
+    fn on_a_full_disk(segment: u64) -> Self {
+        Self { snapshot: segment / 4, kept: 0, held: segment }
     }
 }
 
-impl Transfer {
-    pub(super) fn installed(self) {
-        let hold = Hold { until: Some(clock::now() + RELEASE_DELAY), ..self.hold };
-        self.transfers.0.lock().insert(self.target, hold);
-    }
+/// Log compaction of one member.
+pub(crate) struct Compactor {
+    wal: Wal,
+    directory: PathBuf,
+    retention: Retention,
+    segment_bytes: u64,
+    kept_entries: u64,
+    usual: Budget,
+    budget: Budget,
+    /// The log's last index when free space was measured.
+    measured_at: Option<u64>,
+    /// The last purge that Raft was asked for.
+    requested: Option<u64>,
 }
 
-impl Drop for Transfer {
-    fn drop(&mut self) {
-        self.transfers.0.lock().retain(|id, hold| (*id, *hold) != (self.target, self.hold));
-    }
-}
-
-/// Purges after each snapshot, of which `snapshots` tells the last index, and keeps `keep` entries
-/// before it for members that lag. Ends with Raft.
-pub(crate) async fn run(
-    raft: Raft,
-    transfers: Transfers,
-    mut snapshots: watch::Receiver<u64>,
-    keep: u64,
-) {
-    loop {
-        if let Ok(Ok(())) = tokio::time::timeout(INTERVAL, snapshots.changed()).await {
-            // Raft hears of it a moment later.
-            let taken = Some(*snapshots.borrow_and_update());
-            let knows = |seen: &RaftMetrics<TypeConfig>| seen.snapshot.map(|id| id.index) >= taken;
-            let _ = raft.wait(Some(INTERVAL)).metrics(knows, "the snapshot is known").await;
-        }
-        let upto = due(&raft.metrics().borrow_watched(), &transfers, keep);
-        if let Some(upto) = upto
-            && raft.trigger().purge_log(upto).await.is_err()
-        {
-            return;
+impl Compactor {
+    pub(crate) fn new(config: &Config, wal: Wal, directory: PathBuf, retention: Retention) -> Self {
+        let usual = Budget::of(config.quota_bytes, config.wal_file_bytes);
+        Self {
+            wal,
+            directory,
+            retention,
+            segment_bytes: config.wal_file_bytes,
+            kept_entries: config.snapshot_catch_up_entries,
+            usual,
+            budget: usual,
+            measured_at: None,
+            requested: None,
         }
     }
-}
 
-/// The last entry to purge now, if any.
-fn due(seen: &RaftMetrics<TypeConfig>, transfers: &Transfers, keep: u64) -> Option<u64> {
-    let snapshot = seen.snapshot?.index;
-    let first = seen.purged.map_or(0, |id| id.index + 1);
-    // Differs from etcd: a member that is alone keeps nothing for others.
-    if seen.membership_config.membership().nodes().count() < 2 {
-        return (snapshot >= first).then_some(snapshot);
+    /// `snapshots` tells the last index of each snapshot. Ends with Raft.
+    pub(crate) async fn run(mut self, raft: Raft, mut snapshots: watch::Receiver<u64>) {
+        let mut interval = INTERVAL_BUSY;
+        loop {
+            if let Ok(Ok(())) = tokio::time::timeout(interval, snapshots.changed()).await {
+                // Raft hears of it a moment later.
+                let taken = Some(*snapshots.borrow_and_update());
+                let knows =
+                    |seen: &RaftMetrics<TypeConfig>| seen.snapshot.map(|id| id.index) >= taken;
+                let _ = raft.wait(Some(INTERVAL)).metrics(knows, "the snapshot is known").await;
+            }
+            interval =
+                if self.measure().await { INTERVAL_BUSY } else { (2 * interval).min(INTERVAL) };
+            let seen = raft.metrics().borrow_watched().clone();
+            if let Some(upto) = self.purge_due(&seen) {
+                self.requested = Some(upto);
+                if raft.trigger().purge_log(upto).await.is_err() {
+                    return;
+                }
+            }
+            self.retention.set_overdue(self.requested.min(self.overdue()).unwrap_or(0));
+            if self.is_snapshot_due(&seen) && raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+        }
     }
-    let matched = |id: u64| {
-        let known = seen.replication.as_ref().and_then(|all| *all.get(&id)?);
-        known.map_or(0, |entry| entry.index)
-    };
-    let upto = snapshot.checked_sub(keep)?.min(transfers.unneeded(matched));
-    (upto + 1 >= first + BATCH_ENTRIES).then_some(upto)
+
+    /// Fits the budget to the free space if the log has grown, and says whether it has.
+    async fn measure(&mut self) -> bool {
+        let segment = self.segment_bytes;
+        if self.measured_at.is_some_and(|at| self.wal.bytes_after(at) < segment / MEASUREMENTS) {
+            return false;
+        }
+        self.measured_at = self.wal.last().map(|id| id.index).or(Some(0));
+        let directory = self.directory.clone();
+        let free = tasks::blocking(move || space::available(&directory)).await.ok().flatten();
+        let is_low = free.is_some_and(|free| free < LOG_FREE_SEGMENTS_MIN * segment);
+        if is_low && self.budget == self.usual {
+            tracing::warn!(free, "the disk is low on space; keeping no log for members that lag");
+        }
+        self.budget = if is_low { Budget::on_a_full_disk(segment) } else { self.usual };
+        true
+    }
+
+    fn is_snapshot_due(&self, seen: &RaftMetrics<TypeConfig>) -> bool {
+        let taken = seen.snapshot.map_or(0, |id| id.index);
+        let applied = seen.last_applied.map_or(0, |id| id.index);
+        let bytes = self.wal.bytes_after(taken).saturating_sub(self.wal.bytes_after(applied));
+        bytes >= self.budget.snapshot || taken < applied.min(self.retention.discarded())
+    }
+
+    /// The last entry that is not kept for anybody.
+    fn overdue(&self) -> Option<u64> {
+        let discarded = Some(self.retention.discarded()).filter(|index| *index > 0);
+        self.wal.last_beyond(self.budget.held).max(discarded)
+    }
+
+    /// The last entry to purge now, if any.
+    fn purge_due(&self, seen: &RaftMetrics<TypeConfig>) -> Option<u64> {
+        let (snapshot, purged) = (seen.snapshot?.index, seen.purged.map(|id| id.index));
+        let first = purged.map_or(0, |index| index + 1);
+        // Differs from etcd: a member that is alone keeps nothing for others.
+        if seen.membership_config.membership().nodes().count() < 2 {
+            return (snapshot >= first).then_some(snapshot);
+        }
+        // Raft waits for a follower, which would never reach a goal that keeps moving.
+        if self.requested > purged && seen.state.is_leader() {
+            return None;
+        }
+        let matched = |id: u64| {
+            let known = seen.replication.as_ref().and_then(|all| *all.get(&id)?);
+            known.map_or(0, |entry| entry.index)
+        };
+        let wanted =
+            snapshot.checked_sub(self.kept_entries).max(self.wal.last_beyond(self.budget.kept));
+        let upto =
+            wanted.min(Some(self.retention.unneeded(matched))).max(self.overdue())?.min(snapshot);
+        let is_urgent = self.budget != self.usual || self.overdue() >= Some(first);
+        (upto + 1 >= first + if is_urgent { 1 } else { BATCH_ENTRIES }).then_some(upto)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn entries_after_a_snapshot_stay_until_its_receiver_has_them_or_has_had_its_time() {
-        let transfers = Transfers::default();
-        let (failing, slow) = (transfers.begin(1, 50), transfers.begin(2, 100));
-        assert_eq!(transfers.unneeded(|_| 0), 50);
-        drop(failing);
-        tokio::time::sleep(2 * RELEASE_DELAY).await;
-        assert_eq!(transfers.unneeded(|_| 0), 100);
-        slow.installed();
-        assert_eq!(transfers.unneeded(|_| 0), 100);
-        assert_eq!(transfers.unneeded(|_| 170), 170);
-        tokio::time::sleep(RELEASE_DELAY).await;
-        assert_eq!(transfers.unneeded(|_| 170), u64::MAX);
+    #[test]
+    fn the_log_takes_a_quarter_of_a_small_quota_and_never_more_than_its_limit() {
+        for (quota, kept, held) in
+            [(16, 64, 128), (512, 128, 512), (8192, 256, 8192), (0, 256, 2048)]
+        {
+            let budget = Budget::of(quota << 20, 64 << 20);
+            assert_eq!((budget.kept >> 20, budget.held >> 20), (kept, held), "{quota} MiB");
+        }
     }
 }

@@ -315,20 +315,33 @@ impl Link {
 
     /// The member's vote and the end of its log. It asks for a pre-vote in term 0, which changes
     /// nothing and which every version answers.
-    pub(crate) async fn position(
-        &self,
-        own: u64,
-        limit: Duration,
-    ) -> Result<(Vote, Option<LogId>), Status> {
+    pub(crate) async fn position(&self, own: u64, limit: Duration) -> Result<Position, Status> {
         let mut client = self.control.clone();
         let request = pb::VoteRequest {
             vote: Some(wire::from_vote(&Vote::new(0, own))),
             last: Some(pb::LogId { term: u64::MAX, index: 0 }),
             leadership_transfer: false,
         };
-        let answer = wire::to_vote_response(call(limit, client.pre_vote(request)).await?)?;
-        Ok((answer.vote, answer.last_log_id))
+        let mut is_damaged = false;
+        let asking = async {
+            client
+                .pre_vote(request)
+                .await
+                .inspect(|it| is_damaged = it.metadata().contains_key(DAMAGED))
+        };
+        let answer = wire::to_vote_response(call(limit, asking).await?)?;
+        Ok(Position { vote: answer.vote, last: answer.last_log_id, is_damaged })
     }
+}
+
+/// A header of a pre-vote's response: the member's state is damaged, though its log is not.
+pub(crate) const DAMAGED: &str = "x-kijabi-damaged";
+
+/// The answer of [`Link::position`].
+pub(crate) struct Position {
+    pub(crate) vote: Vote,
+    pub(crate) last: Option<LogId>,
+    pub(crate) is_damaged: bool,
 }
 
 /// Whether a call failed before anything was sent: what it asked for has not been done.

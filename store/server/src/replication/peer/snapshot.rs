@@ -8,13 +8,15 @@
 use std::io::{self, Read};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use futures::{Stream, StreamExt as _};
 use kijabi_base::tasks;
 use kijabi_disk::snapshot::{Checkpoint, StateHome};
 use kijabi_proto::peer as pb;
 use kijabi_proto::peer::snapshot_part::Part;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::condition::Condition;
 use crate::limits::{SNAPSHOT_PART_BYTES_MAX, SNAPSHOT_PARTS_AHEAD_MAX};
@@ -31,7 +33,7 @@ pub(crate) fn parts(
         if !send(Part::Head(head)) {
             return;
         }
-        let sent = snapshot.read().and_then(|state| {
+        let sent = snapshot.load().and_then(|state| {
             kijabi_disk::snapshot::send(&state, &mut |mut piece| {
                 while !piece.is_empty() {
                     let part = piece.split_to(piece.len().min(SNAPSHOT_PART_BYTES_MAX));
@@ -41,16 +43,27 @@ pub(crate) fn parts(
                 }
                 ControlFlow::Continue(())
             })
+            .map_err(|error| state.fault_behind(error))
         });
         if let Err(error) = sent {
             // The receiver misses the stream's end and refuses it.
             tracing::warn!(%error, "a snapshot cannot be read");
-            if kijabi_disk::state::is_damage(&error) {
-                condition.report_damage(error);
-            }
+            condition.suspect(error);
         }
     });
     parts
+}
+
+/// The same stream, and a future that ends once nothing was taken from it for `limit`.
+pub(crate) fn watch_progress<S: Stream>(
+    parts: S,
+    limit: Duration,
+) -> (impl Stream<Item = S::Item>, impl Future<Output = ()>) {
+    let progress = Arc::new(Notify::new());
+    let taken = Arc::clone(&progress);
+    let stalled =
+        async move { while tokio::time::timeout(limit, progress.notified()).await.is_ok() {} };
+    (parts.inspect(move |_| taken.notify_one()), stalled)
 }
 
 /// Where the parts of a snapshot that comes in are put.
@@ -107,5 +120,19 @@ impl Read for Parts {
         let count = buffer.len().min(self.current.len());
         self.current.copy_to_slice(&mut buffer[..count]);
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transfer_may_take_any_time_while_it_makes_progress() {
+        let (limit, begun) = (Duration::from_secs(10), tokio::time::Instant::now());
+        let slow = futures::stream::iter(0..100).then(|_| tokio::time::sleep(limit / 2));
+        let (parts, stalled) = watch_progress(slow, limit);
+        tokio::join!(parts.count(), stalled);
+        assert_eq!(begun.elapsed().as_secs(), 510);
     }
 }

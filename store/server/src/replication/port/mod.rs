@@ -51,6 +51,7 @@ use crate::replication::node::Node;
 use crate::replication::peer::Contact;
 use crate::replication::peer::Streams;
 use crate::replication::peer::admit::{Refusal, admit};
+use crate::replication::peer::client::DAMAGED;
 use crate::replication::peer::snapshot::{self, Incoming};
 use crate::replication::peer::tunnel;
 use crate::replication::peer::wire::{self, Malformed};
@@ -314,7 +315,11 @@ impl Peer for PeerPort {
             let own = (answer.last_log_id, self.0.parts.node.identity.member_id);
             self.0.parts.precedence.granted(term, rank > own);
         }
-        Ok(Response::new(wire::from_vote_response(&answer)))
+        let mut response = Response::new(wire::from_vote_response(&answer));
+        if self.0.parts.node.condition.damage().is_some() {
+            response.metadata_mut().insert(DAMAGED, 1.into());
+        }
+        Ok(response)
     }
 
     async fn transfer_leader(

@@ -1,0 +1,42 @@
+//! `kijabi export --data-dir`: all of a stopped member, or what is left of a damaged one.
+
+use std::path::Path;
+
+use anyhow::anyhow;
+use kijabi_server::backup::{self, Saved};
+
+pub(super) fn export(data_dir: &Path, wal_dir: Option<&Path>, to: &Path) -> anyhow::Result<Saved> {
+    let wal_dir = || wal_dir.map(Path::to_owned);
+    let error = match backup::export(data_dir, wal_dir(), to) {
+        Ok(saved) => return Ok(saved),
+        // It may be the last whole backup.
+        Err(error) if to.exists() => {
+            let hint = "if the only member is damaged, name a new file to export what is readable";
+            return Err(anyhow!("{error} ({hint})"));
+        }
+        Err(error) => error,
+    };
+    let salvaged = backup::salvage(data_dir, wal_dir(), to)
+        .map_err(|next| anyhow!("{error}; nor can the readable part be exported: {next}"))?;
+    let Some(salvaged) = salvaged else { return Err(error.into()) };
+    eprintln!(
+        "WARNING: this export is incomplete and has no history, because the member is damaged: {error}"
+    );
+    for key in &salvaged.lost_keys {
+        eprintln!("lost key: {}", key.escape_ascii());
+    }
+    for revisions in &salvaged.lost_revisions {
+        let (first, last) = (revisions.start(), revisions.end());
+        eprintln!(
+            "lost revisions: {first} to {last}; a key that they changed may be missing, older, or not deleted"
+        );
+    }
+    let revision = salvaged.state_revision;
+    match &salvaged.log_error {
+        Some(why) => eprintln!("lost revisions: all after {revision}: {why}"),
+        None => eprintln!(
+            "writes after revision {revision} were replayed; one that depended on lost data may have another outcome"
+        ),
+    }
+    Ok(salvaged.saved)
+}

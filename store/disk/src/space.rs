@@ -1,0 +1,20 @@
+//! How much disk space is free, and how much a directory takes.
+
+use std::path::Path;
+use std::{fs, io};
+
+/// Bytes that can still be written on the file system of `path`, if it tells.
+pub fn available(path: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0)?;
+    Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// The total length of the files at or below `path`. Symbolic links are not followed.
+pub fn used(path: &Path) -> io::Result<u64> {
+    match fs::symlink_metadata(path) {
+        Ok(it) if it.is_dir() => fs::read_dir(path)?.map(|entry| used(&entry?.path())).sum(),
+        Ok(it) => Ok(it.len()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
+}

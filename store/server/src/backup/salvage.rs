@@ -1,0 +1,237 @@
+//! Exports what can still be read of the only voter's damaged files, and names what cannot.
+//!
+//! Readable rows are copied into a scratch state. A large value that is lost gets a marker in its
+//! place, so that the log can be replayed over it; keys that still have the marker afterwards are
+//! deleted. Users, leases and members must be readable, since a gap there could grant rights.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kijabi_disk::lock::DataDir;
+use kijabi_disk::snapshot::StateHome;
+use kijabi_disk::state::State;
+use kijabi_disk::wal::WalOptions;
+use kijabi_machine::state::{StateBatch, StateError, StateView as _, Table, Wanted};
+use kijabi_machine::{Caller, Machine, Row, Settings, record_of_head};
+use kijabi_proto::command::command::Request;
+use kijabi_proto::command::{Batch, Command};
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::mvccpb::KeyValue;
+use prost::Message as _;
+
+use super::{BackupError, Saved, offline};
+use crate::files::{Files, FilesError};
+use crate::identity;
+
+const COMPACTION_STEP_ROWS: usize = 10_000;
+
+/// A snapshot of a damaged member, without its history.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Salvaged {
+    /// The file.
+    pub saved: Saved,
+    /// The keys that it lacks, because their values cannot be read.
+    pub lost_keys: Vec<Bytes>,
+    /// Revisions whose changes may be missing. The names of their keys were lost with them.
+    pub lost_revisions: Vec<RangeInclusive<i64>>,
+    /// The revision of the state. Later writes come from the log.
+    pub state_revision: i64,
+    /// Why the log cannot be read, if so: all later writes are missing then.
+    pub log_error: Option<String>,
+}
+
+/// Like [`export`](super::export), for when that fails. `None` unless the directory is that of a
+/// cluster's only voter, and damaged: else a whole copy can be had.
+pub fn salvage(
+    data_dir: &Path,
+    wal_dir: Option<PathBuf>,
+    to: &Path,
+) -> Result<Option<Salvaged>, BackupError> {
+    let files = Files::new(data_dir, wal_dir);
+    let (Ok(Some(identity)), Ok(_locked), Ok(())) =
+        (identity::load(&files.member), lock(&files), files.check_complete())
+    else {
+        return Ok(None);
+    };
+    // A log that was cut is left to `--force-new-cluster`, which keeps the rest of it.
+    let log_error = match files.check(WalOptions::default()) {
+        Ok(checked) if files.check_end(&checked).is_ok() => None,
+        Err(FilesError::Damaged(fault)) => Some(fault.to_string()),
+        _ => return Ok(None),
+    };
+    let damaged = StateHome::read(&files.state()).map_err(StateError::from)?;
+    let verified = damaged.verify(&mut |_| ControlFlow::Continue(()));
+    if log_error.is_none() && !verified.is_err_and(|fault| fault.is_damage()) {
+        return Ok(None);
+    }
+    let beside = std::path::absolute(to).map_err(BackupError::io(to))?.with_file_name("");
+    let scratch = tempfile::tempdir_in(&beside).map_err(BackupError::io(&beside))?;
+    let (home, state) = StateHome::open(&scratch.path().join("state"))?;
+    let mut copy = Rescue { from: &damaged, to: Arc::new(state), marker: [0; 32] };
+    kijabi_base::rng::fill(&mut copy.marker);
+    [Table::Meta, Table::Lease, Table::Cluster].into_iter().try_for_each(|it| copy.table(it))?;
+    let state_revision = copy.machine()?.revision();
+    let lost_revisions = copy.keys(state_revision)?;
+    let applier = offline::applier(&copy.to, home)?;
+    if log_error.is_none() {
+        offline::catch_up(&applier, &files.wal, identity.member_id)?;
+    }
+    if !applier.stored(identity.member_id).map_err(BackupError::io(data_dir))?.is_only_voter {
+        return Ok(None);
+    }
+    drop(applier);
+    let lost_keys = copy.remove_markers()?;
+    let saved = offline::save(&copy.to, to)?;
+    Ok(Some(Salvaged { saved, lost_keys, lost_revisions, state_revision, log_error }))
+}
+
+/// Locks the data directory without creating one.
+fn lock(files: &Files) -> io::Result<DataDir> {
+    files.member.metadata()?;
+    DataDir::open(&files.data).map_err(io::Error::other)
+}
+
+struct Rescue<'a> {
+    from: &'a State,
+    to: Arc<State>,
+    /// Stands for a value that is lost.
+    marker: [u8; 32],
+}
+
+impl Rescue<'_> {
+    fn machine(&self) -> Result<Machine, StateError> {
+        Machine::open(Arc::clone(&self.to) as _, Settings::default())
+    }
+
+    fn put(&self, table: Table, key: &[u8], value: Bytes) -> Result<(), StateError> {
+        let mut batch = StateBatch::default();
+        batch.put(table, key, value);
+        self.to.write(&batch)
+    }
+
+    fn table(&self, table: Table) -> Result<(), StateError> {
+        let mut written = Ok(());
+        self.from.scan(table, &[], None, &mut |key, value| {
+            written = self.put(table, key, Bytes::copy_from_slice(value));
+            while_ok(&written)
+        })?;
+        written
+    }
+
+    /// Copies the rows of keys up to revision `last`, and returns the revisions that it had to skip.
+    fn keys(&self, last: i64) -> Result<Vec<RangeInclusive<i64>>, StateError> {
+        let (mut next, mut lost) = (0, Vec::new());
+        while next <= last {
+            let mut written = Ok(());
+            let read = self.from.scan_rows(
+                Wanted::Heads,
+                &Row::new(next, 0, false).key(),
+                None,
+                &mut |key, row| {
+                    next = Row::parse(key).map_or(next, |row| row.main);
+                    written = self.put(Table::Key, key, self.record(key, row));
+                    while_ok(&written)
+                },
+            );
+            written?;
+            if read.is_ok() {
+                break;
+            }
+            let readable = self.first_readable(next, last);
+            self.pick_up(next..=readable - 1)?;
+            lost.push(next.max(1)..=readable - 1);
+            next = readable;
+        }
+        Ok(lost)
+    }
+
+    /// The record of a row, which is only a head if the value is large.
+    fn record(&self, key: &[u8], row: &[u8]) -> Bytes {
+        match record_of_head(row, &self.marker) {
+            Some(marked) => self.from.get_record(key, true).ok().flatten().unwrap_or(marked.into()),
+            None => Bytes::copy_from_slice(row),
+        }
+    }
+
+    /// The first revision after `failed` at which a scan can begin; `last + 1` if there is none.
+    fn first_readable(&self, mut failed: i64, last: i64) -> i64 {
+        let works = |revision| {
+            let from = Row::new(revision, 0, false).key();
+            revision > last
+                || self
+                    .from
+                    .scan_rows(Wanted::Heads, &from, None, &mut |_, _| ControlFlow::Break(()))
+                    .is_ok()
+        };
+        let mut step = 1;
+        while !works(failed + step) {
+            (failed, step) = (failed + step, 2 * step);
+        }
+        let mut readable = failed + step;
+        while readable - failed > 1 {
+            let middle = failed.midpoint(readable);
+            if works(middle) { readable = middle } else { failed = middle }
+        }
+        readable
+    }
+
+    /// A scan merges all tables, and fails with any of them. A lookup still finds what the others have.
+    fn pick_up(&self, revisions: RangeInclusive<i64>) -> Result<(), StateError> {
+        let find = |main, sub, tombstone| {
+            let key = Row::new(main, sub, tombstone).key();
+            Some((self.from.get_record(&key, true).ok()??, key))
+        };
+        for main in revisions {
+            let rows = (0..=u32::MAX)
+                .map_while(|sub| find(main, sub, false).or_else(|| find(main, sub, true)));
+            for (record, key) in rows {
+                self.put(Table::Key, &key, record)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the keys whose current value is lost, and returns them. Compacts all history away.
+    fn remove_markers(&self) -> Result<Vec<Bytes>, StateError> {
+        let mut lost = BTreeSet::new();
+        self.to.scan(Table::Key, &[], None, &mut |_, record| {
+            if let Ok(KeyValue { key, value, .. }) = KeyValue::decode(record) {
+                let _ = if value == self.marker[..] { lost.insert(key) } else { lost.remove(&key) };
+            }
+            ControlFlow::Continue(())
+        })?;
+        let mut machine = self.machine()?;
+        for key in lost.iter().cloned() {
+            let delete = pb::DeleteRangeRequest { key, ..Default::default() };
+            self.apply(&mut machine, Request::DeleteRange(delete))?;
+        }
+        let compaction = pb::CompactionRequest { revision: machine.revision(), physical: false };
+        if compaction.revision > machine.compacted_revision() {
+            self.apply(&mut machine, Request::Compaction(compaction))?;
+        }
+        while let Some(step) = machine.compact_step(COMPACTION_STEP_ROWS) {
+            self.to.write(&step.state)?;
+        }
+        Ok(lost.into_iter().collect())
+    }
+
+    fn apply(&self, machine: &mut Machine, request: Request) -> Result<(), StateError> {
+        let command = Caller::Member.mark(Command { request: Some(request), ..Command::default() });
+        let batch = Batch { commands: vec![command], ..Batch::default() };
+        let applied =
+            machine.apply(0, machine.applied_index() + 1, machine.applied_term(), &batch)?;
+        match applied.outcomes.first() {
+            Some(Err(error)) => Err(StateError(error.to_string())),
+            _ => self.to.write(&applied.state),
+        }
+    }
+}
+
+fn while_ok<E>(result: &Result<(), E>) -> ControlFlow<()> {
+    if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+}
