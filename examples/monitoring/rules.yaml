@@ -33,6 +33,22 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The store at {{ $labels.instance }} is about to refuse writes, or does already.
+      - alert: KijabiStoreDamaged
+        expr: kijabi_store_damaged == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The store's data at {{ $labels.instance }} is damaged, and not yet repaired.
+      - alert: KijabiStoreDiskStalled
+        expr: max_over_time(kijabi_store_disk_stalled[5m]) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: The store's disk at {{ $labels.instance }} has hung or failed reads in the last 5 minutes.
+      - alert: KijabiStoreInvariantViolated
+        expr: invariant_violations_total > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The store at {{ $labels.instance }} has violated an invariant, and may have answered wrongly.
       - alert: KijabiBackupFailing
         expr: increase(kijabi_backup_failures_total[15m]) > 0
         for: 20m

@@ -69,4 +69,4 @@ spec:
           volumeMounts: [{name: data, mountPath: /data}]
   volumeClaimTemplates:
     - metadata: {name: data}
-      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 8Gi}}}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 12Gi}}}

@@ -27,6 +27,16 @@ static STORE: LazyLock<[IntGaugeVec; 4]> = LazyLock::new(|| {
     .map(|(name, help)| ApiServer.gauge(name, help, NONE))
 });
 
+/// Named as at the store's own port, so that the same alerts serve a store without Kubernetes.
+static TROUBLES: LazyLock<[IntGaugeVec; 3]> = LazyLock::new(|| {
+    [
+        ("kijabi_store_damaged", "1 while this machine's store member is damaged or in repair."),
+        ("kijabi_store_disk_stalled", "1 while the store's disk is stalled."),
+        ("invariant_violations_total", "Violations of the store's invariants."),
+    ]
+    .map(|(name, help)| ApiServer.gauge(name, help, NONE))
+});
+
 struct Certificates {
     ends: IntGaugeVec,
     /// By the file in the directory `node`.
@@ -59,6 +69,12 @@ pub(crate) async fn follow_store(member: &Member) -> Infallible {
     let mut ticks = clock::every(STORE_EVERY);
     loop {
         ticks.tick().await;
+        let troubles = member.troubles();
+        let values =
+            [troubles.is_damaged.into(), troubles.is_stalled.into(), troubles.invariant_violations];
+        for (gauge, value) in TROUBLES.iter().zip(values) {
+            gauge.with_label_values(NONE).set(value as i64);
+        }
         let Some(now) = member.vitals() else {
             // It is being repaired.
             STORE[0].with_label_values(NONE).set(0);

@@ -21,6 +21,9 @@ CASES = [
         {"kijabi_store_size_bytes": "96x40", "kijabi_store_quota_bytes": "100x40"},
         ["StoreQuota warning", "StoreQuota critical"],
     ),
+    ({"kijabi_store_damaged": "0x30 1x9"}, ["StoreDamaged critical"]),
+    ({"kijabi_store_disk_stalled": "0x37 1 0x1"}, ["StoreDiskStalled warning"]),
+    ({"invariant_violations_total": "0x10 1x29"}, ["StoreInvariantViolated critical"]),
     ({"kijabi_backup_failures_total": "0x10 1x29"}, []),
     ({"kijabi_backup_failures_total": "0+1x40"}, ["BackupFailing warning"]),
     ({"kijabi_backup_last_success_timestamp_seconds": f"{-DAY}x40"}, []),
@@ -66,6 +69,7 @@ def test_the_quorum_alerts_fire_when_masters_are_cut_off(tmp_path):
 
         queries = [rule["expr"] for rule in GROUP["rules"]] + dashboard_queries()
         names = {name for query in queries for name in re.findall(r"\bkijabi_(?!ingress)\w+", query)}
+        names.add("invariant_violations_total")
         for name in names - {"kijabi_role_restarts_total", "kijabi_task_panics_total"}:
             eventually(lambda name=name: prometheus.query(name), name)
         eventually(lambda: prometheus.query("sum(kijabi_store_has_leader) == 3 == min(kijabi_store_voters)"))
