@@ -11,15 +11,18 @@ use kijabi_disk::small;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 
 use crate::config::Config;
+use crate::history::History;
 
 /// A member's identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Identity {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     /// Whether it was added to a cluster that existed. Such a member never begins one.
     #[serde(default)]
     pub(crate) joined: bool,
+    #[serde(default)]
+    pub(crate) history: History,
 }
 
 /// A member as the membership knows it: the part of its row in the members' table that the log
@@ -104,7 +107,12 @@ pub(crate) fn of_first_member(config: &Config) -> Identity {
     let (members, token) = (config.initial_members(), &config.initial_cluster_token);
     let ids = members.values().map(|urls| member_id(urls, token));
     let own = members.get(&config.name).map_or(&[][..], Vec::as_slice);
-    Identity { cluster_id: cluster_id(ids), member_id: member_id(own, token), joined: false }
+    Identity {
+        cluster_id: cluster_id(ids),
+        member_id: member_id(own, token),
+        joined: false,
+        history: History::FIRST,
+    }
 }
 
 /// The id that etcd gives a member added at this time: the token is empty then.
@@ -159,7 +167,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
         small::save(&file, br#"{"cluster_id":18446744073709551615,"member_id":2}"#).unwrap();
-        let first = Identity { cluster_id: u64::MAX, member_id: 2, joined: false };
+        let first = Identity { cluster_id: u64::MAX, member_id: 2, ..Identity::default() };
         assert_eq!(load(dir.path()).unwrap(), Some(first));
         small::save(&file, br#"{"format":2,"cluster_id":1,"member_id":2,"more":[]}"#).unwrap();
         let refused = load(dir.path()).unwrap_err().to_string();

@@ -23,6 +23,7 @@ pub mod front;
 #[doc(hidden)]
 pub mod fuzz;
 mod hash;
+mod history;
 mod hub;
 mod identity;
 mod integrity;

@@ -16,6 +16,7 @@ use kijabi_machine::exchange::{Bucket, ExchangeError, Taking, row_crc};
 use kijabi_machine::state::{StateBatch, StateOp};
 use rustix::fs::{FlockOperation, flock};
 
+use super::etcd_data::Data;
 use super::snapshot_file::ScanError;
 use super::{BackupError, HashCheck, SnapshotFile, replay};
 
@@ -113,9 +114,9 @@ impl Source {
         self.wal.is_some() && self.lock.is_none()
     }
 
-    /// Checks that all rows can be imported, and that the log goes on where they end. Returns the
-    /// last entry that they hold and a checksum of the data.
-    pub(super) fn verify(&self) -> Result<(u64, u32), BackupError> {
+    /// Checks that all rows can be imported, and that the log goes on where they end. Returns how
+    /// far they reach, and their checksum.
+    pub(super) fn verify(&self) -> Result<(Data, u32), BackupError> {
         let (mut taking, mut batch, mut crc) = (Taking::default(), StateBatch::default(), 0);
         // A running etcd reuses pages faster than its keys can be read.
         for bucket in self.file.buckets().filter(|it| !self.runs() || *it != Bucket::Key) {
@@ -128,10 +129,13 @@ impl Source {
                 Ok(())
             })?;
         }
-        if let Some((wal, _)) = &self.wal {
-            EtcdWal::open(wal, taking.consistent_index)?;
-        }
-        Ok((taking.consistent_index, row_crc(crc, &[], &taking.revision().to_le_bytes())))
+        Ok((self.data(&taking)?, row_crc(crc, &[], &taking.revision().to_le_bytes())))
+    }
+
+    pub(super) fn entries_after(&self, index: u64) -> Result<EtcdWal, BackupError> {
+        let (wal, _) =
+            self.wal.as_ref().ok_or_else(|| BackupError::NoMember(self.path().into()))?;
+        Ok(EtcdWal::open(wal, index)?)
     }
 
     /// Whose data directory it is.
@@ -186,6 +190,6 @@ pub(super) fn fill(state: &Arc<State>, source: &Source) -> Result<Filled, Backup
     }
     let wal = EtcdWal::open(wal, taking.consistent_index)?;
     let torn = wal.torn().map(|(path, offset)| format!("{} at {offset}", path.display()));
-    let replayed = replay::replay(&wal, state)?;
+    let replayed = replay::replay(&wal, state, source.minor_version()?)?;
     Ok(Filled { taking, replayed, torn })
 }

@@ -6,6 +6,7 @@
 //! tools, and the other way round; Raft's own state is never in it.
 
 mod client;
+pub(crate) mod etcd_data;
 pub(crate) mod etcd_members;
 mod export;
 mod import;

@@ -7,29 +7,23 @@ use kijabi_disk::small;
 use serde::{Deserialize, Serialize};
 
 use super::PLACE;
+use super::etcd_data::Data;
 use super::etcd_members::Members;
+use crate::history::{EntryId, Lineage, Origin};
+use crate::replication::peer::report::Running;
 
-/// The path on the peer port that answers with a [`Report`] in JSON.
-pub(crate) const PATH: &str = "/kijabi/takeover/v1";
 const FILE: &str = "origin";
-
-/// The term and the index of an entry in etcd's log.
-pub(crate) type EntryId = (u64, u64);
+/// The [`Log`] of one of several restored members, until they have agreed on their history's id.
+pub(crate) const RESTORED_FILE: &str = "restored";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Report {
-    /// The member still has etcd's files.
-    Waiting { log: Log, vote: Option<Vote> },
-    /// The member runs. It lists the ids that it knows, and whether each has ever started.
-    Running { origin: Option<Origin>, members: Vec<(u64, bool)> },
-}
-
-/// Which etcd cluster a directory belongs to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lineage {
-    pub(crate) cluster_id: u64,
-    /// A checksum of freshly restored data: etcd gives one id to restores of different snapshots.
-    pub(crate) restored: Option<u32>,
+    /// The member still has etcd's files, or has just been restored.
+    Waiting {
+        log: Log,
+        vote: Option<Vote>,
+    },
+    Running(Running),
 }
 
 /// An etcd member's log.
@@ -43,6 +37,8 @@ pub(crate) struct Log {
     pub(crate) members: Members,
     pub(crate) committed: EntryId,
     pub(crate) committed_members: Members,
+    /// Earlier versions do not tell it.
+    pub(crate) data: Option<Data>,
 }
 
 /// A vote for one candidacy. A candidate's own vote announces it.
@@ -51,15 +47,6 @@ pub(crate) struct Vote {
     pub(crate) candidate: u64,
     /// Random, and never used again once the candidate has withdrawn or restarted.
     pub(crate) ticket: i64,
-}
-
-/// The log that a cluster continues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
-    pub(crate) lineage: Lineage,
-    pub(crate) last: EntryId,
-    /// The cluster's id from then on.
-    pub(crate) cluster_id: u64,
 }
 
 impl Origin {

@@ -15,13 +15,15 @@ use sha2::{Digest as _, Sha256};
 
 use super::BackupError;
 
-/// The change that a request asks for, if it is one.
-pub(super) fn change(
-    request: &mut InternalRequest,
-    index: u64,
-) -> Result<Option<Change>, BackupError> {
-    let changes = None
-        .or(request.auth_enable.take().map(Change::Enable))
+/// Whether a request changes users or roles. The change may be taken out of it.
+pub(super) fn is_change(request: &mut InternalRequest) -> bool {
+    request.auth_user_add.is_some()
+        || request.auth_user_change_password.is_some()
+        || without_password(request).is_some()
+}
+
+fn without_password(request: &mut InternalRequest) -> Option<Change> {
+    None.or(request.auth_enable.take().map(Change::Enable))
         .or(request.auth_disable.take().map(Change::Disable))
         .or(request.auth_user_delete.take().map(Change::UserDelete))
         .or(request.auth_user_grant_role.take().map(Change::UserGrantRole))
@@ -29,7 +31,14 @@ pub(super) fn change(
         .or(request.auth_role_add.take().map(Change::RoleAdd))
         .or(request.auth_role_delete.take().map(Change::RoleDelete))
         .or(request.auth_role_grant_permission.take().map(Change::RoleGrantPermission))
-        .or(request.auth_role_revoke_permission.take().map(Change::RoleRevokePermission));
+        .or(request.auth_role_revoke_permission.take().map(Change::RoleRevokePermission))
+}
+
+/// The change that a request asks for, if it is one.
+pub(super) fn change(
+    request: &mut InternalRequest,
+    index: u64,
+) -> Result<Option<Change>, BackupError> {
     if let Some(user) = request.auth_user_add.take() {
         let no_password = user.options.is_some_and(|options| options.no_password);
         let password_hash = if no_password {
@@ -47,7 +56,7 @@ pub(super) fn change(
         let password_hash = hash_of(&user.name, &user.password, &user.hashed_password, index)?;
         return Ok(Some(Change::UserPassword(AuthUserPassword { name: user.name, password_hash })));
     }
-    Ok(changes)
+    Ok(without_password(request))
 }
 
 fn hash_of(user: &str, password: &str, hashed: &str, index: u64) -> Result<Bytes, BackupError> {

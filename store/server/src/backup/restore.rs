@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kijabi_disk::lock::DataDir;
+use kijabi_disk::small;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
@@ -20,10 +21,12 @@ use kijabi_machine::{Machine, Settings};
 use sha2::{Digest as _, Sha256};
 
 use super::import::{Filled, fill};
+use super::origin::{Log, RESTORED_FILE};
 use super::snapshot_file::hex;
 use super::{BackupError, Source, in_place, takeover};
 use crate::config::{self, Config, Parsed};
 pub(crate) use crate::files::PLACE;
+use crate::history::Lineage;
 use crate::identity::{self, Identity};
 use crate::replication::consensus::{Peer, seed};
 
@@ -219,6 +222,13 @@ pub(super) fn build(
     }
     let saved = identity::save(staging, identity);
     saved.map_err(|error| BackupError::Settings(error.to_string()))?;
+    if members.len() > 1 && !identity.history.is_refounded() {
+        let Identity { cluster_id, member_id, .. } = identity;
+        let lineage = Lineage { cluster_id, restored: None };
+        let log = Log { lineage, member_id, members: members.clone(), ..Log::default() };
+        small::save(&staging.join(RESTORED_FILE), serde_json::json!(log).to_string().as_bytes())
+            .map_err(BackupError::io(staging))?;
+    }
     let (revision, compacted) = plant(&state, &members, term, raise)?;
     state.flush()?;
     drop(state);

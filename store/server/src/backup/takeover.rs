@@ -11,14 +11,17 @@ use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal;
 
 use super::etcd_members::{self, Members};
-use super::origin::{Lineage, Log, Origin};
+use super::origin::Log;
 use super::restore::{Founders, PLACE, Raise, STAGING, build};
 use super::{BackupError, HashCheck, Import, Restored, Source};
 use crate::config::Config;
+use crate::history::{History, Lineage, Origin};
 use crate::identity::{self, Identity};
 
 /// What etcd's folder `member` is called afterwards; a number follows if that is taken.
 pub(crate) const KEPT: &str = "member.etcd";
+/// How the names of directories begin that an operator has moved aside to leave a history.
+pub(crate) const ABANDONED: &str = "member.kijabi";
 
 /// The etcd member in the data directory.
 pub(crate) struct EtcdMember {
@@ -37,7 +40,8 @@ impl EtcdMember {
         let summary = source.log().cloned().unwrap_or_default();
         let missing = || BackupError::Settings("etcd's log is missing or empty".into());
         let ids = summary.ids.ok_or_else(missing)?;
-        let (applied, checksum) = source.verify()?;
+        let (data, checksum) = source.verify()?;
+        let applied = data.span.applied;
         let (committed_members, members) =
             etcd_members::read(&source, &summary, applied, config.max_learners)?;
         let (last, committed) = (summary.last, summary.committed());
@@ -55,6 +59,7 @@ impl EtcdMember {
             members,
             committed: (committed.term, committed.index),
             committed_members,
+            data: Some(data),
         };
         if config.force_new_cluster {
             let mut own = log.members.remove(&log.member_id).unwrap_or_default();
@@ -77,8 +82,10 @@ impl EtcdMember {
         // etcd's restore forgets the term, and clients shun a cluster whose term falls under one id.
         let renewed = lineage.restored.map(|_| kijabi_base::rng::positive_i64().unsigned_abs());
         let cluster_id = renewed.unwrap_or(lineage.cluster_id);
+        let origin = Origin { lineage, last, cluster_id };
+        let history = History::found(Some(origin));
         let founders = |_: &State, last_term: u64| {
-            let identity = Identity { cluster_id, member_id, joined: false };
+            let identity = Identity { cluster_id, member_id, joined: false, history };
             let term = term.max(last_term);
             Ok(Founders { identity, members: self.log.members.clone(), term, vote_term: term })
         };
@@ -89,15 +96,19 @@ impl EtcdMember {
         let Restored { revision, rows, replayed, .. } = made;
         tracing::info!(revision, rows, log_entries = replayed, "converted etcd's data");
         let staging = self.config.data_dir.join(STAGING);
-        Origin { lineage, last, cluster_id }.save(&staging).map_err(BackupError::io(&staging))
+        origin.save(&staging).map_err(BackupError::io(&staging))
     }
 
     /// Stages an empty member, which gets its data from the leader.
-    pub(crate) fn follow(&self, origin: Origin) -> Result<(), BackupError> {
+    pub(crate) fn follow(&self, origin: Origin, history: History) -> Result<(), BackupError> {
         clear(&self.config)?;
         let staging = self.config.data_dir.join(STAGING);
-        let identity =
-            Identity { cluster_id: origin.cluster_id, member_id: self.log.member_id, joined: true };
+        let identity = Identity {
+            cluster_id: origin.cluster_id,
+            member_id: self.log.member_id,
+            joined: true,
+            history,
+        };
         RealVfs
             .create_dir(&staging)
             .and_then(|()| identity::save(&staging, identity).map_err(io::Error::other))

@@ -63,7 +63,8 @@ async fn join(config: &Config, remote: &Remote) -> Result<Identity, IdentityErro
             tokio::time::sleep(config.election_timeout).await;
             continue;
         }
-        return Ok(Identity { cluster_id: existing.cluster_id, member_id, joined: true });
+        let history = remote.history(&urls, member_id).await.map_err(wrong)?;
+        return Ok(Identity { cluster_id: existing.cluster_id, member_id, joined: true, history });
     }
 }
 

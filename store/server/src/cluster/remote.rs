@@ -20,9 +20,11 @@ use tonic::{Code, Request, Response, Status};
 use tower::Service as _;
 
 use super::{Attempt, Change, Changed, Cluster, peer_urls};
+use crate::history::History;
 use crate::replication::peer::admit::check_version;
 use crate::replication::peer::client::{call, never_sent, versioned};
 use crate::replication::peer::connect::{Dial, Patience, channel};
+use crate::replication::peer::report;
 use crate::status::EtcdError;
 
 /// With this header, the list of members is a linearizable read. Version 0.1.0 ignores it.
@@ -70,6 +72,17 @@ impl Remote {
         let mut request = versioned(Request::new(wire::MembersRequest::default()));
         request.metadata_mut().insert(LINEARIZABLE, 1.into());
         call(limit, self.client(urls).members(request)).await
+    }
+
+    /// The history that the member `id` joins.
+    pub(super) async fn history(&self, urls: &[String], id: u64) -> Result<History, String> {
+        report::joined_history(&self.dial, urls, id).await.ok_or_else(|| {
+            format!(
+                "the members at {} have different histories: stop the one that has missed a \
+                 takeover or a restore, and start this one again",
+                urls.join(",")
+            )
+        })
     }
 
     /// Has the leader make a change.

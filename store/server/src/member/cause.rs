@@ -60,6 +60,8 @@ pub(super) enum Cause {
     Folder(#[from] FolderError),
     #[error(transparent)]
     Takeover(#[from] TakeoverError),
+    #[error("{0}")]
+    History(String),
     #[error(transparent)]
     Port(#[from] PortError),
     #[error("error setting up initial cluster: {0}")]

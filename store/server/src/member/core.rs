@@ -74,6 +74,7 @@ impl Core {
             applier,
             hub,
             peers,
+            legacy,
             remote,
             metrics,
             network,
@@ -101,6 +102,7 @@ impl Core {
             rollbacks: network.rollbacks,
             precedence: network.precedence,
             node: store.node().clone(),
+            legacy,
             integrity: store.integrity().clone(),
             lessor: Box::new(store.clone()),
             contact,
@@ -219,6 +221,9 @@ fn run_monitors(opened: &Opened, store: &Store, halt: &Shutdown, fatal: &Fatal) 
     let is_fit = move || shared.may_lead();
     let timer = consensus::election::run(raft.clone(), precedence, config.pre_vote, is_fit);
     tasks::spawn_until("election-timer", halt.clone(), timer);
+    let outvoted =
+        super::history::watch(store.clone(), Arc::clone(&opened.legacy.dial), fatal.clone());
+    tasks::spawn_until("history", halt.clone(), outvoted);
     tasks::spawn_until("check-quorum", halt.clone(), transfer::check_quorum(store.node().clone()));
     let watching = watchdog::run(store.clone(), wal.clone(), applier.clone());
     tasks::spawn_until("watchdog", halt.clone(), watching);

@@ -11,7 +11,7 @@ use kijabi_disk::lock::DataDir;
 use kijabi_disk::{etcd_wal, wal};
 
 use super::cause::Cause;
-use crate::backup::takeover::{self, KEPT};
+use crate::backup::takeover::{self, ABANDONED, KEPT};
 use crate::backup::{PLACE, STAGING};
 use crate::config::Config;
 use crate::files::{ASIDE, Files};
@@ -112,7 +112,8 @@ fn foreign(dir: &Path, names: &[String]) -> Option<String> {
 /// Makes the folder one that a member can start on. The caller has locked it.
 pub(super) fn prepare(config: &Config) -> Result<(), Cause> {
     for name in names(&config.data_dir) {
-        if !KNOWN.contains(&name.as_str()) && !name.starts_with(KEPT) && !name.starts_with(ASIDE) {
+        let is_copy = [KEPT, ASIDE, ABANDONED].iter().any(|it| name.starts_with(it));
+        if !KNOWN.contains(&name.as_str()) && !is_copy {
             let data_dir = config.data_dir.display();
             tracing::warn!(filename = name, %data_dir, "found invalid file under data directory");
         }

@@ -3,6 +3,7 @@
 mod cause;
 mod core;
 mod folder;
+mod history;
 mod opened;
 mod running;
 

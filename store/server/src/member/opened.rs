@@ -34,7 +34,8 @@ use crate::replication::consensus::{self, Applier, LogStore, Network, Raft, Raft
 use crate::replication::force;
 use crate::replication::outcomes::Outcomes;
 use crate::replication::peer::connect::{self, Dial, Patience};
-use crate::replication::peer::{Activity, Peers};
+use crate::replication::peer::{Activity, Peers, report};
+use crate::replication::port::LegacySenders;
 use crate::serve;
 use crate::tls::ClientTls;
 
@@ -54,6 +55,7 @@ pub(super) struct Opened {
     pub(super) hub: Arc<Hub>,
     pub(super) hooks: ApplyHooks,
     pub(super) peers: Peers,
+    pub(super) legacy: LegacySenders,
     pub(super) remote: Remote,
     pub(super) metrics: Arc<Metrics>,
     /// What Raft's connections share with the rest of the member.
@@ -76,13 +78,15 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     RealVfs.create_dir(&files.member)?;
     let (dial, patience) = (dial(&config, local)?, Patience::of(&config));
     let remote = Remote::new(0, Arc::clone(&dial), patience);
-    let identity = join::establish(&files.member, &config, &remote).await?;
+    let mut identity = join::establish(&files.member, &config, &remote).await?;
+    let configured = join::others(&config.initial_members(), &config.name);
+    let legacy = LegacySenders { dial: Arc::clone(&dial), configured };
+    let dial = report::fence(dial, identity.history);
     let members = if identity.joined { BTreeMap::new() } else { identity::first_members(&config) };
     let metrics =
         Arc::new(Metrics::of(identity.member_id, ETCD_VERSION, &config, &serve::offered::rpcs()));
     let activity = Activity::new(Arc::clone(&metrics));
     let crew = RunningCrew::start("raft");
-    let peers = Peers::new(identity, Arc::clone(&dial), patience, activity, crew.spawner().clone());
     let (floor, checked) = check(&config, &files, &metrics)?;
     let (settings, started) = (Settings::default(), clock::now());
     let (home, state, machine) = open_state(&files, settings)?;
@@ -103,8 +107,9 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
     let log = LogStore::new(wal.clone());
     let is_new = !identity.joined && floor.is_none() && applied == 0 && log.last_index().is_none();
     if config.force_new_cluster {
-        force::begin_anew(&wal, &applier, &config, identity.member_id).await?;
+        force::begin_anew(&wal, &applier, &config, &files.member, &mut identity).await?;
     }
+    let peers = Peers::new(identity, Arc::clone(&dial), patience, activity, crew.spawner().clone());
     let network =
         Network::new(peers.clone(), Arc::clone(&metrics), log.clone(), config.election_timeout);
     if let Some(floor) = floor {
@@ -131,6 +136,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
         hub,
         hooks,
         peers,
+        legacy,
         remote: Remote::new(identity.cluster_id, dial, patience),
         metrics,
         network,

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use super::cause::Cause;
 use super::core::Core;
-use super::{folder, opened};
+use super::{folder, history, opened};
 use crate::cluster::remote::MembershipPort;
 use crate::condition::Finding;
 use crate::config::Config;
@@ -75,6 +75,7 @@ impl Running {
     pub(super) async fn start(config: Config, cancel: &Shutdown) -> Result<Self, Cause> {
         folder::restore_identity(&config)?;
         crate::takeover::run(&config, folder::look(&config)? == folder::Found::Etcds).await?;
+        history::settle(&config).await?;
         let data = DataDir::open(&config.data_dir)?;
         raise_descriptor_limit();
         if config.memory_lock {

@@ -35,7 +35,7 @@ use crate::identity;
 use crate::metrics::Metrics;
 use crate::ports::Ports;
 use crate::replication::peer::connect::{Dial, Patience};
-use crate::replication::peer::{Activity, Peers};
+use crate::replication::peer::{Activity, Peers, report};
 
 /// Election timeouts for which the others are asked before the files are verified again.
 const SURVEY_TIMEOUTS: u32 = 10;
@@ -99,6 +99,7 @@ pub(crate) async fn recover(
     let (crew, activity) = (RunningCrew::start("repair"), Activity::new(Arc::clone(&metrics)));
     let survey = contacts.map(|contacts| {
         let identity = contacts.identity;
+        let dial = report::fence(dial, identity.history);
         let remote = Remote::new(identity.cluster_id, Arc::clone(&dial), patience);
         let peers = Peers::new(identity, dial, patience, activity, crew.spawner().clone());
         Survey::new(contacts, remote, peers, config.election_timeout)

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 
 use kijabi_disk::wal::Wal;
 use openraft::Membership;
@@ -15,17 +16,20 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::sync::oneshot;
 
 use crate::config::Config;
+use crate::identity::{self, Identity};
 use crate::replication::consensus::{Applier, LogStore, Peer};
 use crate::replication::types::{Entry, LogId, Vote, decode, to_disk};
 
 /// Appends a membership of this member alone, newer than everything there is. Raft then elects it,
-/// and commits all that stands before.
+/// and commits all that stands before. The identity, which is kept in `dir`, gets a new history.
 pub(crate) async fn begin_anew(
     wal: &Wal,
     applier: &Applier,
     config: &Config,
-    member_id: u64,
+    dir: &Path,
+    identity: &mut Identity,
 ) -> io::Result<()> {
+    let member_id = identity.member_id;
     let mut log = LogStore::new(wal.clone());
     let last = log.get_log_state().await?.last_log_id.max(applier.last_applied()?);
     // Without data it begins a cluster anyway.
@@ -53,6 +57,9 @@ pub(crate) async fn begin_anew(
     });
     let _writes = wal.append(vec![to_disk(entry)?], callback).map_err(io::Error::other)?;
     durable.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+    // Not earlier: a member on which this fails must still be able to return to its cluster.
+    identity.history = identity.history.force();
+    identity::save(dir, *identity).map_err(io::Error::other)?;
     tracing::warn!(
         "forcing a new cluster of this member alone; the other members must never start again"
     );

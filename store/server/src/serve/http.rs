@@ -11,10 +11,12 @@ use tonic::body::Body;
 
 use super::health::{Health, Probe};
 use super::page::{TEXT, method_not_allowed, not_found, respond};
-use crate::backup::origin::{self, Origin, Report};
+use crate::backup::origin::Report;
 use crate::config::ETCD_VERSION;
+use crate::history::Origin;
 use crate::metrics::Metrics;
 use crate::metrics::tally::Tally;
+use crate::replication::peer::report::{self, Running};
 use crate::service::cluster::member_list;
 use crate::store::Store;
 
@@ -26,12 +28,15 @@ pub(crate) struct Endpoints {
     tally: Arc<Tally>,
 }
 
-/// For a member that still has etcd's files.
+/// For a member that starts or connects. A long apply must not hold that up.
 fn origin_body(store: &Store) -> String {
-    let members = store.machine().read().members();
+    let members = store.machine().try_read_for(std::time::Duration::from_millis(100));
+    let members = members.map(|it| it.members()).unwrap_or_default();
     let members = members.iter().map(|it| (it.id, !it.client_urls.is_empty())).collect();
     let origin = Origin::load(&store.config().data_dir);
-    serde_json::json!(Report::Running { origin, members }).to_string()
+    let (history_id, has_leader) = (store.node().identity.history, store.standing().leader != 0);
+    serde_json::json!(Report::Running(Running { origin, members, history_id, has_leader }))
+        .to_string()
 }
 
 // === impl Endpoints ===
@@ -83,7 +88,7 @@ impl Endpoints {
         let body = match uri.path() {
             "/version" => version_body(&self.store),
             "/members" => members_body(&self.store),
-            origin::PATH => origin_body(&self.store),
+            report::PATH => origin_body(&self.store),
             _ => return not_found(),
         };
         let mut response = if method == Method::GET {

@@ -3,14 +3,15 @@
 use std::fmt;
 
 use futures::future::join_all;
-use kijabi_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
+use kijabi_base::limits::{ANSWER_BYTES_MAX, SNAPSHOT_DISK_RESERVE_BYTES, TXN_DEPTH_MAX};
+use kijabi_proto::etcdserverpb::AlarmType;
 use tower::BoxError;
 
 use super::election::{Answer, Step, View};
 use super::peers::{Client, listener_tls};
 use crate::access::Access;
 use crate::backup::takeover::EtcdMember;
-use crate::config::Config;
+use crate::config::{Config, ETCD_VERSION};
 use crate::tls::Side;
 
 /// The files of a running etcd may change under a reader.
@@ -38,7 +39,11 @@ pub async fn dry_run(config: &Config) -> DryRun {
         }
     }
     let results = match etcd {
-        Ok(etcd) => vec![found.files(config, &etcd), found.network(config, &etcd).await],
+        Ok(etcd) => vec![
+            found.files(config, &etcd),
+            found.network(config, &etcd).await,
+            found.differences(config, &etcd),
+        ],
         Err(error) => vec![Err(error)],
     };
     found.problems.extend(results.into_iter().filter_map(Result::err).map(|it| it.to_string()));
@@ -61,6 +66,17 @@ impl DryRun {
         if etcd.source.runs() {
             self.notes.push("etcd runs here, so its keys were not checked for damage".into());
         }
+        if log.members.len() > 1 {
+            self.notes.push(
+                "the members compare their data at the takeover; `etcdctl endpoint hashkv --cluster` \
+                 does so while etcd runs".into());
+        }
+        for id in log.data.iter().flat_map(|it| &it.corrupt) {
+            self.problems.push(format!(
+                "etcd's alarm CORRUPT names member {id:x}: writes are refused after a takeover too, \
+                 until `etcdctl alarm disarm`"
+            ));
+        }
         if etcd.has_v2_keys {
             self.problems.push("keys were written through the v2 API, which is not served".into());
         }
@@ -72,6 +88,40 @@ impl DryRun {
         }
         let writable = rustix::fs::access(dir, rustix::fs::Access::WRITE_OK);
         Ok(writable.map_err(|error| format!("cannot write to {}: {error}", dir.display()))?)
+    }
+
+    /// What the clients of this cluster will notice.
+    fn differences(&mut self, config: &Config, etcd: &EtcdMember) -> Result<(), BoxError> {
+        let (minor, has_users) = (etcd.source.minor_version()?, etcd.source.is_auth_enabled()?);
+        let mut note = |applies: bool, what: &str| {
+            self.notes.extend(applies.then(|| format!("afterwards: {what}")));
+        };
+        note(
+            true,
+            &format!("members report version {ETCD_VERSION}, and the Raft index starts again"),
+        );
+        note(
+            true,
+            &format!(
+                "a write fails if its answer needs over {} MiB, or if it nests over {TXN_DEPTH_MAX} transactions",
+                ANSWER_BYTES_MAX >> 20
+            ),
+        );
+        note(minor < 7, "clients are served on the client URLs only, not on the peer URLs");
+        note(
+            has_users && minor < 7,
+            "the status, the member list, alarms and leases need a login, compaction needs the role \
+             root, and nested transactions are checked; etcd before 3.4.42, 3.5.28 and 3.6.9 is looser",
+        );
+        note(
+            has_users && minor < 7,
+            "a put in a transaction needs permission for its previous value and its lease's keys; \
+             etcd before 3.4.44, 3.5.30 and 3.6.11 is looser",
+        );
+        note(has_users && config.auth_token.starts_with("simple"), "clients must log in again");
+        note(etcd.log.lineage.restored.is_some(), "the freshly restored cluster has a new id");
+        note(!etcd.source.alarmed(AlarmType::Nospace)?.is_empty(), "the alarm NOSPACE is still on");
+        Ok(())
     }
 
     async fn network(&mut self, config: &Config, etcd: &EtcdMember) -> Result<(), BoxError> {
@@ -92,7 +142,9 @@ impl DryRun {
                     list.push(format!("{name} does not answer: {why}"));
                 }
                 (_, Step::Refuse(why)) => self.problems.push(why),
-                (_, Step::Wait(why)) if view.obstacle().is_some() => self.problems.push(why),
+                (_, Step::Wait(why)) if view.obstacle().or(view.rival()).is_some() => {
+                    self.problems.push(why);
+                }
                 _ => self.notes.push(format!("{name} runs Kijabi")),
             }
         }

@@ -8,8 +8,14 @@
 
 use std::collections::BTreeMap;
 
+use super::agreement::Agreement;
+use crate::backup::etcd_data::Span;
 use crate::backup::etcd_members::Members;
-use crate::backup::origin::{EntryId, Lineage, Log, Origin, Report, Vote};
+use crate::backup::origin::{Log, Report, Vote};
+use crate::history::{EntryId, History, Lineage, Origin};
+use crate::replication::peer::report::Running;
+
+const REMOVED: &str = "this member has been removed from that cluster";
 
 /// What a member's peer URLs last answered.
 #[derive(Clone, Debug)]
@@ -28,7 +34,7 @@ pub(super) enum Step {
     },
     Vote(Option<Vote>),
     Win,
-    Follow(Origin),
+    Follow(Origin, History),
     Refuse(String),
 }
 
@@ -70,7 +76,15 @@ impl View<'_> {
         if let Some(obstacle) = self.obstacle() {
             return Step::Wait(obstacle);
         }
-        let (best, own_id) = (self.best(), self.own.member_id);
+        let (agreement, own_id) = (self.agreement(), self.own.member_id);
+        let eligible = self.waiting().map(|(log, _)| log).filter(|log| agreement.may_stand(log));
+        let Some(best) = eligible.max_by_key(|log| rank(log)) else {
+            let why = "etcd's alarm CORRUPT names every member that could be elected";
+            return Step::Wait(format!("{why}{}", self.silent()));
+        };
+        if let Some(why) = agreement.objection(best, |id| self.name(id)) {
+            return Step::Wait(format!("{why}{}", self.silent()));
+        }
         if let Some(vote) = self.vote {
             let stands = self.vote_of(vote.candidate).is_none_or(|now| now == Some(vote));
             return match (vote.candidate == own_id, best.member_id == own_id) {
@@ -100,6 +114,36 @@ impl View<'_> {
 
     pub(super) fn has_quorum(&self) -> bool {
         is_quorum(self.best(), |id| self.vote_of(id).is_some())
+    }
+
+    fn agreement(&self) -> Agreement<'_> {
+        let all: Vec<u64> = voters(&self.best().members).collect();
+        let present = self.waiting().map(|(log, _)| log).filter(|it| all.contains(&it.member_id));
+        Agreement { present: present.collect(), voters: all.len() }
+    }
+
+    /// A span that this member has in common with another, and has no digest of.
+    pub(super) fn missing_digest(&self) -> Option<Span> {
+        let own = self.own.data.as_ref()?;
+        let others = self.waiting().filter(|(log, _)| log.member_id != self.own.member_id);
+        let mut spans =
+            others.filter_map(|(log, _)| Some(own.span.common(log.data.as_ref()?.span)));
+        spans.find(|span| own.digest(*span).is_none())
+    }
+
+    /// What the winner has to say about the comparison.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let agreement = self.agreement();
+        let outvoted = agreement.present.iter().filter(|it| agreement.is_outvoted(it));
+        let what = "had other data than the majority under etcd, and gets the majority's";
+        let unconfirmed = (self.own.data.is_some() && !agreement.is_confirmed(self.own)).then(|| {
+            "no other member could confirm this member's data: they lag behind its compaction, or run \
+             an earlier version".to_owned()
+        });
+        outvoted
+            .map(|it| format!("{} {what}", self.name(it.member_id)))
+            .chain(unconfirmed)
+            .collect()
     }
 
     /// Whom to ask. A member that lagged learns of new members and URLs from a better log.
@@ -133,34 +177,70 @@ impl View<'_> {
         self.waiting().find(|(log, _)| log.member_id == id).map(|(_, vote)| vote)
     }
 
-    /// What to do if the cluster already runs.
-    fn follow(&self) -> Option<Step> {
-        let mut step = None;
-        for (id, answer) in self.answers {
-            let Answer::Report(Report::Running { origin: Some(origin), members }) = answer else {
-                continue;
-            };
-            if origin.lineage != self.own.lineage {
-                continue;
-            }
-            let ((term, index), row) =
-                (self.own.committed, members.iter().find(|it| it.0 == self.own.member_id));
-            let why = if term > origin.last.0 || index > origin.last.1 {
-                "etcd has committed entries here since then: put etcd's files back there too"
-            } else if row.is_some_and(|(_, has_started)| *has_started) {
-                "this member has run in that cluster: put etcd's files back there too, or start here \
-                 on an empty directory with --initial-cluster-state=existing"
-            } else if row.is_none() && !members.is_empty() {
-                "this member has been removed from that cluster"
-            } else {
-                // One that has yet to get its data cannot tell whether this member has run.
-                step = step.or(row.map(|_| Step::Follow(*origin)));
-                continue;
-            };
-            let name = self.name(*id);
-            return Some(Step::Refuse(format!("{name} has taken over already, and {why}")));
+    fn running(&self) -> impl Iterator<Item = (u64, &Running)> {
+        self.answers.iter().filter_map(|(id, answer)| match answer {
+            Answer::Report(Report::Running(running)) => Some((*id, running)),
+            _ => None,
+        })
+    }
+
+    /// Why this member cannot join one that has taken over the same etcd cluster.
+    fn exclusion(&self, running: &Running) -> Option<&'static str> {
+        let origin = running.origin.filter(|it| it.lineage == self.own.lineage)?;
+        let is_later = |(term, index): EntryId| term > origin.last.0 || index > origin.last.1;
+        if is_later(self.own.committed) {
+            return Some(
+                "etcd has committed entries here since then: put etcd's files back there too",
+            );
         }
-        step
+        match running.has_started(self.own.member_id) {
+            Some(true) => Some(
+                "this member has run in that cluster: put etcd's files back there too, or start here \
+                 on an empty directory with --initial-cluster-state=existing",
+            ),
+            None if !running.members.is_empty() => Some(REMOVED),
+            _ => None,
+        }
+    }
+
+    /// The members that run a history which this one cannot join.
+    fn rivals(&self) -> impl Iterator<Item = (u64, &Running, &'static str)> {
+        self.running().filter_map(|(id, it)| Some((id, it, self.exclusion(it)?)))
+    }
+
+    pub(super) fn rival(&self) -> Option<String> {
+        let (id, _, why) = self.rivals().next()?;
+        Some(format!("{} has taken over already, and {why}", self.name(id)))
+    }
+
+    /// Whether a history that began now would know that member for a stranger.
+    fn would_be_fenced(&self, running: &Running) -> bool {
+        let is_older =
+            |it: Origin| it.lineage != self.own.lineage || it.last.1 < self.own.committed.1;
+        running.history_id.founding.is_some() || running.origin.is_some_and(is_older)
+    }
+
+    /// What to do if the cluster already runs. A minority that is left of an earlier takeover does
+    /// not hold up the others.
+    fn follow(&self) -> Option<Step> {
+        // One that has yet to get its data cannot tell whether this member has run.
+        let open = self.running().filter_map(|(_, it)| {
+            let origin = it.origin.filter(|origin| origin.lineage == self.own.lineage)?;
+            let is_rival =
+                self.rivals().any(|(_, rival, _)| !rival.history().is_unrelated(it.history()));
+            (!is_rival && it.has_started(self.own.member_id).is_some()).then_some((it, origin))
+        });
+        if let Some((it, origin)) = open.max_by_key(|(it, origin)| (it.has_leader, origin.last)) {
+            return Some(Step::Follow(origin, it.history()));
+        }
+        let why = self.rival()?;
+        let may_outvote = is_quorum(self.best(), |id| self.rivals().all(|rival| rival.0 != id))
+            && self.rivals().all(|(_, it, why)| why != REMOVED && self.would_be_fenced(it));
+        if may_outvote {
+            (!self.has_quorum()).then_some(Step::Wait(why))
+        } else {
+            Some(Step::Refuse(why))
+        }
     }
 
     /// What an operator has to put right first.
@@ -175,13 +255,14 @@ impl View<'_> {
                     let swapped = other.map(|it| format!("has the directory of member {it:x}"));
                     difference(ours, log.lineage).or(swapped)?
                 }
-                Answer::Report(Report::Running { origin: Some(origin), .. }) => {
-                    difference(ours, origin.lineage)
-                        .unwrap_or_else(|| "waits for the elected member's data".to_owned())
-                }
-                Answer::Report(Report::Running { origin: None, .. }) => {
-                    "runs on data that was not taken over from etcd".to_owned()
-                }
+                Answer::Report(Report::Running(it)) => match it.origin {
+                    Some(origin) if origin.lineage == ours && self.exclusion(it).is_none() => {
+                        "waits for the elected member's data".to_owned()
+                    }
+                    _ if self.has_quorum() && self.would_be_fenced(it) => return None,
+                    Some(origin) => difference(ours, origin.lineage)?,
+                    None => "runs on data that was not taken over from etcd".to_owned(),
+                },
             };
             Some(format!("{} {what}", self.name(*id)))
         })
@@ -237,7 +318,11 @@ mod tests {
                     Answer::Silent(String::new())
                 }
                 None => Answer::Report(Report::Waiting { log: log.clone(), vote: *vote }),
-                origin => Answer::Report(Report::Running { origin, members: members.clone() }),
+                origin => Answer::Report(Report::Running(Running {
+                    origin,
+                    members: members.clone(),
+                    ..Running::default()
+                })),
             };
             let node = &mut nodes[at];
             if node.runs.is_some() || at == asked {
@@ -257,7 +342,7 @@ mod tests {
                     winners.push(at);
                     node.runs = Some(Origin { lineage, last, cluster_id: 1 });
                 }
-                Step::Follow(origin) => node.runs = Some(origin),
+                Step::Follow(origin, _) => node.runs = Some(origin),
                 Step::Refuse(why) => panic!("{why}"),
             }
         }

@@ -4,12 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, select_ok};
-use http::{Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use kijabi_base::clock;
 use kijabi_base::tasks::{self, Shutdown};
 use parking_lot::Mutex;
@@ -19,19 +16,18 @@ use tower::BoxError;
 
 use super::election::Answer;
 use crate::backup::etcd_members::Members;
-use crate::backup::origin::{Log, PATH, Report, Vote};
+use crate::backup::origin::{Log, Report, Vote};
 use crate::config::Config;
 use crate::front::Handler;
 use crate::ports::{PortError, hosts};
 use crate::replication::peer::connect::{self, Dial, Patience};
+use crate::replication::peer::report::{self, PATH};
 use crate::serve::page::{TEXT, respond};
 use crate::serve::{self, Protocols, Role, Service};
 use crate::tls::{ClientTls, ServerTls, Side};
 
-const REPORT_BYTES_MAX: usize = 1 << 20;
 const POLL_MIN: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks other members, with the member's peer certificates.
 #[derive(Clone)]
@@ -59,22 +55,12 @@ impl Client {
         }
     }
 
-    /// Over HTTP/1.1, which etcd's peer port speaks too.
     async fn get(&self, url: &str) -> Result<Answer, BoxError> {
-        let stream = tokio::time::timeout(self.connect_timeout, (self.dial)(url.into())).await??;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let request = Request::get(PATH).header(header::HOST, "peer").body(Empty::<Bytes>::new())?;
-        let asking = async move {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, REPORT_BYTES_MAX).collect().await?.to_bytes();
-            match head.status {
-                StatusCode::OK => Ok(Answer::Report(serde_json::from_slice(&body)?)),
-                StatusCode::NOT_FOUND => Ok(Answer::Etcd),
-                status => Err(format!("HTTP status {status}").into()),
-            }
-        };
-        tokio::time::timeout(ANSWER_TIMEOUT, futures::future::join(asking, connection)).await?.0
+        match tokio::time::timeout(self.connect_timeout, report::get(&self.dial, url)).await?? {
+            (StatusCode::OK, body) => Ok(Answer::Report(serde_json::from_slice(&body)?)),
+            (StatusCode::NOT_FOUND, _) => Ok(Answer::Etcd),
+            (status, _) => Err(format!("HTTP status {status}").into()),
+        }
     }
 }
 
@@ -90,22 +76,34 @@ pub(super) fn listener_tls(
     Ok(urls.iter().any(|url| serve::is_secure(url)).then(tls).transpose()?)
 }
 
+#[derive(Default)]
 struct Shared {
-    log: Log,
-    vote: Mutex<Option<Vote>>,
+    /// `None` until the saved vote is known.
+    report: Mutex<Option<Report>>,
     others: Mutex<Members>,
     answers: Mutex<BTreeMap<u64, Answer>>,
 }
 
 impl Handler for Shared {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<Body>> {
-        let response = if request.uri().path() == PATH {
-            let report = Report::Waiting { log: self.log.clone(), vote: *self.vote.lock() };
-            respond(StatusCode::OK, "application/json", serde_json::json!(report).to_string())
-        } else {
-            respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, "taking over from etcd\n")
+        let Some(report) = self.report.lock().clone().filter(|_| request.uri().path() == PATH)
+        else {
+            return Probes.answer(request);
         };
-        Box::pin(std::future::ready(response))
+        let body = serde_json::json!(report).to_string();
+        Box::pin(std::future::ready(respond(StatusCode::OK, "application/json", body)))
+    }
+}
+
+/// The member is alive, and not ready.
+struct Probes;
+
+impl Handler for Probes {
+    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(std::future::ready(match request.uri().path() {
+            "/livez" => respond(StatusCode::OK, TEXT, "ok\n"),
+            _ => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, "waiting for the other members\n"),
+        }))
     }
 }
 
@@ -118,28 +116,32 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    pub(super) async fn open(config: &Config, log: Log) -> Result<Self, PortError> {
-        let (vote, others, answers) = Default::default();
-        let (shared, client) =
-            (Arc::new(Shared { log, vote, others, answers }), Client::new(config)?);
-        let service = Service {
-            role: Role::Guest(Arc::clone(&shared) as _),
-            protocols: Protocols::Both,
-            max_concurrent_streams: config.max_concurrent_streams,
-            keep_alive: config.keep_alive,
-        };
+    pub(super) async fn open(config: &Config) -> Result<Self, PortError> {
+        let (shared, client) = (Arc::<Shared>::default(), Client::new(config)?);
+        let listeners = [
+            (Side::Peer, &config.listen_peer_urls, Role::Guest(Arc::clone(&shared) as _)),
+            (Side::Client, &config.listen_metrics_urls, Role::Guest(Arc::new(Probes))),
+        ];
         let mut this = Self { shared, client, servers: Vec::new(), stop: Shutdown::new() };
-        let tls = listener_tls(config, Side::Peer, &config.listen_peer_urls)?;
-        for url in &config.listen_peer_urls {
-            let bound = serve::bind(url, config.socket, tls.as_ref()).await?;
-            let serving = serve::run(bound, service.clone(), this.stop.clone());
-            this.servers.push(tasks::spawn("takeover", serving));
+        for (side, urls, role) in listeners {
+            let service = Service {
+                role,
+                protocols: Protocols::Both,
+                max_concurrent_streams: config.max_concurrent_streams,
+                keep_alive: config.keep_alive,
+            };
+            let tls = listener_tls(config, side, urls)?;
+            for url in urls {
+                let bound = serve::bind(url, config.socket, tls.as_ref()).await?;
+                let serving = serve::run(bound, service.clone(), this.stop.clone());
+                this.servers.push(tasks::spawn("takeover", serving));
+            }
         }
         Ok(this)
     }
 
-    pub(super) fn publish(&self, vote: Option<Vote>) {
-        *self.shared.vote.lock() = vote;
+    pub(super) fn publish(&self, log: &Log, vote: Option<Vote>) {
+        *self.shared.report.lock() = Some(Report::Waiting { log: log.clone(), vote });
     }
 
     pub(super) fn answers(&self) -> BTreeMap<u64, Answer> {

@@ -134,7 +134,7 @@ impl Activity {
     /// resolved wrongly: the connections are closed, so that it is looked up again.
     pub(crate) fn refused(&self, member_id: u64, status: &Status) {
         let is = |refusal: Refusal| status.message().ends_with(&refusal.to_string());
-        if is(Refusal::NotAMember) {
+        if is(Refusal::NotAMember) || is(Refusal::OtherHistory) {
             self.disowned.store(true, Ordering::Relaxed);
         }
         if is(Refusal::OtherCluster) {

@@ -8,6 +8,7 @@
 
 use http::HeaderMap;
 
+use crate::history::History;
 use crate::identity::Identity;
 
 /// The header with the cluster's id; the names are etcd's, so that its members are told clearly
@@ -17,6 +18,8 @@ pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 pub(crate) const SENDER: &str = "x-server-from";
 /// The header with the id of the member that is meant.
 pub(crate) const TARGET: &str = "x-raft-to";
+/// The header with the id of the sender's history. Earlier versions do not send it.
+pub(crate) const HISTORY: &str = "x-kijabi-history";
 /// The header with the version of the peer protocol that a request is written in; absent means 1.
 pub(crate) const VERSION_HEADER: &str = "x-kijabi-peer-version";
 /// The version that this build speaks. It goes up only with a change that older builds would
@@ -32,6 +35,15 @@ pub(crate) enum Refusal {
     /// It is for a member with another id.
     #[error("this is not the member with that ID")]
     OtherTarget,
+    /// It has the same ids, but another Raft history.
+    #[error(
+        "the two members have different histories: one has missed a takeover, a restore or \
+         --force-new-cluster, and must join again on an empty directory"
+    )]
+    OtherHistory,
+    /// It names no history, and the sender cannot be asked.
+    #[error("the sender names no history and its peer URLs do not answer: upgrade the sender")]
+    UnknownHistory,
     /// It is from nobody, or from this member itself.
     #[error("the sender is not another member")]
     NoSender,
@@ -76,6 +88,12 @@ pub(crate) fn admit(
     }
     let sender = id(headers, SENDER).filter(|sender| *sender != identity.member_id);
     let sender = sender.ok_or(Refusal::NoSender)?;
+    if let Some(value) = headers.get(HISTORY) {
+        let theirs = value.to_str().ok().and_then(History::parse);
+        if theirs.is_none_or(|theirs| identity.history.conflicts(theirs)) {
+            return Err(Refusal::OtherHistory);
+        }
+    }
     if !may_be_news && !is_member(sender) {
         return Err(Refusal::NotAMember);
     }
@@ -107,8 +125,27 @@ mod tests {
     }
 
     #[test]
+    fn a_member_of_another_history_is_refused() {
+        let history = History::found(None);
+        let admitted = |theirs: String| {
+            let mut headers = HeaderMap::new();
+            for (name, value) in
+                [(CLUSTER_ID, "c"), (SENDER, "b"), (TARGET, "a"), (HISTORY, &theirs)]
+            {
+                headers.insert(name, value.parse().unwrap());
+            }
+            let identity = Identity { cluster_id: 0xc, member_id: 0xa, joined: false, history };
+            admit(&headers, identity, true, |_| true)
+        };
+        assert_eq!(admitted(history.to_string()), Ok(0xb));
+        for other in [History::found(None).to_string(), history.force().to_string(), "?".into()] {
+            assert_eq!(admitted(other), Err(Refusal::OtherHistory));
+        }
+    }
+
+    #[test]
     fn only_members_of_this_cluster_reach_this_member() {
-        let identity = Identity { cluster_id: 0xc1, member_id: 0xa, joined: false };
+        let identity = Identity { cluster_id: 0xc1, member_id: 0xa, ..Identity::default() };
         let case = |cluster: &str, sender: &str, target: &str, entries| {
             let mut headers = HeaderMap::new();
             headers.insert(CLUSTER_ID, cluster.parse().unwrap());

@@ -24,7 +24,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::activity::Activity;
-use super::admit::{CLUSTER_ID, SENDER, TARGET, VERSION, VERSION_HEADER};
+use super::admit::{CLUSTER_ID, HISTORY, SENDER, TARGET, VERSION, VERSION_HEADER};
 use super::connect::{self, Addresses, Dial, Patience, Stream};
 use super::forward::Forwarder;
 use super::{tunnel, wire};
@@ -80,6 +80,7 @@ struct Known {
 #[derive(Clone)]
 pub(crate) struct Named {
     cluster: MetadataValue<Ascii>,
+    history: MetadataValue<Ascii>,
     sender: MetadataValue<Ascii>,
     target: MetadataValue<Ascii>,
 }
@@ -88,6 +89,7 @@ impl tonic::service::Interceptor for Named {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(CLUSTER_ID, self.cluster.clone());
+        metadata.insert(HISTORY, self.history.clone());
         metadata.insert(SENDER, self.sender.clone());
         metadata.insert(TARGET, self.target.clone());
         Ok(versioned(request))
@@ -172,6 +174,7 @@ impl Peers {
     fn connect(&self, target: u64, urls: &Addresses) -> Link {
         let named = Named {
             cluster: hexadecimal(self.0.identity.cluster_id),
+            history: self.0.identity.history.to_string().parse().expect("the id is ASCII"),
             sender: hexadecimal(self.0.identity.member_id),
             target: hexadecimal(target),
         };
@@ -373,7 +376,7 @@ mod tests {
         });
         let limit = Duration::from_secs(30);
         let activity = Activity::new(Arc::new(Metrics::of(1, "", &Config::default(), &[])));
-        let identity = Identity { cluster_id: 1, member_id: 1, joined: false };
+        let identity = Identity { cluster_id: 1, member_id: 1, ..Identity::default() };
         let (patience, crew) =
             (Patience { connect: limit, silence: limit }, RunningCrew::start("raft"));
         let peers = Peers::new(identity, dial, patience, activity, crew.spawner().clone());

@@ -4,7 +4,9 @@
 //! of entries. A newcomer's trap: the id in a vote must be the sender's, or else one member could
 //! speak for another.
 
+mod admission;
 mod entries;
+mod legacy;
 mod proposals;
 mod tunnels;
 mod vouch;
@@ -35,6 +37,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::Service as _;
 
 use self::entries::{Entries, check_vote};
+pub(crate) use self::legacy::LegacySenders;
 use self::proposals::Taker;
 use self::vouch::Vouchers;
 use crate::condition::{Integrity, Stall};
@@ -50,7 +53,7 @@ use crate::replication::demise::Demise;
 use crate::replication::node::Node;
 use crate::replication::peer::Contact;
 use crate::replication::peer::Streams;
-use crate::replication::peer::admit::{Refusal, admit};
+use crate::replication::peer::admit::Refusal;
 use crate::replication::peer::client::DAMAGED;
 use crate::replication::peer::snapshot::{self, Incoming};
 use crate::replication::peer::tunnel;
@@ -83,6 +86,7 @@ pub(crate) struct PeerPortParts {
     pub(crate) rollbacks: Rollbacks,
     pub(crate) precedence: Precedence,
     pub(crate) node: Node,
+    pub(crate) legacy: LegacySenders,
     pub(crate) integrity: Integrity,
     pub(crate) lessor: Box<dyn Lessor>,
     pub(crate) contact: Contact,
@@ -133,26 +137,7 @@ impl PeerPort {
         &self,
         mut request: HttpRequest<Body>,
     ) -> HttpResponse<tonic::body::Body> {
-        let path = request.uri().path();
-        // What a leader says, and who wants to be one.
-        let may_be_news = matches!(
-            path,
-            "/kijabi.peer.v1.Peer/Append"
-                | "/kijabi.peer.v1.Peer/Heartbeat"
-                | "/kijabi.peer.v1.Peer/Snapshot"
-                | "/kijabi.peer.v1.Peer/Greet"
-                | "/kijabi.peer.v1.Peer/Vote"
-                | "/kijabi.peer.v1.Peer/PreVote"
-                | "/kijabi.peer.v1.Peer/TransferLeader"
-                | "/kijabi.peer.v1.Peer/Gone"
-        );
-        let admitted = admit(request.headers(), self.0.parts.node.identity, may_be_news, |id| {
-            is_member(&self.0.raft, id)
-        });
-        let admitted = match admitted {
-            Ok(sender) if may_be_news && !self.knows(sender).await => Err(Refusal::NotAMember),
-            admitted => admitted,
-        };
+        let admitted = self.admit(request.uri().path(), request.headers()).await;
         match admitted {
             Ok(sender) => {
                 request.extensions_mut().insert(Sender(sender));
@@ -188,11 +173,6 @@ impl PeerPort {
             return Err(Status::failed_precondition("the candidate accepts no connections"));
         }
         self.0.parts.rollbacks.admit_candidate(asked.last_log_id)
-    }
-
-    /// A member that is being repaired passes through old memberships, which say nothing of today.
-    async fn knows(&self, sender: u64) -> bool {
-        !self.0.parts.rollbacks.is_whole(&self.0.parts.log) || self.0.vouchers.know(sender).await
     }
 }
 

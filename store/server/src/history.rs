@@ -1,0 +1,142 @@
+//! Tells apart Raft histories that have the same cluster id and member ids.
+//!
+//! A takeover, a restore and `--force-new-cluster` each begin a history in which terms and indexes
+//! are used again for other entries, so Raft must never see messages of two histories.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+/// The id of a history. A member may not know every part, since earlier versions kept none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct History {
+    /// A digest of the [`Origin`]: the only part that members of earlier versions can tell.
+    pub(crate) origin: Option<u64>,
+    /// Drawn by the member that was elected at a takeover, or after a restore of several members.
+    pub(crate) founding: Option<u64>,
+    /// Drawn at the last `--force-new-cluster`; 0 if there was none.
+    pub(crate) forced: Option<u64>,
+}
+
+impl History {
+    /// That of a cluster which began empty, or with a random cluster id.
+    pub(crate) const FIRST: Self = Self { origin: None, founding: None, forced: Some(0) };
+
+    pub(crate) fn found(origin: Option<Origin>) -> Self {
+        Self { founding: Some(draw()), ..Self::FIRST }.or_origin(origin)
+    }
+
+    pub(crate) fn force(self) -> Self {
+        Self { forced: Some(draw()), ..self }
+    }
+
+    /// Takes the unknown parts from `other`.
+    pub(crate) fn or(self, other: Self) -> Self {
+        Self {
+            origin: self.origin.or(other.origin),
+            founding: self.founding.or(other.founding),
+            forced: self.forced.or(other.forced),
+        }
+    }
+
+    pub(crate) fn or_origin(self, origin: Option<Origin>) -> Self {
+        Self { origin: self.origin.or(origin.map(Origin::digest)), ..self }
+    }
+
+    /// Whether it is known to have begun with a takeover or a restore.
+    pub(crate) fn is_refounded(self) -> bool {
+        self.origin.is_some() || self.founding.is_some()
+    }
+
+    /// Whether the two are known to differ, so that they must exchange no entries.
+    pub(crate) fn conflicts(self, other: Self) -> bool {
+        self.is_unrelated(other) || differ(self.forced, other.forced)
+    }
+
+    /// Whether they differ from their first entry on. Otherwise a member that `--force-new-cluster`
+    /// has removed may still ask the forced one about that.
+    pub(crate) fn is_unrelated(self, other: Self) -> bool {
+        differ(self.origin, other.origin) || differ(self.founding, other.founding)
+    }
+
+    /// Reads what `Display` writes.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split('-').map(|part| match part {
+            "x" => Some(None),
+            digits => u64::from_str_radix(digits, 16).ok().map(Some),
+        });
+        Some(Self { origin: parts.next()??, founding: parts.next()??, forced: parts.next()?? })
+    }
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = |part: Option<u64>| part.map_or_else(|| "x".to_owned(), |it| format!("{it:x}"));
+        out.write_str(&[self.origin, self.founding, self.forced].map(text).join("-"))
+    }
+}
+
+fn draw() -> u64 {
+    kijabi_base::rng::positive_i64().unsigned_abs()
+}
+
+/// Whether both are known, and unequal.
+pub(crate) fn differ(one: Option<u64>, other: Option<u64>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
+}
+
+/// The term and the index of an entry in etcd's log.
+pub(crate) type EntryId = (u64, u64);
+
+/// Which etcd cluster a directory belongs to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lineage {
+    pub(crate) cluster_id: u64,
+    /// A checksum of freshly restored data: etcd gives one id to restores of different snapshots.
+    pub(crate) restored: Option<u32>,
+}
+
+/// The log of etcd that a cluster continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub(crate) lineage: Lineage,
+    pub(crate) last: EntryId,
+    /// The cluster's id from then on.
+    pub(crate) cluster_id: u64,
+}
+
+impl Origin {
+    fn digest(self) -> u64 {
+        digest(&[self.cluster_id, self.last.0, self.last.1].map(u64::to_be_bytes).concat())
+    }
+}
+
+/// The start of the SHA-256. Members of different versions compare it, so it must not change.
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
+    Sha256::digest(bytes)[..8].iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_parts_that_both_know_can_differ() {
+        let origin =
+            |index| Origin { lineage: Lineage::default(), last: (2, index), cluster_id: 1 };
+        let (own, unknown) = (History::found(Some(origin(9))), History::default());
+        for (other, conflicts, is_unrelated) in [
+            (own, false, false),
+            (unknown, false, false),
+            (unknown.or_origin(Some(origin(9))), false, false),
+            (unknown.or_origin(Some(origin(8))), true, true),
+            (History::found(Some(origin(9))), true, true),
+            (own.force(), true, false),
+        ] {
+            assert_eq!((own.conflicts(other), own.is_unrelated(other)), (conflicts, is_unrelated));
+            assert_eq!(History::parse(&other.to_string()), Some(other));
+        }
+        assert_eq!(["", "1-2", "1-2-z"].map(History::parse), [None; 3]);
+    }
+}
