@@ -13,31 +13,8 @@ import requests
 from harness import eventually
 from harness.lab import run
 from harness.members import ETCD, KIJABI, Member, attempt, cluster, kill, start
-from harness.pages import example, inline
-
-PAGE = "store.md"
-
-
-def checksums(directory):
-    return run("sh", "-c", f"cd {directory} && find . -type f ! -name '*.tmp' | sort | xargs cksum")
-
-
-def refusal(member, *flags):
-    """The line that a start ends with, which has changed nothing."""
-    before = checksums(member.directory / "member")
-    code, said = attempt(*KIJABI, *member.flags(), *flags)
-    assert code == 1 and checksums(member.directory / "member") == before, said
-    return said.splitlines()[-1]
-
-
-def dry_run(member):
-    return attempt(*inline(PAGE, "--dry-run").split()[:-1], *member.flags())
-
-
-def go_back(*members):
-    for member in members:
-        run("sh", "-ec", example(PAGE, "sh", "member.kijabi").replace("DIR", str(member.directory)))
-        shutil.rmtree(member.directory / "member.kijabi", ignore_errors=True)
+from harness.pages import inline
+from harness.takeover import PAGE, checksums, dry_run, go_back, leads, refusal
 
 
 def restore(member, file, *flags):
@@ -48,11 +25,6 @@ def restore(member, file, *flags):
 def roster(member):
     member.keys()
     return sorted(member.call("cluster/member/list")["members"], key=lambda it: it["ID"])
-
-
-def leads(member):
-    status = member.call("maintenance/status")
-    return status["leader"] == status["header"]["member_id"]
 
 
 def copy(directory):
