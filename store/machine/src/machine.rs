@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::id::LeaseId;
 use crate::lease::Leases;
 use crate::meta;
-use crate::mvcc::{Mvcc, PreviousPlan, RangePlan, Row};
+use crate::mvcc::{KeyRange, Mvcc, PreviousPlan, RangePlan, Row};
 use crate::outcome::{CompactStep, CompactionBegun, RevisionEvents};
 use crate::state::{StateBatch, StateError, StateReader};
 use crate::txn::TxnPlan;
@@ -125,7 +125,7 @@ impl Machine {
 
     /// Plans a range read at the machine's current revision or the one asked for.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<RangePlan, Error> {
-        self.mvcc.plan_range(request, self.mvcc.revision())
+        self.mvcc.plan_read(&self.leases, request, 1)
     }
 
     /// How many rows the plan of a range read lists at most, while it is made; nothing is checked.
@@ -162,6 +162,17 @@ impl Machine {
     /// not read it. Call it between two entries.
     pub fn tell_previous(&mut self, tell: bool) {
         self.mvcc.tell_previous(tell);
+    }
+
+    /// The revisions of the first `max` changes in `ranges` from the revision `from` on, in order and
+    /// one for each change. `None` if the ranges hold too many keys to look them up.
+    pub fn changed_revisions<'a>(
+        &self,
+        ranges: impl Iterator<Item = KeyRange<'a>>,
+        from: i64,
+        max: usize,
+    ) -> Option<Vec<i64>> {
+        self.mvcc.changed_revisions(ranges, from, max)
     }
 
     /// Finds the previous values of events read with [`crate::read_history`].

@@ -110,6 +110,12 @@ pub trait StateReader: StateView + Send + Sync + 'static {
     /// Reads on one consistent view: what is removed meanwhile can still be read.
     fn with_view(&self, read: &mut dyn FnMut(&dyn StateView));
 
+    /// The same view for a reader that pauses and changes threads; `None` if the state has none, and
+    /// is read as it is.
+    fn snapshot(&self) -> Option<Box<dyn StateView + Send + Sync + '_>> {
+        None
+    }
+
     /// The same as [`StateView::scan_rows`] for the heads of very many rows that nobody is going to
     /// read soon again.
     fn scan_through(

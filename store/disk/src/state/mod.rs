@@ -416,6 +416,10 @@ impl StateReader for State {
         read(&self.view());
     }
 
+    fn snapshot(&self) -> Option<Box<dyn kijabi_machine::state::StateView + Send + Sync + '_>> {
+        Some(Box::new(self.view()))
+    }
+
     fn scan_through(
         &self,
         from: &[u8],

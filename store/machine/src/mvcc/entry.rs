@@ -156,6 +156,14 @@ impl Entry {
         self.more.as_ref().map_or(&[], |more| &more.older)
     }
 
+    /// The revisions of its changes from `from` on, oldest first.
+    pub(super) fn revisions_from(&self, from: i64) -> impl Iterator<Item = i64> {
+        let last = (self.last.main >= from).then_some(&self.last);
+        let older = last.map_or(&[][..], |_| self.older());
+        let older = &older[older.partition_point(|stored| stored.main < from)..];
+        older.iter().chain(last).map(|stored| stored.main)
+    }
+
     /// The last change at or before `revision`, if it was not a deletion.
     pub(super) fn row_at(&self, revision: i64) -> Option<Row> {
         self.stored_at(revision).map(Stored::row)

@@ -4,12 +4,15 @@
 //! without the machine's lock, so a compaction may remove some meanwhile; after reading, compare
 //! the first revision wanted with [`crate::Machine::compacted_revision`] before using the answer.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use kijabi_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::head::{is_record_head, record_key};
+use super::key_range::KeyRange;
 use super::row::Row;
 use super::store::{Mvcc, Rows as _, decode};
 use crate::meta;
@@ -133,7 +136,46 @@ pub(super) fn deletion(key: Bytes, revision: i64) -> Event {
 #[derive(Debug)]
 pub struct PreviousPlan(Vec<(usize, usize, Row)>);
 
+/// Ranges and keys that are looked up for a watcher; history is scanned for a wider one.
+const NARROW_KEYS_MAX: usize = 1_024;
+
 impl Mvcc {
+    /// See [`crate::Machine::changed_revisions`].
+    pub(crate) fn changed_revisions<'a>(
+        &self,
+        ranges: impl Iterator<Item = KeyRange<'a>>,
+        from: i64,
+        max: usize,
+    ) -> Option<Vec<i64>> {
+        let mut entries = Vec::new();
+        for (looked_up, range) in ranges.enumerate() {
+            self.index.visit_entries(range, |entry| {
+                entries.push(entry);
+                if entries.len() > NARROW_KEYS_MAX {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            });
+            if looked_up.max(entries.len()) > NARROW_KEYS_MAX {
+                return None;
+            }
+        }
+        // A merge of the keys' histories, which takes no more than `max` steps.
+        let mut histories: Vec<_> =
+            entries.iter().map(|entry| entry.revisions_from(from)).collect();
+        let firsts =
+            histories.iter_mut().enumerate().filter_map(|(at, it)| Some(Reverse((it.next()?, at))));
+        let (mut heap, mut revisions) = (firsts.collect::<BinaryHeap<_>>(), Vec::new());
+        while revisions.len() < max
+            && let Some(Reverse((revision, at))) = heap.pop()
+        {
+            revisions.push(revision);
+            heap.extend(histories[at].next().map(|next| Reverse((next, at))));
+        }
+        Some(revisions)
+    }
+
     /// Finds the rows of the events' previous values, as far as they are not compacted.
     pub(crate) fn plan_previous(&self, revisions: &[RevisionEvents]) -> PreviousPlan {
         let mut plan = Vec::new();

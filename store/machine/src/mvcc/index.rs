@@ -7,7 +7,7 @@
 use std::ops::ControlFlow;
 
 pub(crate) use super::entry::Current;
-use super::entry::{Compacted, Stored};
+use super::entry::{Compacted, Entry, Stored};
 use super::key_range::KeyRange;
 use super::row::Row;
 use super::tree::Tree;
@@ -107,6 +107,15 @@ impl Index {
             ControlFlow::Continue(())
         });
         next
+    }
+
+    /// Visits the keys of `range`, also those with nothing but history, until `visit` breaks.
+    pub(super) fn visit_entries<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        visit: impl FnMut(&'a Entry) -> ControlFlow<()>,
+    ) {
+        self.tree.visit(range, visit);
     }
 
     /// Visits the keys of `range` that exist now, in key order.

@@ -188,10 +188,10 @@ impl Tree {
     }
 
     /// Visits the entries of `range` in key order until `visit` breaks.
-    pub(super) fn visit(
-        &self,
+    pub(super) fn visit<'a>(
+        &'a self,
         range: KeyRange<'_>,
-        mut visit: impl FnMut(&Entry) -> ControlFlow<()>,
+        mut visit: impl FnMut(&'a Entry) -> ControlFlow<()>,
     ) {
         let (from, to) = match range {
             KeyRange::One(key) => {
@@ -398,8 +398,8 @@ struct Part<'a> {
     to: usize,
 }
 
-impl Part<'_> {
-    fn entries(&self) -> &[Entry] {
+impl<'a> Part<'a> {
+    fn entries(&self) -> &'a [Entry] {
         self.leaf.entries.get(self.from..self.to).unwrap_or_default()
     }
 

@@ -130,8 +130,9 @@ impl TxnPlan {
         if keys as u64 > RANGE_MEMORY_BYTES_MAX / RANGE_KEY_BYTES {
             return Err(Error::AnswerTooLarge);
         }
+        let count = ranges.clone().count();
         let ranges =
-            ranges.map(|range| mvcc.plan_range(range, revision)).collect::<Result<_, _>>()?;
+            ranges.map(|range| mvcc.plan_read(leases, range, count)).collect::<Result<_, _>>()?;
         Ok(Self { succeeded, revision, ranges })
     }
 

@@ -4,6 +4,7 @@
 
 mod auth;
 mod bounds;
+mod indexed;
 mod model;
 mod support;
 mod transcripts;

@@ -5,6 +5,8 @@
 //! whatever limit and filters say; the header's revision is the current one even for a read of
 //! the past.
 
+mod indexed;
+
 use std::cmp::{Ordering, Reverse};
 use std::ops::ControlFlow;
 
@@ -31,6 +33,10 @@ const FETCH_ROWS: usize = 256;
 #[derive(Debug)]
 pub struct RangePlan {
     rows: Vec<Row>,
+    /// Bytes of each row's key-value pair in the answer, once `wire_bytes` is known.
+    sizes: Vec<u32>,
+    /// The pairs themselves, if the index has all that they hold.
+    names: Option<indexed::Names>,
     /// Bytes of the records of all rows visited.
     bytes: u64,
     /// Bytes that the rows of the answer take in it, each as a field of its own, if the answer holds
@@ -76,13 +82,12 @@ impl Filter {
 }
 
 impl Mvcc {
-    /// Plans a read; `current` is the revision the reader sees as the current one, which inside a
-    /// transaction that has written already is one ahead.
-    pub(crate) fn plan_range(
+    /// How a valid request is sorted, and the revision that it reads.
+    fn check_range(
         &self,
         request: &RangeRequest,
         current: i64,
-    ) -> Result<RangePlan, Error> {
+    ) -> Result<(SortOrder, SortTarget, i64), Error> {
         let order =
             SortOrder::try_from(request.sort_order).map_err(|_| Error::InvalidSortOption)?;
         let target =
@@ -94,6 +99,17 @@ impl Mvcc {
         if at < self.compacted_revision() {
             return Err(Error::Compacted);
         }
+        Ok((order, target, at))
+    }
+
+    /// Plans a read; `current` is the revision the reader sees as the current one, which inside a
+    /// transaction that has written already is one ahead.
+    pub(crate) fn plan_range(
+        &self,
+        request: &RangeRequest,
+        current: i64,
+    ) -> Result<RangePlan, Error> {
+        let (order, target, at) = self.check_range(request, current)?;
         let range = KeyRange::of(&request.key, &request.range_end);
         let filter = Filter::of(request);
         let limit = usize::try_from(request.limit).unwrap_or(0);
@@ -114,9 +130,11 @@ impl Mvcc {
             _ => self.index.count_at(range, at),
         };
         let (mut rows, mut bytes, mut wire_bytes) = (Vec::with_capacity(known.min(rows_max)), 0, 0);
+        let mut sizes = Vec::with_capacity(rows.capacity());
         if rows_max > 0 {
             self.index.visit_at(range, at, |row, record_bytes| {
                 rows.push(row);
+                sizes.push(record_bytes as u32);
                 bytes += record_bytes;
                 // The one row beyond the limit only tells that there is more.
                 if limit == 0 || rows.len() <= limit {
@@ -134,17 +152,28 @@ impl Mvcc {
         let count = if seen_all { rows.len() } else { known } as i64;
         if target == SortTarget::Key && order == SortOrder::Descend {
             rows.reverse();
+            sizes.reverse();
         }
         if target == SortTarget::Key && limit > 0 && filter.is_off() {
             rows.truncate(limit.saturating_add(1));
         }
         let sort = (target != SortTarget::Key).then_some((target, order));
-        let keys_only = request.keys_only;
-        let revision = current;
         // Counted in the order of the keys, so it only tells of the first ones.
-        let plain = sort.is_none() && filter.is_off() && !keys_only;
+        let plain = sort.is_none() && filter.is_off() && !request.keys_only;
         let wire_bytes = (plain && (natural || limit == 0)).then_some(wire_bytes);
-        Ok(RangePlan { rows, bytes, wire_bytes, count, revision, limit, keys_only, sort, filter })
+        Ok(RangePlan {
+            rows,
+            sizes,
+            names: None,
+            bytes,
+            wire_bytes,
+            count,
+            revision: current,
+            limit,
+            keys_only: request.keys_only,
+            sort,
+            filter,
+        })
     }
 }
 
@@ -216,6 +245,19 @@ impl RangePlan {
         self.wire_bytes
     }
 
+    /// Bytes that each key of the answer takes in it, for the rows `part`. Until
+    /// [`RangePlan::wire_bytes`] is known, they are those of the whole records.
+    pub fn wire_sizes(&self, part: std::ops::Range<usize>) -> impl Iterator<Item = u64> {
+        self.sizes.get(part).unwrap_or_default().iter().map(|size| field_bytes((*size).into()))
+    }
+
+    /// Bytes of memory that the plan itself takes.
+    pub fn memory_bytes(&self) -> u64 {
+        let lists =
+            self.rows.capacity() * size_of::<Row>() + self.sizes.capacity() * size_of::<u32>();
+        (lists + self.names.as_ref().map_or(0, indexed::Names::memory_bytes)) as u64
+    }
+
     /// Whether only the values tell the order, so that they must all be held to answer.
     pub fn needs_all_values(&self) -> bool {
         matches!(self.sort, Some((SortTarget::Value, _)))
@@ -228,6 +270,24 @@ impl RangePlan {
         if self.wire_bytes.is_some() || self.needs_all_values() {
             return Ok(());
         }
+        let target = self.sort.map_or(SortTarget::Key, |(target, _)| target);
+        self.resolve_by(view, |kv| number(target, kv))
+    }
+
+    /// The same for any plan. One that is sorted by value holds all its values meanwhile.
+    pub fn resolve_with_values(&mut self, view: &dyn StateView) -> Result<(), Error> {
+        if self.needs_all_values() {
+            self.resolve_by(view, |kv| kv.value.clone())
+        } else {
+            self.resolve(view)
+        }
+    }
+
+    fn resolve_by<K: Ord + Clone>(
+        &mut self,
+        view: &dyn StateView,
+        sort_key: impl Fn(&KeyValue) -> K,
+    ) -> Result<(), Error> {
         let mut found = Vec::with_capacity(self.rows.len());
         for rows in self.rows.chunks(FETCH_ROWS) {
             for (row, record) in rows.iter().zip((&view).records(rows)?) {
@@ -237,23 +297,23 @@ impl RangePlan {
                 if !self.filter.passes(&kv) {
                     continue;
                 }
+                let by = sort_key(&kv);
                 if self.keys_only {
                     kv.value.clear();
                     bytes = kv.encoded_len();
                 }
-                let by = self.sort.map_or(0, |(target, _)| number(target, &kv));
                 found.push(Found { row: *row, by, bytes: bytes as u64 });
             }
         }
         match self.sort {
-            Some((_, SortOrder::Descend)) => found.sort_by_key(|found| Reverse(found.by)),
-            Some(_) => found.sort_by_key(|found| found.by),
+            Some((_, SortOrder::Descend)) => found.sort_by_key(|found| Reverse(found.by.clone())),
+            Some(_) => found.sort_by_key(|found| found.by.clone()),
             None => {}
         }
         let limit = self.limit().unwrap_or(usize::MAX);
         found.truncate(limit.saturating_add(1));
-        self.rows.clear();
-        self.rows.extend(found.iter().map(|found| found.row));
+        self.rows = found.iter().map(|found| found.row).collect();
+        self.sizes = found.iter().map(|found| found.bytes as u32).collect();
         let answer = found.iter().take(limit);
         self.wire_bytes = Some(answer.map(|found| field_bytes(found.bytes)).sum());
         self.bytes = found.iter().map(|found| found.bytes).sum();
@@ -274,8 +334,7 @@ impl RangePlan {
         view: &dyn StateView,
     ) -> Result<Vec<KeyValue>, Error> {
         let mut kvs = Vec::new();
-        let rows = self.rows.get(part).unwrap_or_default();
-        self.read(rows, &view, |kv| kvs.push(kv))?;
+        self.read(part, &view, |kv| kvs.push(kv))?;
         Ok(kvs)
     }
 
@@ -286,6 +345,10 @@ impl RangePlan {
         view: &dyn StateView,
         mut visit: impl FnMut(&[u8]),
     ) -> Result<(), Error> {
+        if let Some(names) = &self.names {
+            names.part(part).for_each(|name| visit(&name));
+            return Ok(());
+        }
         let rows = self.rows.get(part).unwrap_or_default();
         let mut done = Ok(());
         visit_records(view, rows, &mut |record| {
@@ -315,11 +378,14 @@ impl RangePlan {
 
     fn read(
         &self,
-        rows: &[Row],
+        part: std::ops::Range<usize>,
         source: &impl Rows,
         mut take: impl FnMut(KeyValue),
     ) -> Result<(), Error> {
-        for record in source.records(rows)? {
+        if let Some(names) = &self.names {
+            return Ok(names.part(part).try_for_each(|name| decode(name).map(&mut take))?);
+        }
+        for record in source.records(self.rows.get(part).unwrap_or_default())? {
             let mut kv = decode(record.ok_or(Error::Compacted)?)?;
             if !self.filter.passes(&kv) {
                 continue;
@@ -336,8 +402,8 @@ impl RangePlan {
 
     pub(crate) fn fetch_from(self, source: &impl Rows) -> Result<RangeResponse, Error> {
         let mut kvs = Vec::with_capacity(self.rows.len().min(FETCH_ROWS));
-        for chunk in self.rows.chunks(FETCH_ROWS) {
-            self.read(chunk, source, |kv| kvs.push(kv))?;
+        for from in (0..self.rows.len()).step_by(FETCH_ROWS) {
+            self.read(from..self.rows.len().min(from + FETCH_ROWS), source, |kv| kvs.push(kv))?;
         }
         if let Some((target, order)) = self.sort {
             kvs.sort_by(|a, b| match order {
@@ -360,9 +426,9 @@ impl RangePlan {
 }
 
 /// A row of the answer, with what it is sorted by and the bytes of its key-value pair.
-struct Found {
+struct Found<K> {
     row: Row,
-    by: i64,
+    by: K,
     bytes: u64,
 }
 
