@@ -4,7 +4,10 @@
 //! anywhere, also within the five bytes. Source: gRPC over HTTP/2, "Length-Prefixed-Message".
 
 use bytes::{Bytes, BytesMut};
+use http::HeaderMap;
+use http_body::Frame;
 use prost::Message;
+use tonic::Status;
 
 /// Whether the message is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
@@ -28,6 +31,13 @@ pub(crate) fn framed(message: &impl Message) -> Bytes {
     frame.extend_from_slice(&prefix(u32::try_from(length).unwrap_or(u32::MAX)));
     message.encode_raw(&mut frame);
     frame.freeze()
+}
+
+/// The last frame of a response, which says how the call ended.
+pub(crate) fn trailers(end: Status) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::with_capacity(2);
+    end.add_header(&mut trailers)?;
+    Ok(Frame::trailers(trailers))
 }
 
 #[cfg(test)]

@@ -22,16 +22,22 @@ pub(crate) struct Stream {
 }
 
 /// Those of ranges with one first key, by the range's end.
-type ByEnd = HashMap<Option<Box<[u8]>>, Watching>;
+type ByEnd<V> = HashMap<Option<Box<[u8]>>, V>;
+
+/// A value for each watched range, found by any key in it.
+#[derive(Debug, Default)]
+pub(crate) struct ByRange<V> {
+    keys: HashMap<Box<[u8]>, V>,
+    /// By the length of the prefix.
+    prefixes: BTreeMap<usize, Prefixes<V>>,
+    /// By the first key, then by the end.
+    ranges: BTreeMap<Box<[u8]>, ByEnd<V>>,
+}
 
 /// The streams that watch each key.
 #[derive(Debug, Default)]
 pub(crate) struct Interest {
-    keys: HashMap<Box<[u8]>, Watching>,
-    /// By the length of the prefix.
-    prefixes: BTreeMap<usize, Prefixes>,
-    /// By the first key, then by the end.
-    ranges: BTreeMap<Box<[u8]>, ByEnd>,
+    watching: ByRange<Watching>,
     pass: u64,
     /// Those who were told and are still to be woken.
     pub(crate) asleep: Vec<Arc<Stream>>,
@@ -39,8 +45,8 @@ pub(crate) struct Interest {
 
 /// The watched prefixes of one length.
 #[derive(Debug, Default)]
-struct Prefixes {
-    watching: HashMap<Box<[u8]>, Watching>,
+struct Prefixes<V> {
+    watching: HashMap<Box<[u8]>, V>,
     /// The bits of all that were added. Nearly all end with a slash, so most keys need no hash.
     endings: u128,
 }
@@ -142,12 +148,12 @@ fn is_successor(prefix: &[u8], end: &[u8]) -> bool {
     })
 }
 
-// === impl Interest ===
+// === impl ByRange ===
 
-impl Interest {
-    /// A stream wants to be told of changes of these keys, too.
-    pub(crate) fn add(&mut self, wanted: Wanted, id: StreamId, stream: &Arc<Stream>) {
-        let watching = match wanted {
+impl<V: Default> ByRange<V> {
+    /// The value of a range, which is added if it is new.
+    pub(crate) fn entry(&mut self, wanted: Wanted) -> &mut V {
+        match wanted {
             Wanted::Key(key) => self.keys.entry(key).or_default(),
             Wanted::Prefix(prefix) => {
                 let prefixes = self.prefixes.entry(prefix.len()).or_default();
@@ -155,17 +161,16 @@ impl Interest {
                 prefixes.watching.entry(prefix).or_default()
             }
             Wanted::Range(from, to) => self.ranges.entry(from).or_default().entry(to).or_default(),
-        };
-        watching.streams.insert(id, Arc::clone(stream));
+        }
     }
 
-    /// A stream does not want to be told of them any more.
-    pub(crate) fn remove(&mut self, wanted: &Wanted, id: StreamId) {
+    /// Changes the value of a range, and removes the range if `empties` returns true.
+    pub(crate) fn remove_if(&mut self, wanted: &Wanted, empties: impl FnOnce(&mut V) -> bool) {
         match wanted {
-            Wanted::Key(key) => remove(&mut self.keys, key, id),
+            Wanted::Key(key) => remove(&mut self.keys, key, empties),
             Wanted::Prefix(prefix) => {
                 if let Some(prefixes) = self.prefixes.get_mut(&prefix.len()) {
-                    remove(&mut prefixes.watching, prefix, id);
+                    remove(&mut prefixes.watching, prefix, empties);
                     if prefixes.watching.is_empty() {
                         self.prefixes.remove(&prefix.len());
                     }
@@ -173,13 +178,51 @@ impl Interest {
             }
             Wanted::Range(from, to) => {
                 if let Some(ends) = self.ranges.get_mut(from) {
-                    remove(ends, to, id);
+                    remove(ends, to, empties);
                     if ends.is_empty() {
                         self.ranges.remove(from);
                     }
                 }
             }
         }
+    }
+
+    /// Visits the values of the ranges that hold `key`.
+    pub(crate) fn visit(&mut self, key: &[u8], mut visit: impl FnMut(&mut V)) {
+        if let Some(value) = self.keys.get_mut(key) {
+            visit(value);
+        }
+        for (length, prefixes) in &mut self.prefixes {
+            let Some(prefix) = key.get(..*length) else { break };
+            if prefixes.endings & ending(prefix) != 0
+                && let Some(value) = prefixes.watching.get_mut(prefix)
+            {
+                visit(value);
+            }
+        }
+        let begun = (Bound::Unbounded, Bound::Included(key));
+        for (end, value) in self.ranges.range_mut::<[u8], _>(begun).flat_map(|(_, ends)| ends) {
+            if end.as_ref().is_none_or(|end| key < &end[..]) {
+                visit(value);
+            }
+        }
+    }
+}
+
+// === impl Interest ===
+
+impl Interest {
+    /// A stream wants to be told of changes of these keys, too.
+    pub(crate) fn add(&mut self, wanted: Wanted, id: StreamId, stream: &Arc<Stream>) {
+        self.watching.entry(wanted).streams.insert(id, Arc::clone(stream));
+    }
+
+    /// A stream does not want to be told of them any more.
+    pub(crate) fn remove(&mut self, wanted: &Wanted, id: StreamId) {
+        self.watching.remove_if(wanted, |watching| {
+            watching.streams.remove(&id);
+            watching.streams.is_empty()
+        });
     }
 
     /// Changes told from here on come after those told before.
@@ -190,26 +233,7 @@ impl Interest {
     /// Tells those who watch `key` of its change at `revision`. Whoever was told of one in this
     /// pass will see this one, too.
     pub(crate) fn tell(&mut self, key: &[u8], revision: i64) {
-        let (pass, asleep) = (self.pass, &mut self.asleep);
-        if let Some(watching) = self.keys.get_mut(key) {
-            watching.tell(pass, revision, asleep);
-        }
-        for (length, prefixes) in &mut self.prefixes {
-            let Some(prefix) = key.get(..*length) else { break };
-            if prefixes.endings & ending(prefix) != 0
-                && let Some(watching) = prefixes.watching.get_mut(prefix)
-            {
-                watching.tell(pass, revision, asleep);
-            }
-        }
-        let begun = (Bound::Unbounded, Bound::Included(key));
-        for (_, ends) in self.ranges.range_mut::<[u8], _>(begun) {
-            for (_, watching) in ends.iter_mut().filter(|(end, watching)| {
-                watching.told != pass && end.as_ref().is_none_or(|end| key < &end[..])
-            }) {
-                watching.tell(pass, revision, asleep);
-            }
-        }
+        self.watching.visit(key, |watching| watching.tell(self.pass, revision, &mut self.asleep));
     }
 
     /// Those who were told and are to be woken, which is up to the caller from here on.
@@ -218,12 +242,13 @@ impl Interest {
     }
 }
 
-fn remove<K: std::hash::Hash + Eq>(all: &mut HashMap<K, Watching>, key: &K, id: StreamId) {
-    if let Some(watching) = all.get_mut(key) {
-        watching.streams.remove(&id);
-        if watching.streams.is_empty() {
-            all.remove(key);
-        }
+fn remove<K: std::hash::Hash + Eq, V>(
+    all: &mut HashMap<K, V>,
+    key: &K,
+    empties: impl FnOnce(&mut V) -> bool,
+) {
+    if all.get_mut(key).is_some_and(empties) {
+        all.remove(key);
     }
 }
 
@@ -320,8 +345,8 @@ mod tests {
                     interest.remove(&wanted, stream_id(id));
                 }
             }
-            prop_assert!(interest.keys.is_empty() && interest.prefixes.is_empty());
-            prop_assert!(interest.ranges.is_empty());
+            let ByRange { keys, prefixes, ranges } = interest.watching;
+            prop_assert!(keys.is_empty() && prefixes.is_empty() && ranges.is_empty());
         }
     }
 }

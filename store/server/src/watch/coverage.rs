@@ -61,6 +61,10 @@ impl Coverage {
         }
     }
 
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = KeyRange<'_>> {
+        self.ranges.iter().map(|(from, to)| KeyRange::Between { from, to: to.as_deref() })
+    }
+
     /// Whether `key` is in the set.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         let upto = (Bound::Unbounded, Bound::Included(key));

@@ -7,6 +7,7 @@
 mod asker;
 mod catch_up;
 mod coverage;
+mod index;
 mod outbox;
 mod respond;
 mod session;

@@ -5,7 +5,7 @@
 //! only; it joins the live ones in the moment its position passes the stream's.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 
 use super::catch_up::{self, Round, Wanted};
 use super::coverage::Coverage;
+use super::index::{INDEXED_WATCHES_MIN, Index};
 use super::outbox::Outbox;
 use super::respond::{self, Message};
 use super::watcher::Watcher;
@@ -52,8 +53,9 @@ pub(super) struct Session {
     pub(super) registration: Registration,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
-    /// Whether some watch may be behind; spares the look at all of them.
-    any_behind: bool,
+    index: Option<Box<Index>>,
+    /// The watches that are behind.
+    behind: BTreeSet<i64>,
     /// Live watches have been given everything up to here.
     position: i64,
     outbox: Outbox,
@@ -72,7 +74,8 @@ impl Session {
             registration,
             watchers: BTreeMap::new(),
             next_id: 0,
-            any_behind: false,
+            index: None,
+            behind: BTreeSet::new(),
             position,
             outbox: Outbox::default(),
             room_wished: false,
@@ -98,7 +101,7 @@ impl Session {
 
     /// Whether watches are behind, which [`Session::catch_up`] mends.
     pub(super) fn is_behind(&self) -> bool {
-        self.any_behind
+        !self.behind.is_empty()
     }
 
     /// The next bytes to be sent.
@@ -133,12 +136,7 @@ impl Session {
 
     /// Counts its watches.
     fn tally(&mut self) {
-        let behind = if self.any_behind {
-            self.watchers.values().filter(|watcher| watcher.behind).count()
-        } else {
-            0
-        };
-        self.share.set(self.watchers.len(), behind);
+        self.share.set(self.watchers.len(), self.behind.len());
     }
 
     fn create(&mut self, caller: &Result<Caller, Error>, request: &WatchCreateRequest) {
@@ -155,16 +153,23 @@ impl Session {
         }
         watcher.behind = watcher.next <= published;
         watcher.live_from = published + 1;
-        self.any_behind |= watcher.behind;
+        self.behind.extend(watcher.behind.then_some(id));
         let response = respond::created(self.header(now), id);
         self.send(response);
         self.share.previous(watcher.wants_previous().into());
+        if let Some(index) = &mut self.index {
+            index.add(id, watcher.range());
+        }
         self.watchers.insert(id, watcher);
+        if self.index.is_none() && self.watchers.len() >= INDEXED_WATCHES_MIN {
+            let index = self.index.insert(Box::default());
+            self.watchers.iter().for_each(|(id, watcher)| index.add(*id, watcher.range()));
+        }
     }
 
     fn cancel(&mut self, id: i64) {
         if let Some(watcher) = self.watchers.remove(&id) {
-            self.after_leaving(&watcher);
+            self.after_leaving(id, &watcher);
             let response = respond::canceled(self.header_now(), id);
             self.send(response);
         }
@@ -212,7 +217,11 @@ impl Session {
     }
 
     /// What only this watch wanted does not wake the stream any more.
-    fn after_leaving(&mut self, watcher: &Watcher) {
+    fn after_leaving(&mut self, id: i64, watcher: &Watcher) {
+        self.behind.remove(&id);
+        if let Some(index) = &mut self.index {
+            index.remove(id, watcher.range());
+        }
         self.share.previous(-i64::from(watcher.wants_previous()));
         self.registration.uncover(watcher.range());
     }
@@ -223,12 +232,12 @@ impl Session {
     pub(super) fn pick_up(&mut self) -> bool {
         let pickup = self.registration.pick_up(WATCH_CATCH_UP_REVISIONS_MAX);
         if let Some(lost_from) = pickup.lost_from {
-            for watcher in self.watchers.values_mut().filter(|watcher| !watcher.behind) {
+            for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| !watcher.behind) {
                 watcher.next = watcher.next.max(lost_from);
                 watcher.behind = watcher.next <= pickup.upto;
                 watcher.live_from = pickup.upto + 1;
+                self.behind.extend(watcher.behind.then_some(*id));
             }
-            self.any_behind = true;
             self.tally();
         } else {
             self.deliver(&pickup.revisions, pickup.upto, |watcher| !watcher.behind);
@@ -237,21 +246,22 @@ impl Session {
         !pickup.more
     }
 
-    /// Gives the watches chosen their events of `revisions`, which reach up to `upto`.
+    /// Gives the watches chosen their events of `revisions`, which reach up to `upto`. One that
+    /// they do not touch may keep its position: nothing from there to `upto` is for it.
     fn deliver(
         &mut self,
         revisions: &[Arc<Encoded>],
         upto: i64,
         chosen: impl Fn(&Watcher) -> bool,
     ) {
-        let Self { source, watchers, any_behind, outbox, share, .. } = self;
+        let Self { source, watchers, index, behind, outbox, share, .. } = self;
         let (mut delivered, begun) = (0, kijabi_base::clock::now());
-        for (id, watcher) in watchers.iter_mut().filter(|(_, watcher)| chosen(watcher)) {
+        let mut give = |id: i64, watcher: &mut Watcher, revisions: &[Arc<Encoded>]| {
             let bytes_max = if watcher.fragment { source.fragment_bytes } else { usize::MAX };
             let mut send = |revision, events: Vec<Part>| {
                 delivered += events.len();
                 let header = (source.header)(revision);
-                respond::events(header, *id, events, bytes_max, |message| outbox.push(message));
+                respond::events(header, id, events, bytes_max, |message| outbox.push(message));
             };
             let (mut events, mut upto, mut bytes) = (Vec::new(), upto, 0);
             for (at, revision) in revisions.iter().enumerate() {
@@ -259,7 +269,7 @@ impl Session {
                     // It reads them from history, as if it had been too slow for the ring.
                     watcher.behind = true;
                     watcher.live_from = upto + 1;
-                    *any_behind = true;
+                    behind.insert(id);
                     upto = revision.revision - 1;
                     break;
                 }
@@ -278,6 +288,18 @@ impl Session {
                 watcher.quiet = false;
             }
             watcher.next = watcher.next.max(upto + 1);
+        };
+        if let Some(index) = index {
+            let touched = index.touched(revisions);
+            for (id, place) in touched.watches {
+                if let Some(watcher) = watchers.get_mut(&id).filter(|watcher| chosen(watcher)) {
+                    give(id, watcher, &touched.revisions[place]);
+                }
+            }
+        } else {
+            for (id, watcher) in watchers.iter_mut().filter(|(_, watcher)| chosen(watcher)) {
+                give(*id, watcher, revisions);
+            }
         }
         share.delivered(delivered);
         source.hub.tally().send_loop.delivered(delivered, begun);
@@ -323,18 +345,15 @@ impl Session {
     /// Does what can be done at once for watches that are behind; if history must be read from
     /// disk, returns that reading.
     pub(super) fn catch_up(&mut self) -> Option<Reading> {
-        while self.any_behind && self.has_room() {
-            let behind = self.watchers.values_mut().filter(|watcher| watcher.behind);
-            let from = behind.map(|watcher| {
+        while self.has_room() {
+            let from = self.behind.iter().filter_map(|id| {
+                let watcher = self.watchers.get_mut(id)?;
                 watcher.in_round = true;
-                watcher.next
+                Some(watcher.next)
             });
-            let Some(from) = from.min() else {
-                self.any_behind = false;
-                break;
-            };
+            let from = from.min()?;
             let (recent, published) = self.registration.recent(from, WATCH_CATCH_UP_REVISIONS_MAX);
-            let participants = || self.watchers.values().filter(|watcher| watcher.in_round);
+            let participants = || self.behind.iter().filter_map(|id| self.watchers.get(id));
             let complete = recent.filter(|revisions| {
                 !participants().any(|watcher| {
                     revisions.iter().any(|revision| watcher.misses_previous(revision))
@@ -363,26 +382,28 @@ impl Session {
 
     /// Gives the watches of a round what it read.
     pub(super) fn finish_round(&mut self, round: &Round) {
-        let lost: Vec<i64> = self
-            .watchers
-            .iter()
-            .filter(|(_, watcher)| watcher.in_round && watcher.next < round.compacted)
-            .map(|(id, _)| *id)
-            .collect();
+        let is_lost = |watcher: &Watcher| watcher.in_round && watcher.next < round.compacted;
+        let lost = self.behind.iter().filter(|id| self.watchers.get(id).is_some_and(is_lost));
+        let lost: Vec<i64> = lost.copied().collect();
         for id in lost {
             if let Some(watcher) = self.watchers.remove(&id) {
-                self.after_leaving(&watcher);
+                self.after_leaving(id, &watcher);
             }
             // The header's revision is left out, as etcd does.
             let response = respond::compacted(self.header(0), id, round.compacted);
             self.send(response);
         }
         self.deliver(&round.revisions, round.next - 1, |watcher| watcher.in_round);
-        let position = self.position;
-        for watcher in self.watchers.values_mut().filter(|watcher| watcher.in_round) {
+        self.behind.retain(|id| {
+            let Some(watcher) = self.watchers.get_mut(id).filter(|it| it.in_round) else {
+                return true;
+            };
             watcher.in_round = false;
-            watcher.behind = watcher.next <= position || watcher.next < watcher.live_from;
-        }
+            // A round has all previous values that its watches want, so none has stopped short.
+            watcher.next = watcher.next.max(round.next);
+            watcher.behind = watcher.next <= self.position || watcher.next < watcher.live_from;
+            watcher.behind
+        });
         self.tally();
     }
 }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 use futures::{Stream, StreamExt as _};
-use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame};
 use kijabi_base::tasks::Shutdown;
 use kijabi_base::{clock, rng};
@@ -23,11 +22,12 @@ use kijabi_proto::etcdserverpb::WatchRequest;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Sleep;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::asker::Asker;
 use super::catch_up::Round;
 use super::session::{Reading, Session, Source};
+use crate::framing::trailers;
 use crate::standing::Standing;
 use crate::status::EtcdError;
 
@@ -54,7 +54,7 @@ pub(crate) struct Responses {
     /// Shared with `rest`. Both run in one task, one after the other.
     session: Arc<Mutex<Session>>,
     /// All but events; `None` once the stream has ended.
-    rest: Option<Pin<Box<dyn Future<Output = Option<Status>> + Send>>>,
+    rest: Option<Pin<Box<dyn Future<Output = Status> + Send>>>,
     news: Arc<News>,
     waker: Waker,
     /// How it ended, after everything else was said.
@@ -102,7 +102,7 @@ impl Responses {
             return false;
         }
         if let Poll::Ready(end) = rest.as_mut().poll(&mut Context::from_waker(&self.waker)) {
-            self.end = Some(end.unwrap_or_else(|| Status::new(Code::Ok, "")));
+            self.end = Some(end);
             self.rest = None;
         }
         true
@@ -166,19 +166,12 @@ impl HttpBody for Responses {
     }
 }
 
-/// The last thing that is said.
-fn trailers(end: Status) -> Result<Frame<Bytes>, Status> {
-    let mut trailers = HeaderMap::with_capacity(2);
-    end.add_header(&mut trailers)?;
-    Ok(Frame::trailers(trailers))
-}
-
-/// All of a stream but its events.
+/// All of a stream but its events. It has no end but an error.
 async fn serve(
     session: Arc<Mutex<Session>>,
     terms: Terms,
     mut requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin,
-) -> Option<Status> {
+) -> Status {
     let mut reading: Option<Reading> = None;
     let mut requests_open = true;
     let period = progress_period(terms.progress_interval);
@@ -195,18 +188,18 @@ async fn serve(
         };
         let reads = reading.is_some();
         tokio::select! {
-            () = &mut stopped => return Some(EtcdError::Stopped.into()),
-            () = &mut leaderless => return Some(EtcdError::NoLeader.into()),
+            () = &mut stopped => return EtcdError::Stopped.into(),
+            () = &mut leaderless => return EtcdError::NoLeader.into(),
             round = finished(&mut reading) => match round {
                 Some(round) => session.lock().finish_round(&round),
-                None => return Some(EtcdError::Stopped.into()),
+                None => return EtcdError::Stopped.into(),
             },
             request = requests.next(), if requests_open && room => match request {
                 Some(Ok(request)) => {
                     let caller = terms.asker.caller().await;
                     session.lock().handle(&caller, request);
                 }
-                Some(Err(status)) => return Some(status),
+                Some(Err(status)) => return status,
                 // The client sends no more, but still reads.
                 None => requests_open = false,
             },

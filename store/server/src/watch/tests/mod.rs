@@ -2,6 +2,7 @@
 //! `interleave` in every order of events.
 
 mod interleave;
+mod many;
 mod session;
 mod stream;
 
