@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+pub(crate) use kijabi_store_flags::duration;
 
 /// Make load on an etcd endpoint and measure it.
 #[derive(Args, Clone, Debug)]
@@ -233,14 +234,6 @@ pub struct KubernetesArgs {
     /// Largest object in bytes.
     #[arg(long, default_value_t = 20_480)]
     pub object_max: usize,
-}
-
-/// A duration in Go's notation, or a number of seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    use kijabi_common::duration::parse;
-    let is_bare = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let parsed = if is_bare { parse(&format!("{text}s")) } else { parse(text) };
-    parsed.map_err(|_| format!("{text:?} is not a duration such as 500ms, 10s or 2m"))
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! Sockets to the endpoints, with TLS or without.
 //!
-//! Owns: addresses, certificates, connecting. Must not know: HTTP. A newcomer's trap: a server's
-//! certificate is always checked, against `--cacert`; there is no flag to trust anybody.
+//! Owns: addresses, certificates, connecting. Must not know: HTTP.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_net::tls::{self, Identity, Trust};
+use kijabi_store_flags::StoreFlags;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -16,8 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::args::Common;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+use super::wire::Connection;
 
 /// A connected socket.
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -59,22 +57,28 @@ impl Endpoint {
 pub(super) struct Dialer {
     endpoints: Arc<[Endpoint]>,
     tls: Option<TlsConnector>,
+    timeout: Duration,
+    pub(super) token: Option<Arc<str>>,
 }
 
 impl Dialer {
-    pub(super) fn new(common: &Common) -> anyhow::Result<Self> {
+    pub(super) fn new(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
+        let files = store.tls()?;
         let endpoints: anyhow::Result<Vec<_>> =
-            common.endpoints.iter().map(|text| Endpoint::parse(text)).collect();
+            common.endpoints.iter().map(|text| Endpoint::parse(&files.url(text.trim()))).collect();
         let endpoints = endpoints?;
         anyhow::ensure!(!endpoints.is_empty(), "no endpoint");
         let tls = if endpoints.iter().any(|endpoint| endpoint.tls) {
-            let authority = common.cacert.as_deref().context("an https endpoint needs --cacert")?;
-            let own = common.cert.as_deref().zip(common.key.as_deref());
-            Some(TlsConnector::from(Arc::new(config(authority, own)?)))
+            Some(TlsConnector::from(Arc::new(config(common, store)?)))
         } else {
             None
         };
-        Ok(Self { endpoints: endpoints.into(), tls })
+        Ok(Self { endpoints: endpoints.into(), tls, timeout: store.dial_timeout(), token: None })
+    }
+
+    /// What is spoken on a new socket to `endpoint`.
+    pub(super) fn connection(&self, endpoint: &Endpoint) -> Connection {
+        Connection::new(&endpoint.authority, endpoint.tls).with_token(self.token.clone())
     }
 
     /// The endpoint of a connection: they take turns.
@@ -97,7 +101,7 @@ impl Dialer {
             let name = ServerName::try_from(endpoint.host().to_owned())?;
             Ok(Box::new(tls.connect(name, socket).await?) as Box<dyn Socket>)
         };
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+        let connected = tokio::time::timeout(self.timeout, connecting).await;
         connected
             .context("no answer in time")
             .and_then(|connected| connected)
@@ -105,8 +109,14 @@ impl Dialer {
     }
 }
 
-fn config(authority: &Path, own: Option<(&Path, &Path)>) -> anyhow::Result<ClientConfig> {
+fn config(common: &Common, store: &StoreFlags) -> anyhow::Result<ClientConfig> {
+    let own = common.cert.as_deref().zip(common.key.as_deref());
     let own = own.map(|(cert, key)| Identity::from_files(cert, key)).transpose()?;
+    let authority = match &common.cacert {
+        _ if store.skips_verification() => return Ok(tls::client(Trust::Anyone, own, tls::HTTP2)?),
+        None => return Ok(tls::client(Trust::System, own, tls::HTTP2)?),
+        Some(authority) => authority,
+    };
     let config = tls::client(Trust::Bundle(&tls::read(authority)?), own, tls::HTTP2);
     Ok(config.map_err(|error| error.in_file(authority))?)
 }

@@ -191,7 +191,7 @@ impl Lane {
         let endpoint = self.dialer.endpoint(self.number).clone();
         let socket = self.dialer.connect(&endpoint).await?;
         let (mut reader, mut writer) = tokio::io::split(socket);
-        let mut connection = Connection::new(&endpoint.authority, endpoint.tls);
+        let mut connection = self.dialer.connection(&endpoint);
         if !self.was_connected {
             self.was_connected = true;
             self.shared.connected.fetch_add(1, Ordering::Relaxed);
@@ -415,7 +415,7 @@ mod tests {
 
     #[test]
     fn a_connection_without_clients_does_not_hold_up_the_end_of_an_open_loop() {
-        let dialer = Dialer::new(&Line::parse_from(["bench"]).common).unwrap();
+        let dialer = Dialer::new(&Line::parse_from(["bench"]).common, &Default::default()).unwrap();
         let shared = Arc::new(Shared::new());
         let mut lane = Lane::new(1, (1, 1), false, dialer, Vec::new(), shared.clone());
         let until = clock::now();

@@ -24,6 +24,7 @@ mod workload;
 use std::io::{IsTerminal as _, Write as _};
 
 use anyhow::Context as _;
+use kijabi_store_flags::StoreFlags;
 
 pub use args::{Bench, Common, Workload};
 pub use report::Report;
@@ -33,6 +34,11 @@ pub use report::Report;
 /// # Errors
 /// If the endpoint cannot be reached, or a request that prepares the load fails.
 pub async fn run(bench: Bench) -> anyhow::Result<()> {
+    run_as(bench, &StoreFlags::default()).await
+}
+
+/// The same with the login and the timeouts of `store`.
+pub(crate) async fn run_as(bench: Bench, store: &StoreFlags) -> anyhow::Result<()> {
     unused::warn(bench.workload.name(), |flag| unused::applies(&bench.workload, flag));
     if let Workload::Compare(compare) = bench.workload {
         return crate::interrupt::or_signal(crate::compare::run(*compare)).await;
@@ -40,7 +46,7 @@ pub async fn run(bench: Bench) -> anyhow::Result<()> {
     if let Workload::Cluster(options) = &bench.workload {
         return crate::cluster::run(options, &bench.common).await;
     }
-    let report = crate::interrupt::or_signal(measure(&bench)).await?;
+    let report = crate::interrupt::or_signal(measure_under(&bench, store, "")).await?;
     let text = if bench.common.json {
         serde_json::to_string_pretty(&report).context("report as JSON")? + "\n"
     } else {
@@ -54,14 +60,18 @@ pub async fn run(bench: Bench) -> anyhow::Result<()> {
 /// # Errors
 /// As [`run`].
 pub async fn measure(bench: &Bench) -> anyhow::Result<Report> {
-    measure_under(bench, "").await
+    measure_under(bench, &StoreFlags::default(), "").await
 }
 
 /// The same with `prefix` in front of the keys of puts, reads, transactions and their watches.
-pub(crate) async fn measure_under(bench: &Bench, prefix: &str) -> anyhow::Result<Report> {
+pub(crate) async fn measure_under(
+    bench: &Bench,
+    store: &StoreFlags,
+    prefix: &str,
+) -> anyhow::Result<Report> {
     let common = &bench.common;
     limits::raise(common.conns)?;
-    let session = session::Session::new(common)?;
+    let session = session::Session::logged_in(common, store).await?;
     let workload = workload::of(&bench.workload, common, prefix);
     let workload = workload.context("this is no single load")?;
     let pids = if common.server_pid.is_empty() {

@@ -5,6 +5,7 @@
 //! answer, so whoever waits for the first one that succeeds must keep sending new ones.
 
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_store_flags::StoreFlags;
 
 use super::args::{Bench, Common};
 use super::session::Session;
@@ -17,12 +18,13 @@ pub(crate) struct Probe(Session);
 impl Probe {
     /// Connects to nothing yet.
     pub(crate) fn new(endpoints: Vec<String>) -> anyhow::Result<Self> {
-        Self::of(&Common { endpoints, ..Bench::parse(["put"])?.common })
+        let common = Common { endpoints, ..Bench::parse(["put"])?.common };
+        Ok(Self(Session::new(&common, &StoreFlags::default())?))
     }
 
-    /// The same with these endpoints and certificates.
-    pub(crate) fn of(common: &Common) -> anyhow::Result<Self> {
-        Ok(Self(Session::new(common)?))
+    /// With these endpoints and certificates, and the login of `store`.
+    pub(crate) async fn of(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
+        Ok(Self(Session::logged_in(common, store).await?))
     }
 
     pub(crate) async fn status(&self, member: usize) -> anyhow::Result<pb::StatusResponse> {

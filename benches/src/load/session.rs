@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use kijabi_common::clock;
+use kijabi_store_flags::StoreFlags;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::args::Common;
 use super::dial::Dialer;
 use super::driver::Crew;
 use super::lane::{Phase, Role, Schedule, Shared};
-use super::wire::{Connection, Event, Messages, Method};
+use super::wire::{Event, Messages, Method};
 use super::workload::Client;
 
 /// How long a single call may take.
@@ -29,12 +30,28 @@ pub(super) struct Session {
     pub(super) dialer: Dialer,
     threads: usize,
     seed: u64,
+    call_timeout: Duration,
 }
 
 impl Session {
-    pub(super) fn new(common: &Common) -> anyhow::Result<Self> {
-        let dialer = Dialer::new(common)?;
-        Ok(Self { dialer, threads: common.threads(), seed: common.seed })
+    pub(super) fn new(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
+        let (dialer, call_timeout) =
+            (Dialer::new(common, store)?, store.command_timeout.unwrap_or(CALL));
+        Ok(Self { dialer, threads: common.threads(), seed: common.seed, call_timeout })
+    }
+
+    /// The same as the user of `store`, if it names one. All connections share the token.
+    pub(super) async fn logged_in(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
+        let mut session = Self::new(common, store)?;
+        if store.login()?.is_some() {
+            let first = &common.endpoints[0];
+            let member =
+                store.connect(first).await.with_context(|| format!("logging in at {first}"))?;
+            let request = member.request(());
+            let token = request.metadata().get("token").map(|token| token.to_str()).transpose()?;
+            session.dialer.token = token.map(Arc::from);
+        }
+        Ok(session)
     }
 
     /// One call on the endpoint of this number; the last message of its answer.
@@ -46,7 +63,8 @@ impl Session {
     ) -> anyhow::Result<A> {
         let mut last = Vec::new();
         let calling = self.stream(endpoint, method, request, |message| last = message.to_vec());
-        let called = tokio::time::timeout(CALL, calling).await.context("no answer in time");
+        let called =
+            tokio::time::timeout(self.call_timeout, calling).await.context("no answer in time");
         called.and_then(|called| called).with_context(|| method.path())?;
         A::decode(&last[..]).context("an answer that cannot be read")
     }
@@ -61,7 +79,7 @@ impl Session {
     ) -> anyhow::Result<()> {
         let endpoint = self.dialer.endpoint(endpoint).clone();
         let mut socket = self.dialer.connect(&endpoint).await?;
-        let mut connection = Connection::new(&endpoint.authority, endpoint.tls);
+        let mut connection = self.dialer.connection(&endpoint);
         let mut message = Vec::new();
         Messages::new(&mut message).push(request);
         connection.open(0, method.path(), &message, true);

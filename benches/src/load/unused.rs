@@ -2,7 +2,7 @@
 
 use clap::Args as _;
 
-use super::{Common, Workload};
+use super::Workload;
 
 /// Whether the shared flag of this name has an effect on `workload`.
 pub(super) fn applies(workload: &Workload, flag: &str) -> bool {
@@ -35,7 +35,18 @@ pub(crate) fn is_given(flag: &str) -> bool {
     has(&arguments(), flag)
 }
 
-pub(crate) fn arguments() -> Vec<String> {
+/// The command line for a report, without user and password.
+pub(crate) fn public_arguments() -> Vec<String> {
+    let is_secret = |flag: &str| matches!(flag, "--user" | "--password");
+    let shown = |pair: &[String]| match pair[1].split_once('=') {
+        _ if is_secret(&pair[0]) => "***".to_owned(),
+        Some((flag, _)) if is_secret(flag) => format!("{flag}=***"),
+        _ => pair[1].clone(),
+    };
+    arguments().windows(2).map(shown).collect()
+}
+
+fn arguments() -> Vec<String> {
     std::env::args_os().map(|it| it.to_string_lossy().into()).collect()
 }
 
@@ -46,7 +57,7 @@ fn has(arguments: &[String], flag: &str) -> bool {
 }
 
 fn flags(arguments: &[String], applies: impl Fn(&str) -> bool) -> Vec<String> {
-    let shared = Common::augment_args(clap::Command::new("bench"));
+    let shared = crate::Line::augment_args(clap::Command::new("bench"));
     let names = shared.get_arguments().filter_map(clap::Arg::get_long);
     names.filter(|it| !applies(it) && has(arguments, it)).map(str::to_owned).collect()
 }

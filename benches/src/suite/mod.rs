@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_common::clock::{self, Instant};
+use kijabi_store_flags::StoreFlags;
 use tempfile::TempDir;
 
 pub(crate) use self::diff::Diff;
@@ -99,7 +100,11 @@ struct Run<'a> {
     has_failed: bool,
 }
 
-pub(crate) async fn run(options: &Options, common: &Common) -> anyhow::Result<()> {
+pub(crate) async fn run(
+    options: &Options,
+    common: &Common,
+    store: &StoreFlags,
+) -> anyhow::Result<()> {
     let is_remote = unused::is_given("endpoints");
     warn_of_unused_flags(options, is_remote);
     if let Some(peers) = &options.peers {
@@ -114,7 +119,7 @@ pub(crate) async fn run(options: &Options, common: &Common) -> anyhow::Result<()
     let (began, results) = (clock::now(), Results::new());
     let mut run = Run { options, common, program, data, began, results, has_failed: false };
     if is_remote {
-        run.remote_store().await?;
+        run.remote_store(store).await?;
     } else {
         crate::interrupt::or_signal(run.sections()).await?;
     }
@@ -131,6 +136,8 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         "json" | "quiet" => true,
         "val-size" | "seed" | "threads" => has_store,
         "endpoints" | "cacert" | "cert" | "key" | "server-pid" => is_remote,
+        "user" | "password" | "insecure-skip-tls-verify" => is_remote,
+        "dial-timeout" | "command-timeout" => is_remote,
         _ => false,
     });
     for (flag, applies) in [

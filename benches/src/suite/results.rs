@@ -82,7 +82,7 @@ impl Results {
         Self {
             format: FORMAT,
             date: now.0.to_string(),
-            command: format!("kijabi {}", unused::arguments()[1..].join(" ")),
+            command: format!("kijabi {}", unused::public_arguments().join(" ")),
             machine: machine(),
             versions: BTreeMap::new(),
             problems: Vec::new(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kijabi_common::{clock, rng};
+use kijabi_store_flags::StoreFlags;
 
 use super::Run;
 use super::results::{REMOTE, Sample, Side};
@@ -26,6 +27,7 @@ const GENERATOR_LENGTHS_MAX: u32 = 300;
 /// A running store and how it is loaded.
 struct Target<'a> {
     common: Common,
+    store: StoreFlags,
     each: Duration,
     /// In front of all keys, in a store that is not the run's own.
     prefix: Option<&'a str>,
@@ -64,15 +66,18 @@ impl Run<'_> {
                     ..run.common.clone()
                 };
                 let (each, generator) = (run.options.each, generator.as_deref());
-                Target { common, each, prefix: None, generator }.measure(side, &mut peak).await
+                let store = StoreFlags::default();
+                Target { common, store, each, prefix: None, generator }
+                    .measure(side, &mut peak)
+                    .await
             })
             .await;
         }
     }
 
     /// Measures the store of `--endpoints`, and deletes the run's keys however that ends.
-    pub(super) async fn remote_store(&mut self) -> anyhow::Result<()> {
-        let probe = Probe::of(self.common)?;
+    pub(super) async fn remote_store(&mut self, store: &StoreFlags) -> anyhow::Result<()> {
+        let probe = Probe::of(self.common, store).await?;
         let status = tokio::time::timeout(CALL_MAX, probe.status(0)).await;
         let status = status.unwrap_or_else(|late| Err(late.into()));
         let status =
@@ -81,7 +86,8 @@ impl Run<'_> {
         let prefix = format!("/kijabi-bench/{:016x}/", rng::below(u64::MAX));
         self.progress(&format!("writing keys under {prefix}"));
         let (common, each) = (self.common.clone(), self.options.each);
-        let target = Target { common, each, prefix: Some(&prefix), generator: None };
+        let target =
+            Target { common, store: store.clone(), each, prefix: Some(&prefix), generator: None };
         let mut peak = None;
         let measured = crate::interrupt::or_signal(async {
             let turn = async |_: &Self, side| target.measure(side, &mut peak).await;
@@ -89,6 +95,8 @@ impl Run<'_> {
             Ok(())
         });
         let measured = measured.await;
+        // The first token may have run out.
+        let probe = Probe::of(self.common, store).await.unwrap_or(probe);
         let deleted = delete(&probe, self.common.endpoints.len(), &prefix).await;
         deleted.with_context(|| format!("cannot delete the keys under {prefix}")).and(measured)
     }
@@ -208,12 +216,13 @@ impl Target<'_> {
             ..self.common.clone()
         };
         if self.prefix.is_some() {
-            let status = Probe::of(&common)?.status(0).await?;
+            let status = Probe::of(&common, &self.store).await?.status(0).await?;
             let quota = if status.db_size_quota > 0 { status.db_size_quota } else { QUOTA_BYTES };
             anyhow::ensure!(status.db_size < quota / 2, "its database has over half of its quota");
         }
         let bench = Bench { common, workload };
-        let report = load::measure_under(&bench, self.prefix.unwrap_or_default()).await?;
+        let report =
+            load::measure_under(&bench, &self.store, self.prefix.unwrap_or_default()).await?;
         if let Some(first) = &report.first_error {
             anyhow::bail!("{} errors in `{line}`, the first: {first}", report.errors);
         }

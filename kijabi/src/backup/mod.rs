@@ -9,9 +9,11 @@ pub(crate) mod cluster;
 mod offline;
 mod print;
 
+use anyhow::Context as _;
 use kijabi_server::backup::{
-    EndpointHash, HashCheck, Import, Restored, SnapshotFile, hash_of_endpoint, save,
+    EndpointHash, HashCheck, Import, Restored, Saved, SnapshotFile, hash_from, save_from,
 };
+use kijabi_store_flags::StoreFlags;
 
 use crate::cli::backup as flags;
 use crate::cli::backup::{Backup, Format};
@@ -21,8 +23,7 @@ use crate::process::component;
 pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
     match command {
         Backup::Save(args) => component::run(|_| async move {
-            let endpoint = args.connection.endpoint()?;
-            let saved = save(&endpoint, &args.file).await?;
+            let saved = save(&args.connection.flags, &args.file).await?;
             print::status(&saved.status, args.output.write_out)
         }),
         Backup::Status(args) if cluster::is_backup(&args.file) => {
@@ -39,6 +40,15 @@ pub(crate) fn backup(command: Backup) -> anyhow::Result<()> {
         Backup::Cluster(args) => component::run(|stop| cluster::backup(args, stop)),
         Backup::Unschedule(args) => component::run(|_| cluster::shared::unschedule(&args.data_dir)),
     }
+}
+
+async fn save(flags: &StoreFlags, to: &std::path::Path) -> anyhow::Result<Saved> {
+    let [url] = &flags.endpoints[..] else {
+        let all = flags.endpoints.join(" ");
+        anyhow::bail!("snapshot must be requested to one selected node, not multiple [{all}]");
+    };
+    let member = flags.connect(url).await.with_context(|| url.clone())?;
+    Ok(save_from(&member, url, to, flags.command_timeout).await?)
 }
 
 fn restore(args: &flags::Restore) -> anyhow::Result<()> {
@@ -86,8 +96,7 @@ pub(crate) fn export(args: flags::Export) -> anyhow::Result<()> {
         return print::status(&saved.status, format);
     }
     component::run(|_| async move {
-        let endpoint = args.connection.endpoint()?;
-        let saved = save(&endpoint, &args.file).await?;
+        let saved = save(&args.connection.flags, &args.file).await?;
         print::status(&saved.status, format)
     })
 }
@@ -112,9 +121,11 @@ fn hash(args: flags::Hash) -> anyhow::Result<()> {
     }
     component::run(|_| async move {
         let mut hashes = Vec::new();
-        for endpoint in args.connection.endpoints()? {
-            let hash = hash_of_endpoint(&endpoint, args.rev).await?;
-            hashes.push((endpoint.url, hash));
+        let flags = &args.connection.flags;
+        for url in &flags.endpoints {
+            let member = flags.connect(url).await.with_context(|| url.clone())?;
+            let hash = flags.within(hash_from(&member, url, args.rev)).await;
+            hashes.push((url.clone(), hash.with_context(|| url.clone())??));
         }
         print::hashes(&hashes, format)
     })

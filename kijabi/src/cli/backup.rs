@@ -5,11 +5,10 @@
 //! told not to, while an import keeps revisions as they are.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
-use kijabi_server::backup::{Endpoint, HashCheck, NewMember};
+use kijabi_server::backup::{HashCheck, NewMember};
+use kijabi_store_flags::StoreFlags;
 
 use super::machine;
 
@@ -53,33 +52,10 @@ pub(crate) struct Output {
 
 /// Which members to ask, and as whom.
 #[derive(Args, Debug)]
+#[command(mut_arg("dial_timeout", |it| it.default_value("10s")))]
 pub(crate) struct Connection {
-    /// Members, separated by commas: http://host:port, https://host:port or unix:///path.
-    #[arg(
-        long,
-        value_delimiter = ',',
-        env = "ETCDCTL_ENDPOINTS",
-        default_value = "127.0.0.1:2379"
-    )]
-    pub(crate) endpoints: Vec<String>,
-    /// CA of the members' certificates.
-    #[arg(long, env = "ETCDCTL_CACERT")]
-    pub(crate) cacert: Option<PathBuf>,
-    /// Client certificate.
-    #[arg(long, env = "ETCDCTL_CERT")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Its private key.
-    #[arg(long, env = "ETCDCTL_KEY")]
-    pub(crate) key: Option<PathBuf>,
-    /// User as name or name:password.
-    #[arg(long, env = "ETCDCTL_USER")]
-    pub(crate) user: Option<String>,
-    /// Password of the user.
-    #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
-    pub(crate) password: Option<String>,
-    /// Seconds that a connection may take to be made.
-    #[arg(long, default_value_t = 10)]
-    pub(crate) dial_timeout: u64,
+    #[command(flatten)]
+    pub(crate) flags: StoreFlags,
 }
 
 #[derive(Args, Debug)]
@@ -190,43 +166,6 @@ pub(crate) struct Export {
     pub(crate) connection: Connection,
     #[command(flatten)]
     pub(crate) output: Output,
-}
-
-// === impl Connection ===
-
-impl Connection {
-    /// The members, each with how to reach it.
-    pub(crate) fn endpoints(&self) -> anyhow::Result<Vec<Endpoint>> {
-        let user = match (&self.user, &self.password) {
-            (None, None) => None,
-            (None, Some(_)) => anyhow::bail!("--password needs --user"),
-            (Some(name), Some(password)) => Some((name.clone(), password.clone())),
-            (Some(both), None) => {
-                let (name, password) = both
-                    .split_once(':')
-                    .context("--user needs a password: name:password, or --password")?;
-                Some((name.to_owned(), password.to_owned()))
-            }
-        };
-        let endpoint = |url: &String| Endpoint {
-            url: url.clone(),
-            cacert: self.cacert.clone(),
-            cert: self.cert.clone(),
-            key: self.key.clone(),
-            user: user.clone(),
-            dial_timeout: Duration::from_secs(self.dial_timeout),
-        };
-        Ok(self.endpoints.iter().map(endpoint).collect())
-    }
-
-    /// The one member; a snapshot is one member's.
-    pub(crate) fn endpoint(&self) -> anyhow::Result<Endpoint> {
-        let [endpoint] = <[Endpoint; 1]>::try_from(self.endpoints()?).map_err(|_| {
-            let all = self.endpoints.join(" ");
-            anyhow::anyhow!("snapshot must be requested to one selected node, not multiple [{all}]")
-        })?;
-        Ok(endpoint)
-    }
 }
 
 // === impl Target ===

@@ -1,71 +1,55 @@
 //! Endpoints and credentials of the store's members.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use clap::Args;
 use kijabi_pki::StorePki;
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_store_flags::StoreFlags;
 
 use super::store::Client;
 use crate::machine::layout;
 
 /// How long the member that is to go may take to show that it is alive.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How the store is reached.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Access {
-    /// Client URLs of members, separated by commas; the first that answers is asked.
-    #[arg(
-        long,
-        global = true,
-        value_delimiter = ',',
-        env = "ETCDCTL_ENDPOINTS",
-        default_value = "http://127.0.0.1:2379"
-    )]
-    pub(crate) endpoints: Vec<String>,
-    /// CA of the members' certificates, for https endpoints.
-    #[arg(long, global = true, env = "ETCDCTL_CACERT")]
-    pub(crate) cacert: Option<PathBuf>,
-    /// This client's certificate.
-    #[arg(long, global = true, env = "ETCDCTL_CERT", requires = "key")]
-    pub(crate) cert: Option<PathBuf>,
-    /// Its private key.
-    #[arg(long, global = true, env = "ETCDCTL_KEY", requires = "cert")]
-    pub(crate) key: Option<PathBuf>,
-    /// User and password as `name:password`, if authentication is on.
-    #[arg(long, global = true, env = "ETCDCTL_USER")]
-    pub(crate) user: Option<String>,
-    /// Seconds that one request may take.
-    #[arg(long, global = true, default_value_t = 10)]
-    pub(crate) command_timeout: u64,
+#[derive(Clone, Debug)]
+pub(crate) struct Access(pub(crate) StoreFlags);
+
+impl std::ops::Deref for Access {
+    type Target = StoreFlags;
+
+    fn deref(&self) -> &StoreFlags {
+        &self.0
+    }
 }
 
 impl Access {
+    /// These members, with the cluster's client certificate if there is a `pki`.
+    pub(crate) fn new(endpoints: Vec<String>, pki: Option<&StorePki>) -> Self {
+        let mut flags = StoreFlags::default();
+        (flags.endpoints, flags.command_timeout) = (endpoints, Some(REQUEST_TIMEOUT));
+        (flags.cacert, (flags.cert, flags.key)) =
+            (pki.map(StorePki::ca), pki.map(StorePki::client).unzip());
+        Self(flags)
+    }
+
     /// The member of the machine with this data directory, with the certificates that the other
     /// members accept.
     pub(crate) fn of_machine(data: &Path) -> Self {
         let pki = StorePki::at(&data.join(layout::PKI_FOLDER));
         let (cert, key) = pki.client();
         let has_all = [&pki.ca(), &cert, &key].iter().all(|path| path.exists());
-        Self {
-            endpoints: vec![layout::store_socket(data)],
-            cacert: has_all.then(|| pki.ca()),
-            cert: has_all.then_some(cert),
-            key: has_all.then_some(key),
-            user: None,
-            command_timeout: 10,
-        }
+        Self::new(vec![layout::store_socket(data)], has_all.then_some(&pki))
     }
 
     /// The same credentials for other endpoints.
     pub(crate) fn at(&self, endpoints: Vec<String>) -> Self {
-        Self { endpoints, ..self.clone() }
-    }
-
-    pub(crate) fn timeout(&self) -> Duration {
-        Duration::from_secs(self.command_timeout)
+        let mut flags = self.0.clone();
+        flags.endpoints = endpoints;
+        Self(flags)
     }
 }
 
@@ -82,7 +66,7 @@ pub(crate) fn initial_cluster(name: &str, added: u64, members: &[pb::Member]) ->
 pub(crate) async fn is_alive(access: &Access, member: &pb::Member) -> bool {
     let endpoints = member.client_ur_ls.clone();
     let asked = async {
-        let client = Client::connect(&Access { endpoints, ..access.clone() }).await?;
+        let client = Client::connect(&access.at(endpoints)).await?;
         client.member_id().await
     };
     let answer = tokio::time::timeout(ALIVE_TIMEOUT, asked).await;

@@ -4,7 +4,7 @@
 //! request goes to the next endpoint only if the one before was never reached; one whose answer was
 //! lost may have been carried out.
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use bytes::Bytes;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -12,7 +12,7 @@ use kijabi_proto::etcdserverpb::kv_client::KvClient;
 use kijabi_proto::etcdserverpb::lease_client::LeaseClient;
 use kijabi_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use kijabi_proto::mvccpb::KeyValue;
-use kijabi_store_client::{Connection, Dialer, TlsFiles};
+use kijabi_store_client::Connection;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -29,29 +29,19 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to the first endpoint that answers.
     pub(crate) async fn connect(access: &Access) -> anyhow::Result<Self> {
-        let identity_files = access.cert.clone().zip(access.key.clone());
-        let tls = TlsFiles { ca_file: access.cacert.clone(), identity_files };
         let mut failures = Vec::new();
         for endpoint in &access.endpoints {
-            let connected = match Dialer::new(&tls.url(endpoint), &tls, access.timeout(), "kijabi")
-            {
-                Ok(dialer) => dialer.connect().await,
-                Err(error) => Err(error),
-            };
-            match connected {
+            match access.dial(endpoint).await {
                 Ok(channel) => return Self::log_in(channel, access).await,
-                Err(error) => failures.push(format!("{endpoint}: {error}")),
+                Err(error) => failures.push(format!("{endpoint}: {error:#}")),
             }
         }
         bail!("no endpoint can be reached ({})", failures.join("; "))
     }
 
     async fn log_in(channel: Channel, access: &Access) -> anyhow::Result<Self> {
-        let mut connection = Connection::new(channel.clone(), Some(access.timeout()));
-        if let Some(user) = &access.user {
-            let (name, password) = user.split_once(':').context("--user is not name:password")?;
-            connection.log_in(name, password).await?;
-        }
+        let connection = Connection::new(channel.clone(), access.command_timeout);
+        let connection = access.log_in(connection).await?;
         Ok(Self { channel, connection })
     }
 

@@ -2,12 +2,10 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
-use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand, ValueEnum};
+use kijabi_store_flags::StoreFlags;
 
 #[derive(Args, Debug)]
 pub(crate) struct Kv {
@@ -28,39 +26,13 @@ pub(super) enum Format {
 }
 
 #[derive(Args, Debug)]
+#[command(mut_arg("dial_timeout", |it| it.default_value("2s")))]
+#[command(mut_arg("command_timeout", |it| {
+    it.default_value("5s").help("Time to find a member that has a leader, and time for its answer")
+}))]
 pub(super) struct Target {
-    /// Members, separated by commas.
-    #[arg(long, global = true, env = "ETCDCTL_ENDPOINTS", value_delimiter = ',')]
-    #[arg(default_value = "127.0.0.1:2379")]
-    pub(super) endpoints: Vec<String>,
-    /// CA of the members' certificates; the system's CAs if not given.
-    #[arg(long, global = true, env = "ETCDCTL_CACERT")]
-    pub(super) cacert: Option<PathBuf>,
-    /// Client certificate.
-    #[arg(long, global = true, env = "ETCDCTL_CERT")]
-    pub(super) cert: Option<PathBuf>,
-    /// Its private key.
-    #[arg(long = "key", global = true, env = "ETCDCTL_KEY")]
-    pub(super) key_file: Option<PathBuf>,
-    /// Accept any certificate from an https endpoint.
-    #[arg(long, global = true, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL")]
-    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    #[arg(value_parser = BoolishValueParser::new())]
-    pub(super) insecure_skip_tls_verify: Option<bool>,
-    /// User as name or name:password.
-    #[arg(long, global = true, env = "ETCDCTL_USER", hide_env_values = true)]
-    pub(super) user: Option<String>,
-    /// Password of the user.
-    #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
-    pub(super) password: Option<String>,
-    /// Time for a connection.
-    #[arg(long, global = true, env = "ETCDCTL_DIAL_TIMEOUT", default_value = "2s")]
-    #[arg(value_parser = kijabi_server::front::duration)]
-    pub(super) dial_timeout: Duration,
-    /// Time to find a member that has a leader, and time for its answer.
-    #[arg(long, global = true, env = "ETCDCTL_COMMAND_TIMEOUT", default_value = "5s")]
-    #[arg(value_parser = kijabi_server::front::duration)]
-    pub(super) command_timeout: Duration,
+    #[command(flatten)]
+    pub(super) flags: StoreFlags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -70,6 +42,7 @@ pub(super) enum Command {
     /// Write a key.
     Put {
         /// The key.
+        #[arg(id = "KEY")]
         key: OsString,
         /// The value; standard input if not given.
         #[arg(allow_negative_numbers = true)]
@@ -113,6 +86,7 @@ pub(super) struct Get {
 #[derive(Args, Debug)]
 pub(super) struct Keys {
     /// The key, or the first of a range.
+    #[arg(id = "KEY")]
     key: OsString,
     /// The first key after the range.
     range_end: Option<OsString>,

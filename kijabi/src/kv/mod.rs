@@ -104,12 +104,11 @@ async fn delete(kv: &Kv, keys: &Keys) -> anyhow::Result<()> {
 
 async fn status(kv: &Kv) -> anyhow::Result<()> {
     let target = &kv.target;
-    let asked = target
-        .endpoints
-        .iter()
-        .map(|url| async move { target.call(connect::status(&target.connect(url).await?)).await });
+    let asked = target.flags.endpoints.iter().map(|url| async move {
+        target.call(connect::status(&target.flags.connect(url).await?)).await
+    });
     let (mut objects, mut problems) = (Vec::new(), Vec::new());
-    for (url, answer) in target.endpoints.iter().zip(futures::future::join_all(asked).await) {
+    for (url, answer) in target.flags.endpoints.iter().zip(futures::future::join_all(asked).await) {
         let Ok(it) = answer.map_err(|error| problems.push(format!("{url}: {error:#}"))) else {
             continue;
         };

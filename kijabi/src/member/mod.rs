@@ -13,6 +13,7 @@ use anyhow::Context as _;
 use clap::parser::ValueSource;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use kijabi_proto::etcdserverpb as pb;
+use kijabi_store_flags::StoreFlags;
 
 use crate::cluster::access::{Access, initial_cluster};
 use crate::cluster::store::Client;
@@ -21,9 +22,11 @@ use crate::machine::settings::Settings;
 /// List, add, remove, promote, update or replace the members of a store.
 #[derive(Debug, Parser)]
 #[command(name = "kijabi store member", version)]
+#[command(mut_arg("endpoints", |it| it.default_value("http://127.0.0.1:2379")))]
+#[command(mut_arg("command_timeout", |it| it.default_value("10s")))]
 struct Cli {
     #[command(flatten)]
-    access: Access,
+    flags: StoreFlags,
     /// Data directory of a control plane machine, whose member is asked unless --endpoints is given.
     #[arg(long, global = true, env = "KIJABI_DATA", default_value = "/var/lib/kijabi")]
     data_dir: PathBuf,
@@ -92,8 +95,9 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     let is_named = given.value_source("data_dir") == Some(ValueSource::CommandLine);
     if (is_master || is_named) && given.value_source("endpoints") == Some(ValueSource::DefaultValue)
     {
-        let Access { user, command_timeout, .. } = cli.access;
-        cli.access = Access { user, command_timeout, ..Access::of_machine(&cli.data_dir) };
+        let (Access(own), flags) = (Access::of_machine(&cli.data_dir), &mut cli.flags);
+        (flags.endpoints, flags.cacert) = (own.endpoints, own.cacert);
+        (flags.cert, flags.key) = (own.cert, own.key);
     }
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -105,7 +109,7 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
 }
 
 fn run(cli: Cli) -> anyhow::Result<()> {
-    let Cli { access, command, .. } = cli;
+    let (access, command) = (Access(cli.flags), cli.command);
     if let Command::Replace(replace) = command {
         return replace::run(access, replace);
     }
@@ -192,7 +196,7 @@ mod tests {
         let given =
             ["member", "replace", "m3", "--endpoints=http://a:1,http://b:1", "--", "--data-dir=d"];
         let cli = Cli::try_parse_from(given).unwrap();
-        assert_eq!(cli.access.endpoints, ["http://a:1", "http://b:1"]);
+        assert_eq!(cli.flags.endpoints, ["http://a:1", "http://b:1"]);
         let Command::Replace(replace) = cli.command else { panic!("{:?}", cli.command) };
         assert_eq!(replace.flags, ["--data-dir=d"]);
         assert!(Cli::try_parse_from(["member", "remove", "xyz"]).is_err());

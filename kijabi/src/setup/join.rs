@@ -359,19 +359,11 @@ async fn join_store(
     say(format_args!("[join] the control plane's certificates are here"));
     let plane = settings.control_plane.as_mut().context("the machine has no control plane")?;
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
-    let (cert, key) = store_pki.client();
     let servers = settings.api_servers.iter();
     let endpoint = |server: &SocketAddr| {
         format!("https://{}", SocketAddr::new(server.ip(), plane.store_client_port))
     };
-    let access = Access {
-        endpoints: servers.map(endpoint).collect(),
-        cacert: Some(store_pki.ca()),
-        cert: Some(cert),
-        key: Some(key),
-        user: None,
-        command_timeout: 10,
-    };
+    let access = Access::new(servers.map(endpoint).collect(), Some(&store_pki));
     let own = format!("https://{}", SocketAddr::new(settings.node_ip, plane.store_peer_port));
     refuse_living(&access, &settings.node_name, &own).await?;
     plane.store_joins = become_member(&access, &settings.node_name, &own).await?;

@@ -5,6 +5,7 @@
 //! is whole there; only one that is spread over frames is copied.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use super::frame::{self, Head};
 use super::hpack::{Decoder, Encoder, Status};
@@ -87,6 +88,12 @@ impl Connection {
             blocked: VecDeque::new(),
             received: 0,
         }
+    }
+
+    /// Sends the token of a login with each call.
+    pub(in crate::load) fn with_token(mut self, token: Option<Arc<str>>) -> Self {
+        self.encoder.token = token;
+        self
     }
 
     /// Opens a call with its first message, framed; `last` if no other follows.

@@ -5,6 +5,7 @@
 //! each header is one byte; real clients' requests are as short.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use super::huffman;
 
@@ -87,6 +88,7 @@ const ENTRY_BYTES: usize = 32;
 pub(super) struct Encoder {
     scheme: u8,
     authority: String,
+    pub(super) token: Option<Arc<str>>,
     /// What the other side has in its table, oldest first; far less than it may hold.
     sent: Vec<(&'static str, String)>,
 }
@@ -94,7 +96,7 @@ pub(super) struct Encoder {
 impl Encoder {
     pub(super) fn new(authority: &str, tls: bool) -> Self {
         let scheme = if tls { SCHEME_HTTPS } else { SCHEME_HTTP };
-        Self { scheme, authority: authority.to_owned(), sent: Vec::new() }
+        Self { scheme, authority: authority.to_owned(), token: None, sent: Vec::new() }
     }
 
     /// The headers of a call of `path`.
@@ -106,6 +108,9 @@ impl Encoder {
         self.field("content-type", "application/grpc", out);
         self.field("te", "trailers", out);
         self.field("user-agent", "kijabi-bench", out);
+        if let Some(token) = self.token.clone() {
+            self.field("token", &token, out);
+        }
     }
 
     fn field(&mut self, name: &'static str, value: &str, out: &mut Vec<u8>) {

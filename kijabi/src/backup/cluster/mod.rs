@@ -151,14 +151,7 @@ async fn cancelled(data: &Path, given: &Variables) {
 
 /// Saves the store of the machine with this data folder to a file in there.
 async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
-    let access = Access {
-        endpoints: vec![layout::store_socket(data)],
-        cacert: None,
-        cert: None,
-        key: None,
-        user: None,
-        command_timeout: CONNECT_SECONDS,
-    };
+    let access = Access::new(vec![layout::store_socket(data)], None);
     // Answered only by a member that knows all that was acknowledged: one that is cut off from the
     // others would save an old state.
     let members = async { StoreClient::connect(&access).await?.list().await };

@@ -57,9 +57,22 @@ pub struct EndpointHash {
 
 /// Saves a snapshot of a member to the file `to`, which then appears whole or not at all.
 pub async fn save(endpoint: &Endpoint, to: &Path) -> Result<Saved, BackupError> {
-    let client = endpoint.connect().await?;
-    let part = part_of(to);
-    let received = receive(&client, endpoint, &part).await;
+    save_from(&endpoint.connect().await?, &endpoint.url, to, None).await
+}
+
+/// The same on a connection to `endpoint`; the transfer may take as long as `limit`.
+pub async fn save_from(
+    client: &Connection,
+    endpoint: &str,
+    to: &Path,
+    limit: Option<Duration>,
+) -> Result<Saved, BackupError> {
+    let (part, limit) = (part_of(to), limit.unwrap_or(Duration::MAX));
+    let late = |_| {
+        Err(refused(endpoint)(Status::deadline_exceeded(format!("no snapshot within {limit:?}"))))
+    };
+    let received =
+        tokio::time::timeout(limit, receive(client, endpoint, &part)).await.unwrap_or_else(late);
     let received = match received {
         Ok((file, bytes)) => finish(file, bytes, &part, to),
         Err(error) => Err(error),
@@ -75,7 +88,15 @@ pub async fn hash_of_endpoint(
     endpoint: &Endpoint,
     revision: i64,
 ) -> Result<EndpointHash, BackupError> {
-    let client = endpoint.connect().await?;
+    hash_from(&endpoint.connect().await?, &endpoint.url, revision).await
+}
+
+/// The same on a connection to `endpoint`.
+pub async fn hash_from(
+    client: &Connection,
+    endpoint: &str,
+    revision: i64,
+) -> Result<EndpointHash, BackupError> {
     let request = client.request(pb::HashKvRequest { revision });
     let answer = MaintenanceClient::new(client.channel())
         .hash_kv(request)
@@ -124,7 +145,7 @@ pub(super) fn finish(
 /// Receives the database without its hash, which is checked.
 async fn receive(
     client: &Connection,
-    endpoint: &Endpoint,
+    endpoint: &str,
     part: &Path,
 ) -> Result<(File, u64), BackupError> {
     let failed = BackupError::io;
@@ -143,7 +164,7 @@ async fn receive(
         bytes += piece.blob.len() as u64;
     }
     let cut = || BackupError::Endpoint {
-        endpoint: endpoint.url.clone(),
+        endpoint: endpoint.to_owned(),
         why: "the snapshot ended too early".into(),
     };
     let bytes = bytes.checked_sub(HASH_BYTES).filter(|bytes| bytes % 512 == 0).ok_or_else(cut)?;
@@ -152,9 +173,9 @@ async fn receive(
     Ok((file, bytes))
 }
 
-fn refused(endpoint: &Endpoint) -> impl Fn(Status) -> BackupError + '_ {
+fn refused(endpoint: &str) -> impl Fn(Status) -> BackupError + '_ {
     move |status| BackupError::Endpoint {
-        endpoint: endpoint.url.clone(),
+        endpoint: endpoint.to_owned(),
         why: status.message().to_owned(),
     }
 }

@@ -32,7 +32,7 @@ use kijabi_disk::wal::WalError;
 use kijabi_machine::exchange::ExchangeError;
 use kijabi_machine::state::StateError;
 
-pub use client::{Endpoint, EndpointHash, Saved, hash_of_endpoint, save};
+pub use client::{Endpoint, EndpointHash, Saved, hash_from, hash_of_endpoint, save, save_from};
 pub(crate) use export::write_database;
 pub use import::{Import, Source};
 pub use offline::export;
