@@ -45,7 +45,7 @@ pub const EVENT_PREVIOUS_BYTES_MAX: usize = 4 << 20;
 pub const WATCH_PREVIOUS_BYTES_MAX: usize = 64 << 20;
 /// Rounds of watchers that are behind which read history at once; others wait.
 pub const WATCH_HISTORY_READS_MAX: usize = 8;
-/// Large ranges that are read and sent at once; others wait.
+/// Pieces of large ranges that are read at once; others wait.
 pub const LARGE_RANGES_MAX: usize = 8;
 /// Rows that a range reads without leaving the thread it came in on.
 pub const RANGE_INLINE_ROWS_MAX: usize = 256;
@@ -57,17 +57,17 @@ pub const RANGE_WHOLE_BYTES_MAX: u64 = 1 << 20;
 pub const RANGE_MEMORY_BYTES_MAX: u64 = 128 << 20;
 /// What a decoded key of such an answer takes besides its record.
 pub const RANGE_KEY_BYTES: u64 = 160;
-/// Bytes of the lists of rows of all large ranges that are read at once; more wait. One that is
-/// larger alone is read alone.
-pub const RANGE_ROWS_BYTES_MAX: u64 = 64 << 20;
+/// Bytes of row lists and buffers that the ranges of one size class hold while they are sent; more
+/// wait. One that is larger alone is read alone.
+pub const RANGE_ROWS_BYTES_MAX: u64 = 128 << 20;
 /// Reads that wait for their turn; more are refused with `too many requests`.
 pub const RANGE_WAITERS_MAX: usize = 4_096;
 /// Bytes of one piece of an answer that is sent while it is read.
 pub const RANGE_PIECE_BYTES: usize = 128 << 10;
 /// Pieces of such an answer that are ready before the client has taken them.
-pub const RANGE_PIECES_READY_MAX: usize = 2;
+pub const RANGE_PIECES_READY_MAX: usize = 1;
 /// Answers of one keep-alive stream handed to the transport before it has taken them.
-pub const KEEP_ALIVE_HANDED_MAX: usize = 16;
+pub const KEEP_ALIVE_HANDED_MAX: usize = 256;
 /// Largest lease TTL in seconds, etcd's.
 pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 /// Smallest lease TTL in seconds at the default election timeout, etcd's.
@@ -76,8 +76,7 @@ pub const LEASE_TTL_SECONDS_MIN: i64 = 2;
 pub const LEASE_REVOKE_BATCH_MAX: usize = 1_000;
 /// Leases renewed in one Raft entry.
 pub const LEASE_RENEW_BATCH_MAX: usize = 1_000;
-/// Renewals that wait for the leader to put them into the log; more are refused with `too many
-/// requests`.
+/// Renewals that are queued for the leader to put them into the log; more wait in their streams.
 pub const LEASE_RENEWALS_WAITING_MAX: usize = 65_536;
 /// Raft entries of renewals on their way through the log at once.
 pub const LEASE_RENEW_BATCHES_IN_FLIGHT_MAX: usize = 4;

@@ -20,8 +20,10 @@ use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{LeaseRenewMany, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tonic::Status;
 
 use crate::error::Error;
+use crate::replication::peer::Link;
 use crate::replication::port::Lessor;
 use crate::store::{Renewal, Store};
 
@@ -30,6 +32,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a keep-alive waits between two looks whether this member has become the leader's own
 /// keeper of time.
 const PROMOTION_POLL: Duration = Duration::from_millis(20);
+/// Between two tries to ask the leader, etcd's.
+const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// The queue's two ends.
 pub(crate) fn queue() -> (mpsc::Sender<Renewal>, mpsc::Receiver<Renewal>) {
@@ -140,26 +144,113 @@ async fn step(store: &Store) -> bool {
     }
 }
 
-/// Renews a lease on the leader, through the log: a renewal that only a deposed leader knew of
+/// Renews leases at whichever member leads; returns their TTLs, with 0 for one that has ended.
+pub(crate) async fn renew_at_leader(store: &Store, ids: &[i64]) -> Result<Vec<i64>, Error> {
+    let limit = store.config().request_timeout();
+    let there = |link: Link| async move { link.renew_leases(ids, limit).await };
+    ask_leader(store, || renew_here(store, ids), there).await
+}
+
+/// Remaining and granted time, from whichever member leads.
+pub(crate) async fn time_to_live(
+    store: &Store,
+    request: &pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse, Error> {
+    let limit = store.config().request_timeout();
+    let there = |link: Link| async move { link.lease_time_to_live(*request, limit).await };
+    ask_leader(store, || time_to_live_here(store, request), there).await
+}
+
+/// Asking twice does no harm, so the leader is asked for as long as a request may take.
+async fn ask_leader<T, H, R>(
+    store: &Store,
+    here: impl Fn() -> H,
+    there: impl Fn(Link) -> R,
+) -> Result<T, Error>
+where
+    H: Future<Output = Result<T, Error>>,
+    R: Future<Output = Result<T, Status>>,
+{
+    let asking = async {
+        loop {
+            let leader = store.standing().leader;
+            if leader == store.member_id() {
+                match here().await {
+                    Err(Error::NotLeader) => {}
+                    answer => return answer,
+                }
+            } else if let Some(link) = store.route().to(leader) {
+                let mut standing = store.watch_standing();
+                tokio::select! {
+                    answer = Box::pin(there(link)) => match answer {
+                        Ok(answer) => return Ok(answer),
+                        Err(status) => tracing::debug!(%status, "the leader did not answer"),
+                    },
+                    // A leader whose disk hangs never answers.
+                    _ = standing.wait_for(|now| ![0, leader].contains(&now.leader)) => {}
+                }
+            }
+            tokio::time::sleep(LEADER_POLL).await;
+        }
+    };
+    tokio::time::timeout(store.config().request_timeout(), asking)
+        .await
+        .unwrap_or(Err(Error::Timeout))
+}
+
+/// Renews leases on the leader, through the log: a renewal that only a deposed leader knew of
 /// would be worth nothing (LEASE-1).
-pub(crate) async fn renew_here(store: &Store, id: LeaseId) -> Result<i64, Error> {
+async fn renew_here(store: &Store, ids: &[i64]) -> Result<Vec<i64>, Error> {
     if !store.is_leader() {
         return Err(Error::NotLeader);
     }
-    as_leader(store, || store.machine().read().may_renew_lease(store.now_ms(), id)).await?;
-    match store.renew(id).await {
-        Ok(ttl) => {
-            store.metrics().lease.renewed();
-            Ok(ttl)
+    let renewing = async {
+        let mut queued: Vec<Queued> = ids.iter().map(|_| None).collect();
+        queue_living(store, ids, &mut queued).await?;
+        if queued.iter().any(Option::is_none) {
+            // A follower may apply a grant, and answer its client, before the leader has.
+            store.read_barrier().await?;
+            queue_living(store, ids, &mut queued).await?;
         }
-        // Renewing twice does no harm, so whoever leads now may be asked.
+        let mut ttls = vec![0; ids.len()];
+        for (ttl, renewed) in ttls.iter_mut().zip(queued) {
+            let Some(renewed) = renewed else { continue };
+            match renewed.await.unwrap_or(Err(Error::Stopped)) {
+                Err(Error::Machine(MachineError::LeaseNotFound)) => continue,
+                renewed => *ttl = renewed?,
+            }
+            store.metrics().lease.renewed();
+        }
+        Ok(ttls)
+    };
+    match renewing.await {
+        // Whoever leads now may be asked.
         Err(Error::LeaderChanged) => Err(Error::NotLeader),
-        Err(error) => Err(error),
+        renewed => renewed,
     }
 }
 
+/// Where the outcome of a renewal arrives, if it was queued.
+type Queued = Option<oneshot::Receiver<Result<i64, Error>>>;
+
+/// Queues a renewal for each of the leases that has time left and is not queued yet.
+async fn queue_living(store: &Store, ids: &[i64], queued: &mut [Queued]) -> Result<(), Error> {
+    let living = as_leader(store, || {
+        let (machine, now_ms) = (store.machine().read(), store.now_ms());
+        let lives = |id: &i64| machine.may_renew_lease(now_ms, LeaseId(*id)).is_ok();
+        let living = machine.leases_primary().then(|| ids.iter().map(lives).collect::<Vec<_>>());
+        living.ok_or(MachineError::NotPrimaryLessor)
+    });
+    for (at, lives) in living.await?.into_iter().enumerate() {
+        if lives && queued[at].is_none() {
+            queued[at] = Some(store.queue_renewal(LeaseId(ids[at])).await?);
+        }
+    }
+    Ok(())
+}
+
 /// The leader's answer to time to live; a TTL below zero if there is no such lease.
-pub(crate) async fn time_to_live_here(
+async fn time_to_live_here(
     store: &Store,
     request: &pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Error> {
@@ -205,8 +296,8 @@ async fn as_leader<T>(
 
 #[tonic::async_trait]
 impl Lessor for Store {
-    async fn renew(&self, id: LeaseId) -> Result<i64, Error> {
-        renew_here(self, id).await
+    async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, Error> {
+        renew_here(self, ids).await
     }
 
     async fn time_to_live(

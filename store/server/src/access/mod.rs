@@ -15,7 +15,7 @@ use std::time::Duration;
 use kijabi_machine::AuthEvent;
 
 pub(crate) use jwt::BadTokenOptions;
-pub(crate) use password::Passwords;
+pub(crate) use password::{Origin, Passwords};
 pub(crate) use rpc::{Need, Rpc};
 pub(crate) use simple::{digest, new_secret};
 

@@ -4,28 +4,43 @@
 //! trap: it is made to be slow, so it never runs on a thread that serves requests, and a login with
 //! an unknown name costs as much as one with a wrong password.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kijabi_base::{rng, tasks};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::error::Error;
-use crate::limits::PASSWORD_CHECKS_WAITING_MAX;
+use crate::limits::{PASSWORD_CHECKS_OF_CONNECTION_MAX, PASSWORD_CHECKS_WAITING_MAX};
 
 /// Go's limits of the cost, and what it takes instead of one beyond them.
 const COSTS: std::ops::RangeInclusive<u32> = 4..=31;
 pub(super) const DEFAULT_COST: u32 = 10;
 /// What bcrypt looks at; Go refuses to hash more.
 const PASSWORD_BYTES_MAX: usize = 72;
+/// A request that waits counts once more for so many of its bytes.
+const PLACE_BYTES: usize = 8 << 10;
+
+/// The request that a password came with.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Origin {
+    /// Its connection, or 0.
+    pub(crate) connection: u64,
+    /// What it holds in memory while it waits.
+    pub(crate) bytes: usize,
+}
 
 /// Hashes and checks passwords.
 #[derive(Debug)]
 pub(crate) struct Passwords {
     cost: u32,
+    threads: usize,
     running: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
+    waiting: Semaphore,
+    /// A connection's checks queue here first, so that its flood delays others by one turn only.
+    connections: Mutex<BTreeMap<u64, Weak<Semaphore>>>,
     /// What a password is checked against if there is no such user.
     decoy: Bytes,
 }
@@ -41,22 +56,25 @@ impl Passwords {
         };
         // Half of the cores at most: a flood of logins leaves the others to those who are in.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads = (cores / 2).max(1);
         Self {
             cost,
-            running: Arc::new(Semaphore::new((cores / 2).max(1))),
-            waiting: Arc::new(Semaphore::new(PASSWORD_CHECKS_WAITING_MAX)),
+            threads,
+            running: Arc::new(Semaphore::new(threads)),
+            waiting: Semaphore::new(PASSWORD_CHECKS_WAITING_MAX),
+            connections: Mutex::default(),
             decoy: decoy(cost),
         }
     }
 
     /// Hashes a new password.
-    pub(crate) async fn hash(&self, password: String, patience: Duration) -> Result<Bytes, Error> {
+    pub(crate) async fn hash(&self, password: String) -> Result<Bytes, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
         }
         let (cost, mut salt) = (self.cost, [0; 16]);
         rng::fill(&mut salt);
-        let hashed = self.run(patience, move || {
+        let hashed = self.run(Origin::default(), move || {
             let parts = bcrypt::hash_with_salt(password, cost, salt);
             // Go's form, so that a member of etcd can read it.
             parts.map(|parts| Bytes::from(parts.format_for_version(bcrypt::Version::TwoA)))
@@ -72,30 +90,44 @@ impl Passwords {
         &self,
         password: String,
         hash: Option<Bytes>,
-        patience: Duration,
+        origin: Origin,
     ) -> Result<bool, Error> {
         let known = hash.is_some();
         let hash = hash.unwrap_or_else(|| self.decoy.clone());
-        let checked = self.run(patience, move || {
+        let checked = self.run(origin, move || {
             let Ok(hash) = std::str::from_utf8(&hash) else { return false };
             bcrypt::verify(password, hash).unwrap_or(false)
         });
         Ok(checked.await? && known)
     }
 
+    /// The queue of a connection; each of its requests holds one reference.
+    fn queue_of(&self, connection: u64) -> Arc<Semaphore> {
+        let mut connections = self.connections.lock();
+        connections.get(&connection).and_then(Weak::upgrade).unwrap_or_else(|| {
+            connections.retain(|_, queue| queue.strong_count() > 0);
+            let queue = Arc::new(Semaphore::new(self.threads));
+            connections.insert(connection, Arc::downgrade(&queue));
+            queue
+        })
+    }
+
+    /// Waits for a thread for as long as the client does.
     async fn run<T: Send + 'static>(
         &self,
-        patience: Duration,
+        origin: Origin,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let waiting = Arc::clone(&self.waiting).try_acquire_owned();
+        let waiting = self.waiting.try_acquire_many(1 + (origin.bytes / PLACE_BYTES) as u32);
         // Differs from etcd: as many as come may wait there.
         let waiting = waiting.map_err(|_full| Error::TooManyRequests)?;
-        let running = Arc::clone(&self.running).acquire_owned();
-        let permit: OwnedSemaphorePermit = tokio::time::timeout(patience, running)
-            .await
-            .map_err(|_elapsed| Error::Timeout)?
-            .map_err(|_closed| Error::Stopped)?;
+        let queue = self.queue_of(origin.connection);
+        if Arc::strong_count(&queue) > PASSWORD_CHECKS_OF_CONNECTION_MAX {
+            return Err(Error::TooManyRequests);
+        }
+        let _turn = queue.acquire().await.map_err(|_closed| Error::Stopped)?;
+        let running = Arc::clone(&self.running).acquire_owned().await;
+        let permit = running.map_err(|_closed| Error::Stopped)?;
         drop(waiting);
         let done = tasks::blocking(move || {
             let done = work();
@@ -117,15 +149,13 @@ fn decoy(cost: u32) -> Bytes {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
-
     #[tokio::test]
     async fn a_password_is_known_by_its_hash() {
         let passwords = Passwords::new(4);
-        let hash = passwords.hash("pw".into(), PATIENCE).await.unwrap();
+        let hash = passwords.hash("pw".into()).await.unwrap();
         assert!(hash.starts_with(b"$2a$04$") && hash.len() == 60, "{hash:?}");
         let check = |password: &str, hash: Option<Bytes>| {
-            passwords.check(password.to_owned(), hash, PATIENCE)
+            passwords.check(password.to_owned(), hash, Origin::default())
         };
         assert!(check("pw", Some(hash.clone())).await.unwrap());
         assert!(!check("Pw", Some(hash.clone())).await.unwrap());
@@ -156,38 +186,37 @@ mod tests {
     #[tokio::test]
     async fn lengths_are_gos() {
         let passwords = Passwords::new(4);
-        assert!(passwords.hash(String::new(), PATIENCE).await.is_ok());
-        assert!(passwords.hash("x".repeat(72), PATIENCE).await.is_ok());
-        let long = passwords.hash("x".repeat(73), PATIENCE).await;
+        assert!(passwords.hash(String::new()).await.is_ok());
+        assert!(passwords.hash("x".repeat(72)).await.is_ok());
+        let long = passwords.hash("x".repeat(73)).await;
         assert!(matches!(long, Err(Error::PasswordTooLong)));
-        let hash = passwords.hash("pw".into(), PATIENCE).await.unwrap();
-        let huge = passwords.check("x".repeat(1_000_000), Some(hash), PATIENCE).await;
+        let hash = passwords.hash("pw".into()).await.unwrap();
+        let huge = passwords.check("x".repeat(1_000_000), Some(hash), Origin::default()).await;
         assert!(!huge.unwrap());
     }
 
-    #[tokio::test]
-    async fn more_logins_than_may_wait_are_turned_away() {
-        let passwords = Arc::new(Passwords::new(4));
-        let all = Arc::clone(&passwords.running)
-            .acquire_many_owned(u32::try_from(passwords.running.available_permits()).unwrap());
-        let all = all.await.unwrap();
-        let asks: Vec<_> = (0..PASSWORD_CHECKS_WAITING_MAX)
-            .map(|_| {
-                let passwords = Arc::clone(&passwords);
-                tasks::spawn(
-                    "login",
-                    async move { passwords.check("pw".into(), None, PATIENCE).await },
-                )
-            })
-            .collect();
-        while passwords.waiting.available_permits() > 0 {
-            tokio::task::yield_now().await;
+    #[tokio::test(start_paused = true)]
+    async fn logins_wait_without_a_deadline_and_a_flood_holds_up_only_its_connection() {
+        let passwords = Passwords::new(4);
+        let busy = passwords.running.acquire_many(passwords.threads as u32).await.unwrap();
+        let login = |connection, bytes| {
+            let check = passwords.check("pw".into(), None, Origin { connection, bytes });
+            Box::pin(tokio::task::unconstrained(check))
+        };
+        let mut flood: Vec<_> =
+            (0..PASSWORD_CHECKS_OF_CONNECTION_MAX).map(|_| login(1, 0)).collect();
+        let mut other = login(2, 0);
+        for waiting in flood.iter_mut().chain([&mut other]) {
+            assert!(futures::poll!(waiting).is_pending());
         }
-        let refused = passwords.check("pw".into(), None, PATIENCE).await;
-        assert!(matches!(refused, Err(Error::TooManyRequests)));
-        drop(all);
-        for ask in asks {
-            assert!(!ask.await.unwrap().unwrap());
+        for refused in [login(1, 0), login(3, PLACE_BYTES * PASSWORD_CHECKS_WAITING_MAX)] {
+            assert!(matches!(refused.await, Err(Error::TooManyRequests)));
+        }
+        tokio::time::advance(std::time::Duration::from_secs(600)).await;
+        drop(busy);
+        flood.insert(passwords.threads, other);
+        for waiting in flood {
+            assert!(!waiting.await.unwrap());
         }
     }
 }

@@ -19,8 +19,9 @@ use super::calm::Calm;
 use super::handler::Stream;
 use super::listener::Peer;
 use super::stream_body::StreamBody;
-use super::{Arrival, Service};
+use super::{Arrival, Role, Service};
 use crate::crew::{Crew, Spawner};
+use crate::framing::PREFIX_BYTES;
 use crate::limits::{
     H2_HEADER_BYTES_MAX, H2_PENDING_RESETS_MAX, H2_RESETS_BY_ERROR_MAX, H2_SEND_BUFFER_BYTES,
     H2_STREAMS_MAX,
@@ -32,8 +33,13 @@ use crate::tls::{self, Handshakes, PeerIdentity, ServerTls};
 /// Time a client has for the head of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control: room for one large request on a stream, and for several on a connection.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+const WINDOW_BYTES: (u32, u32) = (1 << 20, 4 << 20);
+/// The same where clients send tiny requests without waiting. The library closes a connection whose
+/// unread frames, at 256 bytes each, come to half of its window. A stream's window must run out
+/// first, even with empty messages, because that only slows the client down.
+const CLIENT_WINDOW_BYTES: (u32, u32) = (512 << 10, 64 << 20);
+const _: () =
+    assert!(CLIENT_WINDOW_BYTES.0 / PREFIX_BYTES as u32 * 256 < CLIENT_WINDOW_BYTES.1 / 2);
 
 /// Serves a connection until its end, or until the member stops.
 pub(super) async fn serve(
@@ -104,8 +110,7 @@ pub(super) async fn speak(
     }
 }
 
-// Differs from etcd: the HTTP/2 library closes a connection with thousands of small requests that were
-// not read yet; how many follows from the size of its window.
+// Differs from etcd: a connection is closed if several of its streams are full of tiny requests.
 // Differs from etcd: a connection bears no more streams than this, whatever
 // `--max-concurrent-streams` says; a client that opens more waits, as HTTP/2 has it.
 fn builder(service: &Service, spawner: Spawner) -> auto::Builder<Spawner> {
@@ -113,11 +118,14 @@ fn builder(service: &Service, spawner: Spawner) -> auto::Builder<Spawner> {
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     let keep_alive = service.keep_alive;
     let pings = !keep_alive.interval.is_zero() && !keep_alive.timeout.is_zero();
+    let is_for_clients = matches!(service.role, Role::Clients(..) | Role::Guest(_));
+    let (stream_window, connection_window) =
+        if is_for_clients { CLIENT_WINDOW_BYTES } else { WINDOW_BYTES };
     builder
         .http2()
         .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(connection_window)
         .max_concurrent_streams(service.max_concurrent_streams.min(H2_STREAMS_MAX))
         .max_header_list_size(H2_HEADER_BYTES_MAX)
         .max_pending_accept_reset_streams(H2_PENDING_RESETS_MAX)

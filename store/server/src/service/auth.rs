@@ -16,8 +16,8 @@ use kijabi_proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
 use super::guard::{Learner, admit};
-use super::{mismatch, stamp};
-use crate::access::{self, Rpc};
+use super::{Connection, mismatch, stamp};
+use crate::access::{self, Origin, Rpc};
 use crate::credentials;
 use crate::error::Error;
 use crate::store::Store;
@@ -79,12 +79,11 @@ impl AuthService {
     }
 
     async fn hash(&self, password: String) -> Result<Bytes, Error> {
-        let patience = self.store.config().request_timeout();
-        self.store.access().passwords().hash(password, patience).await
+        self.store.access().passwords().hash(password).await
     }
 
     /// Checks a password; returns the auth revision at which it was right.
-    async fn check(&self, name: &str, password: &str) -> Result<u64, Error> {
+    async fn check(&self, name: &str, password: &str, origin: Origin) -> Result<u64, Error> {
         let known = self.store.machine().read().auth().password_hash(name);
         let (hash, auth_revision) = match known {
             Ok(known) => (Some(known.hash), known.auth_revision),
@@ -92,19 +91,23 @@ impl AuthService {
             Err(AuthError::Failed) => (None, 0),
             Err(error) => return Err(error.into()),
         };
-        let patience = self.store.config().request_timeout();
         let passwords = self.store.access().passwords();
-        if passwords.check(password.to_owned(), hash, patience).await? {
+        if passwords.check(password.to_owned(), hash, origin).await? {
             return Ok(auth_revision);
         }
         tracing::info!(user = name, "a login failed");
         Err(AuthError::Failed.into())
     }
 
-    async fn log_in(&self, name: &str, password: &str) -> Result<pb::AuthenticateResponse, Error> {
+    async fn log_in(
+        &self,
+        name: &str,
+        password: &str,
+        origin: Origin,
+    ) -> Result<pb::AuthenticateResponse, Error> {
         let access = self.store.access();
         for _ in 0..LOGIN_ATTEMPTS_MAX {
-            let auth_revision = self.check(name, password).await?;
+            let auth_revision = self.check(name, password, origin).await?;
             if access.gives_no_tokens() {
                 return Err(AuthError::Failed.into());
             }
@@ -190,8 +193,10 @@ service! {
         ) -> Result<Response<pb::AuthenticateResponse>, Status> {
             admit(&self.store, request.metadata(), Learner::Refuses)?;
             self.store.read_barrier().await?;
-            let request = request.into_inner();
-            Ok(Response::new(self.log_in(&request.name, &request.password).await?))
+            let connection = request.extensions().get::<Connection>().map_or(0, |it| it.0);
+            let pb::AuthenticateRequest { name, password } = request.into_inner();
+            let origin = Origin { connection, bytes: name.len() + password.len() };
+            Ok(Response::new(self.log_in(&name, &password, origin).await?))
         }
 
         async fn user_add(

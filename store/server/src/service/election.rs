@@ -16,14 +16,13 @@ use kijabi_proto::mvccpb::event::EventType;
 use kijabi_proto::mvccpb::{Event, KeyValue};
 use kijabi_proto::v3electionpb as election;
 use kijabi_proto::v3electionpb::election_server::Election;
-use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
 
 use super::recipe::{
     Caller, Lost, Recipe, created_at, end_of, key_of, oldest, op, prefix_of, read_by, revision,
     single, without_code,
 };
-use super::{Responses, until_stopped};
+use super::responses::{Responses, Sink, until_stopped};
 use crate::hub::Registration;
 
 const NO_LEADER: &str = "election: no leader";
@@ -170,10 +169,9 @@ impl Election for ElectionService {
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let (caller, request) = self.recipe.admit(request)?;
-        let (responses, receiver) = mpsc::channel(OBSERVED_MAX);
         let prefix = prefix_of(&request.name);
         let registration = self.recipe.hub().register(0);
-        let observer = Observer {
+        let observer = |responses| Observer {
             recipe: Arc::clone(&self.recipe),
             caller,
             prefix,
@@ -181,7 +179,9 @@ impl Election for ElectionService {
             waiting: VecDeque::new(),
             responses,
         };
-        Ok(Response::new(until_stopped("observer", self.recipe.store(), receiver, observer.run())))
+        let stop = self.recipe.store().shutdown().clone();
+        let observe = |sink| until_stopped(stop, observer(sink).run());
+        Ok(Response::new(Responses::of("observer", OBSERVED_MAX, observe)))
     }
 
     async fn resign(
@@ -201,7 +201,7 @@ struct Observer {
     registration: Registration,
     /// Events that have been picked up and not been looked at, in order.
     waiting: VecDeque<Event>,
-    responses: mpsc::Sender<Result<election::LeaderResponse, Status>>,
+    responses: Sink<election::LeaderResponse>,
 }
 
 /// What an observer sees next.
@@ -215,16 +215,10 @@ enum Seen {
 
 impl Observer {
     // Differs from etcd: what fails is said; there the stream ends as if all were well.
-    async fn run(mut self) {
+    async fn run(mut self) -> Result<(), Status> {
         let end = end_of(&self.prefix);
         self.registration.cover(KeyRange::of(&self.prefix, &end));
-        let responses = self.responses.clone();
-        tokio::select! {
-            failed = self.follow() => {
-                let _ = responses.send(Err(without_code(failed))).await;
-            }
-            () = responses.closed() => {}
-        }
+        Err(without_code(self.follow().await))
     }
 
     /// One leader after the other, until something fails.
@@ -282,9 +276,9 @@ impl Observer {
 
     async fn tell(&self, revision: i64, leader: KeyValue) {
         let header = Some(self.recipe.store().header(revision));
-        // Whether anybody listens is looked at elsewhere.
+        // If the client has gone, this task is cancelled.
         let response = election::LeaderResponse { header, kv: Some(leader) };
-        let _ = self.responses.send(Ok(response)).await;
+        let _ = self.responses.send(response).await;
     }
 
     async fn next(&mut self) -> Seen {

@@ -3,14 +3,13 @@
 //! Owns: whether the whole server serves. Must not know: why not. A newcomer's trap: only the
 //! empty service name exists, as in etcd.
 
-use kijabi_base::tasks::{self, Shutdown};
+use kijabi_base::tasks::Shutdown;
 use kijabi_proto::health::health_check_response::ServingStatus;
 use kijabi_proto::health::health_server::Health;
 use kijabi_proto::health::{HealthCheckRequest, HealthCheckResponse};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::responses::Responses;
 use crate::status::EtcdError;
 
 /// The service.
@@ -47,7 +46,7 @@ impl Health for HealthService {
         }
     }
 
-    type WatchStream = ReceiverStream<Result<HealthCheckResponse, Status>>;
+    type WatchStream = Responses<HealthCheckResponse>;
 
     async fn watch(
         &self,
@@ -55,20 +54,14 @@ impl Health for HealthService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let known = request.get_ref().service.is_empty();
         let first = if known { self.now() } else { answer(ServingStatus::ServiceUnknown) };
-        let (responses, receiver) = mpsc::channel(2);
         let shutdown = self.shutdown.clone();
-        tasks::spawn("health watch", async move {
-            let _ = responses.send(Ok(first)).await;
-            tokio::select! {
-                () = shutdown.wait() => {
-                    if known {
-                        let _ = responses.send(Ok(answer(ServingStatus::NotServing))).await;
-                    }
-                    let _ = responses.send(Err(EtcdError::Stopped.into())).await;
-                }
-                () = responses.closed() => {}
+        Ok(Response::new(Responses::of("health watch", 2, |sink| async move {
+            sink.send(first).await?;
+            shutdown.wait().await;
+            if known {
+                sink.send(answer(ServingStatus::NotServing)).await?;
             }
-        });
-        Ok(Response::new(ReceiverStream::new(receiver)))
+            Err(EtcdError::Stopped.into())
+        })))
     }
 }

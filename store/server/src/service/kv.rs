@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures::stream::Empty;
 use kijabi_base::clock;
 use kijabi_machine::{Outcome, is_read_only, needs_read_barrier};
 use kijabi_proto::command::command::Request as Command;
@@ -14,7 +15,7 @@ use kijabi_proto::etcdserverpb::kv_server::Kv;
 use tonic::{Request, Response, Status};
 
 use super::guard::{Learner, admit};
-use super::range::{ChunkStream, Reader};
+use super::range::{Reader, Streamed};
 use super::{mismatch, stamp};
 use crate::access::Rpc;
 use crate::check;
@@ -43,6 +44,21 @@ impl KvService {
         admit(&self.store, request.metadata(), learner)?;
         check::range(request.get_ref())?;
         Ok(())
+    }
+
+    /// A range for the member's own services: the message of [`Kv::range`] is empty if the answer is
+    /// encoded already.
+    pub(super) async fn range_decoded(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<pb::RangeResponse, Status> {
+        self.admit_range(&request)?;
+        self.barrier(!request.get_ref().serializable).await?;
+        let caller = credentials::caller(&self.store, &request, Rpc::Range).await?;
+        let begun = clock::now();
+        let read = self.reader.decoded(&caller, request.into_inner()).await;
+        self.store.metrics().mvcc.ranged(begun.elapsed(), read.is_ok());
+        Ok(read?)
     }
 
     /// Waits until a linearizable read may look (READ-1).
@@ -147,7 +163,8 @@ impl Kv for KvService {
         }
     }
 
-    type RangeStreamStream = ChunkStream;
+    /// The real responses take the place of this stream's.
+    type RangeStreamStream = Empty<Result<pb::RangeStreamResponse, Status>>;
 
     // Differs from etcd: sorted and filtered ranges are streamed, too.
     async fn range_stream(
@@ -158,7 +175,7 @@ impl Kv for KvService {
         self.barrier(!request.get_ref().serializable).await?;
         let caller = credentials::caller(&self.store, &request, Rpc::RangeStream).await?;
         let bytes_target = self.store.config().max_request_bytes;
-        let stream = self.reader.stream(caller, request.into_inner(), bytes_target).await?;
-        Ok(Response::new(stream))
+        let body = self.reader.stream(&caller, request.get_ref(), bytes_target).await?;
+        Ok(Streamed::response(futures::stream::empty(), body))
     }
 }

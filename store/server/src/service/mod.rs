@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod election;
 pub(crate) mod guard;
 pub(crate) mod health;
+mod keep_alive;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod lock;
@@ -16,21 +17,16 @@ pub(crate) mod maintenance;
 mod range;
 pub(crate) use range::{complete, streamed};
 pub(crate) mod recipe;
+mod responses;
 mod snapshot;
 pub(crate) mod watch;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures::StreamExt as _;
-use futures::stream::BoxStream;
-use kijabi_base::tasks;
 use kijabi_machine::Outcome;
 use kijabi_proto::etcdserverpb::ResponseHeader;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::status::EtcdError;
 use crate::store::Store;
 
 /// Which connection a request came on; in the extensions of each request.
@@ -54,22 +50,4 @@ pub(crate) fn stamp(store: &Store, header: &mut Option<ResponseHeader>) {
 pub(crate) fn mismatch(outcome: &Outcome) -> Status {
     tracing::error!(?outcome, "unexpected result type for a command");
     Status::internal("etcdserver: outcome does not fit the request")
-}
-
-/// The responses of a streaming call.
-pub(crate) type Responses<T> = BoxStream<'static, Result<T, Status>>;
-
-/// Runs `work`, which sends to `responses`, until the member stops. The stream then ends with
-/// `Unavailable`: after status OK, clients such as jetcd open no new one.
-fn until_stopped<T: Send + 'static>(
-    name: &'static str,
-    store: &Store,
-    responses: mpsc::Receiver<Result<T, Status>>,
-    work: impl Future<Output = ()> + Send + 'static,
-) -> Responses<T> {
-    let stop = store.shutdown().clone();
-    tasks::spawn_until(name, stop.clone(), work);
-    let end = async move { stop.is_triggered().then(|| Err(EtcdError::Stopped.into())) };
-    let end = futures::stream::once(end).filter_map(std::future::ready);
-    ReceiverStream::new(responses).chain(end).boxed()
 }

@@ -204,7 +204,7 @@ impl Recipe {
         caller: &Caller,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
-        Ok(self.kv.range(caller.asks(request)).await?.into_inner())
+        self.kv.range_decoded(caller.asks(request)).await
     }
 
     pub(super) async fn txn(

@@ -12,11 +12,11 @@ use kijabi_base::{clock, tasks};
 use kijabi_proto::etcdserverpb as pb;
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::maintenance::{STORAGE_VERSION, failed, internal};
+use super::responses::{Responses, Sink};
 use crate::backup::write_database;
 use crate::error::Error;
 use crate::logging::lines;
@@ -24,7 +24,7 @@ use crate::metrics::Metrics;
 use crate::replication::consensus::Applier;
 
 /// The stream.
-pub(crate) type Blobs = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
+pub(crate) type Blobs = Responses<pb::SnapshotResponse>;
 
 /// Size of a blob, etcd's.
 const BLOB_BYTES: usize = 32 * 1024;
@@ -48,43 +48,34 @@ pub(crate) async fn stream(applier: &Applier, metrics: Arc<Metrics>) -> Result<B
     let (database, room) = database.await.ok_or_else(failed)?.map_err(|e| internal(&e))?;
     let at = (database.bytes, database.revision);
     lines::snapshot_to_client(at, STORAGE_VERSION, None);
-    let (blobs, receiver) = mpsc::channel(BLOBS_MAX);
     let file = tokio::fs::File::from_std(database.file);
     let begun = clock::now();
-    tasks::spawn("snapshot", async move {
+    Ok(Responses::of("snapshot", BLOBS_MAX, |blobs| async move {
         let sent = send(file, database.bytes, &blobs, room).await;
         let took = begun.elapsed();
         metrics.disk.snapshot_sent(took);
-        match sent {
-            Ok(()) => lines::snapshot_to_client(at, STORAGE_VERSION, Some(took)),
-            // The client may have gone; that is all there is to do for it.
-            Err(error) => _ = blobs.send(Err(internal(&error))).await,
-        }
-    });
-    Ok(ReceiverStream::new(receiver))
+        sent.inspect(|()| lines::snapshot_to_client(at, STORAGE_VERSION, Some(took)))
+    }))
 }
 
 async fn send(
     mut file: tokio::fs::File,
     bytes: u64,
-    blobs: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    blobs: &Sink<pb::SnapshotResponse>,
     _room: OwnedSemaphorePermit,
-) -> std::io::Result<()> {
-    file.rewind().await?;
+) -> Result<(), Status> {
+    file.rewind().await.map_err(|error| internal(&error))?;
     let mut hash = Sha256::new();
     let mut remaining = bytes;
     while remaining > 0 {
         let size = usize::try_from(remaining).unwrap_or(BLOB_BYTES).min(BLOB_BYTES);
         let mut blob = BytesMut::zeroed(size);
-        file.read_exact(&mut blob).await?;
+        file.read_exact(&mut blob).await.map_err(|error| internal(&error))?;
         hash.update(&blob);
         remaining -= size as u64;
-        if blobs.send(Ok(response(remaining, blob.freeze()))).await.is_err() {
-            return Ok(());
-        }
+        blobs.send(response(remaining, blob.freeze())).await?;
     }
-    let _ = blobs.send(Ok(response(0, Bytes::copy_from_slice(&hash.finalize())))).await;
-    Ok(())
+    blobs.send(response(0, Bytes::copy_from_slice(&hash.finalize()))).await
 }
 
 fn response(remaining_bytes: u64, blob: Bytes) -> pb::SnapshotResponse {

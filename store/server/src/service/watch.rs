@@ -80,8 +80,6 @@ impl Watch for WatchService {
         let source = Source { connection, ..self.source.clone() };
         let requests = request.into_inner().map_err(|status| reword(WATCH, status));
         let responses = open(source, terms, requests);
-        let mut response = Response::new(futures::stream::empty());
-        response.extensions_mut().insert(Streamed::new(Body::new(responses)));
-        Ok(response)
+        Ok(Streamed::response(futures::stream::empty(), Body::new(responses)))
     }
 }

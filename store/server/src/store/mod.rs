@@ -200,15 +200,15 @@ impl Store {
         self.0.carrier.propose_in(term, Caller::Member.mark(command)).await
     }
 
-    /// Renews a lease while this member leads; returns its TTL. Whoever asks at the same time shares
-    /// one entry of the log.
-    pub(crate) async fn renew(&self, id: LeaseId) -> Result<i64, Error> {
+    /// Queues a renewal while this member leads, and returns where its TTL will arrive. Whoever asks
+    /// at the same time shares one entry of the log.
+    pub(crate) async fn queue_renewal(
+        &self,
+        id: LeaseId,
+    ) -> Result<oneshot::Receiver<Result<i64, Error>>, Error> {
         let (answer, renewed) = oneshot::channel();
-        self.0.renewals.try_send(Renewal { id, answer }).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => Error::TooManyRequests,
-            mpsc::error::TrySendError::Closed(_) => Error::Stopped,
-        })?;
-        renewed.await.unwrap_or(Err(Error::Stopped))
+        self.0.renewals.send(Renewal { id, answer }).await.map_err(|_closed| Error::Stopped)?;
+        Ok(renewed)
     }
 
     /// For the parts that neither propose nor read.

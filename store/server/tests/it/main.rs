@@ -16,6 +16,7 @@ mod gateway;
 mod golden;
 mod import;
 mod integrity;
+mod large_clients;
 mod leases;
 mod lock;
 mod member;

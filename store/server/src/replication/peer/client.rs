@@ -27,6 +27,7 @@ use super::activity::Activity;
 use super::admit::{CLUSTER_ID, HISTORY, SENDER, TARGET, VERSION, VERSION_HEADER};
 use super::connect::{self, Addresses, Dial, Patience, Stream};
 use super::forward::Forwarder;
+use super::renewals::Renewals;
 use super::{tunnel, wire};
 use crate::crew::Spawner;
 use crate::identity::Identity;
@@ -52,6 +53,8 @@ pub(crate) struct Link {
     pub(crate) bulk: Client,
     /// On the first connection: batches, if that member leads.
     pub(crate) batches: Forwarder,
+    /// On the first connection: renewals of leases, if that member leads.
+    pub(super) renewals: Renewals,
 }
 
 /// All other members. Cloning shares.
@@ -190,8 +193,10 @@ impl Peers {
         let channel = dial(raft());
         let membership = MembershipClient::new(channel.clone());
         let tunnels = TunnelClient::with_interceptor(channel.clone(), named.clone());
+        let renewals = Renewals::new(channel.clone(), named.clone());
         let control = client(channel);
         Link {
+            renewals,
             batches: Forwarder::new(control.clone(), self.0.crew.clone()),
             control,
             membership,

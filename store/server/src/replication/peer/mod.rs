@@ -11,6 +11,7 @@ pub(crate) mod connect;
 mod contact;
 pub(crate) mod forward;
 pub(super) mod names;
+pub(crate) mod renewals;
 pub(crate) mod report;
 pub(crate) mod snapshot;
 mod streams;

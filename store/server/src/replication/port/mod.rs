@@ -8,6 +8,7 @@ mod admission;
 mod entries;
 mod legacy;
 mod proposals;
+mod renewals;
 mod tunnels;
 mod vouch;
 
@@ -71,7 +72,7 @@ pub(crate) struct PeerPort(Arc<Inner>);
 /// What followers ask the leader about leases.
 #[tonic::async_trait]
 pub(crate) trait Lessor: Send + Sync {
-    async fn renew(&self, id: kijabi_machine::LeaseId) -> Result<i64, Error>;
+    async fn renew(&self, ids: &[i64]) -> Result<Vec<i64>, Error>;
     async fn time_to_live(
         &self,
         request: &etcd::LeaseTimeToLiveRequest,
@@ -150,8 +151,11 @@ impl PeerPort {
                 let mut server = PeerServer::new(self.clone())
                     .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
                     .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
-                let answered = server.call(request).await;
-                let response = answered.unwrap_or_else(|never| match never {});
+                let response = if request.uri().path() == renewals::PATH {
+                    renewals::answer(self.clone(), request.map(tonic::body::Body::new)).await
+                } else {
+                    server.call(request).await.unwrap_or_else(|never| match never {})
+                };
                 response.map(|body| tonic::body::Body::new(body.map_frame(counted(sent))))
             }
             Err(refusal) => {
@@ -418,14 +422,8 @@ impl Peer for PeerPort {
         &self,
         request: Request<pb::LeaseRenewRequest>,
     ) -> Result<Response<pb::LeaseRenewResponse>, Status> {
-        let id = kijabi_machine::LeaseId(request.into_inner().id);
-        match self.0.parts.lessor.renew(id).await {
-            Ok(ttl) => Ok(Response::new(pb::LeaseRenewResponse { ttl })),
-            Err(Error::Machine(kijabi_machine::Error::LeaseNotFound)) => {
-                Ok(Response::new(pb::LeaseRenewResponse { ttl: 0 }))
-            }
-            Err(error) => Err(error.into()),
-        }
+        let ttls = self.0.parts.lessor.renew(&[request.into_inner().id]).await?;
+        Ok(Response::new(pb::LeaseRenewResponse { ttl: ttls[0] }))
     }
 
     async fn lease_time_to_live(

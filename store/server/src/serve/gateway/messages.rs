@@ -7,11 +7,16 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::Response;
 use http_body_util::BodyExt as _;
+use kijabi_base::limits::{LARGE_RANGES_MAX, RANGE_WHOLE_BYTES_MAX};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::framing::{PREFIX_BYTES, message_bytes, prefix};
+
+/// Large unary answers that are collected at once. That does not go at a client's pace.
+static COLLECTING: Semaphore = Semaphore::const_new(LARGE_RANGES_MAX);
 
 /// A message as it goes in a body.
 pub(super) fn framed(message: &[u8]) -> Bytes {
@@ -27,13 +32,14 @@ pub(super) struct Messages {
     buffer: BytesMut,
     ended: Option<Status>,
     deadline: Option<Instant>,
+    is_unary: bool,
 }
 
 impl Messages {
     /// Those of `response`, for as long as the caller has time.
-    pub(super) fn of(response: Response<Body>, deadline: Option<Instant>) -> Self {
+    pub(super) fn of(response: Response<Body>, deadline: Option<Instant>, is_unary: bool) -> Self {
         let ended = Status::from_header_map(response.headers());
-        Self { body: response.into_body(), buffer: BytesMut::new(), ended, deadline }
+        Self { body: response.into_body(), buffer: BytesMut::new(), ended, deadline, is_unary }
     }
 
     /// The next one, or how the call ended: `None` is well.
@@ -46,12 +52,17 @@ impl Messages {
     }
 
     async fn read(&mut self) -> Result<Option<Bytes>, Status> {
+        let mut turn: Option<SemaphorePermit<'_>> = None;
         loop {
             if let Some(message) = self.take() {
                 return Ok(Some(message));
             }
             if let Some(status) = self.ended.take() {
                 return if status.code() == Code::Ok { Ok(None) } else { Err(status) };
+            }
+            let length = self.buffer.first_chunk().map_or(0, |prefix| message_bytes(*prefix));
+            if self.is_unary && turn.is_none() && length as u64 > RANGE_WHOLE_BYTES_MAX {
+                turn = COLLECTING.acquire().await.ok();
             }
             let Some(frame) = self.body.frame().await.transpose()? else { return Ok(None) };
             match frame.into_data() {

@@ -137,6 +137,9 @@ impl Gateway {
             *call.uri_mut() = uri(method);
             *call.version_mut() = Version::HTTP_2;
             *call.headers_mut() = metadata::of(&head.headers);
+            if let Some(connection) = head.extensions.get::<crate::service::Connection>() {
+                call.extensions_mut().insert(*connection);
+            }
             Ok(self.grpc.answer(call).await)
         };
         let response = match deadline {
@@ -145,7 +148,7 @@ impl Gateway {
                 .await
                 .unwrap_or_else(|_elapsed| Err(out_of_time())),
         }?;
-        Ok(Messages::of(response, deadline))
+        Ok(Messages::of(response, deadline, !method.is_server_streaming()))
     }
 }
 

@@ -25,8 +25,11 @@ pub(super) struct Held {
 }
 
 impl Streamed {
-    pub(in crate::service) fn new(body: Body) -> Self {
-        Self(Arc::new(Mutex::new(Some(body))))
+    /// A response whose client gets `body` instead of `placeholder`.
+    pub(in crate::service) fn response<T>(placeholder: T, body: Body) -> tonic::Response<T> {
+        let mut response = tonic::Response::new(placeholder);
+        response.extensions_mut().insert(Self(Arc::new(Mutex::new(Some(body)))));
+        response
     }
 }
 

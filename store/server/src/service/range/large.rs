@@ -1,124 +1,136 @@
-//! Answers that are sent while they are read, on one view of the state.
+//! Encodes the answer to a resolved plan piece by piece: one message for Range, many for RangeStream.
 //!
-//! Owns: the bytes of a large unary answer and the chunks of a streamed one. Must not know: who
-//! asked. A newcomer's trap: a stored record is the encoded key-value pair of the answer, and the
-//! index knows its size; so the length that must stand before the message is known without reading
-//! a single value.
-
-use std::ops::ControlFlow;
-use std::time::Duration;
+//! A stored record is the encoded key-value pair of the answer, and the plan knows its size. So the
+//! length that stands before a message is known without reading a value.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use kijabi_base::limits::RANGE_PIECE_BYTES;
 use kijabi_machine::state::StateView;
 use kijabi_machine::{Error as MachineError, RangePlan};
-use kijabi_proto::etcdserverpb::{RangeResponse, RangeStreamResponse, ResponseHeader};
-use kijabi_proto::mvccpb::KeyValue;
+use kijabi_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use prost::Message as _;
 use prost::encoding::{encode_varint, encoded_len_varint};
-use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::error::Error;
-use crate::framing::{self, PREFIX_BYTES};
+use crate::framing;
 
-/// A client that takes nothing for so long is given up.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Rows read at once.
-const ROWS_AT_ONCE: usize = 64;
+/// Rows read at once for a piece, and for a whole answer, whose records are known to be small.
+const PIECE_ROWS_AT_ONCE: usize = 64;
+const WHOLE_ROWS_AT_ONCE: usize = 256;
 /// Keys of a streamed range's first chunk, etcd's.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// The tag of `RangeResponse.kvs`.
+/// The tags of `RangeResponse.kvs` and `RangeStreamResponse.range_response`.
 const KVS_TAG: u8 = 0x12;
+const CHUNK_TAG: u8 = 0x0a;
+/// Room for what a message has besides its keys.
+const ENVELOPE_BYTES: usize = 96;
 
-/// Where the pieces of an answer go, from a thread that may block.
-pub(super) struct Sink<T> {
-    pub(super) sender: mpsc::Sender<Result<T, Status>>,
-    pub(super) runtime: Handle,
+/// Which messages an answer consists of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Single,
+    /// Chunks of about so many bytes. Only the last has the header, the count and `more`.
+    Chunks(usize),
 }
 
-impl<T> Sink<T> {
-    /// Sends a piece once there is room for it; breaks if the client has gone or takes nothing.
-    fn send(&self, piece: T) -> ControlFlow<()> {
-        let room = tokio::time::timeout(PATIENCE, self.sender.reserve());
-        match self.runtime.block_on(room) {
-            Ok(Ok(room)) => {
-                room.send(Ok(piece));
-                ControlFlow::Continue(())
+/// How far an answer has been encoded.
+pub(super) struct Cursor {
+    plan: RangePlan,
+    header: ResponseHeader,
+    form: Form,
+    /// The rows of the answer, the next one, and the first one after the present message.
+    rows: usize,
+    next: usize,
+    message_end: usize,
+    /// Keys of the next message.
+    keys: usize,
+}
+
+impl Cursor {
+    pub(super) fn new(plan: RangePlan, header: ResponseHeader, form: Form) -> Self {
+        let rows = plan.row_count().min(plan.limit().unwrap_or(usize::MAX));
+        let keys = if form == Form::Single { rows } else { FIRST_CHUNK_KEYS };
+        Self { plan, header, form, rows, next: 0, message_end: 0, keys }
+    }
+
+    /// Whether the last piece has been read. Even an empty answer has one.
+    pub(super) fn is_done(&self) -> bool {
+        self.next == self.rows
+    }
+
+    /// The next piece: rows of at most `bytes_max` together, or a single larger one.
+    pub(super) fn piece(&mut self, view: &dyn StateView, bytes_max: u64) -> Result<Bytes, Error> {
+        self.read(view, bytes_max, PIECE_ROWS_AT_ONCE)
+    }
+
+    /// A [`Form::Single`] answer in one buffer, with the status behind it.
+    pub(super) fn whole(mut self, view: &dyn StateView) -> Result<Body, Error> {
+        let message = self.read(view, u64::MAX, WHOLE_ROWS_AT_ONCE)?;
+        let frames = [Ok(Frame::data(message)), framing::trailers(Status::ok(""))];
+        Ok(Body::new(StreamBody::new(futures::stream::iter(frames))))
+    }
+
+    fn read(
+        &mut self,
+        view: &dyn StateView,
+        bytes_max: u64,
+        at_once: usize,
+    ) -> Result<Bytes, Error> {
+        let begins = self.next == self.message_end;
+        if begins {
+            self.message_end = self.rows.min(self.next.saturating_add(self.keys));
+        }
+        let (mut end, mut bytes) = (self.next, 0);
+        for size in self.plan.wire_sizes(self.next..self.message_end) {
+            if bytes > 0 && bytes + size > bytes_max {
+                break;
             }
-            _ => ControlFlow::Break(()),
+            (end, bytes) = (end + 1, bytes + size);
         }
-    }
-
-    fn fail(&self, error: Error) {
-        // Who does not read does not want to know.
-        let _ = self.sender.try_send(Err(error.into()));
-    }
-}
-
-// === one large message ===
-
-/// The length of the message; gRPC has four bytes for it.
-pub(super) fn message_bytes(plan: &RangePlan, header: &ResponseHeader) -> Result<u32, Error> {
-    let around = prefix(header).len() as u64 + suffix(plan).len() as u64;
-    let length = plan.wire_bytes().and_then(|bytes| u32::try_from(around + bytes).ok());
-    length.ok_or_else(|| MachineError::AnswerTooLarge.into())
-}
-
-fn prefix(header: &ResponseHeader) -> Vec<u8> {
-    RangeResponse { header: Some(*header), ..Default::default() }.encode_to_vec()
-}
-
-fn suffix(plan: &RangePlan) -> Vec<u8> {
-    RangeResponse { more: has_more(plan), count: plan.count(), ..Default::default() }
-        .encode_to_vec()
-}
-
-fn has_more(plan: &RangePlan) -> bool {
-    plan.limit().is_some_and(|limit| plan.row_count() > limit)
-}
-
-/// Sends the answer to a plan as one message of `length` bytes, and the status behind it.
-pub(super) fn send_message(
-    plan: &RangePlan,
-    view: &dyn StateView,
-    header: &ResponseHeader,
-    length: u32,
-    sink: &Sink<Frame<Bytes>>,
-) {
-    let mut piece = BytesMut::with_capacity(RANGE_PIECE_BYTES);
-    piece.put_slice(&framing::prefix(length));
-    piece.put_slice(&prefix(header));
-    let mut left = u64::from(length) - (piece.len() - PREFIX_BYTES) as u64;
-    let rows = plan.row_count().min(plan.limit().unwrap_or(usize::MAX));
-    for from in (0..rows).step_by(ROWS_AT_ONCE) {
-        let part = from..rows.min(from + ROWS_AT_ONCE);
-        let before = piece.len();
-        if let Err(error) = plan.visit_part(part, view, |record| put_record(&mut piece, record)) {
-            return sink.fail(error.into());
+        let mut piece = BytesMut::with_capacity(bytes as usize + ENVELOPE_BYTES);
+        if begins {
+            self.begin_message(&mut piece)?;
         }
-        let Some(rest) = left.checked_sub((piece.len() - before) as u64) else {
-            return sink.fail(wrong_length());
-        };
-        left = rest;
-        if piece.len() >= RANGE_PIECE_BYTES
-            && sink.send(Frame::data(piece.split().freeze())).is_break()
-        {
-            return;
+        let expected = piece.len() + bytes as usize;
+        for from in (self.next..end).step_by(at_once) {
+            let part = from..end.min(from + at_once);
+            self.plan.visit_part(part, view, |record| put_record(&mut piece, record))?;
         }
+        if piece.len() != expected {
+            return Err(wrong_length());
+        }
+        self.next = end;
+        if self.is_done() {
+            self.suffix().encode_raw(&mut piece);
+        }
+        Ok(piece.freeze())
     }
-    let end = suffix(plan);
-    if left != end.len() as u64 {
-        return sink.fail(wrong_length());
+
+    fn begin_message(&mut self, piece: &mut BytesMut) -> Result<(), Error> {
+        let is_last = self.message_end == self.rows;
+        let prefix = RangeResponse { header: is_last.then_some(self.header), ..Default::default() };
+        let around = if is_last { prefix.encoded_len() + self.suffix().encoded_len() } else { 0 };
+        let length = around as u64 + self.plan.wire_sizes(self.next..self.message_end).sum::<u64>();
+        let mut field = Vec::new();
+        if let Form::Chunks(bytes_target) = self.form {
+            field.push(CHUNK_TAG);
+            encode_varint(length, &mut field);
+            self.keys = next_chunk_keys(self.keys, length as usize, bytes_target);
+        }
+        // gRPC has four bytes for it.
+        let length = u32::try_from(field.len() as u64 + length);
+        piece.put_slice(&framing::prefix(length.map_err(|_| MachineError::AnswerTooLarge)?));
+        piece.put_slice(&field);
+        prefix.encode_raw(piece);
+        Ok(())
     }
-    piece.put_slice(&end);
-    if sink.send(Frame::data(piece.freeze())).is_continue() {
-        let _ = sink.send(Frame::trailers(success()));
+
+    fn suffix(&self) -> RangeResponse {
+        let more = self.plan.row_count() > self.rows;
+        RangeResponse { more, count: self.plan.count(), ..Default::default() }
     }
 }
 
@@ -131,121 +143,12 @@ fn put_record(message: &mut BytesMut, record: &[u8]) {
     message.extend_from_slice(record);
 }
 
-/// The answer to a plan whose length is known, in one buffer and with the status behind it.
-pub(super) fn whole_message(
-    plan: &RangePlan,
-    state: &dyn StateView,
-    header: &ResponseHeader,
-) -> Result<Body, Error> {
-    let length = message_bytes(plan, header)?;
-    let mut message = BytesMut::with_capacity(PREFIX_BYTES + length as usize);
-    message.put_slice(&framing::prefix(length));
-    message.put_slice(&prefix(header));
-    plan.visit(state, |record| put_record(&mut message, record))?;
-    message.put_slice(&suffix(plan));
-    if message.len() != PREFIX_BYTES + length as usize {
-        return Err(wrong_length());
-    }
-    let frames: [Result<_, Status>; 2] =
-        [Ok(Frame::data(message.freeze())), Ok(Frame::trailers(success()))];
-    Ok(Body::new(StreamBody::new(futures::stream::iter(frames))))
-}
-
-fn success() -> HeaderMap {
-    let mut status = HeaderMap::with_capacity(1);
-    status.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-    status
-}
-
 /// A record is not as long as the index says: the client must not take the answer for whole.
 fn wrong_length() -> Error {
     let what = "a record's size is not the one in the index".to_owned();
     let error = kijabi_machine::state::StateError(what);
     tracing::error!(%error, "a range could not be answered");
     Error::Machine(error.into())
-}
-
-// === many messages ===
-
-/// Sends the answer to a plan in chunks of about `bytes_target` bytes. Only the last one has the
-/// header, the count and whether there is more.
-pub(super) fn send_chunks(
-    plan: &RangePlan,
-    view: &dyn StateView,
-    header: &ResponseHeader,
-    bytes_target: usize,
-    sink: &Sink<RangeStreamResponse>,
-) {
-    let mut chunks = Chunks { sink, bytes_target, keys: FIRST_CHUNK_KEYS, ready: Vec::new() };
-    let limit = plan.limit().unwrap_or(usize::MAX);
-    let (mut sent, mut more) = (0, false);
-    let mut from = 0;
-    while from < plan.row_count() && !more {
-        let upto = plan.row_count().min(from + chunks.keys.min(ROWS_AT_ONCE));
-        let kvs = match plan.fetch_part(from..upto, view) {
-            Ok(kvs) => kvs,
-            Err(error) => return sink.fail(error.into()),
-        };
-        from = upto;
-        for kv in kvs {
-            if sent == limit {
-                more = true;
-                break;
-            }
-            sent += 1;
-            if chunks.add(kv).is_break() {
-                return;
-            }
-        }
-    }
-    chunks.end(header, more, plan.count());
-}
-
-/// The same for an answer that had to be made as a whole.
-pub(super) fn send_whole(
-    whole: RangeResponse,
-    header: &ResponseHeader,
-    bytes_target: usize,
-    sink: &Sink<RangeStreamResponse>,
-) {
-    let mut chunks = Chunks { sink, bytes_target, keys: FIRST_CHUNK_KEYS, ready: Vec::new() };
-    for kv in whole.kvs {
-        if chunks.add(kv).is_break() {
-            return;
-        }
-    }
-    chunks.end(header, whole.more, whole.count);
-}
-
-struct Chunks<'a> {
-    sink: &'a Sink<RangeStreamResponse>,
-    bytes_target: usize,
-    /// Keys in the next chunk.
-    keys: usize,
-    ready: Vec<KeyValue>,
-}
-
-impl Chunks<'_> {
-    /// Adds a key; sends the chunk before it if that is full.
-    fn add(&mut self, kv: KeyValue) -> ControlFlow<()> {
-        if self.ready.len() >= self.keys {
-            let kvs = std::mem::take(&mut self.ready);
-            let chunk = RangeResponse { kvs, ..Default::default() };
-            self.keys = next_chunk_keys(self.keys, chunk.encoded_len(), self.bytes_target);
-            self.send(chunk)?;
-        }
-        self.ready.push(kv);
-        ControlFlow::Continue(())
-    }
-
-    fn end(mut self, header: &ResponseHeader, more: bool, count: i64) {
-        let kvs = std::mem::take(&mut self.ready);
-        let _ = self.send(RangeResponse { header: Some(*header), kvs, more, count });
-    }
-
-    fn send(&self, chunk: RangeResponse) -> ControlFlow<()> {
-        self.sink.send(RangeStreamResponse { range_response: Some(chunk) })
-    }
 }
 
 /// Twice as many keys after a small chunk, half after a large one.

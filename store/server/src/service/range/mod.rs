@@ -6,37 +6,30 @@
 
 mod body;
 mod large;
+mod send;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod txn;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body::Frame;
-use http_body_util::StreamBody;
-use kijabi_base::limits::{
-    RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_PIECES_READY_MAX, RANGE_WHOLE_BYTES_MAX,
-};
-use kijabi_base::tasks;
+use kijabi_base::limits::{RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_WHOLE_BYTES_MAX};
 use kijabi_machine::state::StateReader;
 use kijabi_machine::{Caller, Error as MachineError, Machine, RangePlan};
-use kijabi_proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
-};
+use kijabi_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use parking_lot::RwLock;
-use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Response;
 use tonic::body::Body;
 
 use body::Held;
 pub(super) use body::Streamed;
 pub(crate) use body::{complete, streamed};
-use large::Sink;
-use turns::Turns;
+use large::{Cursor, Form};
+use send::{Snapshot, buffer_bytes};
+use turns::{Turns, decoded_bytes};
 
 use crate::error::Error;
 
@@ -44,39 +37,35 @@ use crate::error::Error;
 const ROWS_DECODED_MAX: usize = 8;
 /// How often a read is planned again before it gives up.
 const PLANS_MAX: usize = 8;
+/// What a row takes in a plan that holds no keys.
+const ROW_BYTES: u64 = 20;
 
 /// Makes the header of an answer at a revision.
 pub(super) type HeaderAt = Arc<dyn Fn(i64) -> ResponseHeader + Send + Sync>;
-
-/// The chunks of a streamed range.
-pub(super) type ChunkStream = ReceiverStream<Result<RangeStreamResponse, tonic::Status>>;
 
 /// Reads ranges.
 #[derive(Clone)]
 pub(super) struct Reader {
     machine: Arc<RwLock<Machine>>,
     header: HeaderAt,
-    turns: Turns,
+    turns: Arc<Turns>,
+    patience: Duration,
 }
 
-/// What is held while a large range is planned; the room for its rows until it is sent.
-struct PlanTurn {
-    rows: OwnedSemaphorePermit,
-    plan: OwnedSemaphorePermit,
-}
+/// An answer that is not small, and the memory that it holds as a whole.
+type Large = (Body, Option<Held>);
 
-/// How an answer that is not small is made.
-enum Way {
-    Whole(Response<RangeResponse>, OwnedSemaphorePermit),
-    Streamed(Body),
-    /// It is to be streamed, but too many are.
-    WaitToStream,
+/// What came of planning one.
+enum Planned {
+    Whole(Body, Held),
+    /// It is to be sent while it is read, which takes so many bytes.
+    InPieces(Box<RangePlan>, Arc<Snapshot>, u64),
 }
 
 impl Reader {
-    /// A read that does not get its turn within `patience` is refused.
+    /// A transaction that does not get the memory for its answer within `patience` is refused.
     pub(super) fn new(machine: Arc<RwLock<Machine>>, header: HeaderAt, patience: Duration) -> Self {
-        Self { machine, header, turns: Turns::new(patience) }
+        Self { machine, header, turns: Arc::new(Turns::new()), patience }
     }
 
     /// Reads a range for a caller. What the caller may read is decided together with what there is
@@ -90,7 +79,15 @@ impl Reader {
             let small = self.plan_small(caller, request)?;
             let answer = match small {
                 Some((plan, state)) => self.small(plan, &*state),
-                None => self.large(caller, request).await,
+                None => {
+                    Box::pin(self.large(caller, request, Form::Single)).await.map(|(body, held)| {
+                        let mut response = Streamed::response(RangeResponse::default(), body);
+                        if let Some(held) = held {
+                            response.extensions_mut().insert(held);
+                        }
+                        response
+                    })
+                }
             };
             match answer {
                 Err(Error::Machine(MachineError::Compacted)) => {}
@@ -108,11 +105,15 @@ impl Reader {
         if plan.row_count() < ROWS_DECODED_MAX || plan.wire_bytes().is_none() {
             return Ok(Response::new(self.finish(plan.fetch(state)?)));
         }
+        Ok(Streamed::response(
+            RangeResponse::default(),
+            self.cursor(plan, Form::Single).whole(state)?,
+        ))
+    }
+
+    fn cursor(&self, plan: RangePlan, form: Form) -> Cursor {
         let header = (self.header)(plan.revision());
-        let mut response = Response::new(RangeResponse::default());
-        let body = large::whole_message(&plan, state, &header)?;
-        response.extensions_mut().insert(Streamed::new(body));
-        Ok(response)
+        Cursor::new(plan, header, form)
     }
 
     fn finish(&self, mut response: RangeResponse) -> RangeResponse {
@@ -137,187 +138,98 @@ impl Reader {
         Ok((plan.bytes() <= RANGE_INLINE_BYTES_MAX).then(|| (plan, machine.state())))
     }
 
+    /// Reads a range in chunks of about `bytes_target` bytes, all on one view of the state.
+    pub(super) async fn stream(
+        &self,
+        caller: &Caller,
+        request: &RangeRequest,
+        bytes_target: usize,
+    ) -> Result<Body, Error> {
+        permit(&self.machine.read(), caller, request)?;
+        Ok(self.large(caller, request, Form::Chunks(bytes_target)).await?.0)
+    }
+
+    /// A read that waits for memory holds no plan: one that takes more than was reserved for it is
+    /// dropped, and made again when there is room.
     async fn large(
         &self,
         caller: &Caller,
         request: &RangeRequest,
-    ) -> Result<Response<RangeResponse>, Error> {
-        let mut stream_turn = None;
+        form: Form,
+    ) -> Result<Large, Error> {
+        let rows = self.machine.read().range_count(request);
+        let mut reserved = ROW_BYTES * (rows as u64 + 1) + buffer_bytes(0);
         loop {
-            let turn = self.plan_turn(request).await?;
-            match self.make(caller.clone(), request.clone(), turn, stream_turn.take()).await? {
-                Way::Whole(mut response, memory) => {
-                    response.extensions_mut().insert(Held::new(memory));
-                    return Ok(response);
-                }
-                Way::Streamed(body) => {
-                    let mut response = Response::new(RangeResponse::default());
-                    response.extensions_mut().insert(Streamed::new(body));
-                    return Ok(response);
-                }
-                Way::WaitToStream => stream_turn = Some(self.turns.stream().await?),
+            let (mut pool, threads) = self.turns.class(reserved);
+            let memory = pool.take(reserved).await?;
+            let (this, caller, request) = (self.clone(), caller.clone(), request.clone());
+            let planning = threads.run(move || Ok((this.plan(&caller, &request, form)?, memory)));
+            let (planned, mut memory) = planning.await?;
+            let (plan, snapshot, needed) = match planned {
+                Planned::Whole(body, held) => return Ok((body, Some(held))),
+                Planned::InPieces(plan, snapshot, needed) => (*plan, snapshot, needed),
+            };
+            if needed > reserved {
+                drop(memory);
+                pool = self.turns.class(needed).0;
+                let Some(more) = pool.try_take(needed) else {
+                    // The range may grow meanwhile.
+                    reserved = needed + needed / 8;
+                    continue;
+                };
+                memory = more;
             }
+            drop(memory.split(memory.num_permits().saturating_sub(needed as usize)));
+            let (plan, memory) = self.resolve(plan, &snapshot, memory).await?;
+            let (cursor, turns) = (self.cursor(plan, form), Arc::clone(&self.turns));
+            return Ok((send::body(cursor, snapshot, turns, (pool.clone(), memory)), None));
         }
     }
 
-    /// Waits for the turn to plan, and for room for the rows.
-    async fn plan_turn(&self, request: &RangeRequest) -> Result<PlanTurn, Error> {
-        let count = self.machine.read().range_count(request);
-        let rows = self.turns.rows(count).await?;
-        Ok(PlanTurn { rows, plan: self.turns.plan().await? })
-    }
-
-    /// Plans on a thread that may block, and makes the answer there.
-    async fn make(
-        &self,
-        caller: Caller,
-        request: RangeRequest,
-        turn: PlanTurn,
-        stream_turn: Option<OwnedSemaphorePermit>,
-    ) -> Result<Way, Error> {
-        let (this, runtime) = (self.clone(), Handle::current());
-        let (answer, made) = oneshot::channel();
-        tasks::blocking(move || {
-            let machine = this.machine.read();
-            let mut plan = match permitted(&machine, &caller, &request) {
-                Ok(plan) => plan,
-                Err(error) => return drop(answer.send(Err(error.into()))),
-            };
-            let header = (this.header)(plan.revision());
-            let state = machine.state();
-            if plan.bytes() <= RANGE_WHOLE_BYTES_MAX || plan.needs_all_values() {
-                drop(machine);
-                let made = this.room_for(&plan, &runtime).and_then(|memory| {
-                    this.small(plan, &*state).map(|response| Way::Whole(response, memory))
-                });
-                return drop(answer.send(made));
-            }
-            let Some(_stream_turn) = stream_turn.or_else(|| this.turns.try_stream()) else {
-                return drop(answer.send(Ok(Way::WaitToStream)));
-            };
-            let (sender, pieces) = mpsc::channel::<Result<Frame<Bytes>, _>>(RANGE_PIECES_READY_MAX);
-            let (mut machine, mut ready) = (Some(machine), Some((answer, pieces)));
-            let PlanTurn { rows: _rows, plan: plan_turn } = turn;
-            let mut plan_turn = Some(plan_turn);
-            let sink = Sink { sender, runtime };
-            state.with_view(&mut |view| {
-                // The view is of the moment of the plan; from here on the machine may go on.
-                machine = None;
-                let resolved = plan.resolve(view).map_err(Error::from);
-                plan_turn = None;
-                let Some((answer, pieces)) = ready.take() else { return };
-                let length = resolved.and_then(|()| large::message_bytes(&plan, &header));
-                match length {
-                    Err(error) => drop(answer.send(Err(error))),
-                    Ok(length) => {
-                        let body = Body::new(StreamBody::new(ReceiverStream::new(pieces)));
-                        let _ = answer.send(Ok(Way::Streamed(body)));
-                        large::send_message(&plan, view, &header, length, &sink);
-                    }
-                }
-            });
-        });
-        made.await.map_err(|_| Error::Stopped)?
-    }
-
-    /// Waits until there is memory for the answer to a plan that has no view of its own.
-    fn room_for(&self, plan: &RangePlan, runtime: &Handle) -> Result<OwnedSemaphorePermit, Error> {
-        runtime.block_on(self.turns.memory(plan.bytes(), plan.row_count()))
-    }
-
-    /// Reads with a transaction that holds ranges only.
-    pub(super) async fn txn(
-        &self,
-        caller: &Caller,
-        request: &TxnRequest,
-    ) -> Result<Response<TxnResponse>, Error> {
-        for _ in 0..PLANS_MAX {
-            let turn = self.turns.plan().await?;
-            let (plan, state) = {
-                let machine = self.machine.read();
-                machine.permit_txn(caller, request)?;
-                (machine.txn_read(request)?, machine.state())
-            };
-            let memory = self.turns.memory(plan.bytes(), plan.row_count()).await?;
-            // The permits stay with the work, which goes on if the client gives up.
-            let fetching = tasks::blocking(move || (plan.fetch(&*state), memory, turn));
-            let (fetched, memory, _) = fetching.await.map_err(|_| Error::Stopped)?;
-            match fetched {
-                Err(MachineError::Compacted) => {}
-                result => {
-                    let mut response = Response::new(result?);
-                    response.extensions_mut().insert(Held::new(memory));
-                    return Ok(response);
-                }
-            }
+    /// Plans on a thread that may block. An answer of moderate size is made there at once.
+    fn plan(&self, caller: &Caller, request: &RangeRequest, form: Form) -> Result<Planned, Error> {
+        let machine = self.machine.read();
+        permit(&machine, caller, request)?;
+        let (mut plan, state) = (machine.range(request)?, machine.state());
+        if form == Form::Single
+            && plan.bytes() <= RANGE_WHOLE_BYTES_MAX
+            && let Some(memory) = self.turns.whole.take_spare(plan.bytes())
+        {
+            drop(machine);
+            plan.resolve_with_values(&*state)?;
+            return Ok(Planned::Whole(self.cursor(plan, form).whole(&*state)?, Held::new(memory)));
         }
-        Err(MachineError::Compacted.into())
+        // The snapshot is of the moment of the plan; from here on the machine may go on.
+        let snapshot = Arc::new(Snapshot::of(state));
+        drop(machine);
+        let largest = plan.wire_sizes(0..plan.row_count()).max().unwrap_or(0);
+        let needed = plan.memory_bytes() + buffer_bytes(largest);
+        Ok(Planned::InPieces(Box::new(plan), snapshot, needed))
     }
 
-    /// Reads a range in chunks of about `bytes_target` bytes, all on one view of the state.
-    pub(super) async fn stream(
+    /// Reads the records once, if only they tell the answer's order and length.
+    async fn resolve(
         &self,
-        caller: Caller,
-        request: RangeRequest,
-        bytes_target: usize,
-    ) -> Result<ChunkStream, Error> {
-        let stream_turn = self.turns.stream().await?;
-        let turn = self.plan_turn(&request).await?;
-        let (this, runtime) = (self.clone(), Handle::current());
-        let (answer, made) = oneshot::channel();
-        tasks::blocking(move || {
-            let _stream_turn = stream_turn;
-            let machine = this.machine.read();
-            let mut plan = match permitted(&machine, &caller, &request) {
-                Ok(plan) => plan,
-                Err(error) => return drop(answer.send(Err(error.into()))),
-            };
-            let header = (this.header)(plan.revision());
-            let state = machine.state();
-            let (sender, chunks) = mpsc::channel(RANGE_PIECES_READY_MAX);
-            let sink = Sink { sender, runtime };
-            let chunks = ReceiverStream::new(chunks);
-            if plan.needs_all_values() {
-                drop(machine);
-                let room = this.room_for(&plan, &sink.runtime);
-                let read = room.and_then(|memory| Ok((plan.fetch(&*state)?, memory)));
-                match read {
-                    Ok((whole, _memory)) => {
-                        let _ = answer.send(Ok(chunks));
-                        large::send_whole(whole, &header, bytes_target, &sink);
-                    }
-                    Err(error) => drop(answer.send(Err(error))),
-                }
-                return;
-            }
-            let (mut machine, mut ready) = (Some(machine), Some((answer, chunks)));
-            let PlanTurn { rows: _rows, plan: plan_turn } = turn;
-            let mut plan_turn = Some(plan_turn);
-            state.with_view(&mut |view| {
-                machine = None;
-                // Chunks need no length: only an order must be known before the first one.
-                let ordered = if plan.is_ordered() { Ok(()) } else { plan.resolve(view) };
-                plan_turn = None;
-                let Some((answer, chunks)) = ready.take() else { return };
-                if let Err(error) = ordered {
-                    return drop(answer.send(Err(error.into())));
-                }
-                let _ = answer.send(Ok(chunks));
-                large::send_chunks(&plan, view, &header, bytes_target, &sink);
-            });
-        });
-        made.await.map_err(|_| Error::Stopped)?
+        mut plan: RangePlan,
+        snapshot: &Arc<Snapshot>,
+        memory: OwnedSemaphorePermit,
+    ) -> Result<(RangePlan, OwnedSemaphorePermit), Error> {
+        if plan.wire_bytes().is_some() {
+            return Ok((plan, memory));
+        }
+        let mut values = None;
+        if plan.needs_all_values() {
+            let bytes = decoded_bytes(plan.bytes(), plan.row_count())?;
+            values = Some(self.turns.values.take(bytes).await?);
+        }
+        let snapshot = Arc::clone(snapshot);
+        let resolve = move || {
+            let _values = values;
+            plan.resolve_with_values(snapshot.view())?;
+            Ok((plan, memory))
+        };
+        self.turns.long.run(resolve).await
     }
-}
-
-/// Plans what the caller may read.
-fn permitted(
-    machine: &Machine,
-    caller: &Caller,
-    request: &RangeRequest,
-) -> Result<RangePlan, MachineError> {
-    permit(machine, caller, request)?;
-    machine.range(request)
 }
 
 fn permit(machine: &Machine, caller: &Caller, request: &RangeRequest) -> Result<(), MachineError> {

@@ -1,6 +1,8 @@
 //! Reading ranges: what is sent in pieces is what would have been sent as a whole.
 
+use bytes::{Buf as _, Bytes};
 use http_body_util::BodyExt as _;
+use kijabi_base::tasks;
 use kijabi_machine::Settings;
 use kijabi_machine::state::MemoryState;
 use kijabi_proto::command::command::Request as Command;
@@ -8,7 +10,6 @@ use kijabi_proto::command::{Batch, Command as Entry};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use prost::Message as _;
-use tokio_stream::StreamExt as _;
 
 use super::*;
 use crate::framing::framed;
@@ -74,12 +75,16 @@ impl World {
 
     /// The merged chunks, and how many there were.
     async fn streamed(&self, request: RangeRequest) -> (RangeResponse, usize) {
-        let chunks = self.reader.stream(Caller::Member, request, 2000).await.unwrap();
-        let chunks: Vec<_> = chunks.collect().await;
-        let (mut merged, count) = (RangeResponse::default(), chunks.len());
-        for chunk in chunks {
+        let body = self.reader.stream(&Caller::Member, &request, 2000).await.unwrap();
+        let body = body.collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+        let (mut bytes, mut merged, mut count) = (body.to_bytes(), RangeResponse::default(), 0);
+        while !bytes.is_empty() {
+            let length = bytes.get_uint(5) as usize;
+            let chunk = pb::RangeStreamResponse::decode(bytes.split_to(length)).unwrap();
             // Merging is what a client does with the parts of one answer.
-            merged.merge(&chunk.unwrap().range_response.unwrap().encode_to_vec()[..]).unwrap();
+            merged.merge(&chunk.range_response.unwrap().encode_to_vec()[..]).unwrap();
+            count += 1;
         }
         (merged, count)
     }
@@ -131,17 +136,19 @@ async fn large_and_streamed_answers_are_the_same_as_whole_ones() {
     for request in requests() {
         let expected = world.expected(&request);
         assert_eq!(world.unary(&request).await, expected, "{request:?}");
+        let decoded = world.reader.decoded(&Caller::Member, request.clone()).await.unwrap();
+        assert_eq!(decoded, expected, "{request:?}");
         let (streamed, chunks) = world.streamed(request.clone()).await;
         assert_eq!(streamed, expected, "{request:?}");
         assert!(chunks > 1 || expected.kvs.len() <= large_chunk(), "{chunks} of {request:?}");
     }
-    // Large ones do not go through memory as a whole, but for those that are sorted by value.
+    // Large ones do not go through memory as a whole.
     for request in requests() {
         let plan = world.reader.machine.read().range(&request).unwrap();
         let large = plan.bytes() > RANGE_WHOLE_BYTES_MAX;
         let answer = world.reader.range(&Caller::Member, &request).await.unwrap();
         let held = answer.extensions().get::<Held>().is_some();
-        assert!(!large || held == plan.needs_all_values(), "{request:?}");
+        assert!(!large || !held, "{request:?}");
     }
 }
 
@@ -153,7 +160,7 @@ async fn a_transaction_that_reads_too_much_is_refused() {
     let range = |request: RangeRequest| pb::RequestOp {
         request: Some(pb::request_op::Request::RequestRange(request)),
     };
-    let txn = |ops: Vec<pb::RequestOp>| TxnRequest { success: ops, ..Default::default() };
+    let txn = |ops: Vec<pb::RequestOp>| pb::TxnRequest { success: ops, ..Default::default() };
     let all = requests()[0].clone();
     let answer = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 2])).await;
     assert_eq!(answer.unwrap().get_ref().responses.len(), 2);
@@ -225,5 +232,66 @@ async fn refusals_come_before_the_first_piece() {
     let future = RangeRequest { revision: 10_000, ..requests()[0].clone() };
     let is_future = |error: Error| matches!(error, Error::Machine(MachineError::FutureRevision));
     assert!(is_future(world.reader.range(&Caller::Member, &future).await.unwrap_err()));
-    assert!(is_future(world.reader.stream(Caller::Member, future, 9).await.err().unwrap()));
+    assert!(is_future(world.reader.stream(&Caller::Member, &future, 9).await.err().unwrap()));
+}
+
+async fn status_of(body: Body) -> tonic::Code {
+    let body = body.collect().await.unwrap();
+    tonic::Status::from_header_map(body.trailers().unwrap()).unwrap().code()
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_that_stand_still_hold_nobody_up_and_get_everything() {
+    let mut world = World::new();
+    world.fill(1000, 1500);
+    let (request, mut paused) = (requests()[0].clone(), Vec::new());
+    for _ in 0..30 {
+        paused.push(world.reader.stream(&Caller::Member, &request, 1 << 20).await.unwrap());
+    }
+    let begun = kijabi_base::clock::now();
+    assert_eq!(world.unary(&request).await, world.expected(&request));
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    for body in paused {
+        let body = body.collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+        assert!(body.to_bytes().len() > 1000 * 1500);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_stands_still_gets_an_error_if_others_need_its_memory() {
+    let mut world = World::new();
+    world.fill(1000, 1500);
+    let paused = world.reader.stream(&Caller::Member, &requests()[0], 2000).await.unwrap();
+    let all = world.reader.turns.class(1).0.take(u64::MAX);
+    assert!(tokio::time::timeout(Duration::from_secs(60), all).await.unwrap().is_ok());
+    assert_eq!(status_of(paused).await, tonic::Code::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_reads_do_not_wait_for_large_ones() {
+    let mut world = World::new();
+    world.fill(1000, 1500);
+    let turns = &world.reader.turns;
+    let _taken = [&turns.whole, &turns.values, turns.class(u64::MAX).0]
+        .map(|pool| pool.try_take(u64::MAX).unwrap());
+    let few = RangeRequest { limit: 2, ..requests()[0].clone() };
+    assert_eq!(world.reader.decoded(&Caller::Member, few.clone()).await.unwrap().kvs.len(), 2);
+    assert_eq!(world.unary(&RangeRequest { limit: 500, ..few }).await.kvs.len(), 500);
+}
+
+#[tokio::test]
+async fn a_read_that_needs_more_than_it_reserved_waits_and_is_planned_again() {
+    let mut world = World::new();
+    world.fill(3, 1 << 20);
+    let (request, pool) = (requests()[0].clone(), world.reader.turns.class(u64::MAX).0);
+    let taken = pool.try_take(u64::MAX);
+    let release = async {
+        while !pool.has_waiters() {
+            tokio::task::yield_now().await;
+        }
+        drop(taken);
+    };
+    assert!(tokio::join!(world.unary(&request), release).0 == world.expected(&request));
 }

@@ -1,161 +1,154 @@
-//! Whose turn it is to read much, so that all reads together fit in memory.
+//! The threads and the memory that large reads share.
 //!
-//! Owns: the bounds and the waiting. Must not know: what is read. A newcomer's trap: who
-//! waits holds nothing; a plan of a million rows is thrown away and made again rather than kept
-//! while it waits.
+//! A thread is held only while something is read, never while a client is waited for. Small and
+//! large reads have pools of their own, so that a small one does not queue behind a large one.
 // Differs from etcd: it reads whatever it is asked for, however little memory there is.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kijabi_base::limits::{
     LARGE_RANGES_MAX, RANGE_KEY_BYTES, RANGE_MEMORY_BYTES_MAX, RANGE_ROWS_BYTES_MAX,
     RANGE_WAITERS_MAX,
 };
+use kijabi_base::tasks;
 use kijabi_machine::Error as MachineError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::Error;
 
-/// The bounds. Cloning shares.
-#[derive(Clone)]
+/// Memory of a read that counts as light: its buffers and about 30,000 rows.
+const LIGHT_BYTES_MAX: u64 = 1 << 20;
+/// How many times its size a pool may owe to reads that wait; more are refused at once.
+const BACKLOG_MAX: u64 = 16;
+
 pub(super) struct Turns {
-    /// Taken while a large range is planned and its answer is made.
-    plans: Arc<Semaphore>,
-    /// Taken while an answer is sent as it is read: until the client has it.
-    streams: Arc<Semaphore>,
-    /// In units of [`UNIT_BYTES`]: the rows of large ranges until their answers are made.
-    rows: Arc<Semaphore>,
-    /// In the same units: whole answers until they are sent.
-    memory: Arc<Semaphore>,
-    waiters: Arc<Semaphore>,
-    patience: Duration,
+    /// For one piece of an answer, or the plan of a light read.
+    pub(super) short: Threads,
+    /// For work that grows with the range.
+    pub(super) long: Threads,
+    light: Pool,
+    heavy: Pool,
+    /// Whole answers, until they are sent.
+    pub(super) whole: Pool,
+    /// Values, while they are sorted.
+    pub(super) values: Pool,
 }
-
-/// One permit of the memory.
-const UNIT_BYTES: u64 = 1024;
-/// What a row takes while its range is planned and read through for the length of the answer.
-const ROW_BYTES: u64 = 48;
-
-// === impl Turns ===
 
 impl Turns {
-    /// Who does not get a turn within `patience` is refused.
-    pub(super) fn new(patience: Duration) -> Self {
-        let permits = |count: usize| Arc::new(Semaphore::new(count));
+    pub(super) fn new() -> Self {
         Self {
-            plans: permits(LARGE_RANGES_MAX / 2),
-            streams: permits(LARGE_RANGES_MAX),
-            rows: permits((RANGE_ROWS_BYTES_MAX / UNIT_BYTES) as usize),
-            memory: permits((RANGE_MEMORY_BYTES_MAX / UNIT_BYTES) as usize),
-            waiters: permits(RANGE_WAITERS_MAX),
-            patience,
+            short: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX))),
+            long: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX / 2))),
+            light: Pool::new(RANGE_ROWS_BYTES_MAX),
+            heavy: Pool::new(RANGE_ROWS_BYTES_MAX),
+            whole: Pool::new(RANGE_MEMORY_BYTES_MAX),
+            values: Pool::new(RANGE_MEMORY_BYTES_MAX),
         }
     }
 
-    pub(super) async fn plan(&self) -> Result<OwnedSemaphorePermit, Error> {
-        self.wait(&self.plans, 1).await
-    }
-
-    pub(super) async fn stream(&self) -> Result<OwnedSemaphorePermit, Error> {
-        self.wait(&self.streams, 1).await
-    }
-
-    /// The same without waiting.
-    pub(super) fn try_stream(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.streams).try_acquire_owned().ok()
-    }
-
-    /// Room for a plan of so many rows. One that takes more than there is gets all of it.
-    pub(super) async fn rows(&self, count: usize) -> Result<OwnedSemaphorePermit, Error> {
-        let bytes = (ROW_BYTES * count as u64).min(RANGE_ROWS_BYTES_MAX);
-        self.wait(&self.rows, units(bytes)).await
-    }
-
-    /// Room for an answer of `rows` rows whose records are `bytes` long. One that could never fit
-    /// is refused at once.
-    pub(super) async fn memory(
-        &self,
-        bytes: u64,
-        rows: usize,
-    ) -> Result<OwnedSemaphorePermit, Error> {
-        let bytes = bytes + RANGE_KEY_BYTES * rows as u64;
-        if bytes > RANGE_MEMORY_BYTES_MAX {
-            return Err(MachineError::AnswerTooLarge.into());
-        }
-        self.wait(&self.memory, units(bytes)).await
-    }
-
-    async fn wait(
-        &self,
-        what: &Arc<Semaphore>,
-        permits: u32,
-    ) -> Result<OwnedSemaphorePermit, Error> {
-        if let Ok(permit) = Arc::clone(what).try_acquire_many_owned(permits) {
-            return Ok(permit);
-        }
-        let Ok(_waiting) = self.waiters.try_acquire() else { return Err(Error::TooManyRequests) };
-        let turn = Arc::clone(what).acquire_many_owned(permits);
-        match tokio::time::timeout(self.patience, turn).await {
-            Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_closed)) => Err(Error::Stopped),
-            Err(_elapsed) => Err(Error::TooManyRequests),
+    /// The pool of a read whose plan and buffers take so many bytes, and where it is planned.
+    pub(super) fn class(&self, bytes: u64) -> (&Pool, &Threads) {
+        if bytes <= LIGHT_BYTES_MAX {
+            (&self.light, &self.short)
+        } else {
+            (&self.heavy, &self.long)
         }
     }
 }
 
-fn units(bytes: u64) -> u32 {
-    u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
+/// The memory for `rows` decoded records of `bytes` together, if they can ever be held.
+pub(super) fn decoded_bytes(bytes: u64, rows: usize) -> Result<u64, Error> {
+    let bytes = bytes + RANGE_KEY_BYTES * rows as u64;
+    if bytes > RANGE_MEMORY_BYTES_MAX {
+        Err(MachineError::AnswerTooLarge.into())
+    } else {
+        Ok(bytes)
+    }
+}
+
+/// A bound on threads that may block.
+pub(super) struct Threads(Arc<Semaphore>);
+
+impl Threads {
+    /// Runs `work` when a thread is free. Once begun, it goes on even if the client gives up, so it
+    /// should own the memory that it uses.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let turn = Arc::clone(&self.0).acquire_owned().await.map_err(|_closed| Error::Stopped)?;
+        let done = tasks::blocking(move || {
+            let _turn = turn;
+            work()
+        });
+        done.await.map_err(|_panicked| Error::Stopped)?
+    }
+}
+
+/// Bytes of memory, given out in the order in which they were asked for. Cloning shares.
+#[derive(Clone)]
+pub(super) struct Pool {
+    size: u64,
+    free: Arc<Semaphore>,
+    /// [`RANGE_WAITERS_MAX`] places, of which a large read takes several.
+    queue: Arc<Semaphore>,
+}
+
+impl Pool {
+    fn new(size: u64) -> Self {
+        let free = Arc::new(Semaphore::new(size as usize));
+        Self { size, free, queue: Arc::new(Semaphore::new(RANGE_WAITERS_MAX)) }
+    }
+
+    /// Waits for so many bytes; who asks for more than there is gets all of it.
+    pub(super) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
+        let bytes = bytes.min(self.size);
+        if let Some(taken) = self.try_take(bytes) {
+            return Ok(taken);
+        }
+        let places = (bytes * RANGE_WAITERS_MAX as u64).div_ceil(self.size * BACKLOG_MAX);
+        let _waiting =
+            self.queue.try_acquire_many(places as u32).map_err(|_full| Error::TooManyRequests)?;
+        Arc::clone(&self.free)
+            .acquire_many_owned(bytes as u32)
+            .await
+            .map_err(|_closed| Error::Stopped)
+    }
+
+    pub(super) fn try_take(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.free).try_acquire_many_owned(bytes.min(self.size) as u32).ok()
+    }
+
+    /// For a read that can do without: it leaves half of the pool to those that cannot.
+    pub(super) fn take_spare(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
+        let is_spare = self.free.available_permits() as u64 >= self.size / 2 + bytes;
+        is_spare.then(|| self.try_take(bytes))?
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        self.queue.available_permits() < RANGE_WAITERS_MAX
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use kijabi_base::tasks;
-
     use super::*;
 
     #[tokio::test]
-    async fn reads_wait_for_memory_and_are_refused_when_none_comes_free() {
-        let patient = Turns::new(Duration::from_secs(600));
-        let hasty = Turns { patience: Duration::from_millis(1), ..patient.clone() };
-        let most = RANGE_MEMORY_BYTES_MAX - RANGE_KEY_BYTES;
-        let never = patient.memory(most + 1, 1).await;
-        assert!(matches!(never, Err(Error::Machine(MachineError::AnswerTooLarge))), "{never:?}");
-        let all = patient.memory(most, 1).await.unwrap();
-        assert!(matches!(hasty.memory(1, 1).await, Err(Error::TooManyRequests)));
-        let waiting = tasks::spawn("waiting", {
-            let patient = patient.clone();
-            async move { patient.memory(1, 1).await.is_ok() }
-        });
-        while patient.waiters.available_permits() == RANGE_WAITERS_MAX {
-            tokio::task::yield_now().await;
+    async fn reads_wait_for_memory_and_too_large_a_backlog_is_refused_at_once() {
+        let turns = Turns::new();
+        let pool = turns.class(u64::MAX).0;
+        let all = pool.take(u64::MAX).await.unwrap();
+        let mut waiting: Vec<_> = (0..BACKLOG_MAX).map(|_| Box::pin(pool.take(u64::MAX))).collect();
+        for one in &mut waiting {
+            assert!(futures::poll!(one).is_pending());
         }
+        assert!(matches!(pool.take(1).await, Err(Error::TooManyRequests)));
+        assert!(pool.has_waiters() && turns.class(1).0.try_take(1).is_some());
         drop(all);
-        assert!(waiting.await.unwrap());
-    }
-
-    #[tokio::test]
-    async fn more_than_may_wait_are_refused_at_once() {
-        let turns = Turns::new(Duration::from_secs(600));
-        let mut held = Vec::new();
-        for _ in 0..LARGE_RANGES_MAX {
-            held.push(turns.stream().await.unwrap());
-        }
-        let waiting: Vec<_> = (0..RANGE_WAITERS_MAX)
-            .map(|_| {
-                let turns = turns.clone();
-                tasks::spawn("waiting", async move { turns.stream().await.is_ok() })
-            })
-            .collect();
-        while turns.waiters.available_permits() > 0 {
-            tokio::task::yield_now().await;
-        }
-        assert!(matches!(turns.stream().await, Err(Error::TooManyRequests)));
-        drop(held);
-        let mut served = 0;
         for one in waiting {
-            served += usize::from(one.await.unwrap());
+            assert!(one.await.is_ok());
         }
-        assert_eq!(served, RANGE_WAITERS_MAX);
+        assert!(!pool.has_waiters());
     }
 }

@@ -1,0 +1,83 @@
+//! Forwards lease renewals to the leader, many in one call.
+//!
+//! The call is defined here, because a new method would change the published trait of the service.
+//! An older leader answers it with `Unimplemented`, and is asked for each lease by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::uri::PathAndQuery;
+use tokio::sync::Semaphore;
+use tonic::client::Grpc;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+use tonic_prost::ProstCodec;
+
+use super::client::{Link, Named, call};
+use crate::limits::H2_PENDING_RESETS_MAX;
+
+pub(crate) const PATH: &str = "/kijabi.peer.v1.Peer/LeaseRenewMany";
+/// Calls to an older leader at once. If all are given up together, it keeps the connection.
+const SINGLE_CALLS_MAX: usize = H2_PENDING_RESETS_MAX * 3 / 4;
+
+#[derive(Clone, prost::Message)]
+pub(crate) struct RenewRequest {
+    #[prost(int64, repeated, tag = "1")]
+    pub(crate) ids: Vec<i64>,
+}
+
+#[derive(Clone, prost::Message)]
+pub(crate) struct RenewResponse {
+    /// In the order of the ids; 0 if there is no such lease.
+    #[prost(int64, repeated, tag = "1")]
+    pub(crate) ttls: Vec<i64>,
+}
+
+/// The call's client for one member. Cloning shares.
+#[derive(Clone)]
+pub(super) struct Renewals {
+    client: Grpc<InterceptedService<Channel, Named>>,
+    single_calls: Arc<Semaphore>,
+}
+
+impl Renewals {
+    pub(super) fn new(channel: Channel, named: Named) -> Self {
+        let client = Grpc::new(InterceptedService::new(channel, named));
+        Self { client, single_calls: Arc::new(Semaphore::new(SINGLE_CALLS_MAX)) }
+    }
+
+    async fn together(&self, ids: &[i64]) -> Result<Response<RenewResponse>, Status> {
+        let (mut client, request) = (self.client.clone(), RenewRequest { ids: ids.to_vec() });
+        client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        client
+            .unary(Request::new(request), PathAndQuery::from_static(PATH), ProstCodec::default())
+            .await
+    }
+}
+
+impl Link {
+    /// The TTL of each lease after its renewal; 0 if there is no such lease.
+    pub(crate) async fn renew_leases(
+        &self,
+        ids: &[i64],
+        limit: Duration,
+    ) -> Result<Vec<i64>, Status> {
+        if let [id] = ids {
+            return Ok(vec![self.lease_renew(*id, limit).await?]);
+        }
+        match call(limit, self.renewals.together(ids)).await {
+            Ok(RenewResponse { ttls }) if ttls.len() == ids.len() => Ok(ttls),
+            Ok(_) => Err(Status::internal("the leader did not answer for each lease")),
+            Err(status) if status.code() == Code::Unimplemented => {
+                let calls = futures::stream::iter(0..ids.len()).map(|at| async move {
+                    let _turn = self.renewals.single_calls.acquire().await;
+                    self.lease_renew(ids[at], limit).await
+                });
+                calls.buffered(SINGLE_CALLS_MAX).try_collect().await
+            }
+            Err(status) => Err(status),
+        }
+    }
+}

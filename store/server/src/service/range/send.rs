@@ -1,0 +1,87 @@
+//! Sends a large answer at its client's pace, from one snapshot of the state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kijabi_base::clock;
+use kijabi_base::limits::{RANGE_PIECE_BYTES, RANGE_PIECES_READY_MAX};
+use kijabi_machine::state::{StateReader, StateView};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::large::Cursor;
+use super::turns::{Pool, Turns};
+use crate::limits::H2_SEND_BUFFER_BYTES;
+use crate::service::responses::{Responses, Sink};
+
+/// How long a client may take nothing while other reads wait for its memory.
+const CONTENDED_STALL_MAX: Duration = Duration::from_secs(10);
+/// The same while none does: its snapshot keeps compacted revisions on the disk.
+const STALL_MAX: Duration = Duration::from_secs(3_600);
+
+type View<'a> = Option<Box<dyn StateView + Send + Sync + 'a>>;
+
+self_cell::self_cell! {
+    /// The state as it was at one moment.
+    pub(super) struct Snapshot {
+        owner: Arc<dyn StateReader>,
+        #[covariant]
+        dependent: View,
+    }
+}
+
+impl Snapshot {
+    pub(super) fn of(state: Arc<dyn StateReader>) -> Self {
+        Self::new(state, |state| state.snapshot())
+    }
+
+    pub(super) fn view(&self) -> &dyn StateView {
+        match self.borrow_dependent() {
+            Some(view) => &**view,
+            None => &**self.borrow_owner(),
+        }
+    }
+}
+
+/// Bytes that are on their way to a client that stands still, by the largest row of its answer.
+pub(super) fn buffer_bytes(row_bytes: u64) -> u64 {
+    let pieces = RANGE_PIECES_READY_MAX as u64 + 1;
+    pieces * row_bytes.max(RANGE_PIECE_BYTES as u64) + H2_SEND_BUFFER_BYTES as u64
+}
+
+/// The body of an answer, which keeps `memory` of `pool` until its last piece is read.
+pub(super) fn body(
+    mut cursor: Cursor,
+    snapshot: Arc<Snapshot>,
+    turns: Arc<Turns>,
+    (pool, memory): (Pool, OwnedSemaphorePermit),
+) -> Body {
+    Body::new(Responses::of("range", RANGE_PIECES_READY_MAX, |sink| async move {
+        let _memory = memory;
+        loop {
+            let (room, snapshot) = (room(&sink, &pool).await?, Arc::clone(&snapshot));
+            let read =
+                move || Ok((cursor.piece(snapshot.view(), RANGE_PIECE_BYTES as u64)?, cursor));
+            let piece;
+            (piece, cursor) = turns.short.run(read).await?;
+            room.send(piece);
+            if cursor.is_done() {
+                return Ok(());
+            }
+        }
+    }))
+}
+
+async fn room<'a>(sink: &'a Sink<Bytes>, pool: &Pool) -> Result<mpsc::Permit<'a, Bytes>, Status> {
+    let since = clock::now();
+    loop {
+        if let Ok(room) = tokio::time::timeout(CONTENDED_STALL_MAX, sink.room()).await {
+            return room;
+        }
+        if pool.has_waiters() || since.elapsed() >= STALL_MAX {
+            return Err(Status::unavailable("etcdserver: the client stopped reading the range"));
+        }
+    }
+}
