@@ -5,6 +5,7 @@
 //! would block all other calls. Here another connection is opened instead.
 
 mod calls;
+mod retry;
 pub mod tls;
 
 use std::sync::Arc;
@@ -18,7 +19,6 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use kijabi_common::metrics::Component;
 use kijabi_net::gather::Gather;
-use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt as _};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
@@ -53,7 +53,7 @@ pub fn client(
 ) -> Result<kube::Client, BoxError> {
     let pool =
         Arc::new(Pool { component, connector: connector(config)?, connections: Mutex::default() });
-    let retry = tower::retry::RetryLayer::new(RetryPolicy::server_retry());
+    let retry = tower::retry::RetryLayer::new(retry::RetryAfter::default());
     let service = ServiceBuilder::new()
         .map_request(prepare)
         .layer(config.base_uri_layer())
