@@ -15,6 +15,7 @@ pub mod json;
 pub mod limits;
 pub mod metrics;
 pub mod node_selector;
+pub mod outcome;
 pub mod pod_view;
 pub mod pods;
 pub mod quantity;

@@ -1,7 +1,7 @@
 //! The scheduler's requests about pods. kube's `Api<Pod>` would compile a second decoder of pods.
 
 use k8s_openapi::api::core::v1::{Binding, Pod};
-use kijabi_client::{Key, pods};
+use kijabi_client::{Key, outcome, pods};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Request;
 use kube::{Client, Error, Resource as _};
@@ -32,11 +32,20 @@ impl<'a> PodApi<'a> {
         self.send(request).await.map(drop)
     }
 
+    /// An error means that the pod is not bound, so its room on the node can be given to others.
     pub(crate) async fn bind(&self, binding: &Binding) -> kube::Result<()> {
         let body = serde_json::to_vec(binding).map_err(Error::SerdeError)?;
         let request =
             self.requests.create_subresource("binding", self.name, &PostParams::default(), body);
-        self.send(request).await.map(drop)
+        match self.send(request).await {
+            Err(error) if outcome::is_unknown(&error) => {
+                let live = Box::pin(outcome::read_back(|| self.get())).await;
+                let same = live.filter(|pod| pod.metadata.uid == binding.metadata.uid);
+                let node = same.and_then(|pod| pod.spec?.node_name);
+                if node == binding.target.name { Ok(()) } else { Err(error) }
+            }
+            answer => answer.map(drop),
+        }
     }
 
     /// Deletes the pod if it still has this uid.

@@ -8,9 +8,9 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::serde::de::DeserializeOwned;
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::resource_claims::{
-    FINALIZER, allocation_of, consumers_of, is_protected, reserve_for,
+    FINALIZER, allocation_of, consumers_of, is_protected, is_reserved_for, reserve_for,
 };
-use kijabi_client::{Cache, Key, message_of};
+use kijabi_client::{Cache, Key, message_of, outcome};
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use kube::api::{Api, PostParams};
@@ -116,6 +116,14 @@ async fn write(
         };
         match attempt.await {
             Err(kube::Error::Api(status)) if status.code == 409 => {}
+            // The devices stay assumed meanwhile.
+            Err(error) if outcome::is_unknown(&error) => {
+                let is_written = |live: &ResourceClaim| {
+                    live.metadata.uid == seen.metadata.uid && is_reserved_for(live, &pod.uid)
+                };
+                let live = Box::pin(outcome::read_back(|| api.get(&key.name))).await;
+                return live.filter(is_written).ok_or_else(|| message_of(&error));
+            }
             outcome => return outcome.map_err(|error| message_of(&error)),
         }
         claim = api.get(&key.name).await.map_err(|error| message_of(&error))?;
