@@ -73,6 +73,12 @@ impl Router {
             let answer = Box::pin(self.history.answer(request)).await;
             return answer.unwrap_or_else(|error| exchange::error(&error));
         }
+        if !self.aggregation.is_loaded()
+            && self.depends_on_extensions(&request.info)
+            && !Box::pin(self.aggregation.wait_loaded()).await
+        {
+            return exchange::error(&ApiError::starting());
+        }
         // The body is not shared between threads, so the request is taken apart before waiting.
         if self.aggregation.has(&request.info) {
             return Box::pin(self.aggregation.answer(request)).await;
@@ -96,6 +102,12 @@ impl Router {
             return self.watch_over_websocket(request).await;
         }
         self.resources.handle(request).await
+    }
+
+    /// Whether the answer would be wrong before definitions and APIServices have been read. Clients
+    /// take a 404, or a gap in discovery, for a deletion.
+    fn depends_on_extensions(&self, info: &RequestInfo) -> bool {
+        (info.path.starts_with("/apis") || info.path.starts_with("/openapi/")) && !self.serves(info)
     }
 
     /// Whether a request can be made of the past. Documents and users' rights are today's.

@@ -461,6 +461,14 @@ impl ApiError {
         Self::new(503, "ServiceUnavailable", message, None)
     }
 
+    /// 503 from a server that does not know yet which APIs there are.
+    pub(crate) fn starting() -> Self {
+        let text = "the request has been made before all known HTTP paths have been installed, \
+                    please try again";
+        let details = Details { retry_after_seconds: 5, ..Details::default() };
+        Self::new(503, "ServiceUnavailable", text, details)
+    }
+
     /// 500 with a bare text and no reason, as Kubernetes answers an error it does not know.
     pub fn generic(message: impl Into<String>) -> Self {
         Self::new(500, "", message, None)

@@ -7,6 +7,7 @@
 mod authentication;
 mod availability;
 mod registration;
+mod startup;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use kijabi_meta::kinds::apiservice;
 use parking_lot::RwLock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use tokio::sync::OnceCell;
 
 pub(crate) use self::authentication::Published;
 use crate::body::{self, RequestBody};
@@ -64,6 +66,8 @@ struct Inner {
     remotes: Arc<Remotes>,
     /// What they say of their resources.
     described: RwLock<Arc<Vec<RemoteVersion>>>,
+    /// Set once the definitions and APIServices of the start are known.
+    loaded: OnceCell<()>,
 }
 
 /// The APIServices with a Service, compiled.
@@ -126,7 +130,12 @@ impl View for Remotes {
 impl Aggregation {
     /// The extensions of a registry's server.
     pub fn new(registry: Arc<Registry>, remotes: Arc<Remotes>) -> Self {
-        Self(Arc::new(Inner { registry, remotes, described: RwLock::default() }))
+        Self(Arc::new(Inner {
+            registry,
+            remotes,
+            described: RwLock::default(),
+            loaded: OnceCell::new(),
+        }))
     }
 
     /// Keeps the APIServices in step with what is served and what can be reached, until `shutdown`.
