@@ -52,6 +52,7 @@ use crate::objects::{ObjectAt, Objects, Swapped};
 use crate::status::{ApiError, GroupResource};
 use crate::user::User;
 
+pub(crate) use namespace_lifecycle::namespace_terminating;
 pub use passes::Passes;
 pub use reserve::{Allocator, Reservation};
 pub use settings::AdmissionConfig;
@@ -350,6 +351,11 @@ impl Chain {
     /// A chain of `plugins`, without pools.
     pub fn new(plugins: Vec<Box<dyn Plugin>>) -> Self {
         Self { plugins: plugins.into(), ..Self::default() }
+    }
+
+    /// Whether objects can be created only in an active namespace.
+    pub(crate) fn requires_namespaces(&self) -> bool {
+        self.plugins.iter().any(|plugin| plugin.name() == namespace_lifecycle::NAME)
     }
 
     fn asked(&self, operation: Operation) -> impl Iterator<Item = &dyn Plugin> {

@@ -16,6 +16,7 @@ use serde_json::Value;
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
 use crate::status::{ApiError, GroupResource};
 
+pub(super) const NAME: &str = "NamespaceLifecycle";
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 /// How long after a deletion the cache is not believed.
 const DISTRUST: Duration = Duration::from_secs(30);
@@ -69,23 +70,23 @@ impl NamespaceLifecycle {
         let terminating = namespace["status"]["phase"] == "Terminating"
             || !namespace["metadata"]["deletionTimestamp"].is_null();
         if attributes.operation == Operation::Create && terminating {
-            let why = format!(
-                "unable to create new content in namespace {name} because it is being terminated"
-            );
-            let cause = format!("namespace {name} is being terminated");
-            return Err(attributes.refused(object, &why).with_cause(
-                "NamespaceTerminating",
-                &cause,
-                "metadata.namespace",
-            ));
+            return Err(namespace_terminating(name, |why| attributes.refused(object, why)));
         }
         Ok(())
     }
 }
 
+/// The refusal of a new object in the namespace `name`, which is being deleted.
+pub(crate) fn namespace_terminating(name: &str, refuse: impl FnOnce(&str) -> ApiError) -> ApiError {
+    let why =
+        format!("unable to create new content in namespace {name} because it is being terminated");
+    let cause = format!("namespace {name} is being terminated");
+    refuse(&why).with_cause("NamespaceTerminating", &cause, "metadata.namespace")
+}
+
 impl Plugin for NamespaceLifecycle {
     fn name(&self) -> &'static str {
-        "NamespaceLifecycle"
+        NAME
     }
 
     fn handles(&self, operation: Operation) -> bool {

@@ -11,6 +11,7 @@ use kijabi_meta::objectmeta;
 use serde_json::Value;
 
 use super::change::{self, Stored};
+use super::namespace_guard::NamespaceGuard;
 use super::options::WriteOptions;
 use super::write::Written;
 use super::{Call, Handlers, decode, is_terminating, managed, meta};
@@ -22,7 +23,6 @@ use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::stamps::fill_metadata;
 use crate::status::ApiError;
-use crate::storage::Revision;
 use crate::user::user_info;
 
 const SUFFIX_LENGTH: usize = 5;
@@ -79,6 +79,7 @@ impl Handlers {
         let shown = options.for_create();
         let attributes = call.attributes(Operation::Create, &given, None, options.dry_run);
         let attributes = attributes.with_options(&shown);
+        let guard = NamespaceGuard::new(self, call);
         self.admission().admit(&attributes, &mut object).await?;
         deduplicate_owners(call, &mut object);
         // Only the store refuses it: after validation, not in a dry run, and only if it is a number.
@@ -112,7 +113,7 @@ impl Handlers {
             call.kind.rules().stamp_times(&mut object, &Value::Null, managed::now());
             call.kind.rules().record_requester(&mut object, &user_info(&call.user));
             let name = meta(&object, "name").to_owned();
-            match self.store_new(call, options, &shown, object, has_version).await {
+            match self.store_new(call, options, &shown, object, has_version, &guard).await {
                 Err(error) if error.reason() == "AlreadyExists" && generates => {
                     if tries_left == 0 {
                         return Err(ApiError::generate_name_conflict(call.resource(), &name));
@@ -132,6 +133,7 @@ impl Handlers {
         shown_options: &Value,
         mut object: Value,
         has_version: bool,
+        guard: &NamespaceGuard<'_>,
     ) -> Result<Written, ApiError> {
         let name = meta(&object, "name").to_owned();
         let name_rule = |name: &str, prefix| call.kind.rules().validate_name(name, prefix);
@@ -165,15 +167,19 @@ impl Handlers {
         let lease = self.registry().lease(&call.kind).await?;
         super::completion::begin_writes();
         let taken = self.admission().reserve(&attributes, &mut object).await?;
-        let prepared = match self.prepare_write(call, &name, object).await {
-            Ok(prepared) => prepared,
+        let stored = match self.prepare_write(call, &name, object).await {
+            // If the store does not answer, the object may be there: what was taken stays taken.
+            Ok(write) => guard.create(&name, &key, lease, &write).await?.map(|cas| (cas, write)),
+            Err(error) => Err(error),
+        };
+        let (outcome, prepared) = match stored {
+            Ok(stored) => stored,
             Err(error) => {
                 taken.abort().await;
                 return Err(error);
             }
         };
-        // If the store does not answer, the object may be there: what was taken stays taken.
-        match self.write(call, &key, Revision(0), lease, prepared).await? {
+        match self.finish_write(call, outcome, prepared).await {
             Ok(written) => {
                 taken.commit().await;
                 Ok(written)

@@ -20,6 +20,7 @@ mod eviction;
 mod list;
 mod managed;
 mod namespace;
+mod namespace_guard;
 mod options;
 mod past;
 mod patch;

@@ -23,6 +23,12 @@ pub(super) struct PreparedWrite {
     object: Option<Value>,
 }
 
+impl PreparedWrite {
+    pub(super) fn stored(&self) -> Vec<u8> {
+        self.write.stored()
+    }
+}
+
 /// The object after a request, or as it was when it was removed.
 #[derive(Debug)]
 pub(super) enum Written {
@@ -73,15 +79,25 @@ impl Handlers {
         key: &Key,
         expected: Revision,
         lease: i64,
-        PreparedWrite { write, object }: PreparedWrite,
+        prepared: PreparedWrite,
     ) -> Result<Result<Written, Option<Record>>, ApiError> {
-        let revision =
-            match self.registry().client().replace(key, expected, write.stored(), lease).await? {
-                Cas::Done(revision) => revision,
-                Cas::Changed(record) => return Ok(Err(record)),
-            };
+        let outcome = self.registry().client().replace(key, expected, prepared.stored(), lease);
+        Ok(self.finish_write(call, outcome.await?, prepared).await)
+    }
+
+    /// Tells the cache of a write that the store has taken.
+    pub(super) async fn finish_write(
+        &self,
+        call: &Call,
+        outcome: Cas,
+        PreparedWrite { write, object }: PreparedWrite,
+    ) -> Result<Written, Option<Record>> {
+        let revision = match outcome {
+            Cas::Done(revision) => revision,
+            Cas::Changed(record) => return Err(record),
+        };
         let entry = write.commit(revision);
         self.registry().settle(&call.kind, revision).await;
-        Ok(Ok(object.map_or(Written::Encoded(entry), |object| Written::at(object, revision))))
+        Ok(object.map_or(Written::Encoded(entry), |object| Written::at(object, revision)))
     }
 }

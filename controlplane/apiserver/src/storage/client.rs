@@ -252,7 +252,23 @@ impl Client {
         value: Vec<u8>,
         lease: i64,
     ) -> Result<Cas, StoreError> {
-        self.swap(key, expected, self.put(key, value, lease)?).await
+        self.swap(key, vec![self.is_at(key, expected)], self.put(key, value, lease)?).await
+    }
+
+    /// Writes `value` if nothing is there and the last write of `parent` was `expected`; only the
+    /// latter gives `Changed(None)`. A parent in another store cannot be compared.
+    pub(crate) async fn create_below(
+        &self,
+        (parent, expected): (&Key, Revision),
+        key: &Key,
+        value: Vec<u8>,
+        lease: i64,
+    ) -> Result<Cas, StoreError> {
+        let mut compare = vec![self.is_at(key, Revision(0))];
+        if std::ptr::eq(self.members_for(&key.bytes()), self.members_for(&parent.bytes())) {
+            compare.push(self.is_at(parent, expected));
+        }
+        self.swap(key, compare, self.put(key, value, lease)?).await
     }
 
     /// Writes objects of one resource at one revision, unless one of them is there; whether it did.
@@ -289,16 +305,17 @@ impl Client {
     /// Removes the object if its last write was `expected`.
     pub async fn delete(&self, key: &Key, expected: Revision) -> Result<Cas, StoreError> {
         let delete = DeleteRangeRequest { key: self.outer(key.bytes()), ..Default::default() };
-        self.swap(key, expected, request_op::Request::RequestDeleteRange(delete)).await
+        let delete = request_op::Request::RequestDeleteRange(delete);
+        self.swap(key, vec![self.is_at(key, expected)], delete).await
     }
 
     async fn swap(
         &self,
         key: &Key,
-        expected: Revision,
+        compare: Vec<Compare>,
         write: request_op::Request,
     ) -> Result<Cas, StoreError> {
-        let response = self.txn(key, self.is_at(key, expected), write).await?;
+        let response = self.txn(key, compare, write).await?;
         if response.succeeded {
             return Ok(Cas::Done(revision_of(response.header.as_ref())));
         }
@@ -322,7 +339,7 @@ impl Client {
             ..Default::default()
         };
         let put = PutRequest { key: key.bytes(), value: value.into(), ..Default::default() };
-        let response = self.txn(key, unclaimed, request_op::Request::RequestPut(put)).await?;
+        let response = self.txn(key, vec![unclaimed], request_op::Request::RequestPut(put)).await?;
         let revision = revision_of(response.header.as_ref());
         Ok((response.succeeded, first_kv(response), revision))
     }
@@ -331,7 +348,7 @@ impl Client {
     async fn txn(
         &self,
         key: &Key,
-        compare: Compare,
+        compare: Vec<Compare>,
         write: request_op::Request,
     ) -> Result<TxnResponse, StoreError> {
         let read = request_op::Request::RequestRange(RangeRequest {
@@ -352,7 +369,7 @@ impl Client {
             note.is_some() && matches!(write, request_op::Request::RequestDeleteRange(_));
         let writes = std::iter::once(write).chain(note);
         let mut request = TxnRequest {
-            compare: vec![compare],
+            compare,
             success: writes.map(|write| RequestOp { request: Some(write) }).collect(),
             failure: vec![RequestOp { request: Some(read) }],
         };
