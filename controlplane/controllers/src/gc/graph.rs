@@ -17,7 +17,7 @@ pub(crate) const ORPHAN: &str = "orphan";
 pub(crate) type Uid = String;
 
 /// Where to find an object.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Identity {
     pub(crate) api_version: String,
     pub(crate) kind: String,
@@ -65,6 +65,8 @@ pub(crate) struct Graph {
     nodes: BTreeMap<Uid, Node>,
     /// Dependents by the uid of the owner, whether or not the owner is known.
     dependents: BTreeMap<Uid, BTreeSet<Uid>>,
+    /// The owners among those whose deletion was seen.
+    deleted: BTreeSet<Uid>,
     /// Whether all kinds have listed, so that an owner not here is worth a look.
     pub(crate) is_complete: bool,
 }
@@ -86,6 +88,11 @@ impl Graph {
     pub(crate) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Node> + use<'_> {
         let uids = self.dependents.get(uid).into_iter().flatten();
         uids.filter_map(|dependent| self.nodes.get(dependent))
+    }
+
+    /// Whether the deletion of this owner was seen.
+    pub(crate) fn was_deleted(&self, uid: &str) -> bool {
+        self.deleted.contains(uid)
     }
 
     /// Whether a foreground deletion has to wait for a dependent, known or not listed yet.
@@ -128,7 +135,8 @@ impl Graph {
         let mut work = Vec::new();
         if known != node.owners {
             let old_owners = known.to_vec();
-            for owner in &old_owners {
+            let is_dropped = |old: &&OwnerReference| node.owners.iter().all(|it| it.uid != old.uid);
+            for owner in old_owners.iter().filter(is_dropped) {
                 self.unlink(&owner.uid, &uid);
             }
             for owner in &node.owners {
@@ -141,6 +149,7 @@ impl Graph {
         if node.deleting && node.foreground && self.waiting(&uid).is_none() {
             work.extend(self.dependents(&uid).map(|one| Work::Look(one.identity.uid.clone())));
         }
+        self.deleted.remove(&uid);
         self.nodes.insert(uid, node);
         work.dedup();
         work
@@ -153,6 +162,9 @@ impl Graph {
         for owner in &node.owners {
             self.unlink(&owner.uid, uid);
             work.extend(self.waiting(&owner.uid));
+        }
+        if self.dependents.contains_key(uid) {
+            self.deleted.insert(uid.to_owned());
         }
         work.extend(self.dependents(uid).map(|one| Work::Look(one.identity.uid.clone())));
         work
@@ -215,6 +227,7 @@ impl Graph {
             dependents.remove(dependent);
             if dependents.is_empty() {
                 self.dependents.remove(owner);
+                self.deleted.remove(owner);
             }
         }
     }

@@ -21,7 +21,7 @@ use super::Shared;
 use super::graph::{Identity, Work};
 use super::plan::{Owner, Policy, Request, detach, orphaning, plan};
 use crate::limits;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 
 /// The workers' side of the collector.
 pub(super) struct Collector {
@@ -32,16 +32,16 @@ pub(super) struct Collector {
 /// How many owners known to be gone are remembered.
 const ABSENT_MAX: usize = 500;
 
-/// Owners that were found to be gone, by uid and the namespace they were looked for in. A uid never
-/// comes back, so this is never wrong, and saves one read for each of a thousand pods of one set.
+/// Owners that were found to be gone, by all that the reference says: another one may have the uid
+/// with a wrong name. This saves one read for each of a thousand pods of one set.
 #[derive(Debug, Default)]
 pub(super) struct Absent {
-    known: BTreeSet<(String, Option<String>)>,
-    order: VecDeque<(String, Option<String>)>,
+    known: BTreeSet<Identity>,
+    order: VecDeque<Identity>,
 }
 
 impl Absent {
-    fn insert(&mut self, owner: (String, Option<String>)) {
+    fn insert(&mut self, owner: Identity) {
         if self.known.insert(owner.clone()) {
             self.order.push_back(owner);
         }
@@ -66,6 +66,12 @@ impl Reconcile for Collector {
     }
 }
 
+/// A 404 that names no object says only that this server does not serve the resource or its version.
+fn is_object_missing(error: &kube::Error) -> bool {
+    let kube::Error::Api(status) = error else { return false };
+    status.code == 404 && status.details.as_ref().is_some_and(|details| !details.name.is_empty())
+}
+
 // === impl Collector ===
 
 impl Collector {
@@ -83,8 +89,17 @@ impl Collector {
 
     /// The object as it is now, if it is still the one of this uid.
     async fn read(&self, identity: &Identity) -> Result<Option<ObjectMeta>, Error> {
-        let live = self.api(identity)?.get_metadata_opt(&identity.name).await?;
-        Ok(live.map(|live| live.metadata).filter(|meta| meta.uid.as_ref() == Some(&identity.uid)))
+        match self.api(identity)?.get_metadata(&identity.name).await {
+            Ok(live) => Ok(Some(live.metadata).filter(|it| it.uid.as_ref() == Some(&identity.uid))),
+            Err(error) if is_object_missing(&error) => Ok(None),
+            Err(error) if code_of(&error) == 404 && self.was_deleted(&identity.uid) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The only evidence about an owner whose kind is not served any more.
+    fn was_deleted(&self, uid: &str) -> bool {
+        self.shared.graph.lock().was_deleted(uid)
     }
 
     async fn look(&self, uid: &str) -> Result<(), Error> {
@@ -117,13 +132,10 @@ impl Collector {
         let namespace = match (is_namespaced, &dependent.namespace) {
             (Some(false), _) => None,
             (Some(true), Some(namespace)) => Some(namespace.clone()),
+            (None, _) if self.was_deleted(&owner.uid) => return Ok(Owner::Absent),
             // Not served, or a namespaced owner of an object without a namespace: it cannot be told.
             (None, _) | (Some(true), None) => return Ok(Owner::Unknown),
         };
-        let place = (owner.uid.clone(), namespace.clone());
-        if self.absent.lock().known.contains(&place) {
-            return Ok(Owner::Absent);
-        }
         let identity = Identity {
             api_version: owner.api_version.clone(),
             kind: owner.kind.clone(),
@@ -131,9 +143,12 @@ impl Collector {
             name: owner.name.clone(),
             uid: owner.uid.clone(),
         };
+        if self.absent.lock().known.contains(&identity) {
+            return Ok(Owner::Absent);
+        }
         let found = Owner::of(self.read(&identity).await?.as_ref());
         if found == Owner::Absent {
-            self.absent.lock().insert(place);
+            self.absent.lock().insert(identity);
         }
         Ok(found)
     }
