@@ -29,11 +29,11 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kijabi_client::Cache;
 use kijabi_client::cache::{IndexFn, compact, spawn_watch_with};
 use kijabi_client::pod_view::PodView;
 use kijabi_client::volumes::{class_of_claim, class_of_volume, volume_of};
-use kijabi_common::tasks::Shutdown;
+use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_common::tasks::{self, Shutdown};
 use kijabi_credentials::token;
 use kube::runtime::watcher::Config;
 use kube::{Api, Client, Resource};
@@ -41,6 +41,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::frame::resync;
 use crate::owner::{controller_of, controller_uid};
 use crate::pods;
 
@@ -81,6 +82,7 @@ pub(crate) struct Caches(Mutex<BTreeMap<&'static str, Made>>);
 pub(crate) struct Inputs<'a> {
     caches: &'a Caches,
     listed: RefCell<Vec<watch::Receiver<bool>>>,
+    resyncs: RefCell<Vec<Box<dyn Fn() + Send>>>,
 }
 
 // === impl Caches ===
@@ -125,7 +127,7 @@ impl Caches {
 
 impl<'a> Inputs<'a> {
     pub(crate) fn new(caches: &'a Caches) -> Self {
-        Self { caches, listed: RefCell::default() }
+        Self { caches, listed: RefCell::default(), resyncs: RefCell::default() }
     }
 
     /// The cache of a kind. The controller will wait for its first list.
@@ -147,9 +149,26 @@ impl<'a> Inputs<'a> {
         cache
     }
 
-    /// Each is true once the first list is in.
-    pub(crate) fn into_listed(self) -> Vec<watch::Receiver<bool>> {
-        self.listed.into_inner()
+    /// Queues the key of each object of a kind when it changes, and at each resync.
+    pub(crate) fn feed<K: Watched>(&self, queue: &Arc<WorkQueue<Key>>) {
+        self.caches.of::<K>().feed(queue);
+        self.resync::<K>(queue);
+    }
+
+    /// Queues the keys of all objects of a kind after any of these caches has relisted, and periodically.
+    pub(crate) fn resync<K: Watched>(&self, queue: &Arc<WorkQueue<Key>>) {
+        let (cache, queue) = (self.of::<K>(), queue.clone());
+        let queue_all = move || cache.all().iter().for_each(|object| queue.add(Key::of(&**object)));
+        self.resyncs.borrow_mut().push(Box::new(queue_all));
+    }
+
+    /// Starts the resyncs. Each of the results is true once a cache's first list is in.
+    pub(crate) fn start(self, name: &'static str, term: &Shutdown) -> Vec<watch::Receiver<bool>> {
+        let listed = self.listed.into_inner();
+        for queue_all in self.resyncs.into_inner() {
+            tasks::spawn_until(name, term.clone(), resync::run(listed.clone(), queue_all));
+        }
+        listed
     }
 }
 

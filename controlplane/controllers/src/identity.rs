@@ -24,7 +24,7 @@ const REFRESH_AFTER: Duration = Duration::from_secs(48 * 60);
 
 /// The clients of all controllers, by service account.
 pub(crate) struct Identities {
-    manager: Client,
+    pub(crate) manager: Client,
     anonymous: Option<Client>,
     clients: Mutex<BTreeMap<&'static str, Client>>,
 }

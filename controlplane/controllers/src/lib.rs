@@ -24,7 +24,7 @@ mod endpoints;
 mod endpointslice;
 mod endpointslicemirroring;
 mod ephemeral;
-mod expectations;
+mod frame;
 mod gc;
 mod history;
 mod identity;
@@ -51,7 +51,6 @@ mod rootca;
 mod service;
 mod serviceaccount;
 mod statefulset;
-mod superseded;
 pub mod suspects;
 mod tainteviction;
 mod taints;
@@ -74,8 +73,9 @@ use kijabi_common::tasks::{self, Shutdown};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-use self::caches::{Caches, Inputs};
+use self::caches::{Caches, Inputs, Watched};
 pub use self::csrsigning::ClusterSigning;
+use self::frame::OwnWrites;
 use self::identity::Identities;
 
 /// How long a node may be silent unless somebody wants it otherwise.
@@ -161,6 +161,11 @@ impl Context {
     /// The caches for one more controller.
     fn inputs(&self) -> Inputs<'_> {
         Inputs::new(&self.caches)
+    }
+
+    /// A record of one controller's writes to a kind. It lists as the manager, like the caches.
+    fn own_writes<K: Watched>(&self) -> OwnWrites<K> {
+        OwnWrites::new(self.identities.manager.clone(), self.caches.of())
     }
 
     /// A recorder under the name users know the controller by.

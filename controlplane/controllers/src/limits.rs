@@ -18,13 +18,11 @@ pub(crate) const JOB_PODS_SETTLE: Duration = Duration::from_millis(200);
 pub(crate) const SLOW_START: usize = 1;
 /// Requests of one pass in flight at a time.
 pub(crate) const REQUESTS_IN_FLIGHT: usize = 32;
-/// How long a controller waits to see what it created or deleted before it looks again.
-pub(crate) const EXPECTATION: Duration = Duration::from_secs(5 * 60);
+/// A key whose writes are not in the cache is looked at again after this time, or at their event.
+pub(crate) const CACHE_POLL: Duration = Duration::from_secs(1);
 /// A pass that computes for less than this may be repeated at once.
 pub(crate) const CHEAP_PASS: Duration = Duration::from_micros(500);
 /// After a more expensive pass, the key rests for this multiple of the time it took.
 pub(crate) const REST_FACTOR: u32 = 16;
 /// The longest such rest.
 pub(crate) const REST_MAX: Duration = Duration::from_secs(1);
-/// How long a pass waits for the cache to show its controller's last write.
-pub(crate) const SUPERSEDED_MAX: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Making and deleting the pods of an owner, and what was done and not yet seen.
 //!
-//! Owns: batches, events, expectations. Pods are made in growing batches (1, 2, 4, …), so that a quota
+//! Owns: batches and events. Pods are made in growing batches (1, 2, 4, …), so that a quota
 //! or a webhook that refuses them all is asked once and not five hundred times. Must not know: how many
 //! pods there should be, and the owner's kind.
 
@@ -20,15 +20,15 @@ use kube::{Client, Resource};
 use parking_lot::Mutex;
 
 use crate::churn::Churn;
-use crate::expectations::Expectations;
+use crate::frame::{OwnWrites, Visibility};
 use crate::limits;
 use crate::owner::reference_to;
-use crate::worker::{code_of, message_of};
+use crate::worker::{Error, code_of, message_of};
 
 /// The pods of one controller's objects.
 pub(crate) struct PodControl {
     pub(crate) client: Client,
-    pub(crate) expectations: Arc<Expectations>,
+    pub(crate) writes: OwnWrites<PodView>,
     pub(crate) events: Recorder,
     pub(crate) wording: Wording,
     /// The uid and the recent creations of each owner.
@@ -82,23 +82,31 @@ impl Wording {
 // === impl PodControl ===
 
 impl PodControl {
-    /// For how long at most `owner` must not create or delete pods: its last changes are not in the
+    /// For how long `owner` must not create or delete pods: its last changes are not in the
     /// cache yet, or it replaces its `replicas` pods too fast. Call this before reading the cache.
-    pub(crate) fn pause<O: Resource<DynamicType = ()>>(
+    pub(crate) async fn pause<O: Resource<DynamicType = ()>>(
+        &self,
+        owner: &O,
+        replicas: usize,
+    ) -> Result<Option<Duration>, Error> {
+        match self.writes.check(&Key::of(owner)).await? {
+            Visibility::Current => Ok(self.throttle(owner, replicas)),
+            Visibility::Behind => Ok(Some(limits::CACHE_POLL)),
+            // The failure stays in the owner's status and in its backoff.
+            Visibility::Unknown => Err(Error::CacheBehind),
+        }
+    }
+
+    fn throttle<O: Resource<DynamicType = ()>>(
         &self,
         owner: &O,
         replicas: usize,
     ) -> Option<Duration> {
         let (key, meta) = (Key::of(owner), owner.meta());
         let mut owners = self.owners.lock();
-        let (uid, churn) = owners.entry(key.clone()).or_default();
+        let (uid, churn) = owners.entry(key).or_default();
         if *uid != meta.uid {
-            // What an earlier owner of this name expected will never be attributed to this one.
-            self.expectations.forget(&key);
             (*uid, *churn) = (meta.uid.clone(), Churn::default());
-        }
-        if !self.expectations.are_met(&key) {
-            return Some(limits::EXPECTATION);
         }
         let delay = churn.delay(meta.generation, replicas, kijabi_common::clock::now())?;
         let message = "Pods keep failing or being removed; replacing them more slowly";
@@ -108,7 +116,7 @@ impl PodControl {
 
     /// Forgets an owner that is gone.
     pub(crate) fn forget(&self, owner: &Key) {
-        self.expectations.forget(owner);
+        self.writes.forget(owner);
         self.owners.lock().remove(owner);
     }
 
@@ -130,16 +138,7 @@ impl PodControl {
         count: usize,
         pod: impl Fn(usize) -> Option<Pod>,
     ) -> Result<(), String> {
-        let key = Key::of(owner);
-        self.expectations.expect_creations(&key, count);
-        let made = slow_start(count, |number| self.create_one(owner, pod(number))).await;
-        made.map_err(|(missing, error)| {
-            // What was not made will not be seen.
-            for _ in 0..missing {
-                self.expectations.created(&key);
-            }
-            error
-        })
+        slow_start(count, |number| self.create_one(owner, pod(number))).await
     }
 
     async fn create_one<O: Resource<DynamicType = ()>>(
@@ -149,7 +148,9 @@ impl PodControl {
     ) -> Result<(), String> {
         let pod = pod.ok_or("the owner was deleted")?;
         let owner_name = owner.meta().name.as_deref().unwrap_or_default();
-        match self.post(owner, &pod).await {
+        let answer = self.post(owner, &pod).await;
+        self.writes.record(&Key::of(owner), answer.as_ref());
+        match answer {
             Ok(made) => {
                 if let Some((_, churn)) = self.owners.lock().get_mut(&Key::of(owner)) {
                     churn.created();
@@ -177,8 +178,6 @@ impl PodControl {
         owner: &O,
         pods: Vec<Arc<PodView>>,
     ) -> Result<(), String> {
-        let uids = pods.iter().filter_map(|pod| pod.metadata.uid.clone());
-        self.expectations.expect_deletions(&Key::of(owner), uids);
         let outcomes: Vec<Result<(), String>> = stream::iter(pods)
             .map(|pod| async move { self.delete_one(owner, &pod).await })
             .buffer_unordered(limits::REQUESTS_IN_FLIGHT)
@@ -197,14 +196,15 @@ impl PodControl {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let same = Preconditions { uid: Some(uid.clone()), resource_version: None };
         let params = DeleteParams::default().preconditions(same);
-        match self.api(owner).delete(name, &params).await {
+        let answer = self.api(owner).delete(name, &params).await;
+        self.writes.deleted(&Key::of(owner), name, &uid, answer.as_ref().err());
+        match answer {
             Ok(_) => {
                 let message = self.wording.deleted(owner_name, name);
                 self.events.note(owner, EventType::Normal, "SuccessfulDelete", "", message);
                 Ok(())
             }
             Err(error) => {
-                self.expectations.deleted(&Key::of(owner), &uid);
                 // Gone already, or another pod of that name by now.
                 if matches!(code_of(&error), 404 | 409) {
                     return Ok(());
@@ -255,9 +255,8 @@ pub(crate) fn pod_of<O: Resource<DynamicType = ()>>(owner: &O, template: PodTemp
     }
 }
 
-/// Does something `count` times, in batches that double as long as all goes well. After a failure: how
-/// many were not done, and the first error.
-async fn slow_start<F, Fut>(count: usize, act: F) -> Result<(), (usize, String)>
+/// Does something `count` times, in batches that double as long as all goes well.
+async fn slow_start<F, Fut>(count: usize, act: F) -> Result<(), String>
 where
     F: Fn(usize) -> Fut,
     Fut: Future<Output = Result<(), String>>,
@@ -272,10 +271,7 @@ where
             .collect()
             .await;
         left -= batch;
-        let failures = outcomes.iter().filter(|outcome| outcome.is_err()).count();
-        if let Some(error) = outcomes.into_iter().find_map(Result::err) {
-            return Err((failures + left, error));
-        }
+        outcomes.into_iter().collect::<Result<(), String>>()?;
         batch = (batch * 2).min(left);
     }
     Ok(())
@@ -295,8 +291,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_of_all_is_asked_for_once_and_one_in_between_ends_the_batch() {
-        for (works_until, asked, outcome) in
-            [(0, 1, Err(500)), (3, 7, Err(497)), (usize::MAX, 500, Ok(()))]
+        for (works_until, asked, outcome) in [(0, 1, false), (3, 7, false), (usize::MAX, 500, true)]
         {
             let calls = Cell::new(0);
             let act = |_| {
@@ -304,7 +299,7 @@ mod tests {
                 let works = calls.get() <= works_until;
                 async move { if works { Ok(()) } else { Err("quota".to_owned()) } }
             };
-            let done = slow_start(500, act).await.map_err(|(missing, _)| missing);
+            let done = slow_start(500, act).await.is_ok();
             assert_eq!((calls.get(), done), (asked, outcome));
         }
     }

@@ -15,7 +15,6 @@ use kube::core::{Selector, SelectorExt as _};
 use serde_json::Value;
 
 use crate::caches::{Inputs, Watched};
-use crate::expectations::Expectations;
 use crate::owner::controller_of;
 use crate::pods::is_over;
 use crate::worker::Error;
@@ -39,38 +38,19 @@ pub(crate) trait PodOwner: Watched + claims::Object {
 }
 
 /// Wakes the owners when they or their pods change. Call it before the watches start.
-pub(crate) fn subscribe<O: PodOwner>(
-    caches: &Inputs<'_>,
-    expectations: &Arc<Expectations>,
-    queue: &Arc<WorkQueue<Key>>,
-) {
-    caches.of::<O>().feed(queue);
-    let (owners, expected, to) = (caches.of::<O>(), expectations.clone(), queue.clone());
-    caches.of::<PodView>().subscribe(move |change| on_pod(change, &owners, &expected, &to));
+pub(crate) fn subscribe<O: PodOwner>(caches: &Inputs<'_>, queue: &Arc<WorkQueue<Key>>) {
+    caches.feed::<O>(queue);
+    let (owners, to) = (caches.of::<O>(), queue.clone());
+    caches.of::<PodView>().subscribe(move |change| on_pod(change, &owners, &to));
 }
 
-fn on_pod<O: PodOwner>(
-    change: &ObjectChange<PodView>,
-    owners: &Cache<O>,
-    expectations: &Expectations,
-    queue: &WorkQueue<Key>,
-) {
+fn on_pod<O: PodOwner>(change: &ObjectChange<PodView>, owners: &Cache<O>, queue: &WorkQueue<Key>) {
     let wake = |owner: Key| queue.add_after(owner, O::SETTLE);
     let owner = |pod: &Option<Arc<PodView>>| {
         pod.as_ref().and_then(|pod| owner_of(&pod.metadata, owners)).map(|one| Key::of(&*one))
     };
-    let (before, now) = (owner(&change.old), owner(&change.new));
-    if let (None, Some(owner)) = (&change.old, &now) {
-        expectations.created(owner);
-    }
+    [owner(&change.old), owner(&change.new)].into_iter().flatten().for_each(wake);
     let pod = change.latest();
-    let is_going = change.new.is_none() || pod.metadata.deletion_timestamp.is_some();
-    for owner in [&before, &now].into_iter().flatten() {
-        if is_going {
-            expectations.deleted(owner, pod.metadata.uid.as_deref().unwrap_or_default());
-        }
-        wake(owner.clone());
-    }
     let is_orphan = change.new.as_ref().is_some_and(|pod| controller_of(&pod.metadata).is_none());
     if is_orphan {
         for owner in matching(&pod.metadata, owners) {
@@ -155,28 +135,8 @@ mod tests {
         ] {
             let queue = WorkQueue::new();
             let new = Some(pod("u", extra.clone()));
-            on_pod(&ObjectChange { old: None, new }, &sets(), &Expectations::default(), &queue);
+            on_pod(&ObjectChange { old: None, new }, &sets(), &queue);
             assert_eq!(!queue.is_empty(), wakes, "{extra}");
         }
-    }
-
-    #[test]
-    fn the_set_waits_until_it_has_seen_its_own_work() {
-        let (sets, expectations, queue) = (sets(), Expectations::default(), WorkQueue::new());
-        let key = Key::new("default", "web");
-        let on = |old: Option<Arc<PodView>>, new: Option<Arc<PodView>>| {
-            on_pod(&ObjectChange { old, new }, &sets, &expectations, &queue);
-        };
-        let (one, two) = (pod("1", json!({"owner": "rs"})), pod("2", json!({"owner": "rs"})));
-        expectations.expect_creations(&key, 2);
-        on(None, Some(one.clone()));
-        on(Some(one.clone()), Some(one.clone()));
-        assert!(!expectations.are_met(&key), "an update is not a creation");
-        on(None, Some(two));
-        assert!(expectations.are_met(&key));
-        expectations.expect_deletions(&key, ["1".to_owned()]);
-        assert!(!expectations.are_met(&key));
-        on(Some(one), Some(pod("1", json!({"owner": "rs", "deleted": 5}))));
-        assert!(expectations.are_met(&key), "a pod that is going counts as deleted");
     }
 }

@@ -31,7 +31,7 @@ struct Ttl {
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
-    caches.of::<Node>().feed(&queue);
+    caches.feed::<Node>(&queue);
     let controller = Ttl { api: Api::all(context.client.clone()), nodes: caches.of::<Node>() };
     worker::spawn(context, caches, Arc::new(controller), queue, crate::limits::WORKERS);
 }

@@ -29,6 +29,9 @@ pub(crate) enum Error {
     /// Something that should pass by itself.
     #[error("{0}")]
     NotYet(String),
+    /// The pass would not see the writes of an earlier one. This is neither a failure nor a success.
+    #[error("the cache lacks an earlier write")]
+    CacheBehind,
 }
 
 /// One controller's work on one key.
@@ -93,7 +96,7 @@ fn spawn_workers<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
 ) {
     let name = controller.name();
     queue.measure(name);
-    let listed = caches.into_listed();
+    let listed = caches.start(name, &context.term);
     let complaints = Arc::new(Complaints::default());
     for _ in 0..count {
         let mut listed = listed.clone();
@@ -137,6 +140,7 @@ async fn work<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
                     queue.add_after(key, wait);
                 }
             }
+            Err(Error::CacheBehind) => queue.add_after(key, limits::CACHE_POLL),
             // Nothing can be created there any more, and the object itself is about to go.
             Err(Error::Api(error)) if crate::pod_control::is_namespace_going(&error) => {
                 queue.forget(&key);

@@ -10,12 +10,13 @@ use std::mem::take;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, TryStreamExt as _, pin_mut};
+use kijabi_common::clock::{self, Instant};
 use kijabi_common::panics;
 use kijabi_common::tasks::{self, Shutdown};
 use kube::api::ObjectMeta;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Resource};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
@@ -85,6 +86,21 @@ pub struct Cache<K> {
     objects: RwLock<Objects>,
     subscribers: RwLock<Vec<Subscriber<K>>>,
     synced: watch::Sender<bool>,
+    progress: Mutex<Progress>,
+}
+
+/// How far a cache has followed its collection.
+#[derive(Default)]
+struct Progress {
+    /// Every change up to this resource version is in.
+    version: u64,
+    /// When the last complete list was requested.
+    listed: Option<Instant>,
+}
+
+/// The resource version as a number, which orders the changes of one resource; 0 if there is none.
+pub fn version_of(meta: &ObjectMeta) -> u64 {
+    meta.resource_version.as_ref().and_then(|version| version.parse().ok()).unwrap_or_default()
 }
 
 impl<K> fmt::Debug for Cache<K> {
@@ -108,6 +124,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
             objects: RwLock::new(objects),
             subscribers: RwLock::default(),
             synced: watch::Sender::new(false),
+            progress: Mutex::default(),
         })
     }
 
@@ -167,7 +184,14 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         *self.synced.borrow()
     }
 
-    /// True once the first list is in.
+    /// Whether the cache reflects a write of its kind that was `answered` with `version`. A consistent
+    /// list requested after that counts too: the object may be gone, or the store restored.
+    pub fn has_reached(&self, version: u64, answered: Instant) -> bool {
+        let progress = self.progress.lock();
+        progress.version >= version || progress.listed.is_some_and(|listed| listed > answered)
+    }
+
+    /// True once the first list is in, and marked as changed by each later list.
     pub fn synced(&self) -> watch::Receiver<bool> {
         self.synced.subscribe()
     }
@@ -185,8 +209,18 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
     }
 
     fn put(&self, new: Arc<K>) {
+        let old = self.insert(&new);
+        // Before the subscribers run: whoever they wake asks for it.
+        self.progress.lock().version = version_of(new.meta());
+        self.tell_update(old, new);
+    }
+
+    fn insert(&self, new: &Arc<K>) -> Option<Arc<K>> {
         let object: Object = new.clone();
-        let old = self.objects.write().insert(Key::of(&*new), &object).map(typed::<K>);
+        self.objects.write().insert(Key::of(&**new), &object).map(typed)
+    }
+
+    fn tell_update(&self, old: Option<Arc<K>>, new: Arc<K>) {
         match old {
             Some(old) if old.meta().resource_version == new.meta().resource_version => {}
             // The same name with another identity: the old object was deleted unseen.
@@ -208,19 +242,23 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
 
     /// Makes the cache hold exactly `objects`, as after a fresh list.
     pub fn replace(&self, objects: Vec<K>) {
-        self.replace_except(objects.into_iter().map(shared).collect(), Vec::new());
+        self.replace_except(objects.into_iter().map(shared).collect(), Vec::new(), clock::now());
     }
 
     /// The same, but what is cached under the keys `kept` stays.
-    fn replace_except(&self, objects: Vec<Arc<K>>, kept: Vec<Key>) {
+    fn replace_except(&self, objects: Vec<Arc<K>>, kept: Vec<Key>, requested: Instant) {
         let listed = objects.iter().map(|object| Key::of(&**object)).collect();
         let gone = self.objects.read().keys_except(listed, kept);
         for key in &gone {
             self.remove(key);
         }
+        let mut version = 0;
         for object in objects {
-            self.put(object);
+            version = version.max(version_of(object.meta()));
+            self.tell_update(self.insert(&object), object);
         }
+        // Only now: a list is not in the order of versions.
+        *self.progress.lock() = Progress { version, listed: Some(requested) };
         self.synced.send_replace(true);
     }
 
@@ -301,13 +339,17 @@ async fn fill<K: Resource + Send + Sync + 'static>(
     let key = |meta: Box<ObjectMeta>| {
         Key::new(meta.namespace.unwrap_or_default(), meta.name.unwrap_or_default())
     };
-    let held = Held::by(name);
+    let (held, mut requested) = (Held::by(name), clock::now());
     while let Some(event) = events.next().await {
         match event {
-            Event::Init => (listed, undecodable) = Default::default(),
+            Event::Init => {
+                (listed, undecodable, requested) = (Vec::new(), Vec::new(), clock::now());
+            }
             Event::InitApply(Ok(object)) => listed.push(object),
             Event::InitApply(Err(meta)) => undecodable.push(key(meta)),
-            Event::InitDone => cache.replace_except(take(&mut listed), take(&mut undecodable)),
+            Event::InitDone => {
+                cache.replace_except(take(&mut listed), take(&mut undecodable), requested);
+            }
             Event::Apply(Ok(object)) => cache.put(object),
             Event::Apply(Err(_)) => {}
             Event::Delete(Ok(object)) => cache.remove(&Key::of(&*object)),
@@ -330,7 +372,6 @@ pub fn compact<K: Resource + Clone>(mut object: K) -> K {
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::Pod;
-    use parking_lot::Mutex;
 
     fn pod(name: &str, uid: &str, version: u32, node: &str) -> Pod {
         serde_json::from_value(serde_json::json!({

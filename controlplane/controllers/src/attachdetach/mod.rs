@@ -4,7 +4,7 @@
 
 mod plan;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +15,13 @@ use kijabi_client::pod_view::PodView;
 use kijabi_client::volumes::volume_of;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::clock::{self, Instant};
-use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Client, ResourceExt as _};
 use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Use;
+use crate::frame::{OwnWrites, Visibility};
 use crate::pods::{claims_of, is_over, node_of};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, worker};
@@ -37,8 +38,10 @@ struct AttachDetach {
     drivers: Arc<Cache<CSIDriver>>,
     attachments: Arc<Cache<VolumeAttachment>>,
     events: Recorder,
-    /// Where volumes were attached a moment ago: the cache may not know it yet.
-    recent: Mutex<BTreeMap<String, (String, Instant)>>,
+    /// By the name of the volume.
+    writes: OwnWrites<VolumeAttachment>,
+    /// Deleted Nodes that still have attachments.
+    deleted: Arc<Mutex<BTreeMap<Key, Arc<Node>>>>,
     /// Since when no pod has needed an attachment, by node and attachment name.
     unused: Mutex<BTreeMap<String, BTreeMap<String, Instant>>>,
 }
@@ -57,14 +60,23 @@ pub(crate) fn start(context: &Context) {
     });
     let to = queue.clone();
     attachments.subscribe(move |change| to.add(Key::new("", &*change.latest().spec.node_name)));
-    let to = queue.clone();
+    caches.resync::<Node>(&queue);
+    let deleted = Arc::new(Mutex::new(BTreeMap::new()));
+    let (to, last_seen) = (queue.clone(), deleted.clone());
     caches.of::<Node>().subscribe(move |change| {
+        let key = Key::of(&**change.latest());
+        match change.new {
+            Some(_) => last_seen.lock().remove(&key),
+            None => {
+                last_seen.lock().insert(key.clone(), Arc::new(plan::as_deleted(change.latest())))
+            }
+        };
         let volumes = |node: Option<&Node>| {
-            let status = node?.status.as_ref()?;
-            Some((status.volumes_in_use.clone(), status.volumes_attached.clone()))
+            let status = node?.status.as_ref();
+            Some(status.map(|it| (it.volumes_in_use.clone(), it.volumes_attached.clone())))
         };
         if volumes(change.old.as_deref()) != volumes(change.new.as_deref()) {
-            to.add(Key::of(&**change.latest()));
+            to.add(key);
         }
     });
     let controller = AttachDetach {
@@ -76,7 +88,8 @@ pub(crate) fn start(context: &Context) {
         drivers: caches.of::<CSIDriver>(),
         attachments,
         events: context.recorder("attachdetach-controller"),
-        recent: Mutex::default(),
+        writes: context.own_writes(),
+        deleted,
         unused: Mutex::default(),
     };
     // One: whether a volume is free elsewhere must not change between the look and the write.
@@ -88,39 +101,44 @@ impl Reconcile for AttachDetach {
     const NAME: &'static str = "attachdetach";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        let attached = self.attachments.indexed("node", &key.name);
         let uses = self.uses(&key.name);
-        let node = self.nodes.get(key);
-        let is_gone = node.is_none();
-        let node = node.unwrap_or_else(|| {
-            let name = Some(key.name.clone());
-            let metadata = ObjectMeta { name, ..ObjectMeta::default() };
-            Arc::new(Node { metadata, ..Node::default() })
-        });
+        // The exclusive volumes that may have an attachment which the cache lacks.
+        let mut unsettled = BTreeSet::new();
+        for Use { volume, .. } in uses.iter().filter(|it| plan::is_exclusive(&it.volume)) {
+            if self.writes.check(&Key::of(&**volume)).await? != Visibility::Current {
+                unsettled.insert(Key::of(&**volume));
+            }
+        }
+        let attached = self.attachments.indexed("node", &key.name);
+        if attached.is_empty() {
+            self.deleted.lock().remove(key);
+        }
         let elsewhere = |volume: &str| {
             let all = self.attachments.indexed("volume", volume);
             all.iter().any(|one| one.spec.node_name != key.name)
-                || self.recent.lock().get(volume).is_some_and(|(node, _)| *node != key.name)
         };
-        self.recent.lock().retain(|_, (_, at)| at.elapsed() < LOOK_AGAIN);
-        let steps = plan::plan(&node, if is_gone { &[] } else { &uses[..] }, &attached, elsewhere);
-        let api: Api<VolumeAttachment> = Api::all(self.client.clone());
+        let steps = plan::plan(&key.name, &uses, &attached, elsewhere);
+        let node = self.nodes.get(key);
+        // One volume that is refused does not hold up the others.
+        let mut outcome = Ok(());
         for attachment in &steps.attach {
-            if let Some(volume) = &attachment.spec.source.persistent_volume_name {
-                let at = (key.name.clone(), clock::now());
-                self.recent.lock().insert(volume.clone(), at);
-            }
-            match api.create(&PostParams::default(), attachment).await {
-                Err(error) if code_of(&error) == 409 => {}
-                made => drop(made?),
+            let volume = attachment.spec.source.persistent_volume_name.clone();
+            let volume = Key::new("", volume.unwrap_or_default());
+            if node.is_some() && !unsettled.contains(&volume) {
+                outcome = outcome.and(self.attach(&volume, attachment).await);
             }
         }
-        let detach = self.detachable(&node, &steps.detach);
-        if !is_gone {
-            self.update_status(&node, &uses, &attached, &detach).await?;
+        let known = node.clone().or_else(|| self.deleted.lock().get(key).cloned());
+        let detach = self.detachable(&key.name, known.as_deref(), &steps.detach);
+        if let Some(node) = &node {
+            self.update_status(node, &uses, &attached, &detach).await?;
+        } else if !detach.is_empty()
+            && Api::<Node>::all(self.client.clone()).get_opt(&key.name).await?.is_some()
+        {
+            return Err(Error::NotYet("the node is not in the cache yet".to_owned()));
         }
-        for name in &detach {
-            ignore_not_found(api.delete(name, &DeleteParams::default()).await)?;
+        for attachment in steps.detach.iter().filter(|it| detach.contains(&it.name_any())) {
+            outcome = outcome.and(self.detach(attachment).await);
         }
         for (pod, volume) in &steps.blocked {
             let message = format!(
@@ -130,6 +148,10 @@ impl Reconcile for AttachDetach {
             let kind = EventType::Warning;
             self.events.note(&**pod, kind, "FailedAttachVolume", "", message);
         }
+        outcome?;
+        if !unsettled.is_empty() {
+            return Err(Error::CacheBehind);
+        }
         let is_open = detach.len() < steps.detach.len()
             || !steps.blocked.is_empty()
             || self.has_open_claims(&key.name);
@@ -138,14 +160,35 @@ impl Reconcile for AttachDetach {
 }
 
 impl AttachDetach {
+    async fn attach(&self, volume: &Key, attachment: &VolumeAttachment) -> kube::Result<()> {
+        let api: Api<VolumeAttachment> = Api::all(self.client.clone());
+        let answer = match api.create(&PostParams::default(), attachment).await {
+            Err(error) if code_of(&error) == 409 => api.get(&attachment.name_any()).await,
+            answer => answer,
+        };
+        self.writes.written(volume, answer).map(drop)
+    }
+
+    async fn detach(&self, attachment: &VolumeAttachment) -> kube::Result<()> {
+        let api: Api<VolumeAttachment> = Api::all(self.client.clone());
+        let same = Preconditions { uid: attachment.uid(), resource_version: None };
+        let params = DeleteParams::default().preconditions(same);
+        ignore_not_found(api.delete(&attachment.name_any(), &params).await)
+    }
+
     /// The names of those `unused` attachments that can be deleted safely now.
-    fn detachable(&self, node: &Node, unused: &[Arc<VolumeAttachment>]) -> Vec<String> {
+    fn detachable(
+        &self,
+        node_name: &str,
+        node: Option<&Node>,
+        unused: &[Arc<VolumeAttachment>],
+    ) -> Vec<String> {
         let mut all = self.unused.lock();
-        let before = all.remove(&node.name_any()).unwrap_or_default();
+        let before = all.remove(node_name).unwrap_or_default();
         let mut names = Vec::new();
         for name in unused.iter().map(|attachment| attachment.name_any()) {
             let since = before.get(&name).copied().unwrap_or_else(clock::now);
-            all.entry(node.name_any()).or_default().insert(name.clone(), since);
+            all.entry(node_name.to_owned()).or_default().insert(name.clone(), since);
             names.extend(plan::may_detach(node, &name, since.elapsed()).then_some(name));
         }
         names

@@ -50,20 +50,19 @@ pub(super) fn name_of(handle: &str, driver: &str, node: &str) -> String {
 }
 
 /// Whether a volume may be attached to one node only.
-fn is_exclusive(volume: &PersistentVolume) -> bool {
+pub(super) fn is_exclusive(volume: &PersistentVolume) -> bool {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_ref());
     modes.is_some_and(|modes| modes.iter().all(|mode| mode.starts_with("ReadWriteOnce")))
 }
 
-/// The steps for `node`. `attached`: what is attached to it; `elsewhere`: whether a volume is attached to
+/// The steps for a node. `attached`: what is attached to it; `elsewhere`: whether a volume is attached to
 /// another node.
 pub(super) fn plan(
-    node: &Node,
+    node_name: &str,
     uses: &[Use],
     attached: &[Arc<VolumeAttachment>],
     elsewhere: impl Fn(&str) -> bool,
 ) -> Steps {
-    let node_name = node.metadata.name.as_deref().unwrap_or_default();
     let mut steps = Steps::default();
     let mut wanted = BTreeMap::new();
     for one in uses {
@@ -105,14 +104,23 @@ pub(super) fn plan(
 }
 
 /// Whether an attachment that no pod has needed for `unused_for` may be deleted. Detaching a mounted
-/// volume corrupts it, so the node must have unmounted it or be presumed dead.
-pub(super) fn may_detach(node: &Node, attachment: &str, unused_for: Duration) -> bool {
+/// volume corrupts it, so the node must have unmounted it or be presumed dead. A node of which
+/// nothing is known may have everything mounted.
+pub(super) fn may_detach(node: Option<&Node>, attachment: &str, unused_for: Duration) -> bool {
+    let Some(node) = node else { return unused_for >= UNMOUNT_WAIT_MAX };
     let node_name = node.metadata.name.as_deref().unwrap_or_default();
     let in_use = node.status.iter().flat_map(|status| status.volumes_in_use.iter().flatten());
     let mut in_use = in_use.filter_map(|name| name.strip_prefix(CSI_PREFIX)?.split_once('^'));
     !in_use.any(|(driver, handle)| name_of(handle, driver, node_name) == attachment)
         || nodes::is_out_of_service(node)
         || !nodes::is_ready(node) && unused_for >= UNMOUNT_WAIT_MAX
+}
+
+/// What a deleted Node counts as: not ready, with the mounts that it reported last.
+pub(super) fn as_deleted(node: &Node) -> Node {
+    let mut node = node.clone();
+    node.status.get_or_insert_default().conditions = None;
+    node
 }
 
 /// A volume's entry in a Node's `status.volumesAttached`.
@@ -153,23 +161,35 @@ mod tests {
                 "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
                 "status": {"volumesInUse": [format!("kubernetes.io/csi/d^{mounted}")],
                            "conditions": [{"type": "Ready", "status": ready}]}}));
-            let may = may_detach(&node, &name_of("v", "d", "a"), Duration::from_secs(seconds));
+            let may =
+                may_detach(Some(&node), &name_of("v", "d", "a"), Duration::from_secs(seconds));
             assert_eq!(may, expected, "{mounted} {ready} {taint} {seconds}");
         }
     }
 
     #[test]
     fn a_volume_is_attached_while_it_is_used_and_to_one_node_unless_it_may_be_more() {
-        let node: Node = from(json!({"metadata": {"name": "a"}}));
         let used = [use_of("v", "ReadWriteOnce"), use_of("w", "ReadWriteMany")];
-        let steps = plan(&node, &used, &[], |_| false);
+        let steps = plan("a", &used, &[], |_| false);
         assert_eq!((steps.attach.len(), steps.detach.len()), (2, 0));
         let attached: Vec<_> = steps.attach.into_iter().map(Arc::new).collect();
-        let steps = plan(&node, &used, &attached, |_| false);
+        let steps = plan("a", &used, &attached, |_| false);
         assert_eq!((steps.attach.len(), steps.detach.len()), (0, 0));
-        let steps = plan(&node, &used[..1], &attached, |_| false);
+        let steps = plan("a", &used[..1], &attached, |_| false);
         assert_eq!(steps.detach[0].spec.source.persistent_volume_name.as_deref(), Some("w"));
-        let steps = plan(&node, &used, &[], |_| true);
+        let steps = plan("a", &used, &[], |_| true);
         assert_eq!((steps.attach.len(), steps.blocked[0].1.as_str()), (1, "v"));
+    }
+
+    #[test]
+    fn a_deleted_or_unknown_node_keeps_its_volumes_as_long_as_a_lost_one() {
+        let deleted = as_deleted(&from(json!({"metadata": {"name": "a"},
+            "status": {"volumesInUse": ["kubernetes.io/csi/d^v"],
+                       "conditions": [{"type": "Ready", "status": "True"}]}})));
+        for node in [Some(&deleted), None] {
+            let may = |after| may_detach(node, &name_of("v", "d", "a"), Duration::from_secs(after));
+            assert_eq!((may(359), may(360)), (false, true));
+        }
+        assert!(may_detach(Some(&deleted), &name_of("unmounted", "d", "a"), Duration::ZERO));
     }
 }

@@ -49,6 +49,7 @@ pub(crate) fn start(context: &Context) {
         jobs: caches.of::<Job>(),
         events: context.recorder("cronjob-controller"),
     });
+    caches.resync::<CronJob>(&queue);
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 

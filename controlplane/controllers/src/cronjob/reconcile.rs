@@ -20,6 +20,7 @@ use crate::owner::{controller_of, reference_to};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
 
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+const CLEANUP_RETRY: Duration = Duration::from_secs(60);
 
 /// The CronJob controller.
 pub(crate) struct CronJobs {
@@ -45,11 +46,17 @@ impl Reconcile for CronJobs {
         for Told(kind, reason, message) in steps.told {
             self.events.note(&*cron, kind, reason, "", message);
         }
-        let running = steps.replace.iter().map(|one| (one.name.clone(), one.uid.clone()));
-        let old =
-            steps.drop.iter().map(|job| (job.metadata.name.clone(), job.metadata.uid.clone()));
-        for (name, uid) in running.chain(old) {
-            self.delete(&cron, &api, &name.unwrap_or_default(), uid).await?;
+        for running in &steps.replace {
+            let name = running.name.as_deref().unwrap_or_default();
+            self.delete(&cron, &api, name, running.uid.clone()).await?;
+        }
+        // An old Job that cannot be deleted neither stops nor delays the schedule.
+        let mut again = steps.look_again;
+        for old in &steps.drop {
+            let name = old.metadata.name.as_deref().unwrap_or_default();
+            if self.delete(&cron, &api, name, old.metadata.uid.clone()).await.is_err() {
+                again = again.into_iter().chain([CLEANUP_RETRY]).min();
+            }
         }
         let mut status = steps.status;
         if let Some(due) = steps.start
@@ -58,7 +65,7 @@ impl Reconcile for CronJobs {
             note_started(&mut status, &job, due);
         }
         self.write_status(&cron, status).await?;
-        Ok(steps.look_again)
+        Ok(again)
     }
 }
 

@@ -22,7 +22,6 @@ use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::DaemonSets;
 use self::retries::Retries;
-use crate::expectations::Expectations;
 use crate::history::{self, Remembered};
 use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
@@ -31,9 +30,8 @@ use crate::{Context, limits, worker};
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let expectations = Arc::new(Expectations::default());
     let caches = context.inputs();
-    pod_owner::subscribe::<DaemonSet>(&caches, &expectations, &queue);
+    pod_owner::subscribe::<DaemonSet>(&caches, &queue);
     let (to, sets) = (queue.clone(), caches.of::<DaemonSet>());
     caches.of::<ControllerRevision>().subscribe(move |change| {
         history::on_revision(change, &sets, &to);
@@ -55,7 +53,7 @@ pub(crate) fn start(context: &Context) {
         retries: Retries::default(),
         control: PodControl {
             client: context.client.clone(),
-            expectations,
+            writes: context.own_writes(),
             events: context.recorder("daemonset-controller"),
             owners: Default::default(),
             wording: Wording::Common,

@@ -61,7 +61,7 @@ impl Reconcile for DaemonSets {
         let hash = history::label(&history.newest, POD_LABEL);
         let replicas =
             set.status.as_ref().map_or(0, |status| status.desired_number_scheduled.max(0) as usize);
-        let pause = self.control.pause(&*set, replicas);
+        let pause = self.control.pause(&*set, replicas).await?;
         let is_caught_up = pause.is_none();
         let pods = claim_pods(client, &*set, &self.pods, |_| true).await?;
         let view = View::new(&set, hash, &self.nodes.all(), &pods, now());
@@ -83,7 +83,7 @@ impl Reconcile for DaemonSets {
             }
             outcome = self.carry_out(&set, hash, steps).await;
             if outcome.is_ok() {
-                self.drop_old(&set, &history, &pods).await?;
+                outcome = self.drop_old(&set, &history, &pods).await;
             }
         }
         self.write_status(&set, status(&view, is_caught_up)).await?;

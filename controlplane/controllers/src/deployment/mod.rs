@@ -45,7 +45,7 @@ fn set_name(deployment: &Deployment) -> String {
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
-    caches.of::<Deployment>().feed(&queue);
+    caches.feed::<Deployment>(&queue);
     let to = queue.clone();
     let deployments = caches.of::<Deployment>();
     caches.of::<ReplicaSet>().subscribe(move |change| {

@@ -23,7 +23,6 @@ use parking_lot::RwLock;
 
 use self::reconcile::Budgets;
 use self::scale::Scales;
-use crate::superseded::Superseded;
 use crate::{Context, limits, worker};
 
 /// Starts the controller.
@@ -36,7 +35,7 @@ pub(crate) fn start(context: &Context) {
         let key = Key::of(change.latest().as_ref());
         known.set(key, change.new.as_deref().and_then(selector_of));
     });
-    caches.of::<PodDisruptionBudget>().feed(&queue);
+    caches.feed::<PodDisruptionBudget>(&queue);
     let to = queue.clone();
     caches.of::<PodView>().subscribe(move |change| {
         for pod in [&change.old, &change.new].into_iter().flatten() {
@@ -44,7 +43,7 @@ pub(crate) fn start(context: &Context) {
         }
     });
     let controller = Arc::new(Budgets {
-        superseded: Superseded::default(),
+        writes: context.own_writes(),
         cache: caches.of::<PodDisruptionBudget>(),
         pods: caches.of::<PodView>(),
         scales: Scales {

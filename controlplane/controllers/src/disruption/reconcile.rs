@@ -15,8 +15,7 @@ use kube::api::{Api, PostParams};
 use super::plan::{failed, needs_scale, plan};
 use super::scale::Scales;
 use super::{selector_of, selects};
-use crate::limits::SUPERSEDED_MAX;
-use crate::superseded::Superseded;
+use crate::frame::OwnWrites;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
 /// The disruption controller.
@@ -25,7 +24,7 @@ pub(crate) struct Budgets {
     pub(crate) pods: Arc<Cache<PodView>>,
     pub(crate) scales: Scales,
     pub(crate) events: Recorder,
-    pub(crate) superseded: Superseded,
+    pub(crate) writes: OwnWrites<PodDisruptionBudget>,
 }
 
 impl Reconcile for Budgets {
@@ -33,11 +32,8 @@ impl Reconcile for Budgets {
     const NAME: &'static str = "disruption";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        let budget = self.cache.get(key);
-        if self.superseded.is_shown(key, budget.iter().map(|it| &it.metadata)) {
-            return Ok(Some(SUPERSEDED_MAX));
-        }
-        let Some(budget) = budget else { return Ok(None) };
+        self.writes.require(key).await?;
+        let Some(budget) = self.cache.get(key) else { return Ok(None) };
         let mut pods = self.pods.in_namespace(&key.namespace);
         let selector = selector_of(&budget);
         pods.retain(|pod| selector.as_ref().is_some_and(|selector| selects(selector, pod)));
@@ -92,10 +88,7 @@ impl Budgets {
         let api: Api<PodDisruptionBudget> = Api::namespaced(self.scales.client.clone(), &namespace);
         let changed = PodDisruptionBudget { status: Some(status), ..budget.clone() };
         let written = api.replace_status(&name, &PostParams::default(), &changed).await;
-        if let Ok(new) = &written {
-            self.superseded.note(&Key::of(budget), &budget.metadata, &new.metadata);
-        }
-        ignore_not_found(written)?;
+        ignore_not_found(self.writes.replaced(&Key::of(budget), written))?;
         Ok(())
     }
 }

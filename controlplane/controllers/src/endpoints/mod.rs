@@ -15,7 +15,7 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
 
 use self::plan::EndpointsWrite;
-use crate::superseded::Superseded;
+use crate::frame::OwnWrites;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, service, suspects, worker};
 
@@ -25,15 +25,15 @@ struct EndpointsController {
     pods: Arc<Cache<PodView>>,
     nodes: Arc<Cache<Node>>,
     endpoints: Arc<Cache<Endpoints>>,
-    superseded: Superseded,
+    writes: OwnWrites<Endpoints>,
 }
 
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
-    caches.of::<Service>().feed(&queue);
-    caches.of::<Endpoints>().feed(&queue);
+    caches.feed::<Service>(&queue);
+    caches.feed::<Endpoints>(&queue);
     service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
     suspects::wake(&caches.of(), caches.of(), caches.of(), queue.clone());
     let controller = Arc::new(EndpointsController {
@@ -42,7 +42,7 @@ pub(crate) fn start(context: &Context) {
         pods: caches.of::<PodView>(),
         nodes: caches.of::<Node>(),
         endpoints: caches.of::<Endpoints>(),
-        superseded: Superseded::default(),
+        writes: context.own_writes(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -52,11 +52,9 @@ impl Reconcile for EndpointsController {
     const NAME: &'static str = "endpoints";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
+        self.writes.require(key).await?;
         let service = self.services.get(key);
         let present = self.endpoints.get(key);
-        if self.superseded.is_shown(key, present.iter().map(|it| &it.metadata)) {
-            return Ok(Some(limits::SUPERSEDED_MAX));
-        }
         let mut pods = Vec::new();
         if let Some(service) = &service {
             pods = self.pods.in_namespace(&key.namespace);
@@ -67,11 +65,11 @@ impl Reconcile for EndpointsController {
         match plan::plan(service.as_deref(), &pods, present.as_deref()) {
             None => {}
             Some(EndpointsWrite::Create(endpoints)) => {
-                api.create(&PostParams::default(), &endpoints).await?;
+                self.writes.written(key, api.create(&PostParams::default(), &endpoints).await)?;
             }
             Some(EndpointsWrite::Replace(endpoints)) => {
-                let new = api.replace(&key.name, &PostParams::default(), &endpoints).await?;
-                self.superseded.note(key, &endpoints.metadata, &new.metadata);
+                let answer = api.replace(&key.name, &PostParams::default(), &endpoints).await;
+                self.writes.replaced(key, answer)?;
             }
             Some(EndpointsWrite::Delete) => {
                 ignore_not_found(api.delete(&key.name, &DeleteParams::default()).await)?;

@@ -1,7 +1,7 @@
 //! EndpointSlices: the addresses behind each Service, at most 100 to an object.
 //!
 //! Owns: keeping the slices right. Must not know: Endpoints. A newcomer's trap: slices have random
-//! names, so a slice just made and not yet in the cache would be made again; expectations prevent it.
+//! names, so a slice just made and not yet in the cache would be made again; `OwnWrites` prevents it.
 
 mod hints;
 mod plan;
@@ -18,8 +18,7 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
 use self::plan::SliceWrite;
-use crate::expectations::Expectations;
-use crate::superseded::Superseded;
+use crate::frame::OwnWrites;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, service, suspects, worker};
 
@@ -29,28 +28,18 @@ struct EndpointSlices {
     pods: Arc<Cache<PodView>>,
     nodes: Arc<Cache<Node>>,
     slices: Arc<Cache<EndpointSlice>>,
-    expectations: Arc<Expectations>,
-    superseded: Superseded,
+    writes: OwnWrites<EndpointSlice>,
 }
 
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let expectations = Arc::new(Expectations::default());
     let caches = context.inputs();
-    caches.of::<Service>().feed(&queue);
+    caches.feed::<Service>(&queue);
     let to = queue.clone();
-    let expected = expectations.clone();
     caches.of::<EndpointSlice>().subscribe(move |change| {
         let Some(service) = plan::owner_of(change.latest()) else { return };
         let key = Key::new(Key::of(change.latest().as_ref()).namespace, service);
-        if change.old.is_none() {
-            expected.created(&key);
-        }
-        if change.new.is_none() {
-            let uid = change.latest().metadata.uid.clone().unwrap_or_default();
-            expected.deleted(&key, &uid);
-        }
         to.add(key);
     });
     service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
@@ -62,8 +51,7 @@ pub(crate) fn start(context: &Context) {
         pods: caches.of::<PodView>(),
         nodes: caches.of::<Node>(),
         slices: caches.of::<EndpointSlice>(),
-        expectations,
-        superseded: Superseded::default(),
+        writes: context.own_writes(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -87,19 +75,13 @@ impl Reconcile for EndpointSlices {
     const NAME: &'static str = "endpointslice";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        let is_met = self.expectations.are_met(key);
-        let present = self.slices.indexed("service", &key.to_string());
-        if self.superseded.is_shown(key, present.iter().map(|it| &it.metadata)) {
-            return Ok(Some(limits::SUPERSEDED_MAX));
-        }
         // Slices of a Service that is gone are the garbage collector's.
         let Some(service) = self.services.get(key) else {
-            self.expectations.forget(key);
+            self.writes.forget(key);
             return Ok(None);
         };
-        if !is_met {
-            return Ok(None);
-        }
+        self.writes.require(key).await?;
+        let present = self.slices.indexed("service", &key.to_string());
         let mut pods = self.pods.in_namespace(&key.namespace);
         pods.retain(|pod| service::selects(&service, pod));
         suspects::discount(&service, &mut pods, &self.nodes);
@@ -120,21 +102,19 @@ impl EndpointSlices {
         let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &key.namespace);
         match step {
             SliceWrite::Create(slice) => {
-                self.expectations.expect_creations(key, 1);
-                if let Err(error) = api.create(&PostParams::default(), &slice).await {
-                    self.expectations.created(key);
-                    return Err(error.into());
-                }
+                self.writes.written(key, api.create(&PostParams::default(), &slice).await)?;
             }
             SliceWrite::Replace(slice) => {
                 let name = slice.metadata.name.as_deref().unwrap_or_default();
-                let new = api.replace(name, &PostParams::default(), &slice).await?;
-                self.superseded.note(key, &slice.metadata, &new.metadata);
+                self.writes
+                    .replaced(key, api.replace(name, &PostParams::default(), &slice).await)?;
             }
             SliceWrite::Delete { name, uid } => {
-                let same = Preconditions { uid: Some(uid), resource_version: None };
+                let same = Preconditions { uid: Some(uid.clone()), resource_version: None };
                 let params = DeleteParams::default().preconditions(same);
-                ignore_not_found(api.delete(&name, &params).await)?;
+                let answer = api.delete(&name, &params).await;
+                self.writes.deleted(key, &name, &uid, answer.as_ref().err());
+                ignore_not_found(answer)?;
             }
         }
         Ok(())

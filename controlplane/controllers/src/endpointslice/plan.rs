@@ -49,7 +49,7 @@ pub(crate) fn plan(
     zones: &ZoneCpu,
     zone_of: impl Fn(&str) -> Option<String>,
 ) -> Vec<SliceWrite> {
-    if service::selector_of(service).is_none() || service.metadata.deletion_timestamp.is_some() {
+    if service::selector_of(service).is_none() {
         return Vec::new();
     }
     let families = service::families_of(service);
@@ -62,6 +62,10 @@ pub(crate) fn plan(
         steps.extend(recycled(own, service, present));
     }
     steps.extend(present.iter().filter(is_unwanted).map(|slice| delete(slice)));
+    // A new slice would keep a foreground deletion from ending.
+    if service.metadata.deletion_timestamp.is_some() {
+        steps.retain(|step| !matches!(step, SliceWrite::Create(_)));
+    }
     steps
 }
 
@@ -417,5 +421,16 @@ mod tests {
             assert_eq!(told, expected, "{extra}");
             assert_eq!(endpoint.zone.as_deref(), Some("z"));
         }
+    }
+
+    #[test]
+    fn a_service_that_is_being_deleted_keeps_its_slices_current_and_gets_no_new_one() {
+        let (mut held, mut slices) = (service(), Vec::new());
+        held.metadata.deletion_timestamp = Some(kijabi_client::time::now_time());
+        settle(&[running(0, json!({}))], &mut slices);
+        let pods = [running(1, json!({}))];
+        let steps = plan(&held, &pods, &slices, &ZoneCpu::new(), |_| None);
+        assert!(matches!(steps[..], [SliceWrite::Replace(_)]));
+        assert!(plan(&held, &pods, &[], &ZoneCpu::new(), |_| None).is_empty());
     }
 }

@@ -15,7 +15,7 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
 use self::plan::MirrorWrite;
-use crate::expectations::Expectations;
+use crate::frame::OwnWrites;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
 
@@ -24,24 +24,20 @@ struct Mirror {
     services: Arc<Cache<Service>>,
     endpoints: Arc<Cache<Endpoints>>,
     slices: Arc<Cache<EndpointSlice>>,
-    expectations: Arc<Expectations>,
+    writes: OwnWrites<EndpointSlice>,
 }
 
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let expectations = Arc::new(Expectations::default());
     let caches = context.inputs();
-    caches.of::<Service>().feed(&queue);
-    caches.of::<Endpoints>().feed(&queue);
-    let (to, expected) = (queue.clone(), expectations.clone());
+    caches.feed::<Service>(&queue);
+    caches.feed::<Endpoints>(&queue);
+    let to = queue.clone();
     caches.of::<EndpointSlice>().subscribe(move |change| {
         let slice = change.latest();
         let Some(name) = plan::mirrored(slice) else { return };
         let key = Key::new(Key::of(&**slice).namespace, name);
-        if change.old.is_none() {
-            expected.created(&key);
-        }
         to.add(key);
     });
     let controller = Arc::new(Mirror {
@@ -49,7 +45,7 @@ pub(crate) fn start(context: &Context) {
         services: caches.of::<Service>(),
         endpoints: caches.of::<Endpoints>(),
         slices: caches.of::<EndpointSlice>(),
-        expectations,
+        writes: context.own_writes(),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -59,24 +55,19 @@ impl Reconcile for Mirror {
     const NAME: &'static str = "endpointslicemirroring";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        if !self.expectations.are_met(key) {
-            return Ok(None);
-        }
+        self.writes.require(key).await?;
         let (service, endpoints) = (self.services.get(key), self.endpoints.get(key));
         let present = self.slices.indexed("mirror", &key.to_string());
         let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &key.namespace);
         for step in plan::plan(service.as_deref(), endpoints.as_deref(), &present) {
             match step {
                 MirrorWrite::Create(slice) => {
-                    self.expectations.expect_creations(key, 1);
-                    if let Err(error) = api.create(&PostParams::default(), &slice).await {
-                        self.expectations.created(key);
-                        return Err(error.into());
-                    }
+                    self.writes.written(key, api.create(&PostParams::default(), &slice).await)?;
                 }
                 MirrorWrite::Replace(slice) => {
                     let name = slice.metadata.name.as_deref().unwrap_or_default();
-                    api.replace(name, &PostParams::default(), &slice).await?;
+                    let answer = api.replace(name, &PostParams::default(), &slice).await;
+                    self.writes.replaced(key, answer)?;
                 }
                 MirrorWrite::Delete(slice) => {
                     let uid = slice.metadata.uid.clone();

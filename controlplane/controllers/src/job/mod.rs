@@ -29,7 +29,6 @@ use serde_json::{Value, json};
 
 pub(crate) use self::condition::{COMPLETE, end_of};
 use self::reconcile::Jobs;
-use crate::expectations::Expectations;
 use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, owner, worker};
@@ -37,16 +36,15 @@ use crate::{Context, limits, owner, worker};
 /// Starts the controllers of Jobs.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let expectations = Arc::new(Expectations::default());
     let caches = context.inputs();
-    pod_owner::subscribe::<Job>(&caches, &expectations, &queue);
+    pod_owner::subscribe::<Job>(&caches, &queue);
     let controller = Arc::new(Jobs {
         cache: caches.of::<Job>(),
         pods: caches.of::<PodView>(),
         backoffs: Default::default(),
         control: PodControl {
             client: context.client.clone(),
-            expectations,
+            writes: context.own_writes(),
             events: context.recorder("job-controller"),
             owners: Default::default(),
             wording: Wording::Common,

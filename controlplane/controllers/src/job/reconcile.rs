@@ -49,7 +49,7 @@ impl Reconcile for Jobs {
             return Ok(None);
         }
         // A Job runs through many pods by design, and has a backoff of its own.
-        let pause = self.control.pause(&*job, usize::MAX);
+        let pause = self.control.pause(&*job, usize::MAX).await?;
         let client = &self.control.client;
         let pods = claim_pods(client, &*job, &self.pods, |_| true).await?;
         let known = self.backoffs.lock().remove(key).filter(|(uid, _)| *uid == job.metadata.uid);

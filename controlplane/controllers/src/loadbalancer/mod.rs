@@ -32,6 +32,7 @@ use serde_json::{Value, json};
 use self::on_nodes::{BEFORE_INGRESS, CONDITION, has_condition};
 use self::plan::{FROM_POOL, Share, View, annotation, plan, shown};
 use self::pool::{IpAddressPool, L2Advertisement};
+use crate::frame::OwnWrites;
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, worker};
 
@@ -62,6 +63,8 @@ struct LoadBalancers {
     classes: Arc<Cache<IngressClass>>,
     /// Followed once they are defined.
     pools: Mutex<Option<Pools>>,
+    /// All under one key.
+    writes: OwnWrites<Service>,
     events: Recorder,
 }
 
@@ -130,6 +133,7 @@ pub(crate) fn start(context: &Context) {
         ingresses,
         classes,
         pools: Mutex::default(),
+        writes: context.own_writes(),
         events: context.recorder("load-balancer"),
     });
     worker::spawn(context, caches, controller, queue, 1);
@@ -163,6 +167,7 @@ impl Reconcile for LoadBalancers {
         {
             return Ok(Some(LISTED_LOOK));
         }
+        self.writes.require(&Key::default()).await?;
         let services = self.services.all();
         let mut slices = BTreeMap::<Key, Vec<Arc<EndpointSlice>>>::new();
         if services.iter().any(|service| is_local(service)) {
@@ -302,7 +307,8 @@ impl LoadBalancers {
         let api: Api<Service> = Api::namespaced(self.client.clone(), &key.namespace);
         let annotations = json!({FROM_POOL: share.pool, ANNOUNCED_BY: share.node});
         let patch = json!({"metadata": {"uid": service.metadata.uid, "annotations": annotations}});
-        Ok(gone_is_fine(api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await)?)
+        let answer = api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await;
+        Ok(gone_is_fine(self.writes.written(&Key::default(), answer))?)
     }
 
     /// Writes the addresses into the status, together with those of [`CONDITIONS`] that hold.
@@ -333,7 +339,8 @@ impl LoadBalancers {
         let api: Api<Service> = Api::namespaced(self.client.clone(), &key.namespace);
         let patch =
             Patch::Merge(json!({"metadata": {"uid": service.metadata.uid}, "status": status}));
-        gone_is_fine(api.patch_status(&key.name, &PatchParams::default(), &patch).await)?;
+        let answer = api.patch_status(&key.name, &PatchParams::default(), &patch).await;
+        gone_is_fine(self.writes.written(&Key::default(), answer))?;
         if !addresses.is_empty() {
             let named: Vec<_> =
                 addresses.iter().take(EVENT_ADDRESSES_MAX).map(ToString::to_string).collect();

@@ -44,7 +44,7 @@ pub(crate) fn start(context: &Context, range: Range) {
             known.lock().occupy(&Key::of(node).name, cidr);
         }
     });
-    caches.of::<Node>().feed(&queue);
+    caches.feed::<Node>(&queue);
     let controller = Arc::new(NodeIpam {
         client: context.client.clone(),
         nodes: caches.of::<Node>(),
@@ -71,7 +71,11 @@ impl Reconcile for NodeIpam {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(node) = self.nodes.get(key) else {
-            self.allocator.lock().release(&key.name);
+            // Asked again under the lock: the node may just have come back with a range.
+            let mut allocator = self.allocator.lock();
+            if self.nodes.get(key).is_none() {
+                allocator.release(&key.name);
+            }
             return Ok(None);
         };
         if range_of(&node).is_some() {
@@ -84,8 +88,9 @@ impl Reconcile for NodeIpam {
             return Ok(Some(EXHAUSTED_RETRY));
         };
         let api: Api<Node> = Api::all(self.client.clone());
-        let patch =
-            Patch::Strategic(json!({"spec": {"podCIDR": range.first(), "podCIDRs": range}}));
+        // Without the uid a later Node of this name could get it, and this one's deletion would free it.
+        let patch = Patch::Strategic(json!({"metadata": {"uid": node.metadata.uid},
+            "spec": {"podCIDR": range.first(), "podCIDRs": range}}));
         ignore_not_found(api.patch(&key.name, &PatchParams::default(), &patch).await)?;
         Ok(None)
     }

@@ -31,6 +31,10 @@ struct Parts {
     range: IpNet,
     /// How many nodes overlap each node range in use, by its number.
     used: BTreeMap<u128, u32>,
+    /// The last holder of each range that was freed.
+    freed: BTreeMap<u128, String>,
+    /// Where the round-robin search begins.
+    next: u128,
 }
 
 impl Parts {
@@ -55,11 +59,21 @@ impl Parts {
         number(first)..self.count().min(number(last) + 1)
     }
 
-    fn lowest_free(&self) -> Option<String> {
-        let taken =
-            self.used.keys().zip(0..).take_while(|(used, at)| **used == *at).count() as u128;
-        let base =
-            ip::nth(self.range, taken << self.host_bits()).filter(|_| taken < self.count())?;
+    /// The range that `node` had before, which its pods may still use, or else the next free one.
+    /// Those of other deleted nodes come last, for the same reason.
+    fn choose(&mut self, node: &str) -> Option<String> {
+        let number = match self.freed.iter().find(|(_, holder)| *holder == node) {
+            Some((number, _)) => *number,
+            None => {
+                let all = (self.next..self.count()).chain(0..self.next);
+                let mut free = all.filter(|number| !self.used.contains_key(number));
+                let fresh = free.clone().find(|number| !self.freed.contains_key(number));
+                let number = fresh.or_else(|| free.next())?;
+                self.next = number + 1;
+                number
+            }
+        };
+        let base = ip::nth(self.range, number << self.host_bits())?;
         Some(format!("{base}/{}", node_prefix(self.range)))
     }
 }
@@ -72,7 +86,12 @@ pub(crate) struct Allocator {
 
 impl Allocator {
     pub(crate) fn new(ranges: Range) -> Self {
-        let families = ranges.0.iter().map(|range| Parts { range, used: BTreeMap::new() });
+        let families = ranges.0.iter().map(|range| Parts {
+            range,
+            used: BTreeMap::new(),
+            freed: BTreeMap::new(),
+            next: 0,
+        });
         Self { families: families.collect(), by_node: BTreeMap::new() }
     }
 
@@ -84,6 +103,7 @@ impl Allocator {
             for cidr in cidrs {
                 for number in parts.overlapped(cidr) {
                     *parts.used.entry(number).or_default() += 1;
+                    parts.freed.remove(&number);
                 }
             }
         }
@@ -96,21 +116,22 @@ impl Allocator {
                 for number in parts.overlapped(&cidr) {
                     if let Some(users @ 2..) = parts.used.remove(&number) {
                         parts.used.insert(number, users - 1);
+                    } else {
+                        parts.freed.insert(number, node.to_owned());
                     }
                 }
             }
         }
     }
 
-    /// The node's ranges. A family that it lacks gives its lowest free one: a Node that was deleted
-    /// and is back at once keeps what its pods use.
+    /// The node's ranges. It gets one of each family that it lacks.
     pub(crate) fn allocate(&mut self, node: &str) -> Option<Vec<String>> {
         let held = self.by_node.get(node);
-        let of = |parts: &Parts| {
+        let of = |parts: &mut Parts| {
             let own = held.into_iter().flatten().find(|it| !parts.overlapped(it).is_empty());
-            own.cloned().or_else(|| parts.lowest_free())
+            own.cloned().or_else(|| parts.choose(node))
         };
-        let cidrs = self.families.iter().map(of).collect::<Option<Vec<_>>>()?;
+        let cidrs = self.families.iter_mut().map(of).collect::<Option<Vec<_>>>()?;
         self.occupy(node, &cidrs);
         Some(cidrs)
     }
@@ -144,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_free_range_is_next() {
+    fn the_lowest_free_range_is_first() {
         let range = Range::parse("172.16.0.0/16").unwrap();
         for (taken, next) in [
             (&[][..], Some("172.16.0.0/24")),
@@ -185,6 +206,18 @@ mod tests {
     fn bad_cluster_ranges() {
         for text in ["", "172.16.0.0", "172.16.0.0/25", "172.16.0.0/40", "x/16", "fd00::/65"] {
             assert_eq!(Range::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_freed_range_goes_back_to_its_node_and_to_others_last() {
+        let mut allocator = Allocator::new(Range::parse("10.0.0.0/22").unwrap());
+        allocator.occupy("listed", &["10.0.0.0/24".to_owned()]);
+        allocator.release("listed");
+        for (node, number) in [("a", 1), ("b", 2), ("a", 1), ("c", 3), ("d", 0), ("e", 1), ("a", 2)]
+        {
+            assert_eq!(allocator.allocate(node).unwrap(), [format!("10.0.{number}.0/24")]);
+            allocator.release(node);
         }
     }
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use kijabi_client::events::{EventType, Note, Recorder, reference_to};
@@ -34,6 +35,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 
 struct NodeLifecycle {
     client: Client,
+    queue: Arc<WorkQueue<Key>>,
     nodes: Arc<Cache<Node>>,
     leases: Arc<Cache<Lease>>,
     pods: Arc<Cache<PodView>>,
@@ -57,6 +59,7 @@ pub(crate) fn start(context: &Context, grace: Duration) {
     });
     let controller = Arc::new(NodeLifecycle {
         client: context.client.clone(),
+        queue: queue.clone(),
         nodes: caches.of::<Node>(),
         leases: caches.of::<Lease>(),
         pods: caches.of::<PodView>(),
@@ -82,10 +85,17 @@ impl Reconcile for NodeLifecycle {
         let heard = self.listen(&node);
         let silence = clock::now() - heard;
         let evicts = plan::is_unhealthy(&node) && self.zones.lock().admit(&node, clock::now());
+        // Also after a failure, whose backoff grows longer than this.
+        self.queue.add_after(key.clone(), PERIOD);
+        let mut outcome = Ok(());
         for step in plan::plan(&node, silence, self.grace, !evicts, now()) {
-            self.carry_out(step, &node).await?;
+            match step {
+                // The taints do not depend on it.
+                NodeWrite::MarkPodsNotReady => outcome = self.carry_out(step, &node).await,
+                _ => self.carry_out(step, &node).await?,
+            }
         }
-        Ok(Some(PERIOD))
+        outcome.map(|()| None)
     }
 }
 
@@ -135,9 +145,11 @@ impl NodeLifecycle {
                 self.events.note(node, EventType::Normal, "NodeNotReady", "", message);
             }
             NodeWrite::MarkPodsNotReady => {
-                for pod in self.pods.indexed("node", name) {
-                    self.mark_not_ready(&pod).await?;
-                }
+                let pods = stream::iter(self.pods.indexed("node", name));
+                let requests = pods.map(|pod| async move { self.mark_not_ready(&pod).await });
+                let outcomes: Vec<_> =
+                    requests.buffer_unordered(limits::REQUESTS_IN_FLIGHT).collect().await;
+                return outcomes.into_iter().collect();
             }
             NodeWrite::WriteTaints(taints) => {
                 // The whole list, with the version it was read at: taints others set are not lost.
@@ -155,7 +167,8 @@ impl NodeLifecycle {
             return Ok(());
         }
         let key = Key::of(pod);
-        let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "False",
+        let patch = json!({"metadata": {"uid": pod.metadata.uid},
+            "status": {"conditions": [{"type": "Ready", "status": "False",
             "lastTransitionTime": kijabi_client::time::now_time()}]}});
         let api: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
         let params = PatchParams::default();

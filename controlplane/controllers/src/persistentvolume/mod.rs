@@ -28,12 +28,20 @@ pub(crate) fn start(context: &Context) {
     let (claims, volumes) = (caches.of::<PersistentVolumeClaim>(), caches.of::<PersistentVolume>());
     let classes = caches.of::<StorageClass>();
     // A claim has a namespace and a volume has none, so one queue holds both.
-    let to = queue.clone();
+    caches.resync::<PersistentVolumeClaim>(&queue);
+    caches.resync::<PersistentVolume>(&queue);
+    // Weak, because the volumes' subscriber holds the claims.
+    let (to, all) = (queue.clone(), Arc::downgrade(&volumes));
     claims.subscribe(move |change| {
         let claim = change.latest();
         to.add(Key::of(&**claim));
         if let Some(volume) = volume_of(claim) {
             to.add(Key::new("", volume));
+        }
+        // A volume names its claim before the claim names the volume.
+        let key = Key::of(&**claim).to_string();
+        for volume in all.upgrade().iter().flat_map(|all| all.indexed("claim", &key)) {
+            to.add(Key::of(&*volume));
         }
     });
     let (to, all) = (queue.clone(), claims.clone());

@@ -21,7 +21,10 @@ use kijabi_client::{Key, WorkQueue};
 use parking_lot::Mutex;
 
 use self::reconcile::Autoscalers;
-use crate::{Context, limits, worker};
+use crate::{Context, worker};
+
+/// A pass mostly waits for metrics. With few workers, one slow adapter would occupy them all.
+const WORKERS: usize = 64;
 
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
@@ -42,5 +45,5 @@ pub(crate) fn start(context: &Context) {
         events: context.recorder("horizontal-pod-autoscaler"),
         known: Mutex::default(),
     });
-    worker::spawn(context, caches, controller, queue, limits::WORKERS);
+    worker::spawn(context, caches, controller, queue, WORKERS);
 }

@@ -2,7 +2,7 @@
 //!
 //! Owns: the controllers' start, and what the two kinds have in common. Must not know: deployments, but
 //! that sets with a common owner are related. A newcomer's trap: pods are made under random names, so
-//! only the expectations keep a cache that is behind from making too many.
+//! only `OwnWrites` keeps a cache that is behind from making too many.
 
 mod plan;
 pub(crate) mod rank;
@@ -19,7 +19,6 @@ use kijabi_client::{Key, WorkQueue};
 use serde::Serialize;
 
 use self::reconcile::ReplicaSets;
-use crate::expectations::Expectations;
 use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, worker};
@@ -39,15 +38,14 @@ pub(crate) trait Replicated: PodOwner + Serialize {
 /// Starts the controller of a kind.
 pub(crate) fn start<O: Replicated>(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let expectations = Arc::new(Expectations::default());
     let caches = context.inputs();
-    pod_owner::subscribe::<O>(&caches, &expectations, &queue);
+    pod_owner::subscribe::<O>(&caches, &queue);
     let controller = Arc::new(ReplicaSets {
         cache: caches.of::<O>(),
         pods: caches.of::<PodView>(),
         control: PodControl {
             client: context.client.clone(),
-            expectations,
+            writes: context.own_writes(),
             events: context.recorder(O::NAMES.1),
             owners: Default::default(),
             wording: Wording::Common,

@@ -37,7 +37,7 @@ impl<O: Replicated> Reconcile for ReplicaSets<O> {
         };
         let set = &*owner.as_set();
         let replicas = plan::replicas_of(set).max(0) as usize;
-        let pause = self.control.pause(&*owner, replicas);
+        let pause = self.control.pause(&*owner, replicas).await?;
         let is_caught_up = pause.is_none();
         let owned = claim_pods(&self.control.client, &*owner, &self.pods, |_| true).await?;
         let mut failure = None;

@@ -28,7 +28,7 @@ struct ServiceAccounts {
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
-    caches.of::<Namespace>().feed(&queue);
+    caches.feed::<Namespace>(&queue);
     let to = queue.clone();
     caches.of::<ServiceAccount>().subscribe(move |change| {
         to.add(Key::new("", Key::of(change.latest().as_ref()).namespace));

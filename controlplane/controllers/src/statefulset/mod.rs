@@ -22,7 +22,6 @@ use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::StatefulSets;
 use self::storage::Storage;
-use crate::expectations::Expectations;
 use crate::history::{self, Remembered};
 use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
@@ -31,9 +30,8 @@ use crate::{Context, limits, worker};
 /// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
-    let expectations = Arc::new(Expectations::default());
     let caches = context.inputs();
-    pod_owner::subscribe::<StatefulSet>(&caches, &expectations, &queue);
+    pod_owner::subscribe::<StatefulSet>(&caches, &queue);
     let (to, sets) = (queue.clone(), caches.of::<StatefulSet>());
     caches.of::<ControllerRevision>().subscribe(move |change| {
         history::on_revision(change, &sets, &to);
@@ -57,7 +55,7 @@ pub(crate) fn start(context: &Context) {
         pods: caches.of::<PodView>(),
         control: PodControl {
             client: context.client.clone(),
-            expectations,
+            writes: context.own_writes(),
             events: events.clone(),
             owners: Default::default(),
             wording: Wording::OfStatefulSets,

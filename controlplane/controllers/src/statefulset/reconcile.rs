@@ -51,7 +51,7 @@ impl Reconcile for StatefulSets {
         };
         let replicas =
             set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1).max(0) as usize;
-        let pause = self.control.pause(&*set, replicas);
+        let pause = self.control.pause(&*set, replicas).await?;
         let is_caught_up = pause.is_none();
         let is_member = |pod: &PodView| ordinal_of(&set, pod).is_some();
         let pods = claim_pods(client, &*set, &self.pods, is_member).await?;
@@ -62,7 +62,7 @@ impl Reconcile for StatefulSets {
             let templates = (template_of(current)?, template_of(newest)?);
             outcome = self.carry_out(&view, templates, plan(&view)).await;
             if outcome.is_ok() {
-                self.drop_old(&set, &history, &pods).await?;
+                outcome = self.drop_old(&set, &history, &pods).await;
             }
         }
         self.write_status(&set, status(&view, is_caught_up)).await?;

@@ -1,0 +1,6 @@
+//! What keeps every controller right when watches are late and replies are lost.
+
+pub(crate) mod resync;
+mod writes;
+
+pub(crate) use self::writes::{OwnWrites, Visibility};

@@ -1,0 +1,286 @@
+//! Tells a pass whether a cache reflects the writes of earlier passes.
+//!
+//! A plan made without them would create the same pod, or hand out the same address, again. No record
+//! expires: it ends when the cache has reached the write's resource version, or by a live list.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kijabi_client::cache::version_of;
+use kijabi_client::limits::LIST_PAGE_OBJECTS;
+use kijabi_client::outcome::{self, READ_BACK_AFTER};
+use kijabi_client::{Cache, Key};
+use kijabi_common::clock::{self, Instant};
+use kube::api::{Api, ApiResource, DynamicObject, ListParams, ObjectMeta};
+use kube::{Client, Resource};
+use parking_lot::Mutex;
+
+use crate::worker::{Error, code_of};
+
+/// A confirmed write that the cache still lacks after this time is compared with a live list.
+const VERIFY_AFTER: Duration = Duration::from_secs(30);
+/// From this many records on, those of keys that never had another pass are dropped.
+const SWEEP_FROM: usize = 1024;
+
+/// One controller's writes to objects of one kind, by a key of its choice. The objects are in the key's
+/// namespace, if it has one.
+pub(crate) struct OwnWrites<K> {
+    client: Client,
+    cache: Arc<Cache<K>>,
+    pending: Mutex<BTreeMap<Key, Pending>>,
+}
+
+/// What the cache shows of a key's writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Visibility {
+    Current,
+    Behind,
+    /// A write may or may not have been stored.
+    Unknown,
+}
+
+struct Pending {
+    /// The version that the cache has to reach.
+    version: u64,
+    /// By uid, because the answer to a deletion need not have a version.
+    deleted: Vec<(Key, String)>,
+    is_unknown: bool,
+    /// When the last write or live list ended.
+    since: Instant,
+}
+
+/// The result of a live list.
+#[derive(Default)]
+struct Live {
+    newest: u64,
+    /// The uids of the objects that are not being deleted.
+    staying: BTreeSet<String>,
+}
+
+impl Pending {
+    fn is_due(&self, now: Instant) -> bool {
+        now >= self.since + if self.is_unknown { READ_BACK_AFTER } else { VERIFY_AFTER }
+    }
+
+    /// Whatever was written and still exists is no newer than the newest live object.
+    fn settle(&mut self, live: &Live) {
+        self.version = if self.is_unknown { live.newest } else { self.version.min(live.newest) };
+        self.deleted.retain(|(_, uid)| !live.staying.contains(uid));
+        (self.is_unknown, self.since) = (false, clock::now());
+    }
+}
+
+impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
+    /// `cache` holds all objects of the kind, and `client` may list them.
+    pub(crate) fn new(client: Client, cache: Arc<Cache<K>>) -> Self {
+        Self { client, cache, pending: Mutex::default() }
+    }
+
+    /// Records the answer to a create or an unconditional update, and passes it on.
+    pub(crate) fn written(&self, key: &Key, answer: kube::Result<K>) -> kube::Result<K> {
+        self.record(key, answer.as_ref().map(K::meta));
+        answer
+    }
+
+    /// The same for an update that names a resource version. That one is safe to repeat, so an unknown
+    /// outcome delays nothing.
+    pub(crate) fn replaced(&self, key: &Key, answer: kube::Result<K>) -> kube::Result<K> {
+        answer.inspect(|object| self.record(key, Ok(object.meta())))
+    }
+
+    /// Like [`Self::written`], where only the metadata was decoded.
+    pub(crate) fn record(&self, key: &Key, answer: Result<&ObjectMeta, &kube::Error>) {
+        match answer {
+            Ok(meta) => self.update(key, |it| it.version = it.version.max(version_of(meta))),
+            Err(error) if outcome::is_unknown(error) => self.update(key, |it| it.is_unknown = true),
+            Err(_) => {}
+        }
+    }
+
+    /// Records the deletion of the object with this name and uid, unless `error` is a refusal.
+    pub(crate) fn deleted(&self, key: &Key, name: &str, uid: &str, error: Option<&kube::Error>) {
+        let is_unknown = error.is_some_and(outcome::is_unknown);
+        if is_unknown || error.is_none_or(|error| code_of(error) == 404) {
+            self.update(key, |pending| {
+                pending.deleted.push((Key::new(&key.namespace, name), uid.to_owned()));
+                pending.is_unknown |= is_unknown;
+            });
+        }
+    }
+
+    /// Ends the pass unless the cache is current. Call this before reading the cache.
+    pub(crate) async fn require(&self, key: &Key) -> Result<(), Error> {
+        match self.check(key).await? {
+            Visibility::Current => Ok(()),
+            Visibility::Behind | Visibility::Unknown => Err(Error::CacheBehind),
+        }
+    }
+
+    /// For a pass that can do part of its work in any case. Call this before reading the cache.
+    pub(crate) async fn check(&self, key: &Key) -> kube::Result<Visibility> {
+        let (visibility, now) = (self.visibility(key), clock::now());
+        if !self.pending.lock().get(key).is_some_and(|pending| pending.is_due(now)) {
+            return Ok(visibility);
+        }
+        let resource = ApiResource::erase::<K>(&());
+        let live = Box::pin(list(self.client.clone(), &resource, &key.namespace)).await?;
+        // An outage leaves many keys in doubt, and one list serves all of a namespace.
+        for (other, pending) in &mut *self.pending.lock() {
+            if other.namespace == key.namespace && pending.is_due(now) {
+                pending.settle(&live);
+            }
+        }
+        Ok(self.visibility(key))
+    }
+
+    /// Forgets a key whose object is gone.
+    pub(crate) fn forget(&self, key: &Key) {
+        self.pending.lock().remove(key);
+    }
+
+    fn visibility(&self, key: &Key) -> Visibility {
+        let mut all = self.pending.lock();
+        let visibility = all.get_mut(key).map_or(Visibility::Current, |it| self.compare(it));
+        if visibility == Visibility::Current {
+            all.remove(key);
+        }
+        visibility
+    }
+
+    fn compare(&self, pending: &mut Pending) -> Visibility {
+        if pending.is_unknown {
+            return Visibility::Unknown;
+        }
+        pending.deleted.retain(|(key, uid)| {
+            self.cache.get(key).is_some_and(|cached| staying_uid(cached.meta()) == Some(uid))
+        });
+        if pending.deleted.is_empty() && self.cache.has_reached(pending.version, pending.since) {
+            Visibility::Current
+        } else {
+            Visibility::Behind
+        }
+    }
+
+    fn update(&self, key: &Key, change: impl FnOnce(&mut Pending)) {
+        let (mut all, since) = (self.pending.lock(), clock::now());
+        if all.len() >= SWEEP_FROM && all.len().is_power_of_two() {
+            all.retain(|_, pending| self.compare(pending) != Visibility::Current);
+        }
+        let empty = Pending { version: 0, deleted: Vec::new(), is_unknown: false, since };
+        let pending = all.entry(key.clone()).or_insert(empty);
+        pending.since = since;
+        change(pending);
+    }
+}
+
+fn staying_uid(meta: &ObjectMeta) -> Option<&String> {
+    meta.uid.as_ref().filter(|_| meta.deletion_timestamp.is_none())
+}
+
+async fn list(client: Client, resource: &ApiResource, namespace: &str) -> kube::Result<Live> {
+    let api: Api<DynamicObject> = match namespace {
+        "" => Api::all_with(client, resource),
+        namespace => Api::namespaced_with(client, namespace, resource),
+    };
+    let (mut live, mut params) = (Live::default(), ListParams::default().limit(LIST_PAGE_OBJECTS));
+    loop {
+        let page = api.list_metadata(&params).await?;
+        for object in &page.items {
+            live.newest = live.newest.max(version_of(&object.metadata));
+            live.staying.extend(staying_uid(&object.metadata).cloned());
+        }
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok(live);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::Visibility::{Behind, Current, Unknown};
+    use super::*;
+
+    fn object(name: &str, version: u64) -> ConfigMap {
+        let meta = json!({"name": name, "uid": name, "resourceVersion": version.to_string()});
+        serde_json::from_value(json!({"metadata": meta})).unwrap()
+    }
+
+    fn failure(code: u16) -> kube::Error {
+        kube::Error::Api(kube::core::Status::failure("", "").with_code(code).boxed())
+    }
+
+    /// The cache has `old`, and the API server has `live`.
+    fn writes(live: &[ConfigMap]) -> (OwnWrites<ConfigMap>, Key) {
+        let list = json!({"metadata": {}, "items": live}).to_string().into_bytes();
+        let server = tower::service_fn(move |_: http::Request<Body>| {
+            std::future::ready(http::Response::builder().body(Body::from(list.clone())))
+        });
+        let cache = Cache::new(&[]);
+        cache.replace(vec![object("old", 1)]);
+        (OwnWrites::new(Client::new(server, ""), cache), Key::default())
+    }
+
+    async fn after(wait: Duration, writes: &OwnWrites<ConfigMap>) -> Visibility {
+        tokio::time::advance(wait).await;
+        writes.check(&Key::default()).await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_is_awaited_however_late_the_watch_is() {
+        let (writes, key) = writes(&[object("new", 5), object("later", 9)]);
+        writes.written(&key, Ok(object("new", 5))).unwrap();
+        assert_eq!(after(VERIFY_AFTER * 100, &writes).await, Behind);
+        assert!(writes.require(&Key::new("", "other")).await.is_ok());
+        writes.cache.upsert(object("new", 5));
+        assert_eq!(after(Duration::ZERO, &writes).await, Current);
+        assert!(writes.pending.lock().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_that_has_left_no_trace_is_settled_by_either_list() {
+        let (writes, key) = writes(&[object("old", 1)]);
+        writes.written(&key, Ok(object("new", 5))).unwrap();
+        assert_eq!(after(READ_BACK_AFTER, &writes).await, Behind);
+        writes.cache.replace(vec![object("old", 1)]);
+        assert_eq!(after(Duration::ZERO, &writes).await, Current);
+        writes.written(&key, Ok(object("new", 7))).unwrap();
+        assert_eq!(after(READ_BACK_AFTER, &writes).await, Behind);
+        assert_eq!(after(VERIFY_AFTER, &writes).await, Current);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_create_is_awaited_only_if_it_was_stored() {
+        for (code, live, expected) in [
+            (403, object("old", 1), [Current, Current]),
+            (504, object("old", 1), [Unknown, Current]),
+            (504, object("new", 5), [Unknown, Behind]),
+        ] {
+            let (writes, key) = writes(&[live]);
+            writes.record(&key, Err(&failure(code)));
+            let first = after(Duration::ZERO, &writes).await;
+            assert_eq!([first, after(READ_BACK_AFTER, &writes).await], expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deletion_is_awaited_only_if_it_happened() {
+        for (code, live, expected) in [
+            (None, None, Behind),
+            (Some(504), None, Behind),
+            (Some(504), Some(object("old", 1)), Current),
+            (Some(403), Some(object("old", 1)), Current),
+        ] {
+            let (writes, key) = writes(live.as_slice());
+            writes.deleted(&key, "old", "old", code.map(failure).as_ref());
+            assert_eq!(after(READ_BACK_AFTER, &writes).await, expected, "{code:?}");
+            writes.cache.remove(&Key::new("", "old"));
+            assert_eq!(after(Duration::ZERO, &writes).await, Current);
+        }
+    }
+}
