@@ -100,6 +100,11 @@ fn from_program(from: &mut dyn Read, to: &mut dyn Write) -> anyhow::Result<Progr
     Ok(Program { digest, architecture })
 }
 
+/// The SHA-256 of a whole file, in hexadecimal.
+pub(crate) fn digest(path: &Path) -> std::io::Result<String> {
+    Ok(copy(&mut File::open(path)?, &mut std::io::sink())?.0)
+}
+
 /// Returns the SHA-256 and the length of what was copied.
 pub(crate) fn copy(from: &mut dyn Read, to: &mut dyn Write) -> std::io::Result<(String, u64)> {
     let (mut hash, mut buffer, mut length) =

@@ -42,6 +42,11 @@ impl Installation {
         self.staging.join("kijabi.deb")
     }
 
+    /// Exists if the staged program came without a digest, and so has not been run.
+    pub(super) fn unverified(&self) -> PathBuf {
+        self.staging.join("unverified")
+    }
+
     /// Whether this process is a staged program.
     pub(super) fn is_on_trial(&self) -> bool {
         self.program.parent().and_then(Path::file_name) == self.staging.file_name()

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 /// On the node's server. GET tells the [`State`], PUT stages a file and tells its [`Versions`], POST
 /// takes a [`Switch`], and DELETE discards what is staged.
 pub(crate) const PATH: &str = "/kijabi/program";
+/// The header of a PUT with the file's SHA-256, in hexadecimal.
+pub(crate) const DIGEST_HEADER: &str = "kijabi-sha256";
 /// Held while a file is staged or tried.
 const LOCK: &str = "upgrade.lock";
 /// Why the last trial has failed.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::FutureExt as _;
-use http::{Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kijabi_agent::server::AdminHandler;
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::file::{self, Program};
 use super::install::{DPKG, Installation};
-use super::{FAILURE, LOCK, PATH, State, Switch, Versions, guard};
+use super::{DIGEST_HEADER, FAILURE, LOCK, PATH, State, Switch, Versions, guard};
 use crate::machine::lock;
 use crate::machine::settings::Settings;
 
@@ -72,7 +72,10 @@ impl Receiver {
         ensure!(!has_opted_out, "machine.yaml says no-remote-upgrade");
         let held = held?;
         match head.method {
-            Method::PUT => return Ok(serde_json::to_string(&stage(&place, body).await?)?),
+            Method::PUT => {
+                let digest = head.headers.get(DIGEST_HEADER).cloned();
+                return Ok(serde_json::to_string(&stage(&place, body, digest).await?)?);
+            }
             Method::DELETE => place.discard()?,
             Method::POST => {
                 let mut text = Vec::new();
@@ -80,6 +83,13 @@ impl Receiver {
                 let order: Switch = serde_json::from_slice(&text)?;
                 let staged = examine(place.staged()).await.context("nothing is staged")?;
                 ensure!(staged.digest == order.digest, "another program is staged");
+                if place.unverified().exists() {
+                    ensure!(
+                        versions_of(&place.staged()).await?.kubernetes
+                            == Versions::own().kubernetes,
+                        "a change of Kubernetes' version needs the `kijabi upgrade` of a newer release"
+                    );
+                }
                 let _ = std::fs::remove_file(self.data.join(FAILURE));
                 guard::start(&self.data, held, order.timeout).await?;
                 tracing::info!(sha256 = order.digest, "restarting with a new program");
@@ -129,7 +139,13 @@ async fn receive(
 }
 
 /// Unpacks a file beside the installed program. It stays only if it runs here and is not older.
-async fn stage(place: &Installation, body: Incoming) -> anyhow::Result<Versions> {
+///
+/// Nothing is run before its digest is checked. An older command tells that only in its [`Switch`].
+async fn stage(
+    place: &Installation,
+    body: Incoming,
+    digest: Option<HeaderValue>,
+) -> anyhow::Result<Versions> {
     let staged = async {
         place.discard()?;
         let made = tokio::fs::DirBuilder::new().mode(0o755).create(&place.staging).await;
@@ -137,13 +153,24 @@ async fn stage(place: &Installation, body: Incoming) -> anyhow::Result<Versions>
         let (upload, at) = (place.staging.join("upload"), place.clone());
         let mut to = tokio::fs::File::create(&upload).await?;
         receive(body, file::BYTES_MAX as usize, &mut to).await.context("cannot save the file")?;
-        tasks::blocking(move || unpack(&at, &upload)).await??;
-        versions_of(&place.staged()).await
+        let has_digest = digest.is_some();
+        tasks::blocking(move || unpack(&at, &upload, digest)).await??;
+        if has_digest {
+            return versions_of(&place.staged()).await;
+        }
+        File::create(place.unverified())?;
+        Ok(Versions { kijabi: "(not checked before its turn)".to_owned(), ..Versions::own() })
     };
     staged.await.inspect_err(|_| drop(place.discard()))
 }
 
-fn unpack(place: &Installation, upload: &Path) -> anyhow::Result<()> {
+fn unpack(place: &Installation, upload: &Path, digest: Option<HeaderValue>) -> anyhow::Result<()> {
+    if let Some(digest) = digest {
+        ensure!(
+            digest == file::digest(upload)?,
+            "the file has changed since its SHA-256 was taken"
+        );
+    }
     let mut program = File::create(place.staged())?;
     file::unpack(upload, &mut program)?;
     program.set_permissions(std::fs::metadata("/proc/self/exe")?.permissions())?;

@@ -104,7 +104,7 @@ async fn carry_out(
     let is_upgraded = |node: &Node| steps.iter().any(|it| std::ptr::eq(it.node, node));
     for Step { node, remote, release } in steps {
         let refused = |why: String| anyhow!("{}: {why}; nothing was changed", remote.name);
-        let staged = remote.call(Method::PUT, tokio::fs::read(&release.path).await?).await;
+        let staged = remote.stage(tokio::fs::read(&release.path).await?, &release.digest).await;
         let new: Versions = staged.map_err(|error| refused(format!("{error:#}")))?;
         for other in nodes {
             let fits = plan::check_skew(node, &new.kubernetes, other, is_upgraded(other));

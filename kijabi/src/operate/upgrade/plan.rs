@@ -1,6 +1,5 @@
 //! Which machine gets which file, and in which order.
 
-use std::fs::File;
 use std::io::{ErrorKind, sink};
 use std::path::{Path, PathBuf};
 
@@ -18,17 +17,19 @@ use crate::program::install::DPKG;
 /// A file that is whole.
 pub(super) struct Release {
     pub(super) path: PathBuf,
+    /// The SHA-256 of the whole file.
+    pub(super) digest: String,
     pub(super) program: Program,
 }
 
 impl Release {
     pub(super) fn verify(path: &Path) -> anyhow::Result<Self> {
         let program = file::unpack(path, &mut sink())?;
+        let digest = file::digest(path)?;
         let checked = match std::fs::read_to_string(path.with_file_name("SHA256SUMS")) {
             Err(error) if error.kind() == ErrorKind::NotFound => "there is no SHA256SUMS beside it",
             sums => {
                 let sums = sums.context("cannot read SHA256SUMS")?;
-                let (digest, _) = file::copy(&mut File::open(path)?, &mut sink())?;
                 ensure!(
                     sums.split_whitespace().any(|it| it == digest),
                     "it does not match SHA256SUMS"
@@ -41,7 +42,7 @@ impl Release {
             path.display(),
             program.architecture
         ));
-        Ok(Self { path: path.to_owned(), program })
+        Ok(Self { path: path.to_owned(), digest, program })
     }
 }
 

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::machine::{api, layout};
 use crate::process::component;
-use crate::program::{PATH, State};
+use crate::program::{DIGEST_HEADER, PATH, State, Versions};
 
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 const UPLOAD_MAX: Duration = Duration::from_secs(1_800);
@@ -37,14 +37,26 @@ impl Remote {
         self.call(Method::GET, Vec::new()).await
     }
 
+    pub(super) async fn stage(&self, file: Vec<u8>, digest: &str) -> anyhow::Result<Versions> {
+        let request = http::Request::put(PATH).header(DIGEST_HEADER, digest);
+        self.send(request.body(file.into())?, UPLOAD_MAX).await
+    }
+
     /// The error is a `kube::Error` if no answer has arrived.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
         body: Vec<u8>,
     ) -> anyhow::Result<T> {
-        let patience = if method == Method::PUT { UPLOAD_MAX } else { ANSWER_MAX };
         let request = http::Request::builder().method(method).uri(PATH).body(body.into())?;
+        self.send(request, ANSWER_MAX).await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        request: http::Request<kube::client::Body>,
+        patience: Duration,
+    ) -> anyhow::Result<T> {
         let answer = async {
             let (head, body) =
                 crate::machine::api::plain_client(&self.config)?.send(request).await?.into_parts();
