@@ -291,7 +291,8 @@ impl Backend {
             .map_err(StartError::AdmissionPlugin)?
             .with_families(own.all().families());
         let issuers = config.issuers();
-        let issuer = Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys);
+        let issuer =
+            Issuer::new(&issuers.names[0], &pki.advertised_url(), &keys).with_ca(pki.ca_pem());
         let tokens = Tokens::new(keys, issuers, objects.clone());
         let tokens = tokens.taking_bootstrap_tokens(config.bootstrap_token_auth);
         let tokens = Arc::new(tokens.extending_expiration(config.extend_token_expiration));

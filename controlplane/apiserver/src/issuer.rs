@@ -12,12 +12,15 @@ use crate::exchange::{self, Response};
 
 const CONFIGURATION: &str = "/.well-known/openid-configuration";
 const KEYS: &str = "/openid/v1/jwks";
+/// The cluster's CAs as this server's files have them. Unlike a ConfigMap, no request changes them.
+pub(crate) const CA_PATH: &str = "/kijabi/ca.crt";
 
 /// The documents.
 #[derive(Clone, Debug)]
 pub struct Issuer {
     configuration: Value,
     keys: Value,
+    ca_pem: Option<String>,
 }
 
 impl Issuer {
@@ -30,7 +33,12 @@ impl Issuer {
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": keys.algorithms(),
         });
-        Self { configuration, keys: json!({"keys": keys.jwks()}) }
+        Self { configuration, keys: json!({"keys": keys.jwks()}), ca_pem: None }
+    }
+
+    /// The same with the document at [`CA_PATH`].
+    pub(crate) fn with_ca(self, ca_pem: &str) -> Self {
+        Self { ca_pem: Some(ca_pem.to_owned()), ..self }
     }
 
     /// The answer at `path`, if it is one of these.
@@ -42,6 +50,7 @@ impl Issuer {
                 "application/jwk-set+json",
                 self.keys.to_string(),
             ),
+            CA_PATH => return Some(exchange::text(StatusCode::OK, self.ca_pem.clone()?)),
             _ => return None,
         };
         let hour = HeaderValue::from_static("public, max-age=3600");

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use anyhow::Context as _;
 use base64::Engine as _;
@@ -18,6 +19,7 @@ use ring::digest;
 use serde_json::Value;
 
 use crate::machine::settings::Cluster;
+use crate::machine::{api, layout, pem};
 
 pub(crate) const CA_MAP: &str = "kijabi-ca";
 pub(crate) const CA_KEY: &str = "ca.crt";
@@ -52,6 +54,22 @@ pub(crate) async fn update_ca(client: &Client, ca_pem: &str) -> anyhow::Result<(
         Some(text.replace(Some(found).filter(|found| !found.is_empty())?, &wanted))
     };
     edit(client, ("kube-public", "cluster-info", "kubeconfig"), change).await
+}
+
+/// A problem if the workers are told of a CA that this control plane machine does not have.
+pub(crate) async fn unknown_ca(data: &Path) -> anyhow::Result<Option<String>> {
+    let maps: Api<ConfigMap> = Api::namespaced(api::client(data).await?, "kube-system");
+    let told = maps.get_opt(CA_MAP).await?.and_then(|map| map.data?.remove(CA_KEY));
+    let Some(told) = told else { return Ok(None) };
+    let own = std::fs::read_to_string(data.join(layout::PKI_FOLDER).join(CA_KEY))?;
+    let own = pem::certificates(&own)?;
+    let is_known = pem::certificates(&told).is_ok_and(|all| all.iter().all(|it| own.contains(it)));
+    Ok((!is_known).then(|| {
+        format!(
+            "the ConfigMap kube-system/{CA_MAP} has a CA that pki/ca.crt lacks: see who wrote it with \
+             `kijabi history -n kube-system configmap/{CA_MAP}`; a restart of kijabi here corrects it"
+        )
+    }))
 }
 
 /// Replaces an API server's former addresses by its new one.

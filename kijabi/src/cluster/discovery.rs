@@ -16,6 +16,7 @@ use kube::config::{AuthInfo, Kubeconfig};
 use kube::{Api, Client};
 use ring::digest;
 
+use super::bootstrap_token;
 use crate::machine::api::api_client;
 use crate::machine::pem;
 
@@ -55,7 +56,29 @@ pub(crate) async fn discover(
     maps.get("cluster-info")
         .await
         .with_context(|| format!("{server} is not a server of the cluster it describes"))?;
-    Ok(ca_pem)
+    if pem::certificates(&ca_pem)?.len() == 1 {
+        return Ok(ca_pem);
+    }
+    // The hash covers only the first CA, and the token signs whatever is written into cluster-info.
+    Ok(servers_ca(&bootstrap_client(server, &ca_pem, token)?).await?.unwrap_or(ca_pem))
+}
+
+pub(crate) fn bootstrap_client(
+    server: &str,
+    ca_pem: &str,
+    token: &BootstrapToken,
+) -> anyhow::Result<Client> {
+    let auth = AuthInfo { token: Some(bootstrap_token::text(token).into()), ..AuthInfo::default() };
+    api_client(server, Some(ca_pem), auth)
+}
+
+/// The CAs in the API server's own files; `None` if it is too old to tell. One that can tell answers
+/// every authenticated user.
+pub(crate) async fn servers_ca(client: &Client) -> anyhow::Result<Option<String>> {
+    match client.request_text(http::Request::get("/kijabi/ca.crt").body(Vec::new())?).await {
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
+        answer => answer.map(Some).context("cannot ask the API server for its CAs"),
+    }
 }
 
 /// An error unless `server` has a certificate that leads to one of these CAs.

@@ -25,7 +25,7 @@ use crate::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
 use crate::cluster::{discovery, key_sync, rotation as record};
 use crate::machine::identity::{NodeIdentity, REFUSED};
 use crate::machine::settings::Settings;
-use crate::machine::{api, encryption, layout};
+use crate::machine::{api, encryption, layout, pem};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(15) };
 
@@ -162,6 +162,9 @@ async fn take_turn(
 
 /// Takes the cluster's bundle and certificates of its first CA. The roles run with `ca_pem`, and
 /// reach the API at `server`.
+///
+/// Many add-ons may write the ConfigMap, so it only says when to change. The bundle comes from an API
+/// server that is verified by `ca_pem`, after a rotation through its cross certificate.
 pub(super) async fn on_worker(
     files: &NodeIdentity,
     settings: &Settings,
@@ -173,13 +176,19 @@ pub(super) async fn on_worker(
         let Some(wanted) = map.and_then(|map| map.data.as_ref()?.get(CA_KEY)) else {
             return Ok(Then::Stay);
         };
-        if wanted == ca_pem && was_current {
-            let fingerprint = description::fingerprint(ca_pem);
+        let announced = pem::certificates(wanted)?;
+        if announced == pem::certificates(ca_pem)? && was_current {
+            let fingerprint = description::fingerprint(wanted);
             report(client, &settings.node_name, CA_ANNOTATION, &fingerprint).await?;
             return Ok(Then::Stay);
         }
-        discovery::verify_server(&server.to_string(), wanted).await?;
-        files.put_ca(wanted)?;
+        let confirmed = discovery::servers_ca(client).await?.unwrap_or_else(|| wanted.clone());
+        ensure!(
+            pem::certificates(&confirmed)? == announced,
+            "the ConfigMap kube-system/{CA_MAP} is ignored: the API server has other CAs"
+        );
+        discovery::verify_server(&server.to_string(), &confirmed).await?;
+        files.put_ca(&confirmed)?;
         files.request(settings, server, false).await?;
         ensure!(files.is_current(), "the cluster still signs with another CA");
         tracing::info!("the cluster's CA has changed");

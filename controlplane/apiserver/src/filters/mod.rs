@@ -168,8 +168,11 @@ impl Filters {
 
     /// Answers a request that has its turn, if its user may make it.
     async fn answer(&self, info: &RequestInfo, request: ApiRequest) -> Result<Response, ApiError> {
-        // The history decides by the rights on each object.
-        let allowed = if HistoryRoutes::answers(&request.info) && !request.user.is_anonymous() {
+        // The history decides by the rights on each object. Nodes take a refusal of the CAs for an
+        // older server, so no role may be needed for those.
+        let needs_no_role =
+            HistoryRoutes::answers(&request.info) || request.info.path == crate::issuer::CA_PATH;
+        let allowed = if needs_no_role && !request.user.is_anonymous() {
             Ok(())
         } else {
             self.authorizer.authorize(&request.user, &request.info).await

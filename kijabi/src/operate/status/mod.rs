@@ -22,8 +22,8 @@ use serde::Serialize;
 use super::rotation;
 use crate::backup::cluster::{LastBackup, record as backups};
 use crate::cli::machine as flags;
-use crate::cluster::key_sync;
 use crate::cluster::survey::Survey;
+use crate::cluster::{description, key_sync};
 use crate::machine::api::{self, api_client};
 use crate::machine::identity::{NodeIdentity, REFUSED};
 use crate::machine::servers::Servers;
@@ -209,6 +209,9 @@ impl Report {
         found.extend(settings.and_then(|it| address::check(it).err()).map(|it| it.to_string()));
         let keys = layout::check_keys(data, settings.is_some());
         found.extend(keys.err().filter(|_| !is_worker).map(|it| it.to_string()));
+        if !is_worker && settings.is_some() && self.nodes.is_some() && self.rotation.is_none() {
+            found.extend(soon(description::unknown_ca(data)).await.flatten());
+        }
         if let Some(server) = self.api_servers.iter().find(|server| server.ready)
             && is_worker
             && self.nodes.is_none()
