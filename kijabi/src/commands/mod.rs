@@ -2,6 +2,7 @@
 
 mod agent;
 mod apiserver;
+mod data_dir;
 mod manual;
 
 use std::path::Path;
@@ -20,6 +21,7 @@ use crate::{backup, cli, container_image, demo, operate, process, program, setup
 
 /// Runs what the command line asks for.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
+    data_dir::check(&cli.command)?;
     match cli.command {
         // main hands it its arguments unread, unless something stands before it.
         Command::Store => {

@@ -183,12 +183,6 @@ pub(crate) fn check_keys(data: &Path, has_members: bool) -> anyhow::Result<()> {
 
 /// The cluster's folder, for root only.
 pub(crate) fn folder(path: &Path) -> anyhow::Result<PathBuf> {
-    anyhow::ensure!(
-        !path.join("member").exists(),
-        "{0} is the data directory of a store or of etcd: use another one (to begin with that data: \
-         kijabi import {0} --data-dir NEW/store, then kijabi up --data-dir NEW)",
-        path.display()
-    );
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.with_context(|| format!("cannot create the data directory {}", path.display()))?;
     let closed = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700));

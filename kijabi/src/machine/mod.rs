@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod api;
 pub(crate) mod csr;
+pub(crate) mod directory;
 pub(crate) mod disabled;
 pub(crate) mod encryption;
 pub(crate) mod expiry;

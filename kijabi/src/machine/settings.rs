@@ -223,10 +223,6 @@ impl Settings {
     /// The resolved data directory and the settings of a machine that must be part of a cluster.
     pub(crate) fn of_machine(data: &Path) -> anyhow::Result<(PathBuf, Self)> {
         let settings = Self::load(data)?.with_context(|| {
-            if data.join("node").exists() {
-                let remedy = "put it back, or run `kijabi reset` and then `kijabi join`";
-                return format!("{} is missing: {remedy}", Self::path(data).display());
-            }
             format!("{} is not initialized: run `kijabi init` or `kijabi join`", data.display())
         })?;
         Ok((data.canonicalize().context("cannot read the data directory")?, settings))

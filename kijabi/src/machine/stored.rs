@@ -13,7 +13,7 @@ use kijabi_server::StartError;
 use super::layout;
 use super::settings::Settings;
 
-const MARK: &str = "store.begun";
+pub(super) const MARK: &str = "store.begun";
 const REMEDY: &str = "run `kijabi reset` and then `kijabi join`, or on the only control plane \
                       machine `kijabi recover --from-backup FILE`";
 

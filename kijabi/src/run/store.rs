@@ -13,6 +13,7 @@ use kijabi_server::config::{self, Config, Options, Parsed};
 use kijabi_server::logging::LogError;
 use kijabi_server::{Member, StartError};
 
+use crate::machine::directory::{self, Purpose};
 use crate::process::component;
 
 /// Runs the role on its own arguments. `program` is what stands before them.
@@ -59,6 +60,7 @@ pub(crate) fn print(text: &str) -> ExitCode {
 }
 
 async fn dry_run(config: Config) -> anyhow::Result<()> {
+    directory::check(&config.data_dir, Purpose::Store)?;
     let found = kijabi_server::takeover::dry_run(&config).await;
     print(&found.to_string());
     anyhow::ensure!(found.is_clear(), "the dry run found problems");
@@ -67,6 +69,7 @@ async fn dry_run(config: Config) -> anyhow::Result<()> {
 
 fn run(config: Config, options: Options) -> anyhow::Result<()> {
     kijabi_server::logging::init(&config)?;
+    directory::check(&config.data_dir, Purpose::Store)?;
     component::run(|shutdown| serve(config, options, shutdown))
 }
 

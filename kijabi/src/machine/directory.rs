@@ -1,0 +1,106 @@
+//! What kind of data directory a path is, and which commands may use it. The check changes nothing.
+
+use std::path::Path;
+
+use anyhow::bail;
+
+use super::settings::Settings;
+use super::{layout, stored};
+
+/// What a command wants with its data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Up,
+    Init,
+    Join,
+    /// To run or manage a machine of `init` or `join`.
+    Machine,
+    /// To report on such a machine, or on a cluster of `up`.
+    Status,
+    /// To use single files, such as the kubeconfig or containerd's socket.
+    Files,
+    /// To run, create or read a store member by itself.
+    Store,
+    /// To run a node agent by itself.
+    Agent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// Missing, empty, or only prepared with keys, manifests or an imported store.
+    Unused,
+    Up,
+    Machine,
+    MasterWithoutSettings,
+    /// Also what an interrupted `join` leaves.
+    WorkerWithoutSettings,
+    Store,
+    Agent,
+    /// The directory `agent` of a machine.
+    MachinesAgent,
+}
+
+fn kind(data: &Path) -> Kind {
+    let has = |file: &str| data.join(file).exists();
+    let has_settings = |data: &Path| Settings::path(data).symlink_metadata().is_ok();
+    let resolved = data.canonicalize().unwrap_or_else(|_| data.to_owned());
+    if has("member") && !(has_settings(data) && layout::is_kijabis(data)) {
+        Kind::Store
+    } else if has_settings(data) {
+        Kind::Machine
+    } else if has(stored::MARK) {
+        Kind::MasterWithoutSettings
+    } else if has("node/client.pem") {
+        Kind::WorkerWithoutSettings
+    } else if has(layout::ADMIN_KUBECONFIG) && has("store/member") {
+        Kind::Up
+    } else if resolved.ends_with(layout::AGENT_FOLDER)
+        && resolved.parent().is_some_and(has_settings)
+    {
+        Kind::MachinesAgent
+    } else if has("containerd/config.toml") && has("log/pods") {
+        Kind::Agent
+    } else {
+        Kind::Unused
+    }
+}
+
+/// An error that says what the directory is and what to type, unless it suits `purpose`.
+pub(crate) fn check(data: &Path, purpose: Purpose) -> anyhow::Result<()> {
+    use Purpose::{Agent, Files, Init, Join, Machine, Status, Store, Up};
+
+    let place = data.display();
+    match (kind(data), purpose) {
+        // A command that needs files there names the one that it cannot read.
+        (Kind::Unused, _)
+        | (Kind::Up, Up | Status | Files)
+        | (Kind::Machine, Init | Join | Machine | Status | Files)
+        | (Kind::WorkerWithoutSettings, Join | Files)
+        | (Kind::MasterWithoutSettings | Kind::MachinesAgent, Files)
+        | (Kind::Agent, Agent | Files)
+        | (Kind::Store, Store) => Ok(()),
+        (Kind::Store, _) => bail!(
+            "{place} is the data directory of a store or of etcd: use another one (to begin with that \
+             data: kijabi import {place} --data-dir NEW/store, then kijabi up --data-dir NEW)"
+        ),
+        (Kind::Up | Kind::Machine, Store) if data.join("store/member").exists() => bail!(
+            "data directory {place}: it is the directory of a whole cluster: its store is \
+             --data-dir {place}/store"
+        ),
+        (Kind::Up, _) => bail!(
+            "{place} has a cluster of `kijabi up`, which this command is not for: give another \
+             --data-dir, or delete that cluster with `kijabi reset` before `kijabi init` or `kijabi join`"
+        ),
+        (Kind::Machine, _) | (Kind::MachinesAgent, Agent) => bail!(
+            "{place} belongs to a machine of `kijabi init` or `kijabi join`: start that with \
+             `systemctl start kijabi` or `kijabi run`, or give another --data-dir"
+        ),
+        (Kind::MasterWithoutSettings | Kind::WorkerWithoutSettings, _) => bail!(
+            "{} is missing: put it back, or run `kijabi reset` and then `kijabi join`",
+            Settings::path(data).display()
+        ),
+        (Kind::Agent | Kind::MachinesAgent, _) => {
+            bail!("{place} is the directory of a node agent: give another --data-dir")
+        }
+    }
+}

@@ -1,0 +1,43 @@
+"""A command that is given the wrong kind of data directory says so, and changes nothing."""
+
+import subprocess
+
+import pytest
+
+JOIN = "join 127.0.0.1:1 --token=123456.1234567890123456 --discovery-token-unsafe-skip-ca-verification"
+AGENT = "agent --kubeconfig=missing"
+UP = "admin.conf store/member/identity"
+
+
+@pytest.mark.parametrize(
+    ("files", "commands", "message"),
+    [
+        ("machine.yaml node/client.pem", ["up", "store", "import missing", AGENT], "systemctl start kijabi"),
+        (f"machine.yaml {UP}", ["up", "up --hollow=1"], "systemctl start kijabi"),
+        (f"machine.yaml {UP}", ["store", "export out", "backup restore missing"], "its store is --data-dir"),
+        ("../machine.yaml", [AGENT], "systemctl start kijabi"),
+        (f"store.begun {UP}", ["up", "init", JOIN, "run", "status"], "machine.yaml is missing"),
+        ("node/client.pem", ["up", "init", "init --dry-run", "run"], "machine.yaml is missing"),
+        (UP, ["init", JOIN, "run", "recover -f", "backup cluster out", AGENT], "a cluster of `kijabi up`"),
+        ("member/snap/db", ["up", "init", JOIN, "status", "token list", AGENT], "of a store or of etcd"),
+        ("containerd/config.toml log/pods/a", ["up", "init", "store"], "directory of a node agent"),
+        ("", ["run", "status", "doctor", "certs renew"], "is not initialized"),
+    ],
+)
+def test_refusal(tmp_path, files, commands, message):
+    def state():
+        return {path: (path.stat().st_mode, path.stat().st_mtime_ns) for path in tmp_path.rglob("*")}
+
+    data = tmp_path / "agent"
+    for file in files.split():
+        (data / file).parent.mkdir(parents=True, exist_ok=True)
+        (data / file).write_text("x")
+    before = state()
+    for command in commands:
+        # What is not refused must not reach this machine.
+        words = ["unshare", "--net", "--mount", "--pid", "--kill-child", "kijabi", *command.split()]
+        done = subprocess.run(
+            [*words, f"--data-dir={data}"], cwd=tmp_path, capture_output=True, text=True, timeout=60
+        )
+        assert done.returncode == 1 and message in done.stderr, (command, done.stderr)
+        assert state() == before, command
