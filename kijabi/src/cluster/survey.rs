@@ -44,6 +44,9 @@ pub(crate) struct Member {
     pub(crate) status: Option<Status>,
     /// `None` if it does not answer on its peer port.
     pub(crate) log: Option<LogEnd>,
+    /// Its peer port, if this machine cannot connect to that.
+    #[serde(skip)]
+    pub(crate) closed_port: Option<SocketAddr>,
 }
 
 /// The last entry of a Raft log. The greater one is more up to date, as in an election.
@@ -112,6 +115,8 @@ impl Survey {
         let (mut members, logs) = tokio::join!(asked, logs);
         for (member, log) in members.iter_mut().zip(logs) {
             member.log = log;
+            member.closed_port =
+                member.address().filter(|at| matches!(peers.get(at), Some(Ok(None))));
         }
         let statuses = members.iter().filter_map(|member| member.status.as_ref());
         let newest = statuses.map(|status| status.applied_index).max().unwrap_or_default();
@@ -147,10 +152,16 @@ impl Survey {
 pub(crate) fn other_endpoints(data: &Path, settings: &Settings) -> Vec<String> {
     let Some(plane) = &settings.control_plane else { return Vec::new() };
     let known = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
-    let others = known.into_iter().filter(|server| server.ip() != settings.node_ip);
-    others
-        .map(|it| format!("https://{}", SocketAddr::new(it.ip(), plane.store_client_port)))
-        .collect()
+    let mut others: Vec<_> = known.iter().map(SocketAddr::ip).collect();
+    // Those that stopped before this machine are no longer among the API servers.
+    let place = Place::load(data);
+    for member in place.store.iter().flat_map(|store| &store.peers).map(SocketAddr::ip) {
+        if !others.contains(&member) && !place.former.contains(&member) {
+            others.push(member);
+        }
+    }
+    let others = others.into_iter().filter(|it| *it != settings.node_ip);
+    others.map(|it| format!("https://{}", SocketAddr::new(it, plane.store_client_port))).collect()
 }
 
 /// The peer ports of this machine and of all that it remembers. A machine that is off drops out of
@@ -217,5 +228,6 @@ async fn ask(own: &Access, member: pb::Member) -> Member {
         is_learner: member.is_learner,
         status,
         log: None,
+        closed_port: None,
     }
 }

@@ -153,6 +153,12 @@ fn of_member(member: &Member, has_quorum: bool, settings: Option<&Settings>) -> 
             "store member {name} has filled over {FULL_PERCENT}% of its quota: delete objects, or \
              raise quota-backend-bytes under store-args in machine.yaml"
         ))
+    } else if let Some(at) = member.closed_port {
+        Some(format!(
+            "store member {name} runs, but this machine cannot connect to {at}, so the quorum may not \
+             survive the loss of another machine: open TCP port {} between all control plane machines",
+            at.port()
+        ))
     } else if status.lag > LAG_MAX {
         Some(format!("store member {name} is {} entries behind", status.lag))
     } else {
