@@ -1,21 +1,27 @@
 //! This machine's address, and what happens when it changes.
 //!
 //! A machine that loses its address moves to one that has newly appeared on the same device. A worker
-//! that was not given an address also takes whichever one reaches an API server.
+//! that was not given an address also moves to another device, if an API server answers through that,
+//! and returns as soon as one answers through the first device again.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::ensure;
+use kijabi_common::clock;
 use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 
+use super::api;
+use super::identity::NodeIdentity;
 use super::place::{self, Place};
 use super::servers::Servers;
 use super::settings::Settings;
 
 /// How often a running machine checks that it still has its address.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// How long a running worker waits for its address before it tries another device.
+const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The address that this machine reaches `server` from. Nothing is sent.
 pub(crate) fn toward(server: SocketAddr) -> Option<IpAddr> {
@@ -67,46 +73,84 @@ pub(crate) fn check_floating(floating: IpAddr, own: Dual<IpAddr>) -> anyhow::Res
     Ok(())
 }
 
-/// The address to move to, if the machine has lost its own and has a new one.
-fn successor(data: &Path, settings: &Settings) -> Option<IpAddr> {
-    if !is_gone(settings.node_ip) {
+/// The address to move to. Unless the machine `may_leave`, it is on its device or the one that it has left.
+async fn successor(data: &Path, settings: &Settings, may_leave: bool) -> Option<IpAddr> {
+    let (place, own) = (Place::load(data), settings.node_ip);
+    let (is_lost, home) = (is_gone(own), place.home(own));
+    let servers = Servers::new(data, None, &settings.node_name);
+    let mut known = servers.known(&settings.api_servers);
+    if !is_lost && (home.is_none() || known.iter().all(|server| toward(*server) == Some(own))) {
         return None;
     }
-    let on_device = Place::load(data).successor(settings.node_ip, &place::assigned());
+    let all = place::assigned();
+    let on_device = place.successor(own, &all).filter(|_| is_lost);
     if on_device.is_some() || !settings.follow_node_ip || settings.control_plane.is_some() {
         return on_device;
     }
-    let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
-    servers.into_iter().find_map(toward)
+    let source = |server: SocketAddr| {
+        let new = toward(server).filter(|new| *new != own && new.family() == own.family())?;
+        let is_home = home.is_some() && place::device_of(new, &all) == home;
+        (is_home || (is_lost && may_leave)).then_some(new)
+    };
+    known.retain(|server| source(*server).is_some());
+    // A route proves nothing: the default one leads to every address.
+    source(api::first_ready(known, &NodeIdentity::new(data).ca_pem().ok()?).await?)
+}
+
+/// A new address of the second family. A lost one is replaced only on its own device, which may
+/// just be late.
+fn second_successor(
+    settings: &Settings,
+    place: &Place,
+    all: &[place::Assigned],
+) -> anyhow::Result<Option<IpAddr>> {
+    if is_gone(settings.node_ip) || !settings.second_node_ip.is_none_or(is_gone) {
+        return Ok(None);
+    }
+    let device = place.second_device.as_deref().filter(|_| settings.second_node_ip.is_some());
+    let usual = second(settings.node_ip, settings.cluster.pod_ranges()?);
+    let mut found = usual.into_iter().chain(usual.and_then(|it| by_default(it.family())));
+    Ok(found.find(|new| device.is_none() || place::device_of(*new, all) == device))
 }
 
 /// Before the roles start: moves the machine to its new address. A control plane machine cannot
 /// start without one.
-pub(crate) fn settle(data: &Path, settings: &mut Settings) -> anyhow::Result<()> {
-    if let Some(new) = successor(data, settings) {
+pub(crate) async fn settle(data: &Path, settings: &mut Settings) -> anyhow::Result<()> {
+    let new = successor(data, settings, true).await;
+    let (mut place, all) = (Place::load(data), place::assigned());
+    if let Some(new) = new {
         tracing::warn!(old = %settings.node_ip, %new, "this machine's address has changed");
+        if place.note_move(settings.node_ip, new, &all) {
+            let beside = |old: IpAddr| place::companion(new, old.family(), &all).unwrap_or(old);
+            settings.second_node_ip = settings.second_node_ip.map(beside);
+        }
+        // The way back is saved first.
+        place.save(data)?;
         settings.node_ip = new;
         settings.save(data)?;
     }
-    if settings.second_node_ip.is_none_or(is_gone)
-        && let Some(new) = second(settings.node_ip, settings.cluster.pod_ranges()?)
-    {
+    if let Some(new) = second_successor(settings, &place, &all)? {
         tracing::info!(%new, "this machine has a new address of its second IP family");
         settings.second_node_ip = Some(new);
         settings.save(data)?;
     }
-    let mut place = Place::load(data);
-    place.note(settings.node_ip, &place::assigned());
+    if let Some(device) = settings.second_node_ip.and_then(|it| place::device_of(it, &all)) {
+        place.second_device = Some(device.to_owned());
+    }
+    place.note(settings.node_ip, &all);
     place.save(data)?;
     if settings.control_plane.is_some() { check(settings) } else { Ok(()) }
 }
 
 /// Resolves when [`settle`] has a new address to move to. Any other loss of the address is logged.
 pub(crate) async fn changed(data: &Path, settings: &Settings) {
-    let mut is_logged = false;
+    let (mut is_logged, mut last_seen) = (false, clock::now());
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        if successor(data, settings).is_some() {
+        if !is_gone(settings.node_ip) {
+            last_seen = clock::now();
+        }
+        if successor(data, settings, last_seen.elapsed() >= ABSENCE_MAX).await.is_some() {
             return;
         }
         let checked = check(settings);

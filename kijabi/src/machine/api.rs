@@ -5,6 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use kijabi_client::transport::tls;
@@ -25,6 +27,10 @@ const READY_POLL: Duration = Duration::from_millis(200);
 /// takes one at a time.
 pub(crate) const CLUSTER_MAX: Duration = Duration::from_secs(60);
 pub(crate) const CLUSTER_POLL: Duration = Duration::from_millis(500);
+/// How long a server may take to show that it is one of this cluster.
+pub(crate) const VERIFY_MAX: Duration = Duration::from_secs(5);
+/// Nodes have certificates of the same CA for their addresses, but none for this name.
+const API_NAME: &str = "kubernetes.default.svc";
 
 /// A client of the API server at `server`. Without an authority it believes whoever answers: what
 /// it reads has to be verified by other means.
@@ -106,6 +112,32 @@ pub(crate) async fn wait_for_api(data: &Path) -> anyhow::Result<Client> {
 pub(crate) async fn is_ready(client: &Client) -> anyhow::Result<()> {
     client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
     Ok(())
+}
+
+/// Whether the API server at this address is ready; `None` unless one with these CAs answers there.
+pub(crate) async fn readiness(server: SocketAddr, ca_pem: &str) -> Option<bool> {
+    let mut config = api_config(server, Some(ca_pem), AuthInfo::default()).ok()?;
+    (config.tls_server_name, config.default_retry) = (Some(API_NAME.to_owned()), false);
+    let client = plain_client(&config).ok()?;
+    let request = http::Request::get("/readyz?exclude=kms-providers").body(Body::empty()).ok()?;
+    let ready = tokio::time::timeout(VERIFY_MAX, client.send(request));
+    // Without a quorum, only this one is answered in time.
+    let there = tokio::time::timeout(VERIFY_MAX, client.apiserver_version());
+    match tokio::join!(ready, there) {
+        (Ok(Ok(answer)), _) => Some(answer.status().is_success()),
+        (_, Ok(Ok(_))) => Some(false),
+        _ => None,
+    }
+}
+
+/// The first of these addresses at which an API server with these CAs says that it is ready.
+pub(crate) async fn first_ready(
+    servers: impl IntoIterator<Item = SocketAddr>,
+    ca_pem: &str,
+) -> Option<SocketAddr> {
+    let ask = |server| async move { readiness(server, ca_pem).await?.then_some(server) };
+    let answers: FuturesUnordered<_> = servers.into_iter().map(ask).collect();
+    answers.filter_map(std::future::ready).next().await
 }
 
 /// An error if the Node is not ready.

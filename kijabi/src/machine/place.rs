@@ -28,6 +28,20 @@ pub(crate) struct Place {
     pub(crate) member: Option<u64>,
     /// The store that this member was last seen in.
     pub(crate) store: Option<KnownStore>,
+    /// On a worker, the API servers that were listed once, the latest first.
+    pub(super) unlisted_servers: Vec<SocketAddr>,
+    /// The device of its address of the other IP family.
+    pub(super) second_device: Option<String>,
+    detour: Option<Detour>,
+}
+
+/// A worker has moved to another device by itself.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Detour {
+    /// The device that it has left.
+    home: String,
+    /// The address that it has taken. Any other one in `machine.yaml` is the administrator's choice.
+    address: IpAddr,
 }
 
 /// What a machine remembers of its store for the times when its member does not answer.
@@ -39,6 +53,16 @@ pub(crate) struct KnownStore {
     pub(crate) revision: i64,
     /// The peer addresses of all members.
     pub(crate) peers: Vec<SocketAddr>,
+    #[serde(default)]
+    pub(crate) absences: Vec<Absence>,
+}
+
+/// A time in which the store had a quorum without one of its members, in milliseconds since 1970.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Absence {
+    pub(crate) peer: SocketAddr,
+    pub(crate) from: u64,
+    pub(crate) until: u64,
 }
 
 /// A global address of this machine.
@@ -72,10 +96,14 @@ pub(crate) fn assigned() -> Vec<Assigned> {
     all
 }
 
+pub(super) fn device_of(address: IpAddr, all: &[Assigned]) -> Option<&str> {
+    all.iter().find(|it| it.net.addr() == address).map(|it| it.device.as_str())
+}
+
 /// A lasting address of this family on the device that has `beside`.
 pub(super) fn companion(beside: IpAddr, family: Family, all: &[Assigned]) -> Option<IpAddr> {
-    let device = &all.iter().find(|it| it.net.addr() == beside)?.device;
-    let same = all.iter().filter(|it| it.device == *device && it.net.family() == family);
+    let device = device_of(beside, all)?;
+    let same = all.iter().filter(|it| it.device == device && it.net.family() == family);
     let mut same: Vec<_> = same.filter(|it| it.is_lasting).map(|it| it.net.addr()).collect();
     same.sort_by_key(|it| *it != beside);
     same.first().copied()
@@ -107,6 +135,18 @@ impl Place {
         let others = others.filter(|one| one.net.family() == address.family());
         self.others = others.map(|one| one.net.addr()).collect();
         (self.prefix, self.device) = (own.net.prefix_len(), own.device.clone());
+    }
+
+    /// The device that a machine at `address` has left by itself.
+    pub(super) fn home(&self, address: IpAddr) -> Option<&str> {
+        self.detour.as_ref().filter(|it| it.address == address).map(|it| it.home.as_str())
+    }
+
+    /// Notes a move that nobody has asked for. Returns whether it leaves the second address' device.
+    pub(super) fn note_move(&mut self, old: IpAddr, new: IpAddr, all: &[Assigned]) -> bool {
+        let (home, to) = (self.home(old).unwrap_or(&self.device).to_owned(), device_of(new, all));
+        self.detour = (to != Some(&home)).then_some(Detour { home, address: new });
+        to != Some(&self.device) && self.second_device.as_ref() == Some(&self.device)
     }
 
     /// The address that has taken the place of `lost` on its device.

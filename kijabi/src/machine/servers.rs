@@ -6,16 +6,21 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_pki::write_private;
 
+use super::api::VERIFY_MAX;
+use super::place::Place;
+use super::settings::{Cluster, Settings};
+
 const FILE: &str = "api-servers.json";
+/// Servers that a worker remembers after they have left the list.
+const UNLISTED_MAX: usize = 16;
 
 /// The list of one machine.
 #[derive(Clone, Debug)]
 pub(crate) struct Servers {
-    pub(crate) file: PathBuf,
+    data: PathBuf,
     /// This machine's own server, which comes first.
     own: Option<SocketAddr>,
     /// Puts the others into an order that differs between machines.
@@ -24,21 +29,48 @@ pub(crate) struct Servers {
 
 impl Servers {
     pub(crate) fn new(data: &Path, own: Option<SocketAddr>, node_name: &str) -> Self {
-        Self { file: data.join(FILE), own, node_name: node_name.to_owned() }
+        Self { data: data.to_owned(), own, node_name: node_name.to_owned() }
     }
 
     /// The servers known from the last run, or else `joined`, in the order of preference.
     pub(crate) fn known(&self, joined: &[SocketAddr]) -> Vec<SocketAddr> {
-        let kept = std::fs::read(&self.file).ok();
+        let kept = std::fs::read(self.data.join(FILE)).ok();
         let kept: Option<Vec<SocketAddr>> =
             kept.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         self.in_order(kept.filter(|kept| !kept.is_empty()).unwrap_or_else(|| joined.to_vec()))
     }
 
+    /// Where else a worker may find an API server: the list has only those that ran last.
+    pub(crate) async fn fallbacks(&self, settings: &Settings) -> Vec<SocketAddr> {
+        let known = self.known(&settings.api_servers);
+        let mut all = Place::load(&self.data).unlisted_servers;
+        all.extend(&settings.api_servers);
+        if let Some(any) = known.first() {
+            all.extend(shared(&settings.cluster, any.port()).await);
+        }
+        all.retain(|server| !known.contains(server));
+        self.in_order(all)
+    }
+
+    /// Replaces the list. A worker remembers those that leave it; a control plane machine has the
+    /// store's members for that.
+    pub(crate) fn replace(&self, listed: &[SocketAddr]) -> anyhow::Result<()> {
+        if self.own.is_none() {
+            let mut place = Place::load(&self.data);
+            place.unlisted_servers.splice(..0, self.known(&[]));
+            place.unlisted_servers.retain(|server| !listed.contains(server));
+            place.unlisted_servers.truncate(UNLISTED_MAX);
+            place.save(&self.data)?;
+        }
+        Ok(write_private(&self.data.join(FILE), &serde_json::to_vec(listed)?)?)
+    }
+
     /// Knows this server alone from the next start on.
     pub(crate) fn forget_all_but(&self, server: SocketAddr) -> anyhow::Result<()> {
-        let text = serde_json::to_vec(&[server]).context("an address is a text")?;
-        Ok(write_private(&self.file, &text)?)
+        self.replace(&[server])?;
+        let mut place = Place::load(&self.data);
+        place.unlisted_servers.clear();
+        place.save(&self.data)
     }
 
     /// The own server first; the others as a hash says, so that workers spread over them.
@@ -55,6 +87,16 @@ impl Servers {
         servers.sort_by_key(|server| (Some(*server) != self.own, weight(server)));
         servers
     }
+}
+
+/// The floating address with this port, and the addresses of the control plane endpoint.
+pub(crate) async fn shared(cluster: &Cluster, port: u16) -> Vec<SocketAddr> {
+    let mut all = Vec::from_iter(cluster.floating_address.map(|it| SocketAddr::new(it, port)));
+    if let Some(endpoint) = &cluster.control_plane_endpoint {
+        let resolved = tokio::time::timeout(VERIFY_MAX, tokio::net::lookup_host(endpoint)).await;
+        all.extend(resolved.into_iter().flatten().flatten());
+    }
+    all
 }
 
 /// The addresses of a slice with their port.

@@ -3,6 +3,9 @@
 //! A former peer has recovered the cluster without it, the cluster has dropped its CA, or a copy of
 //! its disk runs in its name. Only answers under its own CAs count. The finding is kept in a file, so
 //! that the machine does not come back while the other one reboots.
+//!
+//! A cluster that has kept its quorum does not yield to a recovered peer. It writes a claim into that
+//! peer's store, whose machines verify it and stop.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -11,8 +14,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use futures::future::{join_all, try_join_all};
+use kijabi_common::clock;
+use kijabi_proto::etcdserverpb as pb;
 use tokio::time::{sleep, timeout};
 
+use super::quorum::Quorum;
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
 use crate::cluster::{discovery, peer_port};
@@ -21,6 +27,8 @@ use crate::machine::settings::Settings;
 use crate::machine::{api, layout, pem};
 
 const FILE: &str = "fenced";
+/// The ids of the copy and of the original follow; the value is the client URL of one of its members.
+const CLAIMS: &str = "/kijabi/claims/";
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A peer that is off delays the start of the API server by this much.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -102,44 +110,115 @@ pub(super) async fn check_ca(data: &Path, settings: &Settings) -> anyhow::Result
 
 /// Asks each peer once; an error if the machine has to stop.
 pub(super) async fn ask_peers(data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let place = Place::load(data);
-    let Some(known) = &place.store else { return Ok(()) };
-    let others = known.peers.iter().filter(|at| at.ip() != settings.node_ip);
-    try_join_all(others.map(|at| ask(data, settings, known, place.member, *at))).await.map(drop)
+    look(data, settings, &mut Quorum::default()).await
 }
 
-async fn ask(
-    data: &Path,
-    settings: &Settings,
-    known: &KnownStore,
-    id: Option<u64>,
-    peer: SocketAddr,
-) -> anyhow::Result<()> {
-    let url =
-        format!("https://{}", SocketAddr::new(peer.ip(), settings.plane()?.store_client_port));
+/// What a store member says of itself.
+struct Answer {
+    store: StoreClient,
+    header: pb::ResponseHeader,
+    members: Vec<pb::Member>,
+}
+
+/// `None` if the member does not answer, or if `needs_quorum` and it has none.
+async fn ask(access: Access, needs_quorum: bool) -> Option<Answer> {
     let asked = async {
-        let store = StoreClient::connect(&Access::of_machine(data).at(vec![url])).await?;
-        anyhow::Ok((store.status().await?.header.unwrap_or_default(), store.members(false).await?))
+        let store = StoreClient::connect(&access).await?;
+        let header = store.status().await?.header.unwrap_or_default();
+        anyhow::Ok(Answer { header, members: store.members(needs_quorum).await?, store })
     };
-    let Ok(Ok((theirs, members))) = timeout(ANSWER_MAX, asked).await else { return Ok(()) };
-    if members.iter().filter_map(peer_port::address_of).any(|at| at.ip() == settings.node_ip) {
+    timeout(ANSWER_MAX, asked).await.ok()?.ok()
+}
+
+async fn look(data: &Path, settings: &Settings, quorum: &mut Quorum) -> anyhow::Result<()> {
+    let Some(KnownStore { cluster_id, mut peers, .. }) = Place::load(data).store else {
         return Ok(());
+    };
+    peers.retain(|at| at.ip() != settings.node_ip);
+    let (own, port) = (Access::of_machine(data), settings.plane()?.store_client_port);
+    let url = |address| format!("https://{}", SocketAddr::new(address, port));
+    let answers = join_all(peers.iter().map(|at| ask(own.at(vec![url(at.ip())]), false)));
+    let (answers, agreed, claimed) =
+        tokio::join!(answers, ask(own.clone(), true), check_claims(data, cluster_id));
+    claimed?;
+
+    let (mut place, now) = (Place::load(data), clock::wall_ms());
+    if let Some(known) = place.store.as_mut().filter(|_| agreed.is_some()) {
+        let ids = answers.iter().map(|answer| answer.as_ref().map(|it| it.header.cluster_id));
+        let members = peers.iter().copied().zip(ids.map(|id| id == Some(cluster_id)));
+        quorum.confirm(now, members, &mut known.absences);
+        if let Err(error) = place.save(data) {
+            tracing::debug!("cannot record which members are absent: {error:#}");
+        }
     }
-    // A recovery raises the revision beyond any that the old store reaches: only one side yields.
-    if theirs.cluster_id != known.cluster_id && theirs.revision > known.revision {
-        let why =
-            format!("the cluster was recovered without this machine, and runs at {}", peer.ip());
-        return Err(fence(data, &why));
+    let Some(known) = &place.store else { return Ok(()) };
+    for (peer, answer) in peers.into_iter().zip(answers) {
+        let Some(Answer { store, header, members }) = answer else { continue };
+        if members.iter().filter_map(peer_port::address_of).any(|at| at.ip() == settings.node_ip) {
+            continue;
+        }
+        // A recovery raises the revision to the time in microseconds: only the older side decides.
+        if header.cluster_id != cluster_id && header.revision > known.revision {
+            let claim = format!("{CLAIMS}{:x}/{cluster_id:x}", header.cluster_id);
+            let began = header.revision.unsigned_abs() / 1_000;
+            if !quorum.has_outlasted(peer, began, now, &known.absences) {
+                // Another member may have seen more than this one.
+                if matches!(timeout(ANSWER_MAX, store.get(&claim)).await, Ok(Ok(None))) {
+                    return Err(as_replaced(data, peer));
+                }
+            } else if agreed.is_some() {
+                tracing::warn!(at = %peer.ip(), "a copy of this cluster runs: `kijabi reset` there");
+                // The next look tries again.
+                let _ = timeout(
+                    ANSWER_MAX,
+                    store.put(claim.as_bytes(), url(settings.node_ip).into(), 0),
+                )
+                .await;
+            }
+        } else if let Some(own) = members.iter().find(|member| Some(member.id) == place.member)
+            && let Some(at) = peer_port::address_of(own)
+        {
+            check_twin(data, at, own.id).await?;
+        }
     }
-    let own = members.iter().find(|member| Some(member.id) == id);
-    match own.and_then(peer_port::address_of).zip(id) {
-        Some((at, id)) => check_twin(data, at, id).await,
-        None => Ok(()),
+    Ok(())
+}
+
+/// An error if this machine's store is a copy of one that has claimed so, and that has a quorum now.
+async fn check_claims(data: &Path, cluster_id: u64) -> anyhow::Result<()> {
+    let (own, prefix) = (Access::of_machine(data), format!("{CLAIMS}{cluster_id:x}/"));
+    let claims = async { StoreClient::connect(&own).await?.below(&prefix).await };
+    for claim in timeout(ANSWER_MAX, claims).await.into_iter().flatten().flatten() {
+        let url = String::from_utf8_lossy(&claim.value).into_owned();
+        let original = ask(own.at(vec![url.clone()]), true).await;
+        if original.is_some_and(|it| claim.key == format!("{prefix}{:x}", it.header.cluster_id)) {
+            let why =
+                format!("this machine runs a copy of a cluster that has kept its quorum at {url}");
+            return Err(with_own_writes(data, &why));
+        }
     }
+    Ok(())
+}
+
+fn as_replaced(data: &Path, by: SocketAddr) -> anyhow::Error {
+    with_own_writes(
+        data,
+        &format!("the cluster was recovered without this machine, and runs at {}", by.ip()),
+    )
+}
+
+fn with_own_writes(data: &Path, why: &str) -> anyhow::Error {
+    let why = format!(
+        "{why} (this machine may have writes that the other side lacks: to go on with those instead, \
+         stop the other side, delete {} and start kijabi)",
+        data.join(FILE).display()
+    );
+    fence(data, &why)
 }
 
 /// Keeps asking, since a partition may heal at any time, and resolves with the reason to stop.
 pub(super) async fn watch(data: &Path, settings: &Settings) -> anyhow::Error {
+    let mut quorum = Quorum::default();
     loop {
         // It fails until the member has had a quorum.
         if !matches!(timeout(ANSWER_MAX, remember(data)).await, Ok(Ok(())))
@@ -147,10 +226,10 @@ pub(super) async fn watch(data: &Path, settings: &Settings) -> anyhow::Error {
         {
             return reason;
         }
-        sleep(LOOK_EVERY).await;
-        if let Err(reason) = ask_peers(data, settings).await {
+        if let Err(reason) = look(data, settings, &mut quorum).await {
             return reason;
         }
+        sleep(LOOK_EVERY).await;
     }
 }
 
@@ -161,7 +240,8 @@ pub(super) async fn remember(data: &Path) -> anyhow::Result<()> {
     let peers = store.members(false).await?.iter().filter_map(peer_port::address_of).collect();
     let mut place = Place::load(data);
     let same = place.store.take().filter(|known| known.cluster_id == own.cluster_id);
-    let revision = same.map_or(own.revision, |known| known.revision);
-    place.store = Some(KnownStore { cluster_id: own.cluster_id, revision, peers });
+    let (revision, absences) =
+        same.map_or((own.revision, Vec::new()), |it| (it.revision, it.absences));
+    place.store = Some(KnownStore { cluster_id: own.cluster_id, revision, peers, absences });
     place.save(data)
 }

@@ -1,16 +1,22 @@
 //! Keeps the balancer's list of API servers in line with the Service `kubernetes`.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_common::tasks::Shutdown;
-use kijabi_pki::write_private;
 use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};
 
 use super::balancer::Balancer;
+use super::probe::{ANSWER_MAX, Health, Probe};
+use crate::machine::api;
 use crate::machine::servers::{Servers, addresses};
+use crate::machine::settings::Settings;
+
+/// How often a worker checks that it has a ready API server.
+const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 
 impl Servers {
     /// Tells the balancer of every change until the shutdown.
@@ -49,6 +55,37 @@ impl Servers {
         }
     }
 
+    /// On a worker: resolves when no listed server is ready but one of the fallbacks is, which is
+    /// then the list. The roles have to restart, because its store may be at an earlier revision.
+    pub(super) async fn fall_back(
+        &self,
+        settings: &Settings,
+        ca_pem: &str,
+        balancer: &Balancer,
+    ) -> anyhow::Result<()> {
+        let probe = Probe::new(ca_pem)?;
+        loop {
+            tokio::time::sleep(SEARCH_PAUSE).await;
+            let is_served = async || match balancer.in_use() {
+                Some(used) => probe.look(used, ANSWER_MAX).await == Health::Ready,
+                None => false,
+            };
+            // The listed ones are asked last and with the same patience: all may have just come back.
+            if !is_served().await
+                && let Some(server) = api::first_ready(self.fallbacks(settings).await, ca_pem).await
+                && api::first_ready(self.known(&settings.api_servers), ca_pem).await.is_none()
+                && !is_served().await
+            {
+                tracing::info!(%server, "no listed API server is ready, but this one is");
+                if self.replace(&[server]).is_ok() {
+                    return Ok(());
+                }
+                // With a full disk, a restart would read the old list.
+                balancer.set_servers(vec![server]);
+            }
+        }
+    }
+
     /// Uses these servers from now on.
     pub(super) fn take(&self, found: &[SocketAddr], balancer: &Balancer) {
         if found.is_empty() {
@@ -59,8 +96,7 @@ impl Servers {
     }
 
     fn save(&self, found: &[SocketAddr]) {
-        let text = serde_json::to_vec(found).expect("addresses are texts");
-        if let Err(error) = write_private(&self.file, &text) {
+        if let Err(error) = self.replace(found) {
             tracing::warn!(%error, "cannot save the API servers' addresses");
         }
     }

@@ -49,8 +49,8 @@ struct Lasting {
 
 /// Runs the machine until `shutdown`, or until a role fails.
 pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<()> {
-    let data = layout::folder(&args.data.data_dir)?;
-    let (data, mut settings) = Settings::of_machine(&data)?;
+    let (data, mut settings) = Settings::of_machine(&args.data.data_dir)?;
+    let data = layout::folder(&data)?;
     let pid_file = data.join(layout::PID_FILE);
     let lock = crate::machine::lock::hold(&data)?;
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
     let leave = shutdown.child();
     let lasting = Lasting { local, upgrades: receiver::handler(&data, leave.clone()) };
     let ended = loop {
-        if let Err(error) = address::settle(&data, &mut settings) {
+        if let Err(error) = address::settle(&data, &mut settings).await {
             break Err(error);
         }
         let term = leave.child();
@@ -248,15 +248,14 @@ async fn start_control_plane_clients(
         };
         roles.start("floating-address", options, floating::run);
     }
-    if failover::suits(settings.plane()?)? {
-        let options = failover::Options {
-            client: admin.clone(),
-            store: Access::of_machine(data),
-            node_name: settings.node_name.clone(),
-            paces,
-        };
-        roles.start("failure-detector", options, failover::run);
-    }
+    let options = failover::Options {
+        client: admin.clone(),
+        store: Access::of_machine(data),
+        node_name: settings.node_name.clone(),
+        paces,
+        is_on: failover::suits(settings.plane()?)?,
+    };
+    roles.start("failure-detector", options, failover::run);
     let port = settings.plane()?.bind_port;
     roles.start_installers(admin.clone(), holder.clone(), data, &settings.disable, port);
     let backups = Backups::new(data, settings, admin.clone(), holder)
@@ -296,15 +295,22 @@ async fn worker(
     chores::check_skew(known.clone(), ca_pem.clone(), false, &stop);
     let balancer = Balancer::start(lasting.local.clone(), known, &ca_pem, &serving.0)?;
     let mut hints = std::pin::pin!(moved::take_hints(data, settings, &ca_pem, &balancer));
+    let mut rerouted = std::pin::pin!(async {
+        tokio::select! {
+            found = servers.fall_back(settings, &ca_pem, &balancer) => found,
+            () = address::changed(data, settings) => Ok(()),
+        }
+    });
     twin::check_start(data, settings, balancer.address()).await?;
     let renewed = files.renew(settings, balancer.address());
     tokio::select! {
         never = &mut hints => match never {},
         () = term.wait() => return Ok(()),
+        ended = &mut rerouted => return ended,
         renewed = renewed => renewed?,
     }
     let node = files.client(balancer.address())?;
-    chores::follow_servers(servers, node.clone(), balancer.clone(), &stop);
+    chores::follow_servers(servers.clone(), node.clone(), balancer.clone(), &stop);
     chores::follow_certificates(data, &stop);
     let mut roles = Roles::new(OnError::Return, stop.clone());
     start_agent(settings, data, node.clone(), &files, lasting, &mut roles)?;
@@ -314,7 +320,7 @@ async fn worker(
         never = hints => match never {},
         () = keys::on_worker(&files, settings, &ca_pem, (&node, balancer.address())) => Ok(()),
         () = term.wait() => Ok(()),
-        () = address::changed(data, settings) => Ok(()),
+        ended = rerouted => ended,
         () = expiry::due(data) => Ok(()),
         ended = roles.first_end() => ended,
     };

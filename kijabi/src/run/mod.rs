@@ -13,6 +13,7 @@ pub(crate) mod machine;
 mod moved;
 pub(crate) mod probe;
 mod proxy;
+mod quorum;
 mod restored;
 pub(crate) mod serving;
 pub(crate) mod store;

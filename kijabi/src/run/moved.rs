@@ -25,12 +25,11 @@ use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
 use crate::cluster::survey::other_endpoints;
 use crate::cluster::{description, peer_port};
+use crate::machine::api;
 use crate::machine::place::Place;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
-use crate::machine::{api, pem};
 
-const ASK_MAX: Duration = Duration::from_secs(5);
 /// An update first waits for silence at the old address.
 const UPDATE_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(1);
@@ -40,8 +39,6 @@ const HINT: &[u8] = b"kijabi-api-server ";
 const FIRST_ROUNDS: u32 = 30;
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LATER_PAUSE: Duration = Duration::from_secs(15);
-/// Nodes have certificates of the same CA for their addresses, but none for this name.
-const API_NAME: &str = "kubernetes.default.svc";
 
 /// Replaces a former address of this machine in its member's peer URL. The member cannot start before
 /// that, unless it leads; once it serves, its id is noted for the next time.
@@ -162,20 +159,11 @@ async fn listen(
             continue;
         }
         let seen = join_all(known.iter().map(|one| probe.look(*one, ANSWER_MAX))).await;
-        if !seen.contains(&Health::Ready)
-            && matches!(timeout(ASK_MAX, is_api_server(server, ca_pem)).await, Ok(Ok(())))
-        {
+        if !seen.contains(&Health::Ready) && api::first_ready([server], ca_pem).await.is_some() {
             tracing::info!(%server, "an API server has a new address");
             known.push(server);
             servers.take(&known, balancer);
         }
         sleep(PAUSE).await;
     }
-}
-
-async fn is_api_server(server: SocketAddr, ca_pem: &str) -> anyhow::Result<()> {
-    let mut config = kube::Config::new(format!("https://{server}").parse()?);
-    config.root_cert = Some(pem::certificates(ca_pem)?);
-    config.tls_server_name = Some(API_NAME.to_owned());
-    api::is_ready(&api::plain_client(&config)?).await
 }

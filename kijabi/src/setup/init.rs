@@ -17,6 +17,7 @@ use kube::{Api, Client};
 use super::addons;
 use super::preflight::{self, Plan};
 use crate::backup::cluster as cluster_backup;
+use crate::backup::cluster::original;
 use crate::cli::machine as flags;
 use crate::cluster::{bootstrap_token, discovery, kubeadm};
 use crate::machine::address;
@@ -41,7 +42,7 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     let expires = expires.map(|seconds| clock::wall_ms() / 1_000 + seconds);
     let key = certificate_key(machine, args.upload_certs)?;
     if machine.dry_run {
-        return dry_run(&args);
+        return dry_run(&args).await;
     }
 
     let data = layout::folder(&machine.data.data_dir)?;
@@ -85,7 +86,7 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn dry_run(args: &flags::Init) -> anyhow::Result<()> {
+async fn dry_run(args: &flags::Init) -> anyhow::Result<()> {
     let data = &args.machine.data.data_dir;
     let backup = match &args.from_backup {
         Some(Location::File(file)) => Some(file.as_path()),
@@ -95,9 +96,18 @@ fn dry_run(args: &flags::Init) -> anyhow::Result<()> {
     let settings = first_machine(args, takeover::find(args)?.as_ref(), backup)?;
     match Settings::load(data)? {
         Some(before) => ensure!(before == settings, other_settings(args, data)),
-        None => preflight::check(&plan(data, &settings), &args.machine.ignore_preflight_errors)?,
+        None => {
+            preflight::check(&plan(data, &settings), &args.machine.ignore_preflight_errors)?;
+            if let Some(backup) = backup.filter(|_| !wants_copy(args)) {
+                original::check_gone(backup, tempfile::tempdir()?.path(), &settings).await?;
+            }
+        }
     }
     settings.print_plan(data)
+}
+
+fn wants_copy(args: &flags::Init) -> bool {
+    original::is_waived(&args.machine.ignore_preflight_errors)
 }
 
 fn other_settings(args: &flags::Init, data: &Path) -> String {
@@ -130,6 +140,9 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
             say(format_args!("[preflight] checking this machine"));
             preflight::check(&plan(data, &settings), &args.machine.ignore_preflight_errors)?;
             let _held = lock::hold(data)?;
+            if let Some(backup) = backup.as_deref().filter(|_| !wants_copy(args)) {
+                original::check_gone(backup, data, &settings).await?;
+            }
             match (backup.as_deref(), &old) {
                 (Some(backup), _) => cluster_backup::restore(backup, data, &settings)?,
                 (None, Some(old)) => old.take_over(data, &settings)?,
@@ -207,7 +220,11 @@ fn first_machine(
         }
         (cluster, old.names.clone(), Some(old.time()?.to_string()))
     } else if let Some(backup) = backup {
-        let saved = cluster_backup::describe(backup)?;
+        let mut saved = cluster_backup::describe(backup)?;
+        if wants_copy(args) {
+            // They stay the original's.
+            (saved.cluster.floating_address, saved.cluster.control_plane_endpoint) = (None, None);
+        }
         (saved.cluster, saved.cert_extra_sans, Some(saved.time))
     } else {
         let or =

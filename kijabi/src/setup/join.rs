@@ -24,10 +24,10 @@ use super::init::{self, start_and_wait};
 use super::preflight::{self, Plan};
 use crate::cli::machine as flags;
 use crate::cluster::access::{Access, initial_cluster, is_alive};
-use crate::cluster::discovery::{self, Trust};
+use crate::cluster::discovery::{self, Trust, bootstrap_client};
 use crate::cluster::store::Client as StoreClient;
-use crate::cluster::{bootstrap_token, kubeadm, skew};
-use crate::machine::api::{CLUSTER_MAX, CLUSTER_POLL, api_client, until_done};
+use crate::cluster::{kubeadm, skew};
+use crate::machine::api::{CLUSTER_MAX, CLUSTER_POLL, api_client, readiness, until_done};
 use crate::machine::csr::{self, Purpose};
 use crate::machine::identity::NodeIdentity;
 use crate::machine::servers::Servers;
@@ -118,10 +118,14 @@ async fn take_address(
     settings: &mut Settings,
 ) -> anyhow::Result<()> {
     let given = args.machine.apiserver_advertise_address;
-    let found = address::toward(resolve(&args.server).await?);
+    let mut found = None;
+    if given.is_none() && address::is_gone(settings.node_ip) {
+        let (server, ca_pem) = (resolve(&args.server).await?, NodeIdentity::new(data).ca_pem()?);
+        found = readiness(server, &ca_pem).await.and_then(|_| address::toward(server));
+    }
     let family = settings.node_ip.family();
     let own = given.map(|it| it.led_by(family));
-    let new = own.map(Dual::first).or(found.filter(|_| address::check(settings).is_err()));
+    let new = own.map(Dual::first).or(found);
     let second = own.and_then(Dual::second).or(settings.second_node_ip);
     let is_new = |new: &IpAddr| (*new, second) != (settings.node_ip, settings.second_node_ip);
     let Some(new) = new.filter(is_new) else { return Ok(()) };
@@ -177,11 +181,6 @@ async fn discover(args: &flags::Join) -> anyhow::Result<(String, String)> {
         Err(error) if name == address => Err(error),
         Err(_) => Ok((name.clone(), discovery::discover(&name, &token, &trust).await?)),
     }
-}
-
-fn bootstrap_client(server: &str, ca_pem: &str, token: &BootstrapToken) -> anyhow::Result<Client> {
-    let auth = AuthInfo { token: Some(bootstrap_token::text(token).into()), ..AuthInfo::default() };
-    api_client(server, Some(ca_pem), auth)
 }
 
 fn trust(args: &flags::Join) -> Trust {

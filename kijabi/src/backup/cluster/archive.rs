@@ -42,6 +42,9 @@ pub(crate) struct Description {
     /// More names and addresses that clients know the API servers by.
     #[serde(default)]
     pub(crate) cert_extra_sans: Vec<String>,
+    /// Those of all control plane machines; empty in a backup of an earlier release.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) api_servers: Vec<std::net::SocketAddr>,
 }
 
 /// All of a backup but the snapshot.
@@ -63,6 +66,7 @@ impl Description {
             node_name: node_name.into(),
             cluster,
             cert_extra_sans,
+            api_servers: Vec::new(),
         }
     }
 

@@ -9,6 +9,7 @@ mod bucket;
 mod history;
 mod last;
 mod listing;
+pub(crate) mod original;
 pub(crate) mod record;
 mod schedule;
 pub(crate) mod shared;
@@ -99,7 +100,8 @@ pub(crate) async fn save(
         return Err(error);
     }
     let names = plane.cert_extra_sans.clone();
-    let description = Description::new(&settings.node_name, settings.cluster.clone(), names);
+    let mut description = Description::new(&settings.node_name, settings.cluster.clone(), names);
+    description.api_servers = original::api_servers(data, &settings, plane.bind_port);
     let (pki, file) = match to {
         Location::File(file) => (data.join(layout::PKI_FOLDER), file.clone()),
         Location::Object { .. } => (data.join(layout::PKI_FOLDER), data.join(UPLOAD)),

@@ -43,11 +43,15 @@ pub(super) fn beside(
     created.with_context(|| format!("cannot create {}", staging.display()))?;
     let made = make(&staging);
     if made.is_err() {
-        // The next run removes it, too.
-        let _ = std::fs::remove_dir_all(&staging);
-        let _ = std::fs::remove_dir(data.join(layout::STORE_FOLDER));
+        discard(data);
     }
     made
+}
+
+/// Removes what was built. If that fails, the next run does it.
+pub(super) fn discard(data: &Path) {
+    let _ = std::fs::remove_dir_all(staging(data));
+    let _ = std::fs::remove_dir(data.join(layout::STORE_FOLDER));
 }
 
 /// An error if an earlier run was cut off while it brought another cluster here.

@@ -67,6 +67,8 @@ pub(super) struct Options {
     pub(super) store: Access,
     pub(super) node_name: String,
     pub(super) paces: Paces,
+    /// A detector that is off still removes the taint from nodes that are back.
+    pub(super) is_on: bool,
 }
 
 /// What is known of one node.
@@ -108,9 +110,11 @@ async fn detect(options: &Options, store: &StoreClient, nodes: &Cache<Node>) {
         rounds.tick().await;
         let mut nodes = nodes.all();
         let masters = nodes.iter().filter(|node| node.labels().contains_key(CONTROL_PLANE));
-        options.paces.0.store(masters.count() >= REDUNDANT_MIN, Ordering::Relaxed);
+        options.paces.0.store(options.is_on && masters.count() >= REDUNDANT_MIN, Ordering::Relaxed);
         // A kubelet would log each probe.
-        nodes.retain(|it| it.labels().contains_key(AGENT_LABEL) || is_suspected(it));
+        nodes.retain(|it| {
+            (options.is_on && it.labels().contains_key(AGENT_LABEL)) || is_suspected(it)
+        });
         let mut before: BTreeMap<_, _> = all.drain(..).map(|it| (it.node.uid(), it)).collect();
         for node in nodes {
             let known = before.remove(&node.uid()).unwrap_or_default();
@@ -130,7 +134,10 @@ async fn detect(options: &Options, store: &StoreClient, nodes: &Cache<Node>) {
             one.misses = if is_cut_off { 0 } else { one.misses };
             one.heartbeat = None;
         }
-        let acted = all.iter_mut().filter(|_| acts).map(|it| timeout(ACT_MAX, it.act(client)));
+        let acted = all
+            .iter_mut()
+            .filter(|_| acts)
+            .map(|it| timeout(ACT_MAX, it.act(client, options.is_on)));
         for error in join_all(acted).await.into_iter().flatten().filter_map(Result::err) {
             tracing::warn!("cannot act on a suspected node: {error:#}");
         }
@@ -163,7 +170,7 @@ impl Watched {
         self.misses = if is_down { self.misses.saturating_add(1) } else { 0 };
     }
 
-    async fn act(&mut self, client: &Client) -> anyhow::Result<()> {
+    async fn act(&mut self, client: &Client, may_evict: bool) -> anyhow::Result<()> {
         let (name, before) = (self.node.name_any(), self.heartbeat.take());
         if !is_suspected(&self.node) {
             if self.misses >= MISSES_MAX {
@@ -179,7 +186,7 @@ impl Watched {
             (self.known_at, self.misses) = (None, 0);
             set_taint(client, &self.node, false).await?;
             tracing::info!(node = name, "the node is no longer suspected");
-        } else if !self.is_evicted {
+        } else if may_evict && !self.is_evicted {
             let silence = since.elapsed() + ROUND * MISSES_MAX;
             self.is_evicted = eviction::evict_if_due(client, &name, silence).await?;
         }

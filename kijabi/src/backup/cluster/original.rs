@@ -1,0 +1,85 @@
+//! Whether the cluster that a backup was made of still runs.
+//!
+//! A restored copy has the same keys, so nodes and clients could not tell the two apart.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use futures::future::join_all;
+use kijabi_server::backup::{HashCheck, Import};
+
+use super::{archive, staging};
+use crate::machine::place::Place;
+use crate::machine::servers::{self, Servers};
+use crate::machine::settings::Settings;
+use crate::machine::{api, layout};
+
+/// The check's name for `--ignore-preflight-errors`.
+const CHECK: &str = "ClusterRunning";
+/// Each running API server has a key here, named by its address.
+const LEASES: &str = "/registry/masterleases/";
+
+/// Whether a second cluster is asked for. `all` does not do that: scripts give it out of habit.
+pub(crate) fn is_waived(ignored: &[String]) -> bool {
+    ignored.iter().any(|name| name.eq_ignore_ascii_case(CHECK))
+}
+
+/// The API servers of this machine's cluster, also those that are off.
+pub(super) fn api_servers(data: &Path, settings: &Settings, port: u16) -> Vec<SocketAddr> {
+    let servers = Servers::new(data, Some((settings.node_ip, port).into()), &settings.node_name);
+    let members = Place::load(data).store.into_iter().flat_map(|store| store.peers);
+    let members = members.map(|peer| SocketAddr::new(peer.ip(), port));
+    servers.in_order(members.chain(servers.known(&settings.api_servers)).collect())
+}
+
+/// An error if an API server with the backup's CA answers at one of the backup's addresses. A backup
+/// of an earlier release is unpacked below `scratch` to find those.
+pub(crate) async fn check_gone(
+    backup: &Path,
+    scratch: &Path,
+    settings: &Settings,
+) -> anyhow::Result<()> {
+    let archive::Contents { description, files } = archive::verify(backup)?;
+    let ca_pem = String::from_utf8_lossy(files.get("pki/ca.crt").context("the backup has no CA")?);
+    let mut all = description.api_servers;
+    if all.is_empty() {
+        all = in_snapshot(backup, scratch, settings)?;
+    }
+    let port = all.first().map_or(settings.plane()?.bind_port, SocketAddr::port);
+    all.extend(servers::shared(&description.cluster, port).await);
+    let answers = join_all(all.iter().map(|server| api::readiness(*server, &ca_pem))).await;
+    let running = all.iter().zip(answers).filter_map(|(at, answer)| answer.map(|_| at.to_string()));
+    let running: Vec<_> = running.collect();
+    ensure!(
+        running.is_empty(),
+        "the cluster of this backup still runs at {}; nothing was restored. To add this machine to it, \
+         use `kijabi join`. To go back to the backup, stop kijabi on its control plane machines first. \
+         Try a backup where that cluster cannot be reached; --ignore-preflight-errors={CHECK} makes a \
+         second cluster with the same keys here",
+        running.join(", ")
+    );
+    Ok(())
+}
+
+fn in_snapshot(
+    backup: &Path,
+    scratch: &Path,
+    settings: &Settings,
+) -> anyhow::Result<Vec<SocketAddr>> {
+    let (port, mut found) = (settings.plane()?.bind_port, Vec::new());
+    staging::staged(scratch, |staging| {
+        let path = staging.join("snapshot");
+        archive::unpack(backup, &path)?;
+        let source = Import { path, wal_dir: None, check: HashCheck::Required }.open()?;
+        super::make_store(staging, &source, settings, false)?;
+        let keys = kijabi_server::backup::keys(&staging.join(layout::STORE_FOLDER), |_| ())?;
+        found.extend(keys.keys().filter_map(|key| {
+            let address = std::str::from_utf8(key).ok()?.strip_prefix(LEASES)?;
+            Some(SocketAddr::new(address.parse().ok()?, port))
+        }));
+        Ok(())
+    })?;
+    staging::discard(scratch);
+    Ok(found)
+}

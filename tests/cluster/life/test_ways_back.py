@@ -1,0 +1,140 @@
+"""What a machine does by itself needs evidence, and ends with its cause."""
+
+import hashlib
+import io
+import re
+import tarfile
+
+import pytest
+import yaml
+
+from harness import eventually, pod
+from life import long, troubles
+from life.verdicts import complains
+
+pytestmark = pytest.mark.timeout(900)
+
+
+def joined(cluster, as_master=False):
+    cluster.join(machine := cluster.new_machine(), as_master)
+    return machine
+
+
+def drop(machine, packets):
+    chain = f"chain input {{ type filter hook input priority -500; {packets} drop; }};"
+    machine.run(f"nft 'table inet site {{ {chain} }}'")
+
+
+def without_addresses(backup):
+    """The same backup as an earlier release writes it."""
+    with tarfile.open(backup) as archive:
+        files = {it.name: archive.extractfile(it).read() for it in archive if it.name != "SHA256SUMS"}
+    files["cluster.yaml"], count = re.subn(rb"(?s)api-servers:.*", b"", files["cluster.yaml"])
+    assert count == 1
+    files["SHA256SUMS"] = "".join(
+        f"{hashlib.sha256(it).hexdigest()}  {name}\n" for name, it in files.items()
+    ).encode()
+    with tarfile.open(older := backup.with_name("older.tar"), "w") as archive:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(content)
+            archive.addfile(entry, io.BytesIO(content))
+    return older
+
+
+def test_a_backup_is_not_restored_beside_its_cluster(cluster, master):
+    backup, spare = cluster.lan.directory / "backup.tar", cluster.new_machine()
+    master.run(f"kijabi backup cluster {backup}")
+    for flags in (
+        f"{backup} --dry-run",
+        f"{backup} --ignore-preflight-errors=all",
+        without_addresses(backup),
+    ):
+        code, said = spare.attempt(spare.setup_command(f"kijabi init --from-backup {flags}"))
+        assert code == 1 and f"still runs at {master.address}:6443" in said, said
+        assert not any(spare.file(it).exists() for it in ("machine.yaml", "pki", "store"))
+
+
+@long
+def test_a_copy_that_is_asked_for_leaves_the_floating_address(cluster):
+    master = cluster.found("--floating-address=192.168.1.9")
+    backup, spare = cluster.lan.directory / "backup.tar", cluster.new_machine()
+    master.run(f"kijabi backup cluster {backup}")
+    spare.run(
+        spare.setup_command(f"kijabi init --from-backup {backup} --ignore-preflight-errors=ClusterRunning")
+    )
+    assert cluster.status(spare)["floatingAddress"] is None
+
+
+@long
+def test_a_quorum_outlasts_a_recovery_behind_a_partition(cluster, master):
+    second, third, worker = joined(cluster, True), joined(cluster, True), joined(cluster)
+    drop(third, f"ip saddr {second.address} tcp dport 2380")
+    complains(cluster, second, f"cannot connect to {third.address}:2380")
+
+    for machine in (worker, third):
+        drop(machine, f"ip saddr {{ {master.address}, {second.address} }}")
+    eventually(lambda: third.run("kijabi recover --force"))
+    eventually(lambda: worker.run("kijabi status"), pause=1)
+    second.restart()
+    api = cluster.client(master)
+    eventually(lambda: api.configmaps.create({"metadata": {"generateName": "kept-"}}))
+    for machine in (worker, third):
+        machine.run("nft delete table inet site")
+    troubles.reset_as_told(cluster, third, "a copy of a cluster that has kept its quorum")
+    assert master.is_running() and second.is_running()
+    api.start(pod("later", nodeName=worker.name))
+
+
+@long
+def test_a_worker_finds_the_masters_that_return_after_a_shutdown(cluster, master):
+    others, worker = [joined(cluster, True) for _ in range(2)], cluster.new_machine()
+    worker.run(worker.setup_command(master.run("kijabi token create --print-join-command").strip()))
+    listed = worker.file("api-servers.json")
+    eventually(lambda: listed.read_text().count(":") == 3)
+    others[0].stop()
+    eventually(lambda: others[0].address not in listed.read_text())
+    others[1].stop()
+    eventually(lambda: others[1].address not in listed.read_text())
+    master.power_off()
+    worker.power_off()
+    for machine in others:
+        machine.start()
+    worker.power_on()
+    api = cluster.client(others[0])
+    eventually(lambda: api.nodes.list())
+    api.start(pod("later", nodeName=worker.name))
+
+
+@long
+def test_a_worker_changes_its_interface_only_while_that_helps(cluster, master):
+    def saved():
+        return yaml.safe_load(worker.file("machine.yaml").read_text())["node-ip"]
+
+    def is_at(address):
+        shown = cluster.client().nodes.get(worker.name)["status"]["addresses"][0]["address"]
+        return saved() == shown == address and cluster.client().request(
+            "GET", f"/api/v1/nodes/{worker}/proxy/healthz"
+        )
+
+    worker, other = joined(cluster), "10.0.2.15"
+    worker.run(f"ip link add link eth0 name wan up type macvlan && ip address add {other}/24 dev wan")
+    worker.run(f"ip address del {worker.address}/24 dev eth0 && ip route replace default via 10.0.2.2")
+    eventually(lambda: "no longer has the address" in worker.log.read_text())
+    worker.restart()
+    eventually(lambda: worker.log.read_text().count("no longer has the address") == 2)
+    assert saved() == worker.address
+
+    master.run("ip address add 10.0.2.2/24 dev eth0")
+    eventually(lambda: is_at(other))
+    worker.restart()
+    worker.run(f"ip address add {worker.address}/24 dev eth0")
+    eventually(lambda: is_at(worker.address))
+
+
+@long
+def test_the_taint_goes_also_when_the_detector_is_off(cluster, master):
+    nodes, taint = cluster.client().nodes, {"key": "kijabi.io/unreachable", "effect": "NoSchedule"}
+    troubles.configure(master, "store-args", ["--election-timeout=2500"])
+    eventually(lambda: nodes.patch(master.name, {"spec": {"taints": [taint]}}))
+    nodes.wait(master.name, lambda it: not it["spec"].get("taints"))
