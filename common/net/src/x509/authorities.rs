@@ -114,14 +114,17 @@ impl Authorities {
         climb.up(&parsed, 0)
     }
 
-    /// Whether the authority at the end of a path may stand there, which webpki does not ask. There
-    /// may be several with one key, such as one that has been renewed.
+    /// Checks what webpki leaves out: the key usage of intermediate CAs, and the root's own limits.
+    /// Several roots may have one key, such as one that has been renewed.
     fn admits(
         &self,
         path: &VerifiedPath<'_>,
         purpose: Purpose,
         time: UnixTime,
     ) -> Result<(), PkiError> {
+        for intermediate in path.intermediate_certificates() {
+            Issuer::of(&parse(&intermediate.der())?, false)?.ok_or(PkiError::UnknownIssuer)?;
+        }
         let (end, between) = (path.anchor(), path.intermediate_certificates().count());
         let same = |anchor: &TrustAnchor<'_>| {
             anchor.subject == end.subject

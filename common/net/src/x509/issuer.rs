@@ -38,7 +38,8 @@ impl Issuer {
             Some(basic) => basic.value.ca,
             None => is_trusted && certificate.version() != X509Version::V3,
         };
-        if !may || usage.is_some_and(|usage| !usage.value.key_cert_sign()) {
+        // Go reads a key usage without any bit as none.
+        if !may || usage.is_some_and(|it| it.value.flags != 0 && !it.value.key_cert_sign()) {
             return Ok(None);
         }
         Ok(Some(Self {

@@ -5,6 +5,8 @@ mod handshake;
 mod issuer;
 mod keys;
 mod purpose;
+#[cfg(test)]
+mod tests;
 
 pub use self::authorities::{Authorities, Unusable};
 pub use self::handshake::{check_tls12, check_tls13};
