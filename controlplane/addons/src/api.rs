@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 const MESSAGE_MAX: usize = 1_000;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 const JSON: &str = "application/json";
+const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 pub(crate) const MERGE: &str = "application/merge-patch+json";
 
 pub(crate) struct Api {
@@ -79,6 +80,27 @@ fn unless(codes: &[u16], answer: kube::Result<Value>) -> Result<Option<Value>, S
 impl Api {
     pub(crate) async fn get(&self, path: &str) -> Result<Option<Value>, String> {
         unless(&[404], send(&self.client, Method::GET, path, None).await)
+    }
+
+    /// The same with `managedFields`, which the client drops if only JSON is accepted.
+    pub(crate) async fn get_whole(&self, path: &str) -> Result<Option<Value>, String> {
+        let request = http::Request::get(path).header("accept", "application/json, */*");
+        let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
+        unless(&[404], self.client.request(request).await)
+    }
+
+    /// Lists the metadata of objects, with the rights of `user` if given. `None` if they do not suffice.
+    pub(crate) async fn list_metadata(
+        &self,
+        path: &str,
+        user: Option<&str>,
+    ) -> Result<Option<Value>, String> {
+        let mut request = http::Request::get(path).header("accept", METADATA);
+        if let Some(user) = user {
+            request = request.header("impersonate-user", user);
+        }
+        let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
+        unless(&[403], self.client.request(request).await)
     }
 
     /// Creates an object unless there is one of its name.

@@ -1,4 +1,4 @@
-//! The CustomResourceDefinitions of k3s' kinds. One that exists already is left as it is.
+//! The CustomResourceDefinitions of k3s' kinds. One that exists already only gains the fields that it lacks.
 
 use std::time::Duration;
 
@@ -8,6 +8,9 @@ use serde_json::{Map, Value, json};
 use crate::api::{Api, path_of, text};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(10) };
+/// Where a definition has the fields of its kind's spec.
+pub(crate) const FIELDS: &str =
+    "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
 
 /// Returns once the kind is served.
 pub(crate) async fn ensure(api: &Api, definition: &Value) {
@@ -16,9 +19,13 @@ pub(crate) async fn ensure(api: &Api, definition: &Value) {
         format!("/apis/{}/v1/{}?limit=1", text(&spec["group"]), text(&spec["names"]["plural"]));
     loop {
         let served = async {
-            if api.get(&path_of(definition)).await?.is_none() {
+            let path = path_of(definition);
+            let Some(found) = api.get(&path).await? else {
                 api.create(definition).await?;
                 return Ok(None);
+            };
+            if let Some(patch) = completion(found, definition) {
+                api.merge(&path, &patch).await?;
             }
             api.get(&list).await
         };
@@ -32,6 +39,24 @@ pub(crate) async fn ensure(api: &Api, definition: &Value) {
         }
         tokio::time::sleep(wait).await;
     }
+}
+
+/// The patch that adds missing fields to the definition of an older Kijabi or k3s.
+fn completion(mut found: Value, wanted: &Value) -> Option<Value> {
+    let fields = found.pointer_mut(FIELDS)?.as_object_mut()?;
+    let before = fields.len();
+    for (name, schema) in wanted.pointer(FIELDS)?.as_object()? {
+        // A new default would change every chart, and so upgrade its release.
+        if schema["default"].is_null() {
+            fields.entry(name).or_insert_with(|| schema.clone());
+        }
+    }
+    (fields.len() > before).then(|| {
+        json!({
+            "metadata": {"resourceVersion": found["metadata"]["resourceVersion"]},
+            "spec": {"versions": found["spec"]["versions"]},
+        })
+    })
 }
 
 pub(crate) fn addon() -> Value {
@@ -95,6 +120,8 @@ fn overridable() -> Vec<(&'static str, Value)> {
         ("valuesContent", of("string")),
         ("valuesSecrets", json!({"type": "array", "items": secret})),
         ("failurePolicy", json!({"type": "string", "enum": ["abort", "reinstall", "retry"]})),
+        ("serverSide", json!({"type": "string", "enum": ["true", "false", "auto"]})),
+        ("forceConflicts", of("boolean")),
     ]
 }
 
@@ -133,4 +160,21 @@ fn definition(group: &str, kind: &str, short: &[&str], spec: Value, shown: &[&st
             }],
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_definition_gains_fields_and_keeps_its_own() {
+        assert_eq!(completion(chart(), &chart()), None);
+        let mut old = chart();
+        *old.pointer_mut(FIELDS).unwrap() = json!({"failurePolicy": {"default": "reinstall"}});
+        let patch = completion(old, &chart()).unwrap();
+        let fields = patch.pointer(FIELDS).unwrap();
+        assert_eq!(fields["forceConflicts"], of("boolean"));
+        assert_eq!(fields["failurePolicy"], json!({"default": "reinstall"}));
+        assert!(fields["driver"].is_null());
+    }
 }

@@ -59,11 +59,74 @@ def test_a_chart_is_installed_upgraded_and_uninstalled(api, printer):
     )
 
 
+def record(api, name, status, revision=1):
+    """What helm keeps of a revision."""
+    labels = {"owner": "helm", "name": name, "status": status, "version": str(revision)}
+    api.secrets.create({"metadata": {"name": f"sh.helm.release.v1.{name}.v{revision}", "labels": labels}})
+
+
+def choices(api, name):
+    [helm] = api.jobs.wait(f"helm-install-{name}")["spec"]["template"]["spec"]["containers"]
+    variables = {it["name"]: it.get("value") for it in helm["env"]}
+    return " ".join(variables[it] for it in ("FAILURE_POLICY", "SERVER_SIDE", "FORCE_CONFLICTS"))
+
+
+@pytest.fixture
+def idle(api, printer):
+    """The spec of a chart, in a namespace whose Jobs get no pods."""
+    api.resourcequotas.create(named("none", spec={"hard": {"pods": "0"}}))
+    return {"chart": "x", "jobImage": printer}
+
+
+def test_a_release_that_has_worked_is_reinstalled_only_on_request(api, idle):
+    for name, status in {"worked": "deployed", "asked": "deployed", "never": "failed"}.items():
+        record(api, name, status)
+    api.helmchartconfigs.create(named("client", spec={"serverSide": "false", "failurePolicy": "abort"}))
+    for name, spec, wanted in [
+        ("new", {"forceConflicts": True}, "reinstall auto true"),
+        ("never", {}, "reinstall auto false"),
+        ("worked", {}, "retry auto false"),
+        ("adopting", {"takeOwnership": True}, "retry auto false"),
+        ("unseen", {"targetNamespace": "kube-public"}, "retry auto false"),
+        ("asked", {"failurePolicy": "reinstall"}, "reinstall auto false"),
+        ("client", {"forceConflicts": True, "serverSide": "true"}, "abort false false"),
+    ]:
+        api.helmcharts.create(named(name, spec=idle | spec))
+        assert choices(api, name) == wanted, name
+
+
+def test_the_default_of_k3s_definition_is_no_request_to_reinstall(api, idle, request):
+    def default(**change):
+        path = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/failurePolicy/default"
+        api.customresourcedefinitions.patch("helmcharts.helm.cattle.io", [change | {"path": path}], "json")
+
+    default(op="add", value="reinstall")
+    request.addfinalizer(lambda: default(op="remove"))
+    for name in ("defaulted", "applied"):
+        record(api, name, "deployed")
+    chart = named("defaulted", spec=idle)
+    eventually(lambda: "failurePolicy" in api.helmcharts.create(chart, dryRun="All")["spec"])
+    api.helmcharts.create(chart)
+    chart = named("applied", spec=idle | {"failurePolicy": "reinstall"})
+    chart |= {"apiVersion": "helm.cattle.io/v1", "kind": "HelmChart"}
+    api.helmcharts.patch("applied", chart, "apply", fieldManager="test")
+    assert choices(api, "defaulted") == "retry auto false"
+    assert choices(api, "applied") == "reinstall auto false"
+
+
+def test_a_failed_upgrade_is_reported_although_its_job_succeeds(api, printer):
+    record(api, "web", "deployed", 9)
+    record(api, "web", "failed", 10)
+    api.helmcharts.create(named("web", spec={"chart": "x", "jobImage": printer}))
+    api.helmcharts.wait("web", lambda it: "revision 10" in condition(it, "Failed")["message"])
+
+
 def test_charts_that_cannot_be_installed_say_why_and_do_not_hold_their_namespace(api, printer):
     api.serviceaccounts.create(named("helm-taken"))
     cases = {
         "taken": ({"chart": "x"}, "was not made for this HelmChart"),
         "blank": ({}, "neither chart nor chartContent"),
+        "timeout": ({"chart": "x", "timeout": "5m --set a=b"}, "not a duration"),
         "static": ({"chart": "https://%{KUBERNETES_API}%/static/charts/x.tgz"}, "into chartContent"),
         "values": ({"chart": "x", "valuesSecrets": [{"name": "s", "keys": ["k"]}]}, "does not exist"),
     }
@@ -130,6 +193,12 @@ def test_the_real_helm(api, tmp_path):
         assert api.configmaps.wait("made")["data"] == {"a": "one", "b": "1,2"}
         place.helmcharts.patch(api.namespace, {"spec": {"values": {"a": "two"}}})
         api.configmaps.wait("made", lambda it: it["data"]["a"] == "two")
+        uid = api.configmaps.patch("made", {"data": {"a": "by hand"}})["metadata"]["uid"]
+        place.helmcharts.patch(api.namespace, {"spec": {"values": {"a": "three"}}})
+        place.helmcharts.wait(api.namespace, lambda it: "conflict" in condition(it, "Failed")["message"])
+        place.helmcharts.patch(api.namespace, {"spec": {"forceConflicts": True}})
+        assert api.configmaps.wait("made", lambda it: it["data"]["a"] == "three")["metadata"]["uid"] == uid
+        place.helmcharts.wait(api.namespace, lambda it: condition(it, "Failed")["status"] == "False")
         place.helmcharts.delete(api.namespace)
         place.helmcharts.wait_gone(api.namespace)
         assert "made" not in api.configmaps.names() and not api.secrets.names()

@@ -3,6 +3,7 @@
 //! Until there is a chart it has one watch and no leader election. Jobs and Secrets are polled, which
 //! spares it caches of them. The API server checks that a chart's author has the rights of its Job.
 
+mod failure;
 pub(crate) mod plan;
 mod reconcile;
 

@@ -16,6 +16,8 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const CHART_LABEL: &str = "helmcharts.helm.cattle.io/chart";
 /// On a Job: a digest of all that it depends on.
 pub(super) const HASH: &str = "kijabi.io/inputs";
+const VARIABLES: &str = "/spec/template/spec/containers/0/env";
+const SERVER_SIDE: &str = "SERVER_SIDE";
 /// In the URLs of charts that k3s' own server has.
 pub(crate) const OWN_SERVER: &str = "%{KUBERNETES_API}%/static/";
 
@@ -57,12 +59,15 @@ impl Chart<'_> {
     pub(super) fn objection(&self) -> Option<&'static str> {
         let (chart, has_content) =
             (text(&self.spec()["chart"]), !text(&self.spec()["chartContent"]).is_empty());
+        let timeout = text(&self.spec()["timeout"]);
         if !matches!(text(&self.spec()["helmVersion"]), "" | "v3") {
             Some("helmVersion can only be v3")
         } else if chart.is_empty() && !has_content {
             Some("it has neither chart nor chartContent")
         } else if chart.contains(OWN_SERVER) && !has_content {
             Some("the API server has no /static: put the archive into chartContent, as base64")
+        } else if !timeout.is_empty() && kijabi_common::duration::parse(timeout).is_err() {
+            Some("timeout is not a duration, such as 5m")
         } else {
             None
         }
@@ -248,7 +253,7 @@ impl Chart<'_> {
         all
     }
 
-    fn target_namespace(&self) -> &str {
+    pub(super) fn target_namespace(&self) -> &str {
         self.spec()["targetNamespace"]
             .as_str()
             .filter(|it| !it.is_empty())
@@ -283,7 +288,10 @@ impl Chart<'_> {
             "" => text(&spec["chart"]).to_owned(),
             _ => format!("{}/{}", self.name(), text(&spec["chart"])),
         };
-        let policy = self.config["failurePolicy"].as_str().or(spec["failurePolicy"].as_str());
+        let overridden = |field: &str| self.config.get(field).unwrap_or(&spec[field]);
+        let server_side = overridden("serverSide").as_str().unwrap_or("auto");
+        // helm refuses to force conflicts without server-side apply.
+        let forces = overridden("forceConflicts") == true && server_side != "false";
         let mut all = vec![
             ("NAME", self.name()),
             ("CHART", &chart),
@@ -293,7 +301,8 @@ impl Chart<'_> {
             ("CHART_NAMESPACE", self.namespace()),
             ("TARGET_NAMESPACE", self.target_namespace()),
             ("HELM_DRIVER", spec["driver"].as_str().unwrap_or("secret")),
-            ("FAILURE_POLICY", policy.unwrap_or("reinstall")),
+            (SERVER_SIDE, server_side),
+            ("FORCE_CONFLICTS", if forces { "true" } else { "false" }),
             ("AUTH_PASS_CREDENTIALS", switch("authPassCredentials")),
             ("INSECURE_SKIP_TLS_VERIFY", switch("insecureSkipTLSVerify")),
             ("PLAIN_HTTP", switch("plainHTTP")),
@@ -311,6 +320,19 @@ impl Chart<'_> {
         }
         all.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
     }
+}
+
+/// The policy depends on the state of the release, so it is added when the Job is created.
+pub(super) fn with_failure_policy(mut job: Value, policy: &str) -> Value {
+    if let Some(Value::Array(all)) = job.pointer_mut(VARIABLES) {
+        all.push(json!({"name": "FAILURE_POLICY", "value": policy}));
+    }
+    job
+}
+
+/// Whether an older Kijabi made this Job, which then reinstalls any release that fails.
+pub(super) fn is_outdated(job: &Value) -> bool {
+    !job.pointer(VARIABLES).into_iter().flat_map(items).any(|it| it["name"] == SERVER_SIDE)
 }
 
 /// One entry of `set` as helm's arguments. Texts stay texts, but for those of booleans and null.

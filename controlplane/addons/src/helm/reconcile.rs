@@ -3,8 +3,8 @@
 use kijabi_client::events::EventType;
 use serde_json::{Value, json};
 
-use super::plan::{Around, Chart, HASH};
-use super::{FINALIZER, MANAGED_BY, MANAGER};
+use super::plan::{self, Around, Chart, HASH};
+use super::{FINALIZER, MANAGED_BY, MANAGER, failure};
 use crate::api::{self, Api, items, path_of, text};
 
 /// How far a Job is.
@@ -98,6 +98,13 @@ impl Release<'_> {
         if is("Failed") {
             return Err(format!("the Job {} has failed; delete it to try again", text(name)));
         }
+        if !self.chart.is_deleted() {
+            if is("Complete") {
+                failure::check(self.api, &self.chart).await?;
+            } else if plan::is_outdated(&found) {
+                return self.remove(job).await.map(|_| Progress::Running);
+            }
+        }
         self.report(name, None).await?;
         Ok(if is("Complete") { Progress::Done } else { Progress::Running })
     }
@@ -112,7 +119,12 @@ impl Release<'_> {
         for object in &needed {
             self.api.apply(&path_of(object), "helm-controller", object).await?;
         }
-        self.api.create(job).await?;
+        if chart.is_deleted() {
+            self.api.create(job).await?;
+        } else {
+            let policy = failure::policy(self.api, chart).await?;
+            self.api.create(&plan::with_failure_policy(job.clone(), &policy)).await?;
+        }
         let (namespace, name) = (chart.namespace(), chart.name());
         let message = format!("Created the Job {}", text(&job["metadata"]["name"]));
         self.api.note(

@@ -1,0 +1,95 @@
+//! Failed releases: whether helm may uninstall one, and how the controller learns of one.
+
+use serde_json::Value;
+
+use super::plan::Chart;
+use crate::api::{self, Api, items, text};
+use crate::definitions;
+
+const REINSTALL: &str = "reinstall";
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// The newest of helm's records of a release.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Revision {
+    /// 0 if there is no release.
+    number: u64,
+    status: String,
+}
+
+/// The `failurePolicy` of the next Job. Unless the user has chosen one, only a release that has never
+/// worked is reinstalled, because uninstalling deletes its claims.
+pub(super) async fn policy(api: &Api, chart: &Chart<'_>) -> Result<String, String> {
+    for plural in ["helmchartconfigs", "helmcharts"] {
+        if let Some(policy) = chosen_policy(api, chart, plural).await? {
+            return Ok(policy);
+        }
+    }
+    let is_new = latest(api, chart).await?.is_some_and(|it| {
+        matches!((it.number, &*it.status), (0, _) | (1, "failed" | "pending-install"))
+    });
+    // Objects that a release takes over have worked before it.
+    let adopts = chart.object["spec"]["takeOwnership"] == true;
+    Ok(if is_new && !adopts { REINSTALL } else { "retry" }.to_owned())
+}
+
+/// An error if the release has failed: under `retry` the Job succeeds whatever helm does.
+pub(super) async fn check(api: &Api, chart: &Chart<'_>) -> Result<(), String> {
+    match latest(api, chart).await? {
+        Some(Revision { number, status }) if status == "failed" => Err(format!(
+            "revision {number} of the release has failed; the log of the Job helm-install-{} says why. \
+             For a conflict, as after `kubectl scale`, set forceConflicts. Delete the Job to try again",
+            chart.name()
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// k3s' definitions put `reinstall` into every object. Under them it counts only if it was applied.
+async fn chosen_policy(
+    api: &Api,
+    chart: &Chart<'_>,
+    plural: &str,
+) -> Result<Option<String>, String> {
+    let path = api::path("helm.cattle.io/v1", plural, chart.namespace(), chart.name());
+    let object = api.get_whole(&path).await?.unwrap_or_default();
+    let policy = text(&object["spec"]["failurePolicy"]);
+    if policy == REINSTALL && !was_applied(&object["metadata"]) {
+        let name = format!("{plural}.helm.cattle.io");
+        let path = api::path("apiextensions.k8s.io/v1", "customresourcedefinitions", "", &name);
+        let definition = api.get(&path).await?.unwrap_or_default();
+        let fields = definition.pointer(definitions::FIELDS);
+        if fields.is_some_and(|it| it["failurePolicy"]["default"] == REINSTALL) {
+            return Ok(None);
+        }
+    }
+    Ok((!policy.is_empty()).then(|| policy.to_owned()))
+}
+
+fn was_applied(metadata: &Value) -> bool {
+    let by_client = serde_json::from_str::<Value>(text(&metadata["annotations"][LAST_APPLIED]));
+    by_client.is_ok_and(|it| it["spec"]["failurePolicy"] == REINSTALL)
+        || items(&metadata["managedFields"]).iter().any(|it| {
+            it["operation"] == "Apply" && it["fieldsV1"]["f:spec"]["f:failurePolicy"].is_object()
+        })
+}
+
+/// `None` if the chart's account may not read the records: its author learns nothing of others' releases.
+async fn latest(api: &Api, chart: &Chart<'_>) -> Result<Option<Revision>, String> {
+    let (name, own, target) = (chart.name(), chart.namespace(), chart.target_namespace());
+    let plural =
+        if chart.object["spec"]["driver"] == "configmap" { "configmaps" } else { "secrets" };
+    let all = api::path("v1", plural, target, "");
+    let path = format!("{}?labelSelector=owner%3Dhelm,name%3D{name}", all.trim_end_matches('/'));
+    let account = (!chart.is_privileged() && target != own)
+        .then(|| format!("system:serviceaccount:{own}:helm-{name}"));
+    let records = api.list_metadata(&path, account.as_deref()).await?;
+    let revision = |record: &Value| {
+        let label = |key: &str| text(&record["metadata"]["labels"][key]);
+        Some(Revision {
+            number: label("version").parse().ok()?,
+            status: label("status").to_owned(),
+        })
+    };
+    Ok(records.map(|it| items(&it["items"]).iter().filter_map(revision).max().unwrap_or_default()))
+}
