@@ -10,7 +10,7 @@ use http::{HeaderValue, StatusCode};
 use ipnet::IpNet;
 
 use crate::foreign::{self, Meaning};
-use crate::limits::{CONNECT_SECONDS_MAX, RANGES_MAX};
+use crate::limits::{ANSWER_MAX, CONNECT_SECONDS_MAX, RANGES_MAX};
 use crate::rewrite::Rewrite;
 use crate::upstream::Protocol;
 
@@ -48,6 +48,8 @@ pub(crate) struct Settings {
     pub(crate) send_timeout: Option<Duration>,
     pub(crate) read_timeout: Option<Duration>,
     pub(crate) body_bytes_max: Option<u64>,
+    /// If not given, bodies are buffered as far as there is room.
+    pub(crate) buffers_requests: Option<bool>,
     pub(crate) is_canary: bool,
     /// Why the Ingress is not served.
     pub(crate) refusals: Vec<String>,
@@ -77,6 +79,11 @@ impl Settings {
             settings.refusals.push("auth-type and auth-secret need each other".to_owned());
         }
         settings
+    }
+
+    /// `proxy-send-timeout`, or its default.
+    pub(crate) fn send_patience(&self) -> Duration {
+        self.send_timeout.or(self.read_timeout).unwrap_or(ANSWER_MAX)
     }
 
     fn take(&mut self, key: &str, value: &str) {
@@ -159,8 +166,11 @@ impl Settings {
             "proxy-send-timeout" => self.send_timeout = Some(seconds(value)?),
             "proxy-read-timeout" => self.read_timeout = Some(seconds(value)?),
             "proxy-body-size" => self.body_bytes_max = Some(size(value)?).filter(|it| *it > 0),
-            // Bodies are always streamed.
-            "proxy-buffering" | "proxy-request-buffering" if value == "off" => {}
+            "proxy-request-buffering" => {
+                self.buffers_requests = Some(is_second(value, ["off", "on"])?);
+            }
+            // Responses are always streamed.
+            "proxy-buffering" if value == "off" => {}
             _ => return Ok(false),
         }
         Ok(true)

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
 use tokio::sync::Notify;
 use tokio::time::Sleep;
 
@@ -33,9 +32,12 @@ pub(crate) struct Progress {
 }
 
 /// The body of a request, which fails once it exceeds `bytes_max`.
-pub(crate) fn upload(inner: Incoming, bytes_max: Option<u64>) -> (Body, Arc<Progress>) {
+pub(crate) fn upload(inner: Body, bytes_max: Option<u64>) -> (Body, Arc<Progress>) {
     let progress = Progress { is_sent: inner.is_end_stream().into(), ..Progress::default() };
     let progress = Arc::new(progress);
+    if inner.is_end_stream() {
+        return (inner, progress);
+    }
     let left = bytes_max.unwrap_or(u64::MAX);
     (Upload { inner, left, progress: progress.clone() }.boxed(), progress)
 }
@@ -49,7 +51,7 @@ pub(crate) fn download(inner: Body, patience: Option<Duration>) -> Body {
 }
 
 struct Upload {
-    inner: Incoming,
+    inner: Body,
     left: u64,
     progress: Arc<Progress>,
 }
@@ -70,7 +72,7 @@ impl HttpBody for Upload {
         self.progress.is_sent.store(is_sent, Ordering::Relaxed);
         self.progress.is_broken.store(matches!(frame, Some(Err(_))), Ordering::Relaxed);
         self.progress.moved.notify_one();
-        Poll::Ready(frame.map(|it| it.map_err(BoxError::from)))
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {

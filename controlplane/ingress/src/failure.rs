@@ -18,6 +18,12 @@ pub(crate) enum Failure {
     NoRule,
     #[error("the request's body is larger than {0} bytes")]
     TooLarge(u64),
+    #[error("the rest of the request's body did not come within {0} s")]
+    BodyTimeout(u64),
+    #[error("there is no room to buffer the request's body")]
+    NoBuffer,
+    #[error("the only supported transfer coding is chunked")]
+    TransferCoding,
     #[error("too many passwords are being checked")]
     AuthBusy,
     #[error("this address has too many requests in progress")]
@@ -49,6 +55,8 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    pub(crate) const INCOMPLETE: Self = Self::BadRequest("the request's body is incomplete");
+
     /// The status code, and the cause as metrics name it.
     pub(crate) fn class(&self) -> (StatusCode, &'static str) {
         match self {
@@ -57,6 +65,9 @@ impl Failure {
             Self::Forbidden => (StatusCode::FORBIDDEN, "forbidden"),
             Self::NoRule => (StatusCode::NOT_FOUND, "no_rule"),
             Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            Self::BodyTimeout(_) => (StatusCode::REQUEST_TIMEOUT, "body_timeout"),
+            Self::NoBuffer => (StatusCode::SERVICE_UNAVAILABLE, "no_buffer"),
+            Self::TransferCoding => (StatusCode::NOT_IMPLEMENTED, "bad_request"),
             Self::AuthBusy => (StatusCode::SERVICE_UNAVAILABLE, "auth_busy"),
             Self::TooManyRequests => (StatusCode::SERVICE_UNAVAILABLE, "too_many_requests"),
             Self::Refused(_) => (StatusCode::SERVICE_UNAVAILABLE, "refused"),

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Version};
+use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -18,7 +19,8 @@ use parking_lot::RwLock;
 use crate::access;
 use crate::annotations::Settings;
 use crate::backends::Backends;
-use crate::body::{self, Body};
+use crate::body::{self, Body, BoxError};
+use crate::buffer::Buffers;
 use crate::certificates::Certificates;
 use crate::failure::Failure;
 use crate::headers::{self, Host};
@@ -75,6 +77,7 @@ pub(crate) struct Forwarder {
     backends: Backends,
     certificates: Arc<Certificates>,
     upstream: Upstream,
+    buffers: Buffers,
     https_port: u16,
     /// Counts the requests that no Ingress has a rule for.
     unmatched: Arc<Meter>,
@@ -90,7 +93,8 @@ impl Forwarder {
     ) -> Self {
         let (routes, upstream) = (RwLock::default(), Upstream::new(backends.clone()));
         let unmatched = Meter::new(kijabi_client::Key::default());
-        Self { routes, backends, certificates, upstream, https_port, unmatched, shutdown }
+        let buffers = Buffers::new();
+        Self { routes, backends, certificates, upstream, buffers, https_port, unmatched, shutdown }
     }
 
     pub(crate) fn follow(&self, routes: Routes) {
@@ -106,6 +110,7 @@ impl Forwarder {
             if parts.method == Method::CONNECT {
                 return Err(Failure::BadRequest("CONNECT is not supported"));
             }
+            headers::check_coding(&parts.headers)?;
             let path = Path::parse(uri.path()).map_err(Failure::BadRequest)?;
             let found = routes.find(&host.name, &path).ok_or(Failure::NoRule)?;
             Ok((Asked { host, path, uri: &uri, from: &from }, found))
@@ -203,30 +208,38 @@ impl Forwarder {
             return Err(Failure::TooLarge(max));
         }
         let target = rule.target.as_ref().ok_or(Failure::NotAService)?;
-        let endpoints = self.backends.find(target)?;
+        let mut endpoints = self.backends.find(target)?;
         let usual = Protocol { is_tls: false, is_http2: endpoints.speaks_http2 };
         let mut protocol = settings.protocol.unwrap_or(usual);
         protocol.is_tls |= settings.follows_scheme && asked.from.is_tls;
         let client = prepare(&mut parts);
+        let has_body = !body.is_end_stream();
+        let mut body = body.map_err(BoxError::from).boxed();
+        // As in nginx, gRPC always streams.
+        if has_body && !protocol.is_http2 {
+            if settings.buffers_requests != Some(false) {
+                body = Box::pin(self.buffers.read(body, asked.from.client, settings)).await?;
+                // An upload can outlast a rollout.
+                endpoints = self.backends.find(target)?;
+            }
+            headers::frame(&mut parts.headers, body.size_hint().exact());
+        }
         if endpoints.is_external {
             if parts.headers.get_all(LOOP).iter().filter(|it| *it == NAME).count() >= HOPS_MAX {
                 return Err(Failure::Loop);
             }
             parts.headers.append(LOOP, NAME);
         }
-        let connect_timeout = settings.connect_timeout.unwrap_or(CONNECT_MAX);
-        let send_timeout = settings.send_timeout.or(settings.read_timeout).unwrap_or(ANSWER_MAX);
-        let has_body = !body.is_end_stream();
         let (body, progress) = body::upload(body, settings.body_bytes_max);
         let call = Call {
             client: asked.from.client,
-            is_idempotent: parts.method.is_idempotent(),
+            is_idempotent: !matches!(parts.method.as_str(), "POST" | "PATCH" | "LOCK"),
             request: &|body| outgoing(&parts, asked, settings, body),
             service: &target.service,
             endpoints: &endpoints,
             protocol,
-            connect_timeout,
-            send_timeout,
+            connect_timeout: settings.connect_timeout.unwrap_or(CONNECT_MAX),
+            send_timeout: settings.send_patience(),
             read_timeout: settings.read_timeout.unwrap_or(ANSWER_MAX),
             progress: &progress,
         };
@@ -234,14 +247,26 @@ impl Forwarder {
         if has_body && progress.is_sent.load(Ordering::Relaxed) {
             response.extensions_mut().insert(BodyWasRead);
         }
+        self.pass_on(response, client, asked, &target.service, settings)
+    }
+
+    /// What the client gets of a backend's response. `client` is there if it has asked for an upgrade.
+    fn pass_on(
+        &self,
+        mut response: Response<Body>,
+        client: Option<OnUpgrade>,
+        asked: &Asked<'_>,
+        service: &kijabi_client::Key,
+        settings: &Settings,
+    ) -> Answer {
+        *response.version_mut() = Version::HTTP_11;
         let upgrade = response.headers().get(header::UPGRADE).cloned();
         headers::strip(response.headers_mut());
         headers::keep_one_length(response.headers_mut());
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response.map(|body| body::download(body, settings.read_timeout)));
         }
-        let unasked =
-            || Failure::BadAnswer(target.service.clone(), "an unasked upgrade".to_owned());
+        let unasked = || Failure::BadAnswer(service.clone(), "an unasked upgrade".to_owned());
         let joined = join(
             client.ok_or_else(unasked)?,
             hyper::upgrade::on(&mut response),
@@ -259,7 +284,7 @@ impl Forwarder {
             return Err(Failure::TooLarge(settings.body_bytes_max.unwrap_or_default()));
         }
         if answered.is_err() && progress.is_broken.load(Ordering::Relaxed) {
-            return Err(Failure::BadRequest("the request's body is incomplete"));
+            return Err(Failure::INCOMPLETE);
         }
         answered
     }
@@ -290,6 +315,8 @@ fn prepare(parts: &mut Parts) -> Option<OnUpgrade> {
     let upgrade = upgrade.filter(|it| parts.version == Version::HTTP_11 && !is_http2(it));
     let client = parts.extensions.remove::<OnUpgrade>().filter(|_| upgrade.is_some());
     headers::strip(&mut parts.headers);
+    // hyper answers it when the body is first read.
+    parts.headers.remove(header::EXPECT);
     headers::join_cookies(&mut parts.headers);
     headers::upgrade(&mut parts.headers, upgrade);
     client
@@ -299,6 +326,8 @@ fn prepare(parts: &mut Parts) -> Option<OnUpgrade> {
 fn outgoing(parts: &Parts, asked: &Asked<'_>, settings: &Settings, body: Body) -> Request<Body> {
     let mut request = Request::new(body);
     (*request.method_mut(), *request.uri_mut()) = (parts.method.clone(), parts.uri.clone());
+    // They hold the client's spelling of header names.
+    request.extensions_mut().clone_from(&parts.extensions);
     let headers = request.headers_mut();
     *headers = headers::identified(&parts.headers, &asked.host.given, asked.from);
     if let Some(host) = &settings.upstream_host {

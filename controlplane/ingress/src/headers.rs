@@ -69,6 +69,10 @@ impl Host {
 
 /// Removes what is about the connection, be it named there.
 pub(crate) fn strip(headers: &mut HeaderMap) {
+    // The coding has overridden this length (RFC 9112, section 6.3).
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        headers.remove(header::CONTENT_LENGTH);
+    }
     let named: Vec<HeaderName> = headers
         .get_all(header::CONNECTION)
         .iter()
@@ -79,6 +83,21 @@ pub(crate) fn strip(headers: &mut HeaderMap) {
     for name in OF_CONNECTIONS.iter().chain(&named) {
         headers.remove(name);
     }
+}
+
+/// hyper decodes only chunks. The backend would take a body in another coding for plain.
+pub(crate) fn check_coding(headers: &HeaderMap) -> Result<(), Failure> {
+    let mut codings = headers.get_all(header::TRANSFER_ENCODING).iter();
+    let is_known = codings.all(|it| it.as_bytes().eq_ignore_ascii_case(b"chunked"));
+    is_known.then_some(()).ok_or(Failure::TransferCoding)
+}
+
+/// Says where the body of an HTTP/1.1 request ends. Left to itself, hyper drops that of a GET.
+pub(crate) fn frame(headers: &mut HeaderMap, length: Option<u64>) {
+    match length {
+        Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
+        None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
+    };
 }
 
 /// HTTP/2 clients refuse a repeated length. hyper has checked that all are the same.

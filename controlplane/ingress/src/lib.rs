@@ -10,7 +10,7 @@
 //! certificates.rs              the certificate for each host
 //! serve.rs, places.rs          connections of clients, and each client's share
 //! request_line.rs              request lines that only nginx would take
-//! forward.rs                   one request: path.rs, access.rs, rewrite.rs, headers.rs
+//! forward.rs                   one request: path.rs, access.rs, rewrite.rs, headers.rs, buffer.rs
 //! backends.rs, upstream.rs     a service's port → its pods; the request to one of them
 //! status.rs, report.rs         an Ingress's addresses and events
 //! ```
@@ -21,6 +21,7 @@ mod access;
 mod annotations;
 mod backends;
 mod body;
+mod buffer;
 mod certificates;
 mod failure;
 mod foreign;

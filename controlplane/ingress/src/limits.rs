@@ -32,6 +32,14 @@ pub(crate) const TRIES_MAX: usize = 3;
 /// What is kept of a request's body to send it again, and of all of them together.
 pub(crate) const REPLAY_BYTES_MAX: usize = 1 << 20;
 pub(crate) const REPLAY_TOTAL_BYTES_MAX: usize = 64 << 20;
+/// How much of a request's body is read before the backend is asked, and how much of that into memory.
+pub(crate) const BUFFER_BYTES_MAX: usize = 256 << 20;
+pub(crate) const BUFFER_MEMORY_BYTES_MAX: usize = 1 << 20;
+/// Memory and disk space of all such bodies, shared like connections.
+pub(crate) const BUFFERS_MEMORY_BYTES_MAX: usize = 64 << 20;
+pub(crate) const BUFFERS_DISK_BYTES_MAX: usize = 1 << 30;
+/// How long a client may be silent within such a body, unless the send timeout is longer.
+pub(crate) const BODY_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Requests of one HTTP/2 connection at a time.
 pub(crate) const STREAMS_MAX: u32 = 256;
 /// How long requests may go on when the controller stops.

@@ -108,7 +108,7 @@ impl Server {
         let mut builder = Builder::new(TokioExecutor::new());
         builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);
         builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
-        builder.http1().max_headers(HEADERS_MAX);
+        builder.http1().max_headers(HEADERS_MAX).preserve_header_case(true);
         builder.http2().max_header_list_size(HEADER_BYTES_MAX);
         builder.http2().keep_alive_interval(HEADER_MAX);
         let (forwarder, heard) = (self.forwarder.clone(), Heard::new());

@@ -50,6 +50,7 @@ REPLIES = {
     "too-long": OK + SIZED + b"\r\nmore",
     "continue": b"HTTP/1.1 100 Continue\r\n\r\n" + OK + SIZED,
     "chunks": OK + b"Transfer-Encoding: chunked\r\n\r\n20;a=b\r\n@\r\n|0\r\nA: 1\r\n\r\n",
+    "chunks-and-length": OK + b"Content-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n20\r\n@\r\n0\r\n\r\n",
     "chunks-with-bare-newlines": OK + b"Transfer-Encoding: chunked\r\n\r\n20\n@\n0\n\n",
 }
 CLOSING = ["until-close", "too-long"]
@@ -165,7 +166,7 @@ def start_nginx(servers, services):
     config = f"""daemon off; master_process off; pid pid; events {{}}
         http {{ access_log off; {"".join(temporary)} ssl_certificate {servers.cert}; ssl_certificate_key {servers.key};
         proxy_http_version 1.1; proxy_set_header Connection ""; proxy_set_header Host $host; proxy_buffering off;
-        proxy_next_upstream error timeout; proxy_next_upstream_tries 3;
+        proxy_next_upstream error timeout; proxy_next_upstream_tries 3; client_max_body_size 0;
         proxy_connect_timeout 1s; proxy_read_timeout 1s; {sites} }}"""
     files = ["-p", servers.directory, "-e", "errors", "-c", servers.file("nginx.conf", config)]
     servers.spawn(third_party("bin/nginx"), *files)
@@ -249,3 +250,43 @@ def test_where_nginx_answers_we_do(monkeypatch):
     unusual = [str({key: it for key, it in case.items() if it != PLAIN[key]})[:200] for case in missed]
     assert not missed, "\n".join(unusual)
     assert verdicts.count("same") > len(drawn) / 2
+
+
+REPORTER = """
+const server = require('http').createServer((request, response) => {
+  const hash = require('crypto').createHash('md5'), head = request.headers;
+  request.on('data', it => hash.update(it)).on('end', () => response.end(JSON.stringify([
+    request.method, request.httpVersion, head['content-length'], head['transfer-encoding'], head.expect,
+    request.rawHeaders.includes('SOAPAction'), hash.digest('hex')])));
+}).listen(0, process.argv[1], () => console.log(`${server.address().port}`));
+"""
+
+
+def received(ports, method, version, header, size):
+    """What the backend says that it has got."""
+    url = f"https://{HERE}:{ports[1]}" if version == "2" else f"http://{HERE}:{ports[0]}"
+    curl = ["curl", "-sfkm20", "--noproxy", "*", f"--http{version}", "-X", method, "-H", header, url]
+    curl += ["-HHost: s0.example", "-HSOAPAction: a", "--data-binary", "@-"]
+    return subprocess.run(curl, input=random.Random(size).randbytes(size), capture_output=True).stdout
+
+
+def test_a_backend_receives_what_it_does_from_nginx():
+    third_party("bin/nginx")
+    with empty_machine(), Servers() as servers:
+        lab.run("ip", "address", "add", f"{HERE}/32", "dev", "lo")
+        api = servers.enter_context(lab.hollow_cluster(1))
+        api.ingressclasses.wait("kijabi")
+        backend = servers.spawn("node", "-e", REPORTER, HERE, stdout=subprocess.PIPE)
+        endpoints = [(HERE, int(backend.stdout.readline()))]
+        add_ingress(api, "s0", endpoints)
+        both = start_nginx(servers, [endpoints]), (80, 443)
+        eventually(lambda: all(received(it, "POST", "1.1", "A: b", 1) for it in both))
+        headers = ["A: b", "Transfer-Encoding: chunked", "Expect: 100-continue"]
+        ways = [("1.0", "A: b"), *(("1.1", it) for it in headers), *(("2", it) for it in headers[:2])]
+        methods = ["GET", "POST", "PUT", "DELETE", "PROPFIND"]
+        different = []
+        for method, way, size in itertools.product(methods, ways, [0, 5, 70_000, 3_000_000]):
+            theirs, ours = (received(it, method, *way, size) for it in both)
+            if not theirs or theirs != ours:
+                different.append((method, way, size, theirs, ours))
+        assert not different, "\n".join(map(str, different))

@@ -10,7 +10,7 @@ const GOOD: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
 /// Gives each connection these replies, and closes it at the next request or, if it `hangs`, never.
 /// Counts the requests.
-async fn scripted(replies: &[&str], hangs: bool) -> (SocketAddr, Arc<AtomicUsize>) {
+pub(super) async fn scripted(replies: &[&str], hangs: bool) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, count) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
     let replies: Vec<String> = replies.iter().map(ToString::to_string).collect();
@@ -103,7 +103,7 @@ async fn a_response_with_malformed_headers_passes() {
     shutdown.trigger();
 }
 
-async fn said_to(address: SocketAddr, request: &str) -> String {
+pub(super) async fn said_to(address: SocketAddr, request: &str) -> String {
     let (mut stream, mut said) = (TcpStream::connect(address).await.unwrap(), String::new());
     stream.write_all(request.as_bytes()).await.unwrap();
     stream.read_to_string(&mut said).await.unwrap();

@@ -1,6 +1,7 @@
 //! Requests through the whole controller to servers on this machine.
 
 mod faults;
+mod framing;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;

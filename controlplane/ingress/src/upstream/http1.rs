@@ -73,6 +73,7 @@ impl Pool {
         let mut builder = Builder::new();
         builder
             .max_headers(HEADERS_MAX)
+            .title_case_headers(true)
             .allow_spaces_after_header_name_in_responses(true)
             .allow_obsolete_multiline_headers_in_responses(true)
             .ignore_invalid_headers_in_responses(true);
