@@ -100,6 +100,12 @@ pub(crate) struct Machine {
     /// Do not let `kijabi upgrade` replace this machine's program.
     #[arg(long)]
     pub(crate) no_remote_upgrade: bool,
+    /// In a migration: go on although these old settings are lost; `all` means all.
+    #[arg(long, value_delimiter = ',', value_name = "SETTING")]
+    pub(crate) accept_loss: Vec<String>,
+    /// The names of the flags that the user has given.
+    #[arg(skip)]
+    pub(crate) given: Vec<String>,
     /// Run the checks and print the machine's settings, but change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -228,6 +234,9 @@ pub(crate) struct Join {
     /// Run the control plane on this machine, too.
     #[arg(long, requires = "certificate_key")]
     pub(crate) control_plane: bool,
+    /// Keep the settings of the stopped k3s on this machine; its files are only read.
+    #[arg(long)]
+    pub(crate) from_k3s: bool,
 }
 
 #[derive(Args, Debug)]

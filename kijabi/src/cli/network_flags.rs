@@ -7,7 +7,7 @@ pub(crate) struct NetworkFlags {
     /// How this node reaches the pods of others: vxlan; host-gw, for plain routes to nodes on the
     /// same subnet that use host-gw too; or wireguard, which machines that join take over from `init`.
     #[arg(long, value_name = "BACKEND", default_value = "vxlan")]
-    pod_network_backend: Backend,
+    pub(crate) pod_network_backend: Backend,
     /// MTU of pods and of the tunnel; that of the node's interface less 50, or 60 with wireguard, if not given.
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(i64::from(Options::MTU_MIN)..))]
     pod_network_mtu: Option<u16>,

@@ -10,7 +10,7 @@ pub(crate) struct PluginFlags {
     /// Use the CNI plugin configured in this directory (usually /etc/cni/net.d) instead of the
     /// built-in pod network and network policies.
     #[arg(long = "cni-conf-dir", value_name = "DIR", value_parser = absolute, conflicts_with = "container_runtime_endpoint")]
-    cni_conf: Option<PathBuf>,
+    pub(crate) cni_conf: Option<PathBuf>,
     /// Directory of that plugin's programs.
     #[arg(long = "cni-bin-dir", value_name = "DIR", value_parser = absolute, default_value = "/opt/cni/bin", requires = "cni_conf")]
     cni_bin: PathBuf,
@@ -19,13 +19,13 @@ pub(crate) struct PluginFlags {
     pub(crate) root_dir: Option<PathBuf>,
     /// Leave the Node's initialization and addresses to a cloud controller manager.
     #[arg(long, value_parser = ["external"])]
-    cloud_provider: Option<String>,
+    pub(crate) cloud_provider: Option<String>,
     /// This machine's name in its cloud, for the Node's spec.providerID.
     #[arg(long, value_name = "ID")]
-    provider_id: Option<String>,
+    pub(crate) provider_id: Option<String>,
     /// The address that the Node shows as its ExternalIP.
     #[arg(long, value_name = "ADDRESS", conflicts_with = "cloud_provider")]
-    node_external_ip: Option<IpAddr>,
+    pub(crate) node_external_ip: Option<IpAddr>,
 }
 
 impl PluginFlags {

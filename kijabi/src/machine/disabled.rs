@@ -19,7 +19,7 @@ pub(crate) struct Disabled {
     /// Turn a built-in part off on this machine: ingress (or traefik), servicelb, coredns, kube-proxy,
     /// network-policy, helm-controller. Any other name is that of a manifest, whose objects are deleted.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = name)]
-    disable: Vec<String>,
+    pub(crate) disable: Vec<String>,
 }
 
 impl Disabled {

@@ -68,7 +68,7 @@ pub(crate) struct Absence {
 /// A global address of this machine.
 #[derive(Debug)]
 pub(crate) struct Assigned {
-    device: String,
+    pub(crate) device: String,
     pub(crate) net: IpNet,
     /// Not so an IPv6 address that is temporary, deprecated or another machine's.
     is_lasting: bool,

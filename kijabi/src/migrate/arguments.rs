@@ -6,6 +6,9 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
+/// Precedes the name of a flag that an installer passes on to the API server.
+pub(super) const API_SERVER: &str = "kube-apiserver-arg:";
+
 /// Flags by name, without dashes; each with all its values.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Arguments(BTreeMap<String, Vec<String>>);
@@ -54,8 +57,21 @@ impl Arguments {
 
     /// All values of a flag, also those that commas separate.
     pub(super) fn all(&self, name: &str) -> Vec<String> {
-        let values = self.0.get(name).into_iter().flatten();
-        values.flat_map(|value| value.split(',')).map(str::to_owned).collect()
+        let parts = self.values(name).iter().flat_map(|value| value.split(',')).map(str::trim);
+        parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// The value of each occurrence of a flag.
+    pub(super) fn values(&self, name: &str) -> &[String] {
+        self.0.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn remove(&mut self, name: &str) -> Vec<String> {
+        self.0.remove(name).unwrap_or_default()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {

@@ -4,26 +4,24 @@
 //! ours does both, so the servers' goes on, and the clients' is trusted besides.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::arguments::Arguments;
-use super::{Cluster, Old, names_in, objects, served_range};
+use super::arguments::API_SERVER;
+use super::{Cluster, Old, k3s_config, names_in, objects, served_range};
 use crate::machine::encryption;
 
-/// Where k3s is told how to be.
-pub(super) const SETTINGS: &str = "/etc/rancher/k3s/config.yaml";
-const UNIT: &str = "/etc/systemd/system/k3s.service";
 const NODE_FINALIZERS: [&str; 2] =
     ["wrangler.cattle.io/node", "wrangler.cattle.io/managed-etcd-controller"];
 
-/// Reads the cluster of `folder`, with the objects of `snapshot` if there is one.
-pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old> {
+/// Reads the cluster of `folder`, with the objects of `snapshot` if there is one, and its settings
+/// below `root`.
+pub(super) fn read(folder: &Path, root: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old> {
     let tls = folder.join("tls");
     let mut files = BTreeMap::new();
     for (name, file) in [
@@ -40,7 +38,10 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
     let signer = if current.exists() { current } else { tls.join("service.key") };
     files.insert("sa.key".into(), super::read(&signer)?);
     let secrets_encryption = folder.join("cred/encryption-config.json");
-    if secrets_encryption.exists() {
+    let arguments = k3s_config::read(root)?;
+    if let Some(own) = arguments.get(&format!("{API_SERVER}encryption-provider-config")) {
+        files.insert(encryption::FILE.into(), super::read(&folder.join(own))?);
+    } else if secrets_encryption.exists() {
         files.insert(encryption::FILE.into(), super::read(&secrets_encryption)?);
     }
 
@@ -51,14 +52,9 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
              into etcd, then stop it and run this again"
         );
     }
-    let arguments = arguments(settings, Path::new(UNIT))?;
     let (mut names, service_dns_domain) = names_in(&tls.join("serving-kube-apiserver.crt"))?;
     names.extend(arguments.all("tls-san"));
     let issuer = format!("https://kubernetes.default.svc.{service_dns_domain}");
-    let usual =
-        ["kube-apiserver-arg", "kube-controller-manager-arg", "kubelet-arg", "datastore-endpoint"];
-    let left_out = usual.iter().filter(|name| arguments.get(name).is_some());
-    let left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
     let range = |name: &str, usual: &str| {
         let ranges = arguments.all(name);
         if ranges.is_empty() { Ok(usual.into()) } else { served_range(name, &ranges) }
@@ -81,7 +77,7 @@ pub(super) fn read(folder: &Path, settings: &Path, snapshot: Option<&Path>) -> a
         port: arguments.get("https-listen-port").and_then(|port| port.parse().ok()),
         files,
         objects: objects(&data, snapshot)?,
-        left_out,
+        arguments,
     })
 }
 
@@ -102,54 +98,4 @@ pub(crate) async fn release_nodes(client: &Client) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// What the server was started with: by its unit, and by its settings where the unit says nothing.
-fn arguments(settings: &Path, unit: &Path) -> anyhow::Result<Arguments> {
-    let unit = std::fs::read_to_string(unit).unwrap_or_default().replace("\\\n", " ");
-    let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap_or_default();
-    let words = command.split_whitespace().map(|word| word.trim_matches(['\'', '"']));
-    let mut found = Arguments::parse(words);
-    for (name, values) in in_files(settings)? {
-        if found.get(&name).is_none() {
-            for value in &values {
-                found.add(&name, value);
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// The settings of `config.yaml` and of the files in `config.yaml.d`: the last one counts, unless its
-/// name ends in a plus, which adds to the ones before.
-fn in_files(settings: &Path) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
-    let mut folder = settings.as_os_str().to_owned();
-    folder.push(".d");
-    let more = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path());
-    let is_yaml = |path: &PathBuf| path.extension().is_some_and(|it| it == "yaml" || it == "yml");
-    let mut more: Vec<PathBuf> = more.filter(is_yaml).collect();
-    more.sort_unstable();
-
-    let mut found = BTreeMap::<String, Vec<String>>::new();
-    for path in std::iter::once(settings.to_owned()).chain(more) {
-        let text = match kijabi_common::config_text::read(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-            read => read.with_context(|| format!("cannot read {}", path.display()))?,
-        };
-        let given: Value =
-            serde_saphyr::from_str(&text).with_context(|| format!("in {}", path.display()))?;
-        for (name, value) in given.as_object().into_iter().flatten() {
-            let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-            let shown =
-                |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-            let values = values.iter().map(shown);
-            match name.strip_suffix('+') {
-                Some(name) => found.entry(name.to_owned()).or_default().extend(values),
-                None => {
-                    found.insert(name.clone(), values.collect());
-                }
-            }
-        }
-    }
-    Ok(found)
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::arguments::Arguments;
+use super::arguments::{API_SERVER, Arguments};
 use super::{Cluster, Old, names_in, objects, served_range};
 use crate::cli::machine::POD_NETWORK_CIDR;
 use crate::machine::encryption;
@@ -77,12 +77,17 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
     };
     let (names, service_dns_domain) =
         names_in(&file(folder, &api, "tls-cert-file", "apiserver.crt"))?;
-    let left_out = api.names().filter(|name| match *name {
+    let unusual = api.names().filter(|name| match *name {
         "authorization-mode" => api.get(name) != Some("Node,RBAC"),
         "enable-admission-plugins" => api.get(name) != Some("NodeRestriction"),
         _ => !USUAL.contains(name),
     });
-    let left_out: Vec<String> = left_out.map(|name| format!("--{name}")).collect();
+    let mut arguments = Arguments::default();
+    for name in unusual {
+        for value in api.values(name) {
+            arguments.add(&format!("{API_SERVER}{name}"), value);
+        }
+    }
     let range = |arguments: &Arguments, flag: &str, usual: &str| {
         let ranges = arguments.all(flag);
         if ranges.is_empty() { Ok(usual.into()) } else { served_range(flag, &ranges) }
@@ -105,7 +110,7 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
         port: api.get("secure-port").and_then(|port| port.parse().ok()),
         files,
         objects: objects(&data, snapshot)?,
-        left_out,
+        arguments,
     })
 }
 

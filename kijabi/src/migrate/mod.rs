@@ -6,7 +6,9 @@
 
 mod arguments;
 mod k3s;
+mod k3s_config;
 mod kubeadm;
+pub(crate) mod settings;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -44,8 +46,8 @@ pub(crate) struct Old {
     /// The keys, by their names in our folder.
     files: BTreeMap<String, Vec<u8>>,
     objects: Import,
-    /// Settings that have no counterpart here.
-    left_out: Vec<String>,
+    /// What [`settings`] has to account for, by k3s' names.
+    arguments: arguments::Arguments,
 }
 
 /// Reads what the flags of `init` name, if they name an old cluster.
@@ -53,7 +55,7 @@ pub(crate) fn find(args: &flags::Init) -> anyhow::Result<Option<Old>> {
     let snapshot = args.etcd_snapshot.as_deref();
     let old = match (&args.from_kubeadm, &args.from_k3s) {
         (Some(folder), _) => kubeadm::read(folder, snapshot),
-        (_, Some(folder)) => k3s::read(folder, Path::new(k3s::SETTINGS), snapshot),
+        (_, Some(folder)) => k3s::read(folder, Path::new("/"), snapshot),
         _ => {
             ensure!(snapshot.is_none(), "--etcd-snapshot is for --from-kubeadm or --from-k3s");
             return Ok(None);
@@ -104,12 +106,6 @@ impl Old {
         if let Some(kinds) = survey.unserved() {
             say(format_args!(
                 "[takeover] kept in the store, but not served by this version: {kinds}"
-            ));
-        }
-        if !self.left_out.is_empty() {
-            say(format_args!(
-                "[takeover] settings that were not taken over (see --apiserver-arg): {}",
-                self.left_out.join(", ")
             ));
         }
         Ok(())

@@ -12,7 +12,7 @@ fn certificate(names: &[&str]) -> String {
     rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap().pem()
 }
 
-fn put(folder: &Path, files: &[(&str, &str)]) {
+pub(super) fn put(folder: &Path, files: &[(&str, &str)]) {
     for (name, text) in files {
         let path = folder.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -77,7 +77,7 @@ fn a_control_plane_of_kubeadm_is_known_by_its_manifests() {
     assert_eq!(old.cluster.service_account_issuers, ["https://issuer.example.org"]);
     assert_eq!((old.address, old.port), (Some([192, 0, 2, 1].into()), Some(8443)));
     assert_eq!(old.names, ["api.example.org", "192.0.2.1"]);
-    assert_eq!(old.left_out, ["--oidc-issuer-url"]);
+    assert_eq!(Vec::from_iter(old.arguments.names()), ["kube-apiserver-arg:oidc-issuer-url"]);
     assert_eq!((text(&old, "ca.key"), text(&old, "sa.pub")), ("ca key".into(), "old\nsa\n".into()));
     assert!(old.time().is_ok());
 
@@ -89,18 +89,20 @@ fn a_control_plane_of_kubeadm_is_known_by_its_manifests() {
 #[test]
 fn a_server_of_k3s_is_known_by_its_files() {
     let folder = tempfile::tempdir().unwrap();
-    let settings = folder.path().join("config.yaml");
     let names = ["kubernetes.default.svc.cluster.local", "localhost", "192.0.2.2"];
     put(
         folder.path(),
         &[
             (
-                "config.yaml",
+                "etc/rancher/k3s/config.yaml",
                 "cluster-cidr: 10.60.0.0/16\ntls-san: [k3s.example.org]\nnode-ip: 192.0.2.2\n",
             ),
-            ("config.yaml.d/10-network.yaml", "cluster-cidr: 10.50.0.0/16,fd00:50::/56\n"),
-            ("config.yaml.d/20-names.yml", "tls-san+: more.example.org\n"),
-            ("config.yaml.d/30.txt", "cluster-cidr: 10.70.0.0/16\n"),
+            (
+                "etc/rancher/k3s/config.yaml.d/10-network.yaml",
+                "cluster-cidr: 10.50.0.0/16,fd00:50::/56\n",
+            ),
+            ("etc/rancher/k3s/config.yaml.d/20-names.yml", "tls-san+: more.example.org\n"),
+            ("etc/rancher/k3s/config.yaml.d/30.txt", "cluster-cidr: 10.70.0.0/16\n"),
             ("tls/server-ca.crt", "server"),
             ("tls/server-ca.key", "server key"),
             ("tls/client-ca.crt", "client"),
@@ -110,11 +112,11 @@ fn a_server_of_k3s_is_known_by_its_files() {
             ("db/state.db", "SQLite format 3"),
         ],
     );
-    let refused = k3s::read(folder.path(), &settings, None).err().unwrap().to_string();
+    let refused = k3s::read(folder.path(), folder.path(), None).err().unwrap().to_string();
     assert!(refused.contains("k3s server --cluster-init"), "{refused}");
     put(folder.path(), &[("db/etcd/member/snap/db", "")]);
 
-    let old = k3s::read(folder.path(), &settings, None).unwrap();
+    let old = k3s::read(folder.path(), folder.path(), None).unwrap();
     assert_eq!(old.cluster.pod_network_cidr, "10.50.0.0/16,fd00:50::/56");
     assert_eq!(old.cluster.service_cidr, "10.43.0.0/16");
     assert_eq!(
@@ -123,7 +125,6 @@ fn a_server_of_k3s_is_known_by_its_files() {
     );
     assert_eq!((old.address, old.port), (Some([192, 0, 2, 2].into()), None));
     assert_eq!(old.names, ["192.0.2.2", "k3s.example.org", "more.example.org"]);
-    assert!(old.left_out.is_empty());
     assert_eq!((text(&old, "sa.key"), text(&old, "sa.pub")), ("new".into(), "old and new".into()));
     assert_eq!(
         (text(&old, "ca.crt"), text(&old, "client-ca.crt")),

@@ -34,7 +34,8 @@ const STORE_CLIENT_PORT: u16 = 2379;
 const STORE_PEER_PORT: u16 = 2380;
 
 /// Makes this machine the first one of a new cluster.
-pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
+pub(crate) async fn init(mut args: flags::Init) -> anyhow::Result<()> {
+    takeover::settings::carry_into_init(&mut args)?;
     let machine = &args.machine;
     let given = args.token.as_deref().map(str::parse::<BootstrapToken>).transpose()?;
     let token = given.unwrap_or_else(bootstrap_token::random);
@@ -81,7 +82,8 @@ pub(crate) async fn init(args: flags::Init) -> anyhow::Result<()> {
     }
     link_kubeconfig(&data, &machine.admin_kubeconfig)?;
 
-    let join = join_command(server, &token, &ca_pem)?;
+    let join =
+        join_command(server, &token, &ca_pem)? + takeover::settings::join_flags(&args).as_str();
     say_how_to_go_on(&data, &join, args.upload_certs.then_some(&key));
     Ok(())
 }
@@ -210,7 +212,9 @@ fn first_machine(
         let own = old.address.filter(|address| TcpListener::bind((*address, 0)).is_ok());
         machine.apiserver_advertise_address =
             machine.apiserver_advertise_address.or(own.map(Dual::from));
-        plane.bind_port = old.port.unwrap_or(plane.bind_port);
+        if !machine.given.iter().any(|flag| flag == "apiserver-bind-port") {
+            plane.bind_port = old.port.unwrap_or(plane.bind_port);
+        }
         let mut cluster = old.cluster.clone();
         if args.node_monitor_grace_period.is_some() {
             cluster.node_monitor_grace_period.clone_from(&args.node_monitor_grace_period);

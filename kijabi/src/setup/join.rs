@@ -38,7 +38,8 @@ use crate::process::say;
 const DEFAULT_PORT: u16 = 6443;
 
 /// Makes this machine a part of the cluster at `args.server`.
-pub(crate) async fn join(args: flags::Join) -> anyhow::Result<()> {
+pub(crate) async fn join(mut args: flags::Join) -> anyhow::Result<()> {
+    crate::migrate::settings::carry_into_join(&mut args)?;
     let machine = &args.machine;
     if machine.dry_run {
         let data = &machine.data.data_dir;

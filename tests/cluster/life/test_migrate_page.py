@@ -164,11 +164,19 @@ def test_from_directories_like_those_of_k3s(cluster, from_snapshot):
 
     paste(server, inline(PAGE, "etcd-snapshot save"))
     paste(server, inline(PAGE, "--now k3s &&"))
-    said = take_over(server, init_line("k3s", from_snapshot).replace("…", "n1-1700000000"))
+    write(server, "/etc/rancher/k3s/config.yaml", "disable: [servicelb]\nselinux: true\ntoken: hush\n")
+    write(agent, "/etc/systemd/system/k3s-agent.service", "ExecStart=k3s agent '--node-label' 'disk=fast'\n")
+    init = init_line("k3s", from_snapshot).replace("…", "n1-1700000000").split("#")[0]
+    refusal = paste(server, f"! {init} 2>&1")
+    assert "--accept-loss=selinux" in refusal and "hush" not in refusal and not server.file("pki").exists()
+    said = take_over(server, f"{init} --accept-loss=selinux")
     take_over(agent, f"{inline(PAGE, '--now k3s-agent')}\n{join_line(said)}")
     kubectl = "kubectl --kubeconfig /etc/rancher/k3s/k3s.yaml"
     assert paste(server, f"{kubectl} get configmap kept -o jsonpath={{.data.from}}") == "k3s"
     assert "10.42.1.0/24" in paste(server, f"{kubectl} get node {agent.name} -o yaml")
+    assert agent.name in paste(server, f"{kubectl} get nodes -l disk=fast")
+    assert all("servicelb" in it.file("machine.yaml").read_text() for it in (server, agent))
+    eventually(lambda: [*server.file("backups").glob("cluster-*.tar")])
     eventually(lambda: paste(server, f"{kubectl} get secret/mine job/helm-install-shop"))
     assert [it.name for it in server.file("manifests").iterdir()] == ["mine.yaml"]
     adopted = json.loads(paste(server, f"{kubectl} get helmchart shop -o json"))

@@ -79,6 +79,11 @@ struct WebhookSection {
 }
 
 impl AdmissionConfig {
+    /// Whether this is an optional plugin of Kubernetes that cannot be enabled here.
+    pub fn is_absent(plugin: &str) -> bool {
+        ABSENT.contains(&plugin)
+    }
+
     /// Reads the file. As in Kubernetes, the sections of plugins that do not run are ignored.
     pub(crate) fn policies(&self) -> Result<Policies, BadConfiguration> {
         let mut policies = Policies::default();

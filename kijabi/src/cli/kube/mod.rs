@@ -6,7 +6,7 @@
 
 pub(super) mod apis;
 mod gates;
-mod table;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
 
@@ -79,7 +79,8 @@ pub(crate) fn parse(arguments: impl Iterator<Item = OsString>) -> Cli {
     matches.and_then(|matches| with_flags(&parser, &matches)).unwrap_or_else(|error| error.exit())
 }
 
-/// The parsed command line. An API server also keeps the text of its flags, for `/flagz`.
+/// The parsed command line. An API server also keeps the text of its flags, for `/flagz`, and a
+/// machine the names of those that were given, which override an old cluster's settings.
 fn with_flags(parser: &clap::Command, matches: &clap::ArgMatches) -> Result<Cli, clap::Error> {
     let mut cli = Cli::from_arg_matches(matches)?;
     if let (Command::Apiserver(server), Some((name, given))) =
@@ -93,6 +94,17 @@ fn with_flags(parser: &clap::Command, matches: &clap::ArgMatches) -> Result<Cli,
             Some((name.to_owned(), values.join(",")))
         });
         server.flags = shown.collect();
+    }
+    let machine = match &mut cli.command {
+        Command::Init(init) => Some(&mut init.machine),
+        Command::Join(join) => Some(&mut join.machine),
+        _ => None,
+    };
+    if let (Some(machine), Some((name, given))) = (machine, matches.subcommand()) {
+        let flags = parser.find_subcommand(name).into_iter().flat_map(clap::Command::get_arguments);
+        let typed = Some(clap::parser::ValueSource::CommandLine);
+        let flags = flags.filter(|flag| given.value_source(flag.get_id().as_str()) == typed);
+        machine.given = flags.filter_map(|flag| Some(flag.get_long()?.to_owned())).collect();
     }
     Ok(cli)
 }

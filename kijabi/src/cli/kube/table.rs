@@ -4,9 +4,9 @@ use anyhow::{bail, ensure};
 
 /// One word of a table.
 #[derive(Debug)]
-pub(super) struct Row {
-    pub(super) name: &'static str,
-    pub(super) is_switch: bool,
+pub(crate) struct Row {
+    pub(crate) name: &'static str,
+    pub(crate) is_switch: bool,
     /// What Kijabi does anyway.
     own: Option<&'static str>,
     /// `warn: WHY` or `refuse: WHY`.
@@ -14,7 +14,7 @@ pub(super) struct Row {
 }
 
 /// The rows of a subcommand; none if it stands for no program of Kubernetes.
-pub(super) fn rows(command: &str) -> Vec<Row> {
+pub(crate) fn rows(command: &str) -> Vec<Row> {
     let (common, components) = (include_str!("common.txt"), include_str!("components.txt"));
     let tables = match command {
         "apiserver" => vec![common, include_str!("apiserver.txt")],
@@ -26,7 +26,7 @@ pub(super) fn rows(command: &str) -> Vec<Row> {
 }
 
 /// The rows of tables: indented words below headings.
-pub(super) fn parse(tables: impl IntoIterator<Item = &'static str>) -> Vec<Row> {
+pub(crate) fn parse(tables: impl IntoIterator<Item = &'static str>) -> Vec<Row> {
     let (mut rows, mut heading) = (Vec::new(), "");
     for line in tables.into_iter().flat_map(str::lines) {
         if !line.starts_with(' ') {
@@ -53,7 +53,7 @@ pub(crate) fn boolean(text: &str) -> Result<bool, String> {
 
 impl Row {
     /// Whether `value` asks for what Kijabi does; an error if it is not of the flag's type.
-    pub(super) fn is_met_by(&self, value: &str) -> anyhow::Result<bool> {
+    pub(crate) fn is_met_by(&self, value: &str) -> anyhow::Result<bool> {
         let name = self.name;
         let wrong = |why| anyhow::anyhow!("invalid value {value:?} for --{name}: {why}");
         if self.is_switch {
@@ -73,12 +73,12 @@ impl Row {
     }
 
     /// The two parts of the heading.
-    pub(super) fn verdict(&self) -> (&'static str, &'static str) {
+    pub(crate) fn verdict(&self) -> (&'static str, &'static str) {
         self.heading.split_once(": ").unwrap_or_default()
     }
 
     /// The warning about a value that is not met, or the refusal.
-    pub(super) fn unmet(&self, value: &str) -> anyhow::Result<String> {
+    pub(crate) fn unmet(&self, value: &str) -> anyhow::Result<String> {
         let name = self.name;
         let (verdict, why) = self.verdict();
         ensure!(verdict == "warn", "--{name} is not supported: {why}");

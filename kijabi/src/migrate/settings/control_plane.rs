@@ -1,0 +1,89 @@
+//! The settings of the API server and the store.
+
+use std::path::Path;
+
+use clap::error::ErrorKind;
+use kijabi_apiserver::admission::AdmissionConfig;
+
+use super::ledger::{Fate, Ledger};
+use crate::cli::SecurityFlags;
+use crate::cli::kube::table;
+use crate::cli::machine::Machine;
+use crate::machine::store_args;
+use crate::migrate::arguments::API_SERVER;
+use crate::migrate::k3s_config;
+
+const ETCD: &str = "etcd-arg:";
+const PORT_RANGE: &str = "service-node-port-range";
+/// Admission plugins that Kubernetes no longer has.
+const REMOVED: [&str; 3] = ["PersistentVolumeLabel", "PodSecurityPolicy", "SecurityContextDeny"];
+
+pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine) {
+    let port = ledger.take("https-listen-port", "apiserver-bind-port");
+    machine.apiserver_bind_port = port.unwrap_or(machine.apiserver_bind_port);
+    machine.apiserver_cert_extra_sans.extend(ledger.take_all("tls-san"));
+    for name in ledger.names(API_SERVER).into_iter().chain(ledger.names(PORT_RANGE)) {
+        let flag = name.trim_start_matches(API_SERVER);
+        if has(&machine.apiserver_arg, flag) {
+            ledger.settle(&name, Fate::Overridden);
+        } else if name == PORT_RANGE || k3s_config::row(&name).is_none() {
+            machine.apiserver_arg.extend(api_server_flag(ledger, &name, flag));
+        }
+    }
+    for name in ledger.names(ETCD) {
+        let flag = name.trim_start_matches(ETCD);
+        if has(&machine.etcd_arg, flag) {
+            ledger.settle(&name, Fate::Overridden);
+        } else if let Some(value) = ledger.settle(&name, Fate::Kept).pop() {
+            machine.etcd_arg.push(format!("{flag}={value}"));
+            if store_args::config(&machine.etcd_arg).is_err() {
+                machine.etcd_arg.pop();
+                ledger.lose(&name, "--etcd-arg does not take it");
+            }
+        }
+    }
+}
+
+fn has(arguments: &[String], flag: &str) -> bool {
+    arguments.iter().any(|it| it.trim_start_matches('-').split('=').next() == Some(flag))
+}
+
+/// The arguments that keep one flag of kube-apiserver.
+fn api_server_flag(ledger: &mut Ledger, name: &str, flag: &str) -> Vec<String> {
+    let values = if flag.ends_with("-admission-plugins") {
+        let is_absent =
+            |it: &String| AdmissionConfig::is_absent(it) || REMOVED.contains(&it.as_str());
+        let (absent, known): (Vec<_>, Vec<_>) =
+            ledger.take_all(name).into_iter().partition(is_absent);
+        for plugin in absent.iter().filter(|_| flag.starts_with("enable")) {
+            ledger.refuse(&format!("{name}:{plugin}"), "Kijabi has no such admission plugin");
+        }
+        known
+    } else {
+        ledger.settle(name, Fate::Kept)
+    };
+    let Some(last) = values.last() else { return Vec::new() };
+    let all: Vec<_> = values.iter().map(|value| format!("--{flag}={value}")).collect();
+    // What one flag requires may be another setting.
+    let parses = |arguments: &&[String]| {
+        SecurityFlags::of(arguments)
+            .err()
+            .is_none_or(|it| it.kind() == ErrorKind::MissingRequiredArgument)
+    };
+    if let Some(arguments) = [&all[..], &all[all.len() - 1..]].into_iter().find(parses) {
+        let is_input = flag.ends_with("file") || flag.ends_with("-config");
+        if !is_input || (last.starts_with('/') && Path::new(last).exists()) {
+            return arguments.to_vec();
+        }
+        ledger.refuse(name, "its file is not found; give the full path with --apiserver-arg");
+    } else if let Some(row) = table::rows("apiserver").iter().find(|row| row.name == flag) {
+        match row.unmet(last) {
+            _ if row.is_met_by(last).unwrap_or(false) => {}
+            Ok(_) => ledger.lose(name, row.verdict().1),
+            Err(why) => ledger.refuse(name, &why.to_string()),
+        }
+    } else {
+        ledger.refuse(name, "it may restrict access, and --apiserver-arg does not take it");
+    }
+    Vec::new()
+}

@@ -1,0 +1,155 @@
+//! What becomes of each old setting, and the report. It shows names only, since values may be secret.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use anyhow::ensure;
+
+use crate::cli::kube::boolean;
+use crate::cli::machine::Machine;
+use crate::migrate::arguments::Arguments;
+use crate::migrate::k3s_config::row;
+use crate::process::say;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Kept,
+    /// By a flag of the user.
+    Overridden,
+    NotNeeded,
+    /// With the reason.
+    Lost(String),
+    /// Protection, backups or data would be lost with it.
+    Refused(String),
+}
+
+pub(super) struct Ledger {
+    /// The settings that have no fate yet.
+    pub(super) left: Arguments,
+    pub(super) fates: BTreeMap<String, Fate>,
+    given: Vec<String>,
+}
+
+impl Ledger {
+    pub(super) fn new(left: Arguments, machine: &Machine) -> Self {
+        Self { left, fates: BTreeMap::new(), given: machine.given.clone() }
+    }
+
+    /// Whether the user has given this flag of Kijabi.
+    pub(super) fn is_given(&self, flag: &str) -> bool {
+        self.given.iter().any(|it| it == flag)
+    }
+
+    /// Gives a setting its fate, if it is set, and returns its values.
+    pub(super) fn settle(&mut self, name: &str, fate: Fate) -> Vec<String> {
+        let values = self.left.remove(name);
+        if !values.is_empty() {
+            self.fates.insert(name.to_owned(), fate);
+        }
+        values
+    }
+
+    pub(super) fn lose(&mut self, name: &str, why: &str) {
+        self.fates.insert(name.to_owned(), Fate::Lost(why.to_owned()));
+    }
+
+    pub(super) fn refuse(&mut self, name: &str, why: &str) {
+        self.fates.insert(name.to_owned(), Fate::Refused(why.to_owned()));
+    }
+
+    /// The value for Kijabi's `flag`, unless the user has given that.
+    pub(super) fn take<T: FromStr>(&mut self, name: &str, flag: &str) -> Option<T> {
+        if self.is_given(flag) {
+            self.settle(name, Fate::Overridden);
+        }
+        let value = self.settle(name, Fate::Kept).pop()?.parse().ok();
+        if value.is_none() {
+            self.lose(name, &format!("--{flag} does not take its value"));
+        }
+        value
+    }
+
+    /// The entries of a list.
+    pub(super) fn take_all(&mut self, name: &str) -> Vec<String> {
+        let all = self.left.all(name);
+        self.settle(name, Fate::Kept);
+        all
+    }
+
+    pub(super) fn take_switch(&mut self, name: &str) -> bool {
+        let value = self.settle(name, Fate::Kept).pop().map_or(Ok(false), |it| boolean(&it));
+        value.inspect_err(|why| self.lose(name, why)).unwrap_or(false)
+    }
+
+    /// The names of the settings that are left and begin with `prefix`.
+    pub(super) fn names(&self, prefix: &str) -> Vec<String> {
+        self.left.names().filter(|it| it.starts_with(prefix)).map(str::to_owned).collect()
+    }
+
+    /// Lets the table decide on what no step has consumed.
+    pub(super) fn close(mut self) -> Self {
+        for flag in ["container-runtime-endpoint", "node-monitor-grace-period"] {
+            for name in self.names("") {
+                if name.ends_with(flag) && self.is_given(flag) {
+                    self.settle(&name, Fate::Overridden);
+                }
+            }
+        }
+        for name in self.names("") {
+            let fate = by_table(&name, self.left.get(&name).unwrap_or_default());
+            self.settle(&name, fate);
+        }
+        self
+    }
+
+    /// Prints all fates; an error if a refused setting is not among the `accepted` losses.
+    pub(super) fn report(&self, accepted: &[String]) -> anyhow::Result<()> {
+        let list = |heading: &str, is_listed: fn(&Fate) -> bool| {
+            let names = self.fates.iter().filter(|it| is_listed(it.1)).map(|it| it.0.as_str());
+            let names = names.collect::<Vec<_>>().join(", ");
+            if !names.is_empty() {
+                say(format_args!("[takeover] settings that {heading}: {names}"));
+            }
+        };
+        list("are kept", |it| *it == Fate::Kept);
+        list("your flags override", |it| *it == Fate::Overridden);
+        list("are not needed", |it| *it == Fate::NotNeeded);
+        list("were not taken over (see --apiserver-arg)", |it| {
+            matches!(it, Fate::Lost(_) | Fate::Refused(_))
+        });
+        let mut refused = Vec::new();
+        for (name, fate) in &self.fates {
+            match fate {
+                Fate::Refused(why) if !accepted.iter().any(|it| it == name || it == "all") => {
+                    say(format_args!("\t[ERROR {name}]: {why}"));
+                    refused.push(name.as_str());
+                }
+                Fate::Lost(why) | Fate::Refused(why) => {
+                    say(format_args!("\t[WARNING {name}]: {why}"))
+                }
+                _ => {}
+            }
+        }
+        ensure!(
+            refused.is_empty(),
+            "protection, backups or data would be lost, so nothing was changed; to go on regardless, add --accept-loss={}",
+            refused.join(",")
+        );
+        Ok(())
+    }
+}
+
+fn by_table(name: &str, value: &str) -> Fate {
+    if name.starts_with('$') {
+        return Fate::Lost("set proxy variables in /etc/default/kijabi".to_owned());
+    }
+    let Some(found) = row(name).or_else(|| row(name.split_once(':')?.0)) else {
+        return Fate::Lost("it is not a known setting of k3s".to_owned());
+    };
+    match found.verdict() {
+        ("skip", _) => Fate::NotNeeded,
+        _ if found.name == name && found.is_met_by(value).unwrap_or(false) => Fate::Kept,
+        ("refuse", why) => Fate::Refused(why.to_owned()),
+        (_, why) => Fate::Lost(why.to_owned()),
+    }
+}
