@@ -10,6 +10,7 @@ mod cli;
 mod console;
 mod diff;
 mod erase;
+mod essence;
 mod history;
 mod kubeconfig;
 mod limits;

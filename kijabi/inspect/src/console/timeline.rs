@@ -11,9 +11,9 @@ use serde_json::Value;
 use super::frame::{Page, class, section};
 use super::place::Place;
 use super::tables::Running;
+use crate::essence::{begins_deletion, is_users_edit};
 use crate::objects::{self, Health, condition};
 use crate::past::{Change, Changes, Filter, Operation};
-use crate::undo::essence::{begins_deletion, is_users_edit};
 use crate::{limits, moment, why};
 
 /// In minutes.

@@ -6,10 +6,10 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::earlier::Earlier;
-use super::essence;
 use super::plan::{ADMISSION, Plan, RBAC, is_left_out};
 use super::planner::Planner;
 use crate::cli::Undo;
+use crate::essence;
 use crate::objects::{is_terminating, meta};
 use crate::past::{Change, Changes, Extent, Filter, Operation};
 use crate::resources::{CLAIMS, Target, VOLUMES};

@@ -7,10 +7,10 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::earlier::Earlier;
-use super::essence::{self, begins_deletion};
 use super::plan::is_left_out;
 use super::planner::Planner;
 use super::secrets;
+use crate::essence::{self, begins_deletion};
 use crate::objects::{self, meta};
 use crate::past::{Changes, Filter, Operation};
 use crate::resources::{CLAIMS, Resource, Target};

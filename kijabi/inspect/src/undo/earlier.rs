@@ -5,10 +5,10 @@ use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::essence::{begins_deletion, essence, is_users_edit};
 use super::plan::{Plan, is_left_out};
 use super::revert::revert;
 use super::secrets;
+use crate::essence::{begins_deletion, essence, is_users_edit};
 use crate::objects::{self, meta};
 use crate::past::{Change, Changes, Extent, Filter, Operation};
 use crate::resources::Target;

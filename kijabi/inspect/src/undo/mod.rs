@@ -6,7 +6,6 @@
 mod action;
 mod cascade;
 mod earlier;
-pub(crate) mod essence;
 mod plan;
 mod planner;
 mod report;

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::essence::{self, essence};
 use super::volumes::Rescue;
+use crate::essence::{self, essence};
 use crate::resources::{CLAIMS, DEFINITIONS, Target};
 use crate::{objects, trash};
 

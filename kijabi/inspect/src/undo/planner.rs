@@ -8,9 +8,9 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::earlier::Earlier;
-use super::essence;
 use super::plan::{Plan, Write};
 use super::volumes::{self, Volumes};
+use crate::essence;
 use crate::objects::{self, meta};
 use crate::past::Extent;
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};

@@ -12,8 +12,8 @@ use kijabi_model::well_known::LOCAL_PATH;
 use serde_json::{Value, json};
 
 use super::earlier::replicas;
-use super::essence::is_unfinished;
 use super::plan::{Plan, Write};
+use crate::essence::is_unfinished;
 use crate::objects::{self, is_terminating, meta};
 use crate::past::{Changes, Filter};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};

@@ -5,9 +5,9 @@ use http::Method;
 use kijabi_model::look::Look as _;
 use serde_json::{Value, json};
 
-use super::essence::{self, essence};
 use super::plan::Write;
 use super::volumes::Rescue;
+use crate::essence::{self, essence};
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Resource, Target};
 use crate::session::{Session, code_of, with_query};

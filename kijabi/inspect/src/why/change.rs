@@ -11,10 +11,10 @@ use kijabi_common::clock::{self, Instant};
 
 use super::answer::Need;
 use super::{Answer, Reason, examine};
+use crate::essence::{begins_deletion, essence, is_users_edit};
 use crate::past::{Change, Changes, Extent, Filter, Operation};
 use crate::resources::{Catalog, Target};
 use crate::session::Session;
-use crate::undo::essence::{begins_deletion, essence, is_users_edit};
 use crate::{diff, limits, moment, trash};
 
 /// How long after a change, in milliseconds, a fault may still be its effect.

@@ -32,12 +32,12 @@ use self::deletion::terminating;
 pub(crate) use self::pod::workload_of;
 pub(crate) use self::survey::Survey;
 use crate::cli::Why;
+use crate::essence::begins_deletion;
 use crate::objects::{self, Health};
 use crate::past::{Changes, Filter};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
 use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
-use crate::undo::essence::begins_deletion;
 use crate::{limits, moment};
 
 pub(crate) async fn run(args: Why) -> anyhow::Result<()> {

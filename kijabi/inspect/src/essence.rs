@@ -20,7 +20,7 @@ const CONTROLLERS_ANNOTATIONS: [&str; 9] = [
     kijabi_client::ANNOUNCED_BY,
 ];
 /// The field manager of undo's writes, until it has given the fields back.
-pub(super) const MANAGER: &str = "kijabi-undo";
+pub(crate) const MANAGER: &str = "kijabi-undo";
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 /// Where the status of a one-time task, such as a workflow, a backup or a restore, has its end.
 const END_TIMES: [&str; 5] =
@@ -80,7 +80,7 @@ pub(crate) fn begins_deletion(change: &Change) -> bool {
 }
 
 /// What to send so that `current` becomes as `earlier` was.
-pub(super) fn update(current: &Value, earlier: &Value) -> Value {
+pub(crate) fn update(current: &Value, earlier: &Value) -> Value {
     let wanted = essence(earlier);
     let mut annotations = Map::new();
     let noted = current["metadata"].entries("annotations").into_iter();
@@ -116,7 +116,7 @@ pub(super) fn update(current: &Value, earlier: &Value) -> Value {
 }
 
 /// What to send so that a deleted object exists again.
-pub(super) fn creation(earlier: &Value) -> Value {
+pub(crate) fn creation(earlier: &Value) -> Value {
     let mut object = essence(earlier);
     let is_own = |name: &&Value| *name != "foregroundDeletion" && *name != "orphan";
     let finalizers = earlier["metadata"].list("finalizers").iter().filter(is_own);
@@ -134,7 +134,7 @@ pub(super) fn creation(earlier: &Value) -> Value {
 }
 
 /// `written` with the field managers of `earlier`. Those of the status stay.
-pub(super) fn with_managers(written: &Value, earlier: &Value) -> Value {
+pub(crate) fn with_managers(written: &Value, earlier: &Value) -> Value {
     let of = |object: &Value, is_status: bool| {
         let mut entries = object["metadata"].list("managedFields").to_vec();
         entries.retain(|it| (it.text("subresource") == "status") == is_status);
@@ -148,18 +148,18 @@ pub(super) fn with_managers(written: &Value, earlier: &Value) -> Value {
 }
 
 /// Whether an undo has written `current`, and was cut off before it gave owners and managers back.
-pub(super) fn is_unfinished(current: &Value, earlier: &Value) -> bool {
+pub(crate) fn is_unfinished(current: &Value, earlier: &Value) -> bool {
     let is_ours =
         |it: &Value| it["metadata"].list("managedFields").iter().any(|it| it["manager"] == MANAGER);
     is_ours(current) && !is_ours(&with_managers(current, earlier)) && !differs(current, earlier)
 }
 
-pub(super) fn differs(current: &Value, earlier: &Value) -> bool {
+pub(crate) fn differs(current: &Value, earlier: &Value) -> bool {
     essence(&update(current, earlier)) != essence(current)
 }
 
 /// A Secret for showing: its keys, and whether each value is the same in `other`.
-pub(super) fn masked(secret: &Value, other: Option<&Value>, label: &str) -> Value {
+pub(crate) fn masked(secret: &Value, other: Option<&Value>, label: &str) -> Value {
     let mut masked = secret.clone();
     for place in ["/data", "/metadata/annotations"] {
         for (key, value) in
@@ -173,7 +173,7 @@ pub(super) fn masked(secret: &Value, other: Option<&Value>, label: &str) -> Valu
 }
 
 /// A Service that leaves its address and node ports to the cluster.
-pub(super) fn without_allocations(service: &Value) -> Value {
+pub(crate) fn without_allocations(service: &Value) -> Value {
     let mut service = service.clone();
     if service["spec"].text("clusterIP") != "None" {
         remove(&mut service, "/spec", &["clusterIP", "clusterIPs"]);
@@ -186,7 +186,7 @@ pub(super) fn without_allocations(service: &Value) -> Value {
 }
 
 /// Whether the cluster makes this object by itself.
-pub(super) fn is_generated(object: &Value) -> bool {
+pub(crate) fn is_generated(object: &Value) -> bool {
     objects::controller(object).is_some()
         || match built_in_kind(object).as_str() {
             "ConfigMap" => meta(object, "name") == "kube-root-ca.crt",
@@ -196,7 +196,7 @@ pub(super) fn is_generated(object: &Value) -> bool {
 }
 
 /// Whether it is a Job, pod or custom resource that has ended, and would run again if it were created.
-pub(super) fn has_ended(object: &Value) -> bool {
+pub(crate) fn has_ended(object: &Value) -> bool {
     let status = &object["status"];
     match built_in_kind(object).as_str() {
         "Pod" => matches!(status.text("phase"), "Succeeded" | "Failed"),
