@@ -163,6 +163,14 @@ impl Warnings {
         }
     }
 
+    /// Records the authorization decision of an audited request. The first one stays.
+    pub(crate) fn decided(&self, is_allowed: bool) {
+        if self.is_audited() {
+            let decision = if is_allowed { "allow" } else { "forbid" };
+            self.annotate("authorization.k8s.io/decision", decision);
+        }
+    }
+
     /// All audit annotations, leaving none.
     pub fn take_annotations(&self) -> BTreeMap<String, String> {
         std::mem::take(&mut self.0.lock().annotations)

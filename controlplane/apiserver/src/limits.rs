@@ -190,7 +190,11 @@ pub(crate) const ACTION_TIME_MAX: Duration = Duration::from_secs(3_600);
 pub(crate) const TRASH_SECONDS_DEFAULT: u64 = 86_400;
 /// The longest that can be set.
 pub(crate) const TRASH_SECONDS_MAX: u64 = 30 * 86_400;
-/// Bytes of the store that kept Secrets may take.
-pub(crate) const TRASH_BYTES_MAX: u64 = 32 << 20;
-/// How often that is checked, and whenever an eighth of it was added.
+/// Bytes of the store that kept Secrets may take, unless a budget is set.
+pub(crate) const TRASH_BYTES_DEFAULT: u64 = 32 << 20;
+/// The smallest budget; the largest Secret fits.
+pub(crate) const TRASH_BYTES_MIN: u64 = 4 << 20;
+/// The largest budget. Listing the trash reads all of it into memory.
+pub(crate) const TRASH_BYTES_MAX: u64 = 256 << 20;
+/// How often the budget is checked, and whenever `TRASH_BYTES_MIN` were added.
 pub(crate) const TRASH_SWEEP_PERIOD: Duration = Duration::from_secs(300);

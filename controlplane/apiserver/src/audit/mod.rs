@@ -98,14 +98,19 @@ impl Audit {
         Ok(Some(Arc::new(Self { policy, log })))
     }
 
-    /// Begins the record of a request, if the policy wants one.
+    /// Begins the record of a request, if the policy wants one. `resource` is the resource request
+    /// that a non-resource URL stands for.
     pub(crate) fn begin(
         self: &Arc<Self>,
         asked: &Asked,
         info: &RequestInfo,
+        resource: Option<&RequestInfo>,
         user: &User,
     ) -> Option<Record> {
-        let scope = self.policy.scope(info, user)?;
-        Some(Record::begin(self.clone(), scope, asked, info, user))
+        let scope = match resource {
+            Some(resource) => self.policy.scope_as(info, resource, user)?,
+            None => self.policy.scope(info, user)?,
+        };
+        Some(Record::begin(self.clone(), scope, asked, resource.unwrap_or(info), user))
     }
 }

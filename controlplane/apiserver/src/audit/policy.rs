@@ -133,7 +133,24 @@ impl Policy {
 
     /// What is logged of a request, if anything is.
     pub(super) fn scope(&self, info: &RequestInfo, user: &User) -> Option<Scope> {
-        let rule = self.rules.iter().find(|rule| rule.is_for(info, user))?;
+        self.scope_of(self.rules.iter().find(|rule| rule.is_for(info, user))?)
+    }
+
+    /// The same for a URL that stands for a resource request. A rule for the URL can add an event,
+    /// but cannot suppress one.
+    pub(super) fn scope_as(
+        &self,
+        url: &RequestInfo,
+        resource: &RequestInfo,
+        user: &User,
+    ) -> Option<Scope> {
+        self.scope(resource, user).or_else(|| {
+            let rule = self.rules.iter().find(|rule| rule.is_for(url, user));
+            self.scope_of(rule.filter(|rule| !rule.paths.is_empty())?)
+        })
+    }
+
+    fn scope_of(&self, rule: &Rule) -> Option<Scope> {
         if rule.level == Level::None {
             return None;
         }
@@ -158,6 +175,10 @@ impl Rule {
             return false;
         }
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
+            // A read of all resources is logged if a read of any of them is.
+            if info.resource == "*" && self.level != Level::None {
+                return info.namespace.is_empty() || fits(&self.namespaces, &info.namespace);
+            }
             return info.is_resource
                 && fits(&self.namespaces, &info.namespace)
                 && (self.resources.is_empty() || self.resources.iter().any(|one| one.has(info)));

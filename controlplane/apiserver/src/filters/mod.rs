@@ -168,19 +168,20 @@ impl Filters {
 
     /// Answers a request that has its turn, if its user may make it.
     async fn answer(&self, info: &RequestInfo, request: ApiRequest) -> Result<Response, ApiError> {
-        // The history decides by the rights on each object. Nodes take a refusal of the CAs for an
-        // older server, so no role may be needed for those.
-        let needs_no_role =
-            HistoryRoutes::answers(&request.info) || request.info.path == crate::issuer::CA_PATH;
-        let allowed = if needs_no_role && !request.user.is_anonymous() {
+        // The history decides by the rights on each object.
+        let is_deferred = HistoryRoutes::answers(&request.info) && !request.user.is_anonymous();
+        // Nodes take a refusal of the CAs for an older server, so no role may be needed for those.
+        let is_open = request.info.path == crate::issuer::CA_PATH && !request.user.is_anonymous();
+        let allowed = if is_deferred || is_open {
             Ok(())
         } else {
             self.authorizer.authorize(&request.user, &request.info).await
         };
         if request.warnings.is_audited() {
-            let decision = if allowed.is_ok() { "allow" } else { "forbid" };
             let reason = self.authorizer.reason(&request.user, &request.info);
-            request.warnings.annotate("authorization.k8s.io/decision", decision);
+            if !is_deferred {
+                request.warnings.decided(allowed.is_ok());
+            }
             request.warnings.annotate("authorization.k8s.io/reason", reason.unwrap_or_default());
         }
         allowed?;
@@ -207,7 +208,9 @@ impl Filters {
         let user = self.authenticator.authenticate(peer, info, headers).await;
         if let Some((audit, asked)) = self.audit.as_ref().zip(trail.asked.as_ref()) {
             let unknown = User::default();
-            trail.record = audit.begin(asked, info, user.as_ref().unwrap_or(&unknown));
+            let resource = self.router.history.audited_as(info, user.as_ref().ok()).await;
+            trail.record =
+                audit.begin(asked, info, resource.as_ref(), user.as_ref().unwrap_or(&unknown));
         }
         let user = user?;
         let is_whole = trail.record.as_ref().map(Record::wants_request);

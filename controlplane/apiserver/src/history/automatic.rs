@@ -44,3 +44,12 @@ pub(super) fn is_manual(author: &Author) -> bool {
         && (is_command(program)
             || !is_account && !program.is_empty() && !program.starts_with("kijabi"))
 }
+
+/// Marks the writes of `kijabi undo` and of operators, also for readers who may not see authors.
+pub(super) fn actor(author: &Author) -> Option<&'static str> {
+    if Origin::of(author).program.starts_with("kijabi/") {
+        return Some("undo");
+    }
+    (author.user.starts_with("system:") && !is_automatic(author) && !is_manual(author))
+        .then_some("program")
+}

@@ -3,6 +3,7 @@
 //! `recorder` follows the store, `relist` and `peers` close what it missed, `routes` and the handlers'
 //! `past` read. No write of the cluster ever waits for any of this. See docs/design/history.md.
 
+mod audited;
 mod authors;
 mod automatic;
 mod content;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::automatic::is_automatic;
+use super::automatic::{actor, is_automatic};
 use super::content::{NAMESPACES, SECRETS, object_of, resource_of};
 use super::origin::Origin;
 use super::reach::{NEVER, Reach};
@@ -35,8 +35,8 @@ use crate::storage::{Key, on_behalf};
 use crate::user::User;
 
 pub(super) const DUMP_PATH: &str = "/history/dump";
-const CHANGES_PATH: &str = "/history/changes";
-const TRASH_PATH: &str = "/history/trash";
+pub(super) const CHANGES_PATH: &str = "/history/changes";
+pub(super) const TRASH_PATH: &str = "/history/trash";
 /// The group of the rights that the history has of its own.
 pub(super) const GROUP: &str = "history.kijabi.io";
 
@@ -55,13 +55,21 @@ impl HistoryRoutes {
     }
 
     pub(crate) async fn answer(&self, request: ApiRequest) -> Result<Response, ApiError> {
+        let notes = request.warnings.clone();
+        let answer = self.dispatch(request).await;
+        notes.decided(!answer.as_ref().is_err_and(|error| error.code() == 403));
+        answer
+    }
+
+    async fn dispatch(&self, request: ApiRequest) -> Result<Response, ApiError> {
         let recording = self.registry.history().ok_or_else(turned_off)?;
         let author = recording.authors.of(&request);
-        let ApiRequest { user, info, body, .. } = request;
+        let ApiRequest { user, info, body, warnings, .. } = request;
         let (user, info) = (&user, &info);
         let answer = match (info.verb, info.path.as_str()) {
             (_, TRASH_PATH) => {
-                self.trash(recording.trash.get().ok_or_else(turned_off)?, user, info).await?
+                self.trash(recording.trash.get().ok_or_else(turned_off)?, user, info, &warnings)
+                    .await?
             }
             ("get", DUMP_PATH) => return self.dump(recording, user).await,
             ("get", CHANGES_PATH) => self.changes(recording, user, info).await?,
@@ -79,7 +87,8 @@ impl HistoryRoutes {
             _ => return Err(ApiError::method_not_allowed()),
         };
         let mut response = exchange::json(StatusCode::OK, &answer);
-        if info.path == TRASH_PATH {
+        // One answer may hold objects for which the audit policy has different levels.
+        if info.path == TRASH_PATH || (info.verb, info.path.as_str()) == ("get", CHANGES_PATH) {
             response.extensions_mut().insert(exchange::Confidential);
         }
         Ok(response)
@@ -353,7 +362,7 @@ pub(super) fn right(
 }
 
 /// What reading the object, or without a name all of its kind, takes today.
-fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
+pub(super) fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
     let (group, plural, _) = resource_of(catalogue, id);
     // The path of a Namespace names it as the request's namespace, too.
     let namespace = if id.resource == "namespaces" { &id.name } else { &id.namespace };
@@ -391,6 +400,9 @@ fn item(catalogue: &Catalogue, found: Found, with_author: bool) -> Value {
     if let Some(author) = found.author {
         if is_automatic(&author) {
             item["automatic"] = true.into();
+        }
+        if let Some(actor) = actor(&author) {
+            item["actor"] = actor.into();
         }
         (item["verb"], item["subresource"]) = (json!(author.verb), json!(author.subresource));
         let Origin { program, action, impersonator } = Origin::of(&author);

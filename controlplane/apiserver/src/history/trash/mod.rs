@@ -22,15 +22,17 @@ use tokio::sync::Notify;
 
 use super::content::{NAMESPACES, SECRETS, key_of};
 use crate::exchange::Warnings;
-use crate::limits::{TRASH_BYTES_MAX, TRASH_SECONDS_DEFAULT};
+use crate::limits::{TRASH_BYTES_DEFAULT, TRASH_BYTES_MIN, TRASH_SECONDS_DEFAULT};
 use crate::status::ApiError;
 use crate::storage::{
     Cas, Cipher, CipherKind, Client, Key, KeyRange, LeasePool, Pages, Revision, StoreError, encode,
 };
 
-const VOLUMES: &str = "persistentvolumes";
+pub(super) const VOLUMES: &str = "persistentvolumes";
 /// Its value is a number of seconds. Without it the trash is off.
 const RETENTION_KEY: &str = "/registry/kijabi-trash/retention";
+/// Its value is a number of bytes.
+const BUDGET_KEY: &str = "/registry/kijabi-trash/budget";
 /// Deleting one of these revokes it, which must be final.
 const TOKENS: [&str; 2] = ["kubernetes.io/service-account-token", "bootstrap.kubernetes.io/token"];
 
@@ -52,6 +54,8 @@ pub(super) struct Label {
     expires: u64,
     bytes: u64,
     overwritten: bool,
+    /// Whether it is the record of a Helm revision that a later one has replaced.
+    superseded: bool,
     /// The UIDs of a Secret's owners.
     owners: Vec<String>,
     claim: String,
@@ -122,8 +126,16 @@ impl Trash {
 
     /// In seconds; 0 while the trash is off.
     async fn retention(&self) -> Result<u64, StoreError> {
-        let (record, _) = self.client.get(&Key::plain(RETENTION_KEY)).await?;
-        Ok(record.and_then(|it| serde_json::from_slice(&it.value).ok()).unwrap_or(0))
+        self.setting(RETENTION_KEY, 0).await
+    }
+
+    async fn budget(&self) -> Result<u64, StoreError> {
+        self.setting(BUDGET_KEY, TRASH_BYTES_DEFAULT).await
+    }
+
+    async fn setting(&self, key: &'static str, default: u64) -> Result<u64, StoreError> {
+        let (record, _) = self.client.get(&Key::plain(key)).await?;
+        Ok(record.and_then(|it| serde_json::from_slice(&it.value).ok()).unwrap_or(default))
     }
 
     /// The metadata of a namespace; null if there is none.
@@ -151,6 +163,8 @@ impl Trash {
             resource: SECRETS.into(),
             namespace: namespace.into(),
             overwritten: !is_deleted,
+            superseded: secret["type"] == "helm.sh/release.v1"
+                && meta["labels"]["status"] == "superseded",
             owners: crate::objects::items(&meta["ownerReferences"])
                 .iter()
                 .map(|it| field(it, "uid").into())
@@ -190,7 +204,7 @@ impl Trash {
         let value = [serde_json::json!(label).to_string().as_bytes(), b"\n", &sealed].concat();
         let lease = self.leases(seconds).lease(&self.client).await?;
         self.put(&key, &value, lease).await?;
-        if self.added.fetch_add(value.len() as u64, Ordering::Relaxed) > TRASH_BYTES_MAX / 8 {
+        if self.added.fetch_add(value.len() as u64, Ordering::Relaxed) > TRASH_BYTES_MIN {
             self.has_grown.notify_one();
         }
         Ok(Some(label))
@@ -231,6 +245,12 @@ impl Trash {
 
     async fn get(&self, label: &Label) -> Result<Option<Item>, StoreError> {
         Ok(self.client.get(&label.key()?).await?.0.and_then(Item::of))
+    }
+
+    pub(super) async fn secret_name(&self, namespace: &str, id: &str) -> Option<String> {
+        let [resource, namespace, id] = [SECRETS, namespace, id].map(str::to_owned);
+        let item = self.get(&Label { id, resource, namespace, ..Label::default() }).await;
+        Some(item.ok()??.label.name)
     }
 
     pub(super) async fn open(&self, Item { label, sealed, .. }: &Item) -> Result<Value, ApiError> {

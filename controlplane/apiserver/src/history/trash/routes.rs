@@ -6,10 +6,11 @@ use kijabi_common::clock;
 use kijabi_meta::well_known::{LOCAL_PATH, NODE_LABEL};
 use serde_json::{Value, json};
 
-use super::{Item, Label, RETENTION_KEY, SECRETS, Trash, VOLUMES, field};
+use super::{BUDGET_KEY, Item, Label, RETENTION_KEY, SECRETS, Trash, VOLUMES, field};
+use crate::exchange::Warnings;
 use crate::history::routes::{GROUP, HistoryRoutes, right};
 use crate::history::text;
-use crate::limits::{TRASH_BYTES_MAX, TRASH_SECONDS_MAX};
+use crate::limits::{TRASH_BYTES_MAX, TRASH_BYTES_MIN, TRASH_SECONDS_MAX};
 use crate::objects::{ObjectAt, Objects as _};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
@@ -23,6 +24,7 @@ struct Call<'a> {
     trash: &'a Trash,
     user: &'a User,
     info: &'a RequestInfo,
+    notes: &'a Warnings,
 }
 
 impl HistoryRoutes {
@@ -31,8 +33,9 @@ impl HistoryRoutes {
         trash: &Trash,
         user: &User,
         info: &RequestInfo,
+        notes: &Warnings,
     ) -> Result<Value, ApiError> {
-        let call = Call { routes: self, trash, user, info };
+        let call = Call { routes: self, trash, user, info, notes };
         if !["", SECRETS, VOLUMES].contains(&call.given("resource")) {
             return Err(ApiError::bad_request("the trash has secrets and persistentvolumes"));
         }
@@ -46,16 +49,16 @@ impl HistoryRoutes {
             ("get", _) => return trash.open(&call.named(SECRETS).await?).await,
             ("post", "") => return call.keep_volume().await,
             ("post", _) => return call.restore_volume().await,
-            ("put", "") => call.set_retention().await.map(|()| Vec::new())?,
+            ("put", "") => call.configure().await.map(|()| Vec::new())?,
             ("delete", "") => {
                 let items = call.selected(true).await?;
                 trash.remove_all(&items).await.map(|()| items)?
             }
             _ => return Err(ApiError::method_not_allowed()),
         };
-        let seconds = trash.retention().await?;
+        let (seconds, budget) = (trash.retention().await?, trash.budget().await?);
         let items: Value = items.iter().map(|item| shown(&item.label)).collect();
-        Ok(json!({"retentionSeconds": seconds, "budgetBytes": TRASH_BYTES_MAX, "items": items}))
+        Ok(json!({"retentionSeconds": seconds, "budgetBytes": budget, "items": items}))
     }
 }
 
@@ -142,25 +145,40 @@ impl Call<'_> {
         self.routes.authorizer.authorize(self.user, &right_on(&asked, "create")).await?;
         if let Some(item) = self.trash.get(&asked).await?
             && item.label.expires > clock::wall_ms()
-            && self.may(&item.label, right_on(&item.label, "get")).await?
-            && self.may(&item.label, right_on(&item.label, "create")).await?
         {
-            return Ok(item);
+            if self.may(&item.label, right_on(&item.label, "get")).await?
+                && self.may(&item.label, right_on(&item.label, "create")).await?
+            {
+                return Ok(item);
+            }
+            self.notes.decided(false);
         }
         Err(ApiError::unknown_resource().saying("the trash has no such item that you may read", ""))
     }
 
-    async fn set_retention(&self) -> Result<(), ApiError> {
+    async fn configure(&self) -> Result<(), ApiError> {
         self.routes
             .authorizer
             .authorize(self.user, &right("update", GROUP, "trash", "", ""))
             .await?;
-        let Ok(seconds @ 0..=TRASH_SECONDS_MAX) = self.given("retentionSeconds").parse::<u64>()
-        else {
-            return Err(ApiError::bad_request("the retention must be between 0 and 30 days"));
-        };
-        self.trash.put(&Key::plain(RETENTION_KEY), seconds.to_string().as_bytes(), 0).await?;
-        tracing::info!(seconds, user = self.user.name, "the trash's retention was set");
+        let (retention, budget) = (self.given("retentionSeconds"), self.given("budgetBytes"));
+        let mut settings = Vec::new();
+        if !budget.is_empty() {
+            let Ok(bytes @ TRASH_BYTES_MIN..=TRASH_BYTES_MAX) = budget.parse::<u64>() else {
+                return Err(ApiError::bad_request("the budget must be between 4Mi and 256Mi"));
+            };
+            settings.push((BUDGET_KEY, bytes));
+        }
+        if budget.is_empty() || !retention.is_empty() {
+            let Ok(seconds @ 0..=TRASH_SECONDS_MAX) = retention.parse::<u64>() else {
+                return Err(ApiError::bad_request("the retention must be between 0 and 30 days"));
+            };
+            settings.push((RETENTION_KEY, seconds));
+        }
+        for (key, value) in settings {
+            self.trash.put(&Key::plain(key), value.to_string().as_bytes(), 0).await?;
+            tracing::info!(key, value, user = self.user.name, "the trash was configured");
+        }
         Ok(self.trash.sweep().await?)
     }
 

@@ -1,14 +1,17 @@
 //! Removes what has expired, which leases alone may do late, and Secrets beyond the budget.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::try_join_all;
 
-use super::{Item, SECRETS, Trash, VOLUMES};
-use crate::limits::{HISTORY_ERASURES_AT_ONCE, TRASH_BYTES_MAX, TRASH_SWEEP_PERIOD};
+use super::{Item, Label, SECRETS, Trash, VOLUMES};
+use crate::limits::{HISTORY_ERASURES_AT_ONCE, TRASH_SWEEP_PERIOD};
 use crate::storage::StoreError;
+
+/// Passwords, keys and certificates are smaller, and dropping them frees next to nothing.
+const LARGE_BYTES: u64 = 32 << 10;
 
 impl Trash {
     pub(crate) async fn run(self: Arc<Self>) {
@@ -28,7 +31,7 @@ impl Trash {
             let (mut due, kept): (Vec<_>, _) =
                 items.into_iter().partition(|it| is_off || it.label.expires < now);
             if resource == SECRETS {
-                due.extend(over_budget(kept));
+                due.extend(over_budget(kept, self.budget().await?));
             }
             self.remove_all(&due).await?;
         }
@@ -44,17 +47,32 @@ impl Trash {
     }
 }
 
-/// The namespace that has the most loses its oldest, so that no tenant pushes out another's.
-fn over_budget(items: Vec<Item>) -> Vec<Item> {
+/// The greater, the sooner an item is dropped.
+fn expendability(label: &Label, has_newer_version: bool) -> [bool; 4] {
+    [
+        label.superseded,
+        label.bytes > LARGE_BYTES,
+        label.overwritten,
+        label.overwritten && has_newer_version,
+    ]
+}
+
+/// What to drop of `items`, which are oldest first. The namespace that has the most loses its most
+/// expendable, so that no tenant pushes out another's.
+fn over_budget(items: Vec<Item>, budget: u64) -> Vec<Item> {
     let mut total: u64 = items.iter().map(|item| item.label.bytes).sum();
+    let mut seen = HashSet::new();
+    let rank = |it: Item| (expendability(&it.label, !seen.insert(it.label.object())), it);
+    let mut ranked: Vec<_> = items.into_iter().rev().map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
     let mut namespaces = BTreeMap::<String, (u64, Vec<Item>)>::new();
-    for item in items.into_iter().rev() {
+    for (_, item) in ranked {
         let (bytes, items) = namespaces.entry(item.label.namespace.clone()).or_default();
         *bytes += item.label.bytes;
         items.push(item);
     }
     let mut dropped = Vec::new();
-    while total > TRASH_BYTES_MAX
+    while total > budget
         && let Some((bytes, items)) = namespaces.values_mut().max_by_key(|(bytes, _)| *bytes)
         && let Some(item) = items.pop()
     {

@@ -1,0 +1,50 @@
+//! Maps requests below `/history` to the resources that they read or change, for the audit policy.
+
+use super::content::SECRETS;
+use super::routes::{
+    CHANGES_PATH, DUMP_PATH, GROUP, HistoryRoutes, TRASH_PATH, reading_right, right,
+};
+use super::trash::VOLUMES;
+use crate::request::RequestInfo;
+use crate::user::User;
+
+impl HistoryRoutes {
+    /// The equivalent resource request, if there is one. A read across resources is a list of `*`.
+    pub(crate) async fn audited_as(
+        &self,
+        info: &RequestInfo,
+        user: Option<&User>,
+    ) -> Option<RequestInfo> {
+        let given = |name| info.query.get(name).unwrap_or_default();
+        let (namespace, id) = (given("namespace"), given("id"));
+        Some(match (info.verb, info.path.as_str()) {
+            ("get", DUMP_PATH) => right("list", "*", "*", "", ""),
+            ("get", TRASH_PATH) if !id.is_empty() => {
+                // Requests without credentials must not cause reads of the store.
+                let trash = self.registry.history().and_then(|it| it.trash.get());
+                let name = match trash.filter(|_| user.is_some_and(|it| !it.is_anonymous())) {
+                    Some(trash) => Box::pin(trash.secret_name(namespace, id)).await,
+                    None => None,
+                };
+                right("get", "", SECRETS, namespace, &name.unwrap_or_default())
+            }
+            ("get", TRASH_PATH) if given("resource") == VOLUMES || !given("node").is_empty() => {
+                right("list", "", VOLUMES, "", given("name"))
+            }
+            ("get", TRASH_PATH) => right("list", "", SECRETS, namespace, given("name")),
+            ("post", TRASH_PATH) if !id.is_empty() => right("create", "", VOLUMES, "", id),
+            ("post" | "put", TRASH_PATH) => right("update", GROUP, "trash", "", ""),
+            ("delete", TRASH_PATH) => right("delete", GROUP, "trash", namespace, ""),
+            ("get", CHANGES_PATH) if given("resource").is_empty() => {
+                right("list", "*", "*", namespace, "")
+            }
+            ("get", CHANGES_PATH) => {
+                reading_right(&self.registry.catalogue(), &self.subject(info).ok()?)
+            }
+            ("delete", CHANGES_PATH) => {
+                right("delete", GROUP, "changes", &self.subject(info).ok()?.namespace, "")
+            }
+            _ => return None,
+        })
+    }
+}
