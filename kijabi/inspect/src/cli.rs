@@ -117,6 +117,9 @@ pub struct Trash {
     #[arg(long, value_name = "DURATION", value_parser = kijabi_common::duration::parse)]
     #[arg(conflicts_with_all = ["words", "namespace", "empty"])]
     pub(crate) keep: Option<std::time::Duration>,
+    /// Set how much of the store kept Secrets may take, from 4Mi to 256Mi.
+    #[arg(long, value_name = "SIZE", conflicts_with_all = ["words", "namespace", "empty", "keep"])]
+    pub(crate) budget: Option<String>,
     /// Do not ask.
     #[arg(short, long)]
     pub(crate) yes: bool,
@@ -206,6 +209,12 @@ pub struct Undo {
     /// Go on even if a claim's data is gone, so that it gets an empty volume.
     #[arg(long)]
     pub(crate) allow_empty_volumes: bool,
+    /// Go on even if a Secret that the restored objects need is gone.
+    #[arg(long)]
+    pub(crate) allow_missing_secrets: bool,
+    /// How long to wait for restored workloads to be ready before exiting with 3; 0 skips the check.
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = kijabi_common::duration::parse)]
+    pub(crate) wait: std::time::Duration,
     /// Go back to the state at this time; by default to that before the last change or the deletion.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     #[arg(requires = "words", conflicts_with_all = ["action", "user"])]

@@ -8,7 +8,7 @@ use crate::outline::{remove, remove_if_empty};
 use crate::past::{Change, Operation};
 
 /// Beginnings of the annotations in which controllers keep their state.
-const CONTROLLERS_ANNOTATIONS: [&str; 9] = [
+const CONTROLLERS_ANNOTATIONS: [&str; 10] = [
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",
     "pv.kubernetes.io/bind-completed",
@@ -18,7 +18,10 @@ const CONTROLLERS_ANNOTATIONS: [&str; 9] = [
     "endpoints.kubernetes.io/",
     "node.alpha.kubernetes.io/",
     kijabi_client::ANNOUNCED_BY,
+    DETACHED,
 ];
+/// The annotation that holds owner references while `undo` replaces the owner.
+pub(crate) const DETACHED: &str = "kijabi/detached-owners";
 /// The field manager of undo's writes, until it has given the fields back.
 pub(crate) const MANAGER: &str = "kijabi-undo";
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
@@ -96,12 +99,20 @@ pub(crate) fn update(current: &Value, earlier: &Value) -> Value {
     remove(&mut object, "/metadata", &["managedFields"]);
     remove_if_empty(&mut object, "/metadata", "labels");
     remove_if_empty(&mut object, "/metadata", "annotations");
+    if built_in_kind(current) == "Node" {
+        remove(&mut object, "/spec", &["podCIDR", "podCIDRs"]);
+    }
     // What the cluster assigned to this object stays.
     let assigned: &[&str] = match built_in_kind(current).as_str() {
         "Pod" => &["nodeName", "ephemeralContainers"],
         "PersistentVolumeClaim" => &["volumeName"],
         "PersistentVolume" => &["claimRef"],
         "Service" if earlier["spec"].has("clusterIP") => &["clusterIP", "clusterIPs"],
+        // Its agent may still use the earlier range.
+        "Node" if current["spec"]["podCIDR"] != earlier["spec"]["podCIDR"] => {
+            &["podCIDR", "podCIDRs", "unschedulable"]
+        }
+        "Node" => &["podCIDR", "podCIDRs"],
         "Namespace" => &["finalizers"],
         _ => &[],
     };
@@ -172,17 +183,43 @@ pub(crate) fn masked(secret: &Value, other: Option<&Value>, label: &str) -> Valu
     masked
 }
 
-/// A Service that leaves its address and node ports to the cluster.
-pub(crate) fn without_allocations(service: &Value) -> Value {
-    let mut service = service.clone();
-    if service["spec"].text("clusterIP") != "None" {
-        remove(&mut service, "/spec", &["clusterIP", "clusterIPs"]);
+/// `object` with the fields of the earlier status that its own lacks. Generations start again at 1.
+pub(crate) fn with_status(object: &Value, earlier: &Value) -> Value {
+    let (mut object, mut status) = (object.clone(), earlier["status"].clone());
+    remove(&mut status, "", &["observedGeneration"]);
+    for index in 0..status.list("conditions").len() {
+        remove(&mut status, &format!("/conditions/{index}"), &["observedGeneration"]);
     }
-    remove(&mut service, "/spec", &["healthCheckNodePort"]);
-    for index in 0..service["spec"].list("ports").len() {
-        remove(&mut service, &format!("/spec/ports/{index}"), &["nodePort"]);
+    if let Some(fields) = status.as_object_mut() {
+        fields.extend(object["status"].as_object().cloned().unwrap_or_default());
+        object["status"] = status;
     }
-    service
+    object
+}
+
+/// A Node that has registered again, with the labels and users' taints that it lost.
+pub(crate) fn reregistered(current: &Value, earlier: &Value) -> Value {
+    let mut node = current.clone();
+    for (key, value) in earlier["metadata"].entries("labels") {
+        if !current["metadata"]["labels"].has(key) {
+            node["metadata"]["labels"][key] = value.clone();
+        }
+    }
+    let taints = current["spec"].list("taints");
+    let lost = earlier["spec"].list("taints").iter().filter(|old| {
+        !["node.kubernetes.io/", "node.cloudprovider.kubernetes.io/"]
+            .iter()
+            .any(|it| old.text("key").starts_with(it))
+            && taints.iter().all(|it| it["key"] != old["key"] || it["effect"] != old["effect"])
+    });
+    node["spec"]["taints"] = taints.iter().chain(lost).cloned().collect();
+    remove_if_empty(&mut node, "/spec", "taints");
+    node
+}
+
+/// Whether its controller could not make it again as it was: it has stored data or an address.
+pub(crate) fn holds_state(object: &Value) -> bool {
+    matches!(built_in_kind(object).as_str(), "ConfigMap" | "Service")
 }
 
 /// Whether the cluster makes this object by itself.
@@ -200,9 +237,9 @@ pub(crate) fn has_ended(object: &Value) -> bool {
     let status = &object["status"];
     match built_in_kind(object).as_str() {
         "Pod" => matches!(status.text("phase"), "Succeeded" | "Failed"),
-        "Job" => {
-            ["Complete", "Failed"].iter().any(|it| objects::condition(status, it, "True").is_some())
-        }
+        "Job" => ["Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"]
+            .iter()
+            .any(|it| objects::condition(status, it, "True").is_some()),
         _ => END_TIMES.iter().any(|field| objects::time(&status[field]).is_some()),
     }
 }

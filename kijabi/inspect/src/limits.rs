@@ -18,6 +18,12 @@ pub(crate) const DEFINITION_POLLS: (usize, Duration) = (150, Duration::from_mill
 pub(crate) const DELETION_POLLS: (usize, Duration) = (180, Duration::from_millis(500));
 /// The same for a volume on its way to the trash.
 pub(crate) const VOLUME_POLLS: (usize, Duration) = (40, Duration::from_millis(250));
+/// The pause between two looks at restored workloads.
+pub(crate) const OUTCOME_PAUSE: Duration = Duration::from_millis(500);
+/// Plans of one `undo`: it plans again after a deletion has ended or the cluster has changed.
+pub(crate) const PLANS: usize = 8;
+/// For more namespaces than this, `undo` reads the whole cluster at once.
+pub(crate) const NAMESPACES_READ_SINGLY: usize = 16;
 /// Bytes of a text to erase that are read.
 pub(crate) const TEXT_BYTES: u64 = 32 << 10;
 /// Owners above a pod or claim that are followed.

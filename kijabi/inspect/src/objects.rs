@@ -1,6 +1,7 @@
 //! What several commands read from objects: owners, conditions, events, and the state of a pod.
 
 use jiff::Timestamp;
+use kijabi_common::ip::{self, IpNet};
 use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
@@ -154,6 +155,20 @@ pub(crate) fn claims_of(pod: &Value) -> Vec<String> {
             .then(|| format!("{}-{}", meta(pod, "name"), volume.text("name"))),
     };
     pod["spec"].list("volumes").iter().filter_map(claim).collect()
+}
+
+fn pod_ranges(node: &Value) -> impl Iterator<Item = IpNet> {
+    node["spec"].list("podCIDRs").iter().filter_map(|it| ip::range(it.as_str()?))
+}
+
+/// The pod range and name of another node whose range overlaps one of this node's.
+pub(crate) fn range_conflict<'a>(node: &Value, all: &'a [Value]) -> Option<(IpNet, &'a str)> {
+    let own: Vec<_> = pod_ranges(node).collect();
+    all.iter().find_map(|other| {
+        let range =
+            pod_ranges(other).find(|range| own.iter().any(|it| ip::overlap(*it, *range)))?;
+        (meta(other, "name") != meta(node, "name")).then(|| (range, meta(other, "name")))
+    })
 }
 
 /// `a, b, c and 4 more`.

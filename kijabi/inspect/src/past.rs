@@ -137,6 +137,9 @@ pub(crate) struct Change {
     /// Whether a component of the cluster or an autoscaler made it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) automatic: bool,
+    /// `undo`, `program` or empty. Servers of earlier releases do not send it.
+    #[serde(default, skip_serializing)]
+    actor: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) before: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -144,6 +147,23 @@ pub(crate) struct Change {
 }
 
 impl Change {
+    /// The same for all changes of an object.
+    pub(crate) fn key(&self) -> [String; 3] {
+        [&self.resource, &self.namespace, &self.name].map(String::clone)
+    }
+
+    pub(crate) fn is_undo(&self) -> bool {
+        self.actor == "undo" || self.client.starts_with("kijabi/")
+    }
+
+    /// Whether an operator or a GitOps controller made it.
+    pub(crate) fn is_programs(&self) -> bool {
+        let client = self.client.to_lowercase();
+        let is_command = ["kubectl", "helm/", "kijabi/"].iter().any(|it| client.starts_with(it));
+        self.actor == "program"
+            || self.user.starts_with("system:") && !self.automatic && !is_command
+    }
+
     /// `deployment/web`.
     pub(crate) fn object(&self) -> String {
         let kind = if self.kind.is_empty() { &self.resource } else { &self.kind };
@@ -292,7 +312,7 @@ impl<'a> Changes<'a> {
     /// The next change of which `holds` is true.
     pub(crate) async fn find(
         &mut self,
-        holds: impl Fn(&Change) -> bool,
+        mut holds: impl FnMut(&Change) -> bool,
     ) -> anyhow::Result<Option<Change>> {
         while let Some(change) = self.next().await? {
             if holds(&change) {

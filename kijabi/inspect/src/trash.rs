@@ -3,6 +3,7 @@
 use anyhow::{Context as _, ensure};
 use http::Method;
 use jiff::{SignedDuration, Timestamp};
+use kijabi_model::pod_resources::amount;
 use serde::{Deserialize, Serialize};
 
 use crate::resources::{CLAIMS, Catalog, VOLUMES};
@@ -38,6 +39,8 @@ impl Item {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Contents {
     retention_seconds: i64,
+    #[serde(default)]
+    budget_bytes: i64,
     /// Oldest first within a resource.
     pub(crate) items: Vec<Item>,
 }
@@ -100,6 +103,13 @@ pub(crate) async fn run(args: cli::Trash) -> anyhow::Result<()> {
             terminal::confirm("Turn the cluster's trash off, and remove all in it for good?")?;
         }
         send(Method::PUT, &[("retentionSeconds", &keep.as_secs().to_string())]).await?
+    } else if let Some(budget) = &args.budget {
+        let bytes =
+            amount(&budget.as_str().into()).context("--budget takes a size such as 64Mi")?.units();
+        if !args.yes && bytes < send(Method::GET, &selection).await?.budget_bytes {
+            terminal::confirm("Lower the budget, and remove the Secrets beyond it for good?")?;
+        }
+        send(Method::PUT, &[("budgetBytes", &bytes.to_string())]).await?
     } else if args.empty {
         if !args.yes {
             print(&args, &send(Method::GET, &selection).await?.items)?;
@@ -122,7 +132,12 @@ pub(crate) async fn run(args: cli::Trash) -> anyhow::Result<()> {
     if !contents.is_on() {
         return terminal::print_line("The trash is off; to turn it on: kijabi trash --keep 24h");
     }
-    if count == 0 && args.keep.is_none() {
+    if args.budget.is_some() {
+        terminal::print_line(&format!(
+            "Secrets may take {}.",
+            objects::size(contents.budget_bytes)
+        ))?;
+    } else if count == 0 && args.keep.is_none() {
         terminal::print_line("Nothing here that you may see.")?;
     }
     let length = moment::length(SignedDuration::from_secs(contents.retention_seconds));

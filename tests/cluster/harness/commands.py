@@ -69,6 +69,12 @@ class Shell:
         assert done.returncode != 0, f"{command}: {done.stdout}{done.stderr}"
         return done.stdout + done.stderr
 
+    def incomplete(self, command):
+        """Runs an undo that must exit with 3 and returns all that it said."""
+        done = self.run(command)
+        assert done.returncode == 3, f"{command}: {done.stdout}{done.stderr}"
+        return done.stdout + done.stderr
+
     def json(self, command):
         return json.loads(self(f"{command} -o json"))
 

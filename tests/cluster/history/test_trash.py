@@ -115,7 +115,7 @@ def test_an_older_password_never_stands_in_for_an_expired_one(servers, tmp_path)
     sh("kijabi trash --keep 1s")
     sh("kubectl delete secret/db")
     eventually(lambda: len(kept(api)) == 1)
-    has(sh("kijabi undo -y"), "secret/db cannot be restored")
+    has(sh.incomplete("kijabi undo -y"), "secret/db cannot be restored")
     has(sh.fails("kijabi undo secret/db -y"), "expired")
     assert api.secrets.names() == []
 
@@ -144,11 +144,27 @@ def test_kept_secrets_need_the_key_that_encrypted_them_at_rest(servers, tmp_path
     sh("kijabi undo secret/one -y")
     # Taking back a rewrite under the new key must not take back the edit before it.
     sh("kubectl replace -f -", sh("kubectl get secret/db -o json"))
-    sh("kijabi undo -y")
+    sh.incomplete("kijabi undo -y")
     assert [it["data"] for it in api.secrets.list()] == [{"a": VALUE}] * 2
     if resource == "secrets":
         stop(api.process)
         has(start("new")[1].fails("kijabi undo secret/two -y"), "the key that encrypted two is gone")
+
+
+def test_superseded_records_give_way_to_the_budget_before_a_password(servers, tmp_path):
+    api = servers.apiserver(f"--history-dir={servers.directory}/history").within("default")
+    sh = Shell(api.kubeconfig, tmp_path)
+    api.get("/history")
+    discard(api, "db")
+    for index, status in enumerate(["deployed"] + ["superseded"] * 3):
+        record = {"type": "helm.sh/release.v1", "stringData": {"release": "x" * 900_000}}
+        api.secrets.create({"metadata": {"name": f"r{index}", "labels": {"status": status}}, **record})
+        api.secrets.delete(f"r{index}")
+    has(sh.fails("kijabi trash --budget much"), "such as 64Mi")
+    has(sh.fails("kijabi trash --budget 1Ti"), "between 4Mi and 256Mi")
+    has(sh.fails("kijabi trash --budget 4Mi", "n\n"), "nothing was changed")
+    has(sh("kijabi trash --budget 4Mi -y"), "4.0 MiB")
+    assert [it["name"] for it in kept(api)] == ["db", "r0", "r2", "r3"]
 
 
 @pytest.mark.long

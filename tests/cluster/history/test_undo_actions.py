@@ -161,7 +161,7 @@ def test_the_plan_names_rights_finished_work_and_what_is_lost(hollow, sh):
     hollow.jobs.wait_condition("migrate", "Complete")
     sh("kubectl delete rolebinding/former secret/db job/migrate job/import")
     sh("kijabi trash --empty -y")
-    text = sh("kijabi undo -y")
+    text = sh.incomplete("kijabi undo -y")
     has(text, "secret/db cannot be restored: expired", "does not run again: job/migrate")
     has(text, "gives rights back: clusterrole/admin to user/mallory", "job/import had not finished")
     assert hollow.jobs.names() == ["import"]
@@ -188,7 +188,9 @@ def test_a_finished_custom_resource_and_a_dependent_that_hangs(hollow, sh):
     )
     sh("kubectl delete chores --all")
     hollow.configmaps.wait("held", lambda it: it["metadata"]["deletionTimestamp"])
-    text = has(sh("kijabi undo -y"), "does not run again: chore/restore", "held is still being deleted")
+    text = has(
+        sh.incomplete("kijabi undo -y"), "does not run again: chore/restore", "held is still being deleted"
+    )
     assert tasks.names() == ["open"]
     follow(sh, text, "kijabi undo configmap/")
     assert "deletionTimestamp" not in hollow.configmaps.get("held")["metadata"]

@@ -112,7 +112,7 @@ def test_a_user_who_may_not_touch_volumes_loses_none(hollow, sh):
     has(alice.fails(f"kijabi undo pvc/{CLAIM} -y"), "Keep its pods", "Retain")
     hollow.statefulsets.delete("db")
     hollow.persistentvolumeclaims.wait_gone(CLAIM)
-    has(alice("kijabi undo sts/db -y"), "stays pending until an administrator")
+    has(alice.incomplete("kijabi undo sts/db -y"), "stays pending until an administrator")
     sh("kijabi undo sts/db -y")
     assert volume_of(hollow) == volume
 
@@ -129,14 +129,14 @@ def test_a_claim_on_another_volume_and_a_volume_of_another_claim(hollow, sh):
     delete()
     claims.create(claim(CLAIM, storageClassName=hollow.namespace))
     assert static_volume(hollow, suffix="-empty") == volume_of(hollow)
-    text = has(sh(f"kijabi undo pvc/{CLAIM} -y"), "nothing to write", "is on another volume now")
+    text = has(sh.incomplete(f"kijabi undo pvc/{CLAIM} -y"), "nothing to write", "is on another volume now")
     delete()
     sh(text.split("and run: ")[1].splitlines()[0], "y\n")
     assert volume_of(hollow) == volume
 
     delete()
     sh(f"kubectl delete pv {volume}")
-    has(sh(f"kijabi undo pvc/{CLAIM} -y"), f"kijabi undo pv/{volume}")
+    has(sh.incomplete(f"kijabi undo pvc/{CLAIM} -y"), f"kijabi undo pv/{volume}")
     sh(f"kijabi undo pv/{volume} -y")
     assert volume_of(hollow) == volume
 

@@ -8,12 +8,13 @@ use serde_json::Value;
 use super::earlier::Earlier;
 use super::plan::{ADMISSION, Plan, RBAC, is_left_out};
 use super::planner::Planner;
+use super::selection;
 use crate::cli::Undo;
 use crate::essence;
 use crate::objects::{is_terminating, meta};
 use crate::past::{Change, Changes, Extent, Filter, Operation};
 use crate::resources::{CLAIMS, Target, VOLUMES};
-use crate::session::{Session, code_of};
+use crate::session::Session;
 use crate::{limits, moment};
 
 /// The groups of which it is known what a deletion takes with it.
@@ -45,7 +46,7 @@ pub(super) async fn find(
             );
             id
         }
-        None => newest(session, args, target).await?,
+        None => selection::newest(session, args, target).await?,
     };
     let mut changes = Changes::new(session, Filter { action: id.clone(), ..Filter::default() });
     let mut all = changes.rest().await?;
@@ -55,38 +56,6 @@ pub(super) async fn find(
     });
     ensure!(!all.is_empty(), "the history has no change of action {id} that you may list");
     Ok(all)
-}
-
-/// An undo is not among the candidates, so one that is run again finds the same action.
-async fn newest(session: &Session, args: &Undo, target: Option<&Target>) -> anyhow::Result<String> {
-    let user = args.user.clone().unwrap_or_default();
-    let scopes = match (target, args.connection.namespace.clone()) {
-        (Some(target), _) => vec![Filter::of(target)],
-        (None, Some(name)) => vec![
-            Filter { namespace: name.clone(), ..Filter::default() },
-            Filter { resource: "namespaces".into(), name, ..Filter::default() },
-        ],
-        (None, None) => vec![Filter { is_mine: user.is_empty(), ..Filter::default() }],
-    };
-    let mut found = Vec::new();
-    for (index, scope) in scopes.into_iter().enumerate() {
-        let filter = Filter {
-            user: user.clone(),
-            without_objects: true,
-            ..scope.omitting("status,events,programs")
-        };
-        match Changes::new(session, filter).find(|it| it.operation != Operation::Erased).await {
-            Err(error) if index > 0 && code_of(&error) == Some(403) => {}
-            change => found.extend(change?),
-        }
-    }
-    let change = found.into_iter().max_by_key(|it| (it.time, it.revision()));
-    let change = change.context("found no action to undo; `kijabi history` shows their IDs")?;
-    ensure!(
-        !change.action_id.is_empty(),
-        "the last change was recorded by an earlier release, without its action: name an object"
-    );
-    Ok(change.action_id)
 }
 
 impl Planner<'_> {
@@ -101,21 +70,20 @@ impl Planner<'_> {
         self.plan.summary = format!("the state before action {id}{by}{program} at {at}");
         self.plan.is_action = true;
         self.plan.notes.extend(extent.warnings(start.time));
-        let key = |it: &Change| [&it.resource, &it.namespace, &it.name].map(String::clone);
-        let mut lasts: HashMap<_, _> = changes.iter().map(|it| (key(it), it)).collect();
+        let mut lasts: HashMap<_, _> = changes.iter().map(|it| (it.key(), it)).collect();
         for first in changes {
-            let Some(last) = lasts.remove(&key(first)) else { continue };
+            let Some(last) = lasts.remove(&first.key()) else { continue };
             match self.catalog.named(&first.resource) {
                 Ok(resource) => {
                     self.take_back(resource.target(&first.namespace, &first.name), first, last)
                         .await?;
                 }
                 Err(error) => {
-                    self.plan.leave(format!("{} cannot be restored: {error}", first.object()));
+                    self.plan.unresolved(format!("{} cannot be restored: {error}", first.object()));
                 }
             }
         }
-        self.name_new_tenants(moment::shifted(start.time, -1)).await;
+        self.warn_of_changes_since(moment::shifted(start.time, -1)).await;
         self.finish().await
     }
 
@@ -149,14 +117,19 @@ impl Planner<'_> {
             } else {
                 "its past cannot be read"
             };
-            self.plan.leave(format!("{target} cannot be restored: {why}"));
+            let note = format!("{target} cannot be restored: {why}");
+            match &current {
+                None if target.is("secrets") => self.plan.lose_secrets(vec![target], note),
+                Some(now) if last.is_deletion() && !is_terminating(now) => self.plan.leave(note),
+                _ => self.plan.unresolved(note),
+            }
             return Ok(());
         };
         let edited = after.filter(|_| !last.is_deletion());
         let went = edited.as_ref().is_none_or(|it| meta(it, "uid") != meta(&object, "uid"));
         let has_data = target.is(CLAIMS) || target.is("secrets");
         if is_terminating(&object) {
-            self.plan.leave(format!(
+            self.plan.unresolved(format!(
                 "{target} was being deleted before: kijabi undo {}",
                 target.arguments()
             ));

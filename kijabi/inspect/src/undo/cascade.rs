@@ -7,12 +7,13 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::earlier::Earlier;
+use super::ownership::Uids;
 use super::plan::is_left_out;
 use super::planner::Planner;
 use super::secrets;
 use crate::essence::{self, begins_deletion};
 use crate::objects::{self, meta};
-use crate::past::{Changes, Filter, Operation};
+use crate::past::{Change, Changes, Filter, Operation};
 use crate::resources::{CLAIMS, Resource, Target};
 use crate::session::code_of;
 use crate::{limits, moment};
@@ -20,7 +21,47 @@ use crate::{limits, moment};
 /// How long after their owner dependents are looked for, in milliseconds.
 const COLLECTION_TIME: i64 = 600_000;
 
+/// Whether one of `owners` controls it, and could not make it again as it was.
+fn is_state_of(object: &Value, owners: &Uids) -> bool {
+    essence::holds_state(object)
+        && objects::controller(object).is_some_and(|it| owners.contains(it.text("uid")))
+}
+
 impl Planner<'_> {
+    /// Whether an undo removed its finalizers, with the promise to create it again.
+    pub(super) async fn was_released(
+        &self,
+        target: &Target,
+        object: &Value,
+    ) -> anyhow::Result<bool> {
+        let is_held = |it: &Value| {
+            meta(it, "uid") == meta(object, "uid") && !objects::foreign_finalizers(it).is_empty()
+        };
+        let releases = |it: &Change| {
+            it.is_undo()
+                && it.before.as_ref().is_some_and(is_held)
+                && !it.after.as_ref().is_some_and(is_held)
+        };
+        let mut changes = Changes::new(self.session, Filter::of(target).omitting("status"));
+        changes.budget = limits::CHANGES_PAGE;
+        Ok(is_held(object) && changes.find(releases).await?.is_some())
+    }
+
+    /// Whether an interrupted undo has created a controller's object, which still lacks its owner.
+    async fn is_half_restored(&self, target: &Target, earlier: &Value) -> bool {
+        essence::holds_state(earlier)
+            && self
+                .session
+                .get(&target.path())
+                .await
+                .is_ok_and(|it| essence::is_unfinished(&it, earlier))
+    }
+
+    async fn is_left_to_controller(&self, target: &Target, object: &Value) -> anyhow::Result<bool> {
+        Ok(essence::is_generated(object)
+            && (target.is("pods") || !self.was_released(target, object).await?))
+    }
+
     /// Adds the objects that a namespace had and lacks now, except for claims.
     pub(super) async fn contents(
         &mut self,
@@ -28,7 +69,7 @@ impl Planner<'_> {
         earlier: &Earlier,
     ) -> anyhow::Result<()> {
         let (then, name) = (self.session.at(Some(earlier.time)), &namespace.name);
-        let (mut generated, mut ended, mut unread) = (0, Vec::new(), Vec::new());
+        let (mut controlled, mut ended, mut unread) = (Vec::new(), Vec::new(), Vec::new());
         let (mut selecting, mut found) = (Vec::new(), Vec::new());
         for resource in self.catalog.in_namespaces() {
             if [CLAIMS, "secrets"].contains(&&*resource.id()) || is_left_out(&resource.id()) {
@@ -48,8 +89,8 @@ impl Planner<'_> {
                 if target.is("services") && object["spec"].size("selector") > 0 {
                     selecting.push(target.name.clone());
                 }
-                if essence::is_generated(&object) {
-                    generated += 1;
+                if self.is_left_to_controller(&target, &object).await? {
+                    controlled.push((target, object));
                 } else if self.has_finished(&target, &object).await? {
                     ended.push(target.to_string());
                 } else {
@@ -58,6 +99,9 @@ impl Planner<'_> {
             }
         }
         found.retain(|(it, _)| !(it.is("endpoints") && selecting.contains(&it.name)));
+        let owners: Uids = found.iter().map(|it| meta(&it.1, "uid").into()).collect();
+        found.extend(controlled.extract_if(.., |it| is_state_of(&it.1, &owners)));
+        let generated = controlled.len();
         for (target, object) in found {
             self.missing(target, object).await?;
         }
@@ -83,10 +127,15 @@ impl Planner<'_> {
         if essence::has_ended(object) || !target.is("jobs.batch") {
             return Ok(essence::has_ended(object));
         }
-        let last = Changes::new(self.session, Filter::of(target).omitting("edits")).next().await?;
-        Ok(last.and_then(|it| it.before).is_some_and(|it| {
-            meta(&it, "uid") == meta(object, "uid")
-                && objects::condition(&it["status"], "Complete", "True").is_some()
+        let is_it = |it: &Change| {
+            it.before.as_ref().is_some_and(|it| meta(it, "uid") == meta(object, "uid"))
+        };
+        let last =
+            Changes::new(self.session, Filter::of(target).omitting("edits")).find(is_it).await?;
+        Ok(last.and_then(|it| it.before).is_some_and(|job| {
+            ["Complete", "SuccessCriteriaMet"]
+                .iter()
+                .any(|it| objects::condition(&job["status"], it, "True").is_some())
         }))
     }
 
@@ -98,7 +147,7 @@ impl Planner<'_> {
         };
         let changes = match Changes::new(self.session, filter).rest().await {
             Err(error) if code_of(&error) == Some(403) => {
-                self.plan.leave("Secrets are left out: you may not list them".to_owned());
+                self.plan.unresolved("Secrets are left out: you may not list them".to_owned());
                 return Ok(());
             }
             changes => changes?,
@@ -111,12 +160,14 @@ impl Planner<'_> {
             if let Some(secret) = self.secret(&target, change.revision()).await? {
                 self.missing(target, secret).await?;
             } else if self.session.is_missing(&target.path()).await {
-                lost.push(target.name);
+                lost.push(target);
             }
         }
         if !lost.is_empty() {
-            let (names, why) = (lost.join(", "), self.plan.trash.absence());
-            self.plan.leave(format!("Secrets that you must create again: {names} ({why})"));
+            let names: Vec<_> = lost.iter().map(|it| it.name.as_str()).collect();
+            let (names, why) = (names.join(", "), self.plan.trash.absence());
+            self.plan
+                .lose_secrets(lost, format!("Secrets that you must create again: {names} ({why})"));
         }
         Ok(())
     }
@@ -152,7 +203,7 @@ impl Planner<'_> {
         for change in Changes::new(self.session, filter.omitting("edits,events")).rest().await? {
             if self.catalog.named(&change.resource).is_err() {
                 let (object, resource) = (change.object(), &change.resource);
-                self.plan.leave(format!(
+                self.plan.unresolved(format!(
                     "{object} needs its definition first: kijabi undo crd/{resource}"
                 ));
             }
@@ -176,15 +227,15 @@ impl Planner<'_> {
             }
         }
         if changes.has_more() {
-            self.plan.leave("there are too many changes to find all its objects: use `undo namespace/NAME --to`".into());
+            self.plan.unresolved("there are too many changes to find all its objects: use `undo namespace/NAME --to`".into());
         }
         let mut generated = 0;
         for ((namespace, name), earlier) in then {
             let Some(earlier) = earlier else { continue };
             earlier.text("apiVersion").clone_into(&mut resource.api_version);
             let target = resource.target(&namespace, &name);
-            self.owners.push((definition.time, namespace, meta(&earlier, "uid").to_owned()));
-            if essence::is_generated(&earlier) {
+            self.add_owner(definition.time, &namespace, &earlier);
+            if self.is_left_to_controller(&target, &earlier).await? {
                 generated += 1;
             } else if essence::has_ended(&earlier) {
                 self.plan.leave(format!("left out, so that it does not run again: {target}"));
@@ -212,9 +263,11 @@ impl Planner<'_> {
         let mut deletions = changes.rest().await?;
         deletions.retain(begins_deletion);
         if changes.has_more() {
-            self.plan.leave("there are too many deletions to find all dependents".to_owned());
+            self.plan.unresolved("there are too many deletions to find all dependents".to_owned());
         }
         let mut uids: BTreeSet<&str> = owners.iter().map(|it| it.2.as_str()).collect();
+        let mut restored: Uids =
+            self.plan.writes.iter().map(|it| meta(&it.earlier, "uid").into()).collect();
         for change in (0..limits::OWNERS).flat_map(|_| &deletions) {
             let (Some(object), Ok(resource)) =
                 (&change.before, self.catalog.named(&change.resource))
@@ -230,12 +283,16 @@ impl Planner<'_> {
                 || !uids.insert(meta(object, "uid"))
                 || target.is(CLAIMS)
                 || essence::is_generated(object)
+                    && !is_state_of(object, &restored)
+                    && !self.is_half_restored(&target, object).await
             {
                 continue;
             }
             if essence::has_ended(object) {
                 self.plan.notes.push(format!("left out, so that it does not run again: {target}"));
             } else {
+                restored.insert(meta(object, "uid").into());
+                self.plan.deleted.insert(meta(object, "uid").into());
                 self.missing(
                     self.catalog.in_version(&target, object.text("apiVersion"))?,
                     object.clone(),
@@ -243,6 +300,14 @@ impl Planner<'_> {
                 .await?;
             }
         }
+        self.owned_secrets(&deletions, &uids).await
+    }
+
+    async fn owned_secrets(
+        &mut self,
+        deletions: &[Change],
+        uids: &BTreeSet<&str>,
+    ) -> anyhow::Result<()> {
         for change in deletions.iter().filter(|it| it.resource == "secrets") {
             let target = self.catalog.named("secrets")?.target(&change.namespace, &change.name);
             match self.plan.trash.secret_before(&target.namespace, &target.name, change.revision())
@@ -250,13 +315,19 @@ impl Planner<'_> {
                 Some(item) if item.owners.iter().any(|uid| uids.contains(uid.as_str())) => {
                     if let Some(secret) = self.secret(&target, change.revision()).await? {
                         self.missing(target, secret).await?;
+                    } else if self.session.is_missing(&target.path()).await {
+                        let note =
+                            format!("{} went with it, and cannot be restored", target.in_full());
+                        self.plan.lose_secrets(vec![target], note);
                     }
                 }
                 None if change.automatic && self.session.is_missing(&target.path()).await => {
                     let (name, why) = (target.in_full(), self.plan.trash.absence());
-                    self.plan.leave(format!(
-                        "{name} may have gone with it, and cannot be restored: {why}"
-                    ));
+                    let is_near = self.plan.namespaces.contains(&target.namespace);
+                    self.plan.lose_secrets(
+                        is_near.then_some(target).into_iter().collect(),
+                        format!("{name} may have gone with it, and cannot be restored: {why}"),
+                    );
                 }
                 _ => {}
             }

@@ -4,13 +4,18 @@
 //! the present alone, so an undo that was cut off can be run again.
 
 mod action;
+mod allocations;
 mod cascade;
 mod earlier;
+mod outcome;
+mod ownership;
 mod plan;
 mod planner;
 mod report;
 mod revert;
 mod secrets;
+mod selection;
+mod survivors;
 mod volumes;
 mod writer;
 
@@ -20,7 +25,7 @@ use serde_json::Value;
 use self::plan::{ADMISSION, Plan};
 use self::planner::Planner;
 use self::report::Report;
-use self::writer::Writer;
+use self::writer::{Outdated, Writer};
 use crate::cli::Undo;
 use crate::objects::meta;
 use crate::past::Extent;
@@ -28,6 +33,8 @@ use crate::resources::{Catalog, DEFINITIONS, Resource};
 use crate::session::Session;
 use crate::{limits, terminal};
 
+/// The exit code if all writes succeeded, but something is missing or does not work.
+const INCOMPLETE: i32 = 3;
 const AT_RISK: &str = "the volumes are not safe yet: delete no pod and remove no finalizer";
 
 pub(crate) async fn run(args: Undo) -> anyhow::Result<()> {
@@ -37,7 +44,16 @@ pub(crate) async fn run(args: Undo) -> anyhow::Result<()> {
     );
     let mut report = Report::new(&args);
     let outcome = undo(&args, &mut report).await;
-    report.finish().and(outcome)
+    let unresolved = report.unresolved.clone();
+    report.finish().and(outcome)?;
+    if !unresolved.is_empty() && !args.dry_run {
+        terminal::remark("kijabi: the undo is incomplete:");
+        for line in unresolved {
+            terminal::remark(&format!("- {line}"));
+        }
+        std::process::exit(INCOMPLETE);
+    }
+    Ok(())
 }
 
 async fn undo(args: &Undo, report: &mut Report) -> anyhow::Result<()> {
@@ -53,6 +69,9 @@ async fn undo(args: &Undo, report: &mut Report) -> anyhow::Result<()> {
     if target.is_none() || args.action.is_some() || args.user.is_some() {
         changes = action::find(&session, args, target.take().as_ref()).await?;
     }
+    let has_id = args.action.as_ref().is_some_and(|id| !id.is_empty());
+    let mut newer =
+        if has_id { None } else { selection::passed_over(&session, args, &changes).await? };
     for definition in
         changes.iter().filter(|it| it.resource == DEFINITIONS).flat_map(|it| &it.before)
     {
@@ -63,33 +82,55 @@ async fn undo(args: &Undo, report: &mut Report) -> anyhow::Result<()> {
         Some(target) => target.namespace.clone(),
         None => args.connection.namespace.clone().unwrap_or_default(),
     };
-    // An owner's deletion may end before that of its claims.
-    for _ in 0..limits::OWNERS {
+    for _ in 0..limits::PLANS {
         let planner = Planner::new(&session, &catalog).await?;
-        let plan = match &target {
+        let mut plan = match &target {
             Some(target) => Box::pin(planner.of_object(&extent, target, to)).await?,
             None => Box::pin(planner.of_action(&extent, &changes)).await?,
         };
         for write in plan.writes.iter().filter(|it| it.target.is(DEFINITIONS)) {
             catalog.add(Resource::defined_by(&write.earlier));
         }
+        plan.notes.extend(newer.take());
         report.show(&plan)?;
-        let writer = Writer { session: &session, catalog: &catalog, dry_run: false };
-        approve(args, &writer, &plan).await?;
-        carry_out(&writer, &plan, report).await?;
-        let Some((hanging, _)) = plan.hanging.first() else { return Ok(()) };
-        ensure!(
-            !args.dry_run || plan.rescues.is_empty(),
-            "{hanging} is still being deleted, and {AT_RISK}"
-        );
-        if args.dry_run || !plan.waits || !has_ended(&session, &plan).await? {
-            bail!("{hanging} is still being deleted, which cannot be cancelled. {}", plan.next);
+        let writer =
+            Writer { session: &session, catalog: &catalog, plan: &plan, dry_run: args.dry_run };
+        match Box::pin(follow(args, &writer, report)).await {
+            Ok(()) if plan.hanging.is_empty() => return Ok(()),
+            Err(error) if error.is::<Outdated>() && report.failures == 0 => {
+                terminal::remark("The cluster has changed; planning again.");
+            }
+            outcome => outcome?,
         }
     }
-    bail!("objects keep being deleted: run this undo again")
+    bail!("the cluster keeps changing: run this undo again")
 }
 
-async fn approve(args: &Undo, writer: &Writer<'_>, plan: &Plan) -> anyhow::Result<()> {
+/// Asks, writes, and waits: for the deletions in progress if there are any, or else for the workloads.
+async fn follow(args: &Undo, writer: &Writer<'_>, report: &mut Report) -> anyhow::Result<()> {
+    let Writer { session, catalog, plan, .. } = *writer;
+    approve(args, writer).await?;
+    carry_out(writer, report).await?;
+    let Some((hanging, _)) = plan.hanging.first() else {
+        report.unresolved = if plan.unresolved.is_empty() && !args.dry_run {
+            outcome::unready(session, catalog, &plan.workloads, args.wait).await
+        } else {
+            plan.unresolved.clone()
+        };
+        return Ok(());
+    };
+    ensure!(
+        !args.dry_run || plan.rescues.is_empty(),
+        "{hanging} is still being deleted, and {AT_RISK}"
+    );
+    if args.dry_run || !plan.waits || !has_ended(session, plan).await? {
+        bail!("{hanging} is still being deleted, which cannot be cancelled. {}", plan.next);
+    }
+    Ok(())
+}
+
+async fn approve(args: &Undo, writer: &Writer<'_>) -> anyhow::Result<()> {
+    let plan = writer.plan;
     if let [only] = plan.writes.as_slice()
         && plan.removals.is_empty()
     {
@@ -105,6 +146,12 @@ async fn approve(args: &Undo, writer: &Writer<'_>, plan: &Plan) -> anyhow::Resul
         plan.emptied.is_empty() || args.allow_empty_volumes,
         "nothing was written, because the data of {} cannot be brought back. To start without it, add --allow-empty-volumes",
         plan.emptied.join(", ")
+    );
+    let needed = plan.needed_secrets();
+    ensure!(
+        needed.is_empty() || args.allow_missing_secrets,
+        "nothing was written, because {} cannot be brought back. Create it and run this undo again, or add --allow-missing-secrets",
+        needed.join(", ")
     );
     if args.yes { Ok(()) } else { terminal::confirm("Write this?") }
 }
@@ -125,13 +172,23 @@ async fn has_ended(session: &Session, plan: &Plan) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-async fn carry_out(writer: &Writer<'_>, plan: &Plan, report: &mut Report) -> anyhow::Result<()> {
+async fn carry_out(writer: &Writer<'_>, report: &mut Report) -> anyhow::Result<()> {
+    let plan = writer.plan;
     let unshown = || (None, Value::Null);
     for rescue in &plan.rescues {
         let sides = (Some(rescue.shown.clone()), rescue.applied_to(&rescue.shown));
         report.step(&rescue.target, sides, writer.rescue(rescue)).await?;
     }
     ensure!(report.failures == 0, "nothing else was written, and {AT_RISK}");
+    for link in &plan.detachments {
+        report.step(&link.target, unshown(), writer.detach(link)).await?;
+    }
+    ensure!(
+        report.failures == 0,
+        "stopped, because the garbage collector would delete what is not detached; this undo can be run again"
+    );
+    writer.confirm_detached().await?;
+    ensure!(allocations::are_free(writer.session, plan).await?, Outdated);
     for (target, shown) in &plan.releases {
         report.step(target, unshown(), writer.release(target, shown)).await?;
     }
@@ -153,12 +210,16 @@ async fn carry_out(writer: &Writer<'_>, plan: &Plan, report: &mut Report) -> any
             "stopped, so that nothing starts without {target}; this undo can be run again"
         );
     }
+    for link in &plan.attachments {
+        report.step(&link.target, unshown(), writer.attach(link)).await?;
+    }
     for (target, item) in &plan.revivals {
         report.step(target, unshown(), writer.revive(item)).await?;
     }
     for write in orphans {
         writer.adopt(write).await.with_context(|| format!("{} lacks its owner", write.target))?;
     }
+    writer.remove_copied_records().await;
     // What could not be restored may still need them.
     for (target, shown) in if report.failures == 0 { others } else { Vec::new() } {
         report.step(target, unshown(), writer.remove(target, shown)).await?;

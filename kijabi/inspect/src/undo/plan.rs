@@ -1,10 +1,12 @@
 //! What `undo` would write, in which order, and what it must say about that. Pure.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
+use super::ownership::{Link, Uids};
+use super::secrets;
 use super::volumes::Rescue;
 use crate::essence::{self, essence};
 use crate::resources::{CLAIMS, DEFINITIONS, Target};
@@ -58,6 +60,20 @@ pub(super) struct Plan {
     pub(super) trash: trash::Contents,
     /// These come first, and nothing else is written unless all succeed.
     pub(super) rescues: Vec<Rescue>,
+    /// Dependents to keep from the garbage collector, before any owner is released or created.
+    pub(super) detachments: Vec<Link>,
+    /// Dependents that get their owners back after the writes.
+    pub(super) attachments: Vec<Link>,
+    /// Whether the garbage collector must orphan dependents that could not be listed.
+    pub(super) orphans_the_rest: bool,
+    /// Owners that come back after their deletion has ended.
+    pub(super) leaving: Uids,
+    /// Owners whose deletion is taken back.
+    pub(super) deleted: Uids,
+    /// The namespaces of all these owners; an empty name for a cluster-scoped one.
+    pub(super) namespaces: BTreeSet<String>,
+    /// Deleted objects whose status still holds, because nothing was cleaned up.
+    pub(super) with_status: Uids,
     /// Objects whose foreign finalizers hold up a deletion.
     pub(super) releases: Vec<(Target, Value)>,
     pub(super) writes: Vec<Write>,
@@ -68,6 +84,16 @@ pub(super) struct Plan {
     pub(super) notes: Vec<String>,
     /// Claims that would get an empty volume.
     pub(super) emptied: Vec<String>,
+    /// The paths of the claims that have been planned for.
+    pub(super) claims: HashSet<String>,
+    /// Deleted Secrets that cannot be restored.
+    pub(super) lost_secrets: Vec<Target>,
+    /// The notes on what should come back and does not.
+    pub(super) unresolved: Vec<String>,
+    /// Workloads that were ready, and should be so afterwards.
+    pub(super) workloads: Vec<Target>,
+    /// Whether the object that the user named has run to its end.
+    pub(super) has_ended: bool,
     /// Whether a note names a difference that the writes leave.
     pub(super) is_partial: bool,
     /// What is still being deleted, with its UID. Nothing is restored before it is gone.
@@ -85,8 +111,43 @@ impl Plan {
         self.notes.push(note);
     }
 
+    /// Notes something that makes the undo incomplete.
+    pub(super) fn unresolved(&mut self, note: String) {
+        self.unresolved.push(note.clone());
+        self.leave(note);
+    }
+
+    /// Notes Secrets that are gone. A release works without its older Helm records.
+    pub(super) fn lose_secrets(&mut self, mut lost: Vec<Target>, note: String) {
+        lost.retain(|it| !secrets::is_superseded(it, &self.trash));
+        if lost.is_empty() {
+            self.leave(note);
+        } else {
+            self.unresolved(note);
+        }
+        self.lost_secrets.extend(lost);
+    }
+
+    /// The lost Secrets without which something would start.
+    pub(super) fn needed_secrets(&self) -> Vec<String> {
+        let needed = self
+            .lost_secrets
+            .iter()
+            .filter(|it| self.writes.iter().any(|write| secrets::is_needed(it, write)));
+        needed.map(Target::to_string).collect()
+    }
+
+    /// Whether it brings back the deleted object to which a reference points.
+    pub(super) fn creates(&self, owner: &Value) -> bool {
+        self.writes
+            .iter()
+            .any(|it| it.current.is_none() && it.earlier["metadata"]["uid"] == owner["uid"])
+    }
+
     pub(super) fn steps(&self) -> usize {
         self.rescues.len()
+            + self.detachments.len()
+            + self.attachments.len()
             + self.releases.len()
             + self.writes.len()
             + self.revivals.len()
@@ -105,29 +166,38 @@ impl Plan {
         unique(&mut self.releases, |it| it.0.path());
         unique(&mut self.writes, |it| it.target.resource.id() + &it.target.in_full());
         unique(&mut self.revivals, |it| it.0.path());
+        unique(&mut self.workloads, Target::path);
+        unique(&mut self.lost_secrets, Target::path);
+        unique(&mut self.unresolved, String::clone);
         unique(&mut self.emptied, String::clone);
         self.writes.sort_by_cached_key(|write| {
             let id = write.target.resource.id();
             let first = FIRST.iter().position(|first| *first == id).unwrap_or(FIRST.len());
-            // Owners come first, but not those of claims and Secrets, which would make new ones.
-            let is_dependent =
-                write.earlier["metadata"].has("ownerReferences") && !write.is_foundation();
+            // Owners come first, but not those of objects with state, which would make new ones.
+            let is_dependent = write.earlier["metadata"].has("ownerReferences")
+                && !write.is_foundation()
+                && !essence::holds_state(&write.earlier);
             // A new quota refuses everything until its use has been counted, a webhook until it runs.
             let is_gate = id == "resourcequotas" || write.target.resource.group == ADMISSION;
             (is_gate && write.current.is_none(), is_dependent, first)
         });
-        self.notes.extend(self.writes.iter().filter_map(Write::warning));
+        self.notes.extend(self.writes.iter().filter_map(|it| it.warning(self.has_ended)));
         unique(&mut self.notes, String::clone);
         self
     }
 }
 
-fn unique<T>(all: &mut Vec<T>, key: impl Fn(&T) -> String) {
+pub(super) fn unique<T>(all: &mut Vec<T>, key: impl Fn(&T) -> String) {
     let mut seen = HashSet::new();
     all.retain(|it| seen.insert(key(it)));
 }
 
 impl Write {
+    pub(super) fn is_custom(&self) -> bool {
+        let group = &self.target.resource.group;
+        group.contains('.') && !group.ends_with(".k8s.io")
+    }
+
     /// Whether workloads must not start without it.
     pub(super) fn is_foundation(&self) -> bool {
         [DEFINITIONS, "namespaces", CLAIMS, "secrets"].iter().any(|id| self.target.is(id))
@@ -155,8 +225,13 @@ impl Write {
     }
 
     /// The rights that it gives back, or the work that it starts again.
-    fn warning(&self) -> Option<String> {
+    fn warning(&self, has_ended: bool) -> Option<String> {
         let Self { target, current, earlier } = self;
+        if current.is_none()
+            && (essence::has_ended(earlier) || has_ended && target.is("jobs.batch"))
+        {
+            return Some(format!("{target} had ended, and will run again"));
+        }
         if target.is("jobs.batch") && current.is_none() {
             return Some(format!("{target} had not finished, and starts from the beginning"));
         }

@@ -9,7 +9,9 @@ use serde_json::Value;
 
 use super::earlier::Earlier;
 use super::plan::{Plan, Write};
+use super::survivors::Inventory;
 use super::volumes::{self, Volumes};
+use super::{allocations, outcome};
 use crate::essence;
 use crate::objects::{self, meta};
 use crate::past::Extent;
@@ -44,26 +46,50 @@ impl<'a> Planner<'a> {
         };
         if let Some(current) = current.as_ref().filter(|it| objects::is_terminating(it)) {
             self.plan.summary = format!("{target} as it was before its deletion");
-            self.hanging(target, current, earlier.is_ok() && !essence::is_generated(current))
-                .await?;
+            let is_restorable = !essence::is_generated(current) || essence::holds_state(current);
+            self.hanging(target, current, earlier.is_ok() && is_restorable).await?;
         } else {
             let earlier = earlier?;
             self.plan.notes.extend(extent.warnings(earlier.time));
+            self.plan.has_ended =
+                target.is("jobs.batch") && self.has_finished(target, &earlier.object).await?;
             self.itself(target, current, &earlier).await?;
             let time = earlier.time;
             self.belongings(target, earlier).await?;
-            self.name_new_tenants(time).await;
+            self.warn_of_changes_since(time).await;
         }
         self.finish().await
     }
 
     pub(super) async fn finish(mut self) -> anyhow::Result<Plan> {
+        self.plan.namespaces.extend(self.plan.removals.iter().map(|it| it.0.namespace.clone()));
+        // Before the history is read, so that a dependent that is deleted meanwhile is in one of them.
+        let inventory = Inventory::of(self.session, self.catalog, &self.plan.namespaces).await?;
         self.dependents().await?;
+        for write in self.plan.writes.iter().filter(|it| it.is_custom()) {
+            let uid = meta(&write.earlier, "uid");
+            if self.plan.deleted.contains(uid)
+                && self.was_released(&write.target, &write.earlier).await?
+            {
+                self.plan.with_status.insert(uid.into());
+            }
+        }
+        self.plan.keep_dependents(&inventory);
+        self.plan.limit_removals(&inventory);
+        allocations::check(self.session, &mut self.plan).await?;
         Ok(self.plan.finished())
     }
 
-    /// Warns of writes into a namespace that is no longer the one of `time`.
-    pub(super) async fn name_new_tenants(&mut self, time: Timestamp) {
+    /// Records an object that was deleted after `time`, and may have had dependents.
+    pub(super) fn add_owner(&mut self, time: Timestamp, namespace: &str, object: &Value) {
+        self.owners.push((time, namespace.into(), meta(object, "uid").into()));
+        self.plan.deleted.insert(meta(object, "uid").into());
+        self.plan.namespaces.insert(namespace.into());
+    }
+
+    /// Warns of pods that started after `time`, and of namespaces that were created again.
+    pub(super) async fn warn_of_changes_since(&mut self, time: Timestamp) {
+        outcome::name_stale_readers(self.session, &mut self.plan, time).await;
         let names: BTreeSet<_> = self.plan.writes.iter().map(|it| &it.target.namespace).collect();
         for name in names.into_iter().filter(|it| !it.is_empty()) {
             let path = core_path("", "namespaces", name);
@@ -100,9 +126,16 @@ impl<'a> Planner<'a> {
         held.push((target.clone(), current.clone()));
         // What was being deleted before will not come back, and needs its clean-up.
         let began = meta(current, "deletionTimestamp");
+        held.retain(|(_, it)| {
+            !objects::is_terminating(it) || meta(it, "deletionTimestamp") >= began
+        });
+        // A namespace takes its contents with it, whoever owns them.
+        if !target.is("namespaces") {
+            self.plan.leaving.extend(held.iter().map(|it| meta(&it.1, "uid").to_owned()));
+            self.plan.namespaces.insert(target.namespace.clone());
+        }
         held.retain(|(target, object)| {
             !objects::foreign_finalizers(object).is_empty()
-                && (!objects::is_terminating(object) || meta(object, "deletionTimestamp") >= began)
                 && (!target.is("secrets") || self.plan.trash.is_on())
         });
         self.plan.releases.extend(held);
@@ -120,11 +153,16 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         if let Some(owner) = objects::controller(current.as_ref().unwrap_or(&earlier.object)) {
-            let (owner, may_write) =
-                (objects::referred(owner), current.is_some() || target.is("secrets"));
+            let (owner, may_write) = (
+                objects::referred(owner),
+                current.is_some() || target.is("secrets") || essence::holds_state(&earlier.object),
+            );
             ensure!(may_write, "{target} belonged to {owner}, which makes its own: undo that");
             self.plan.notes.push(format!("{owner} controls {target}, and may change it again"));
         }
+        self.plan
+            .workloads
+            .extend(outcome::was_ready(target, &earlier.object).then(|| target.clone()));
         // The history has it in the version in which it was stored.
         let versioned = self.catalog.in_version(target, earlier.object.text("apiVersion"))?;
         let current = match current {
@@ -161,7 +199,7 @@ impl<'a> Planner<'a> {
         if is_whole && target.is("namespaces") {
             self.contents(target, &earlier).await?;
         } else if is_whole {
-            self.owners.push((time, target.namespace.clone(), meta(&earlier.object, "uid").into()));
+            self.add_owner(time, &target.namespace, &earlier.object);
             if target.is(DEFINITIONS) {
                 self.custom_objects(&earlier).await?;
             }
@@ -176,22 +214,30 @@ impl<'a> Planner<'a> {
     }
 
     /// Adds the creation of a deleted object. One that exists again stays as it is.
-    pub(super) async fn missing(&mut self, target: Target, earlier: Value) -> anyhow::Result<()> {
+    pub(super) async fn missing(
+        &mut self,
+        target: Target,
+        mut earlier: Value,
+    ) -> anyhow::Result<()> {
         let current = self.session.find(&target.path()).await?;
         if current.as_ref().is_some_and(objects::is_terminating) {
-            self.plan.leave(format!(
+            self.plan.unresolved(format!(
                 "{target} is still being deleted; to bring it back: kijabi undo {}",
                 target.arguments()
             ));
             return Ok(());
         }
+        self.plan.workloads.extend(outcome::was_ready(&target, &earlier).then(|| target.clone()));
         if let Some(current) = current.as_ref().filter(|it| !essence::is_unfinished(it, &earlier)) {
+            if target.is("nodes") {
+                earlier = essence::reregistered(current, &earlier);
+            }
             // A new namespace gets this one at once.
             let is_blank =
                 target.is("serviceaccounts") && !current["metadata"].has("managedFields");
             if target.is("jobs.batch") || !essence::differs(current, &earlier) {
                 return Ok(());
-            } else if !is_blank {
+            } else if !is_blank && !target.is("nodes") {
                 self.plan.leave(format!("left as it is now, although it differs: {target}"));
                 return Ok(());
             }

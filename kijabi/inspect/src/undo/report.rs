@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::plan::Plan;
+use super::writer::Outdated;
 use crate::cli::Undo;
 use crate::resources::Target;
 use crate::terminal::{self, Screen, Tone};
@@ -12,6 +13,8 @@ pub(super) struct Report {
     screen: Screen,
     summary: String,
     notes: Vec<String>,
+    /// What is not back, each with its next step.
+    pub(super) unresolved: Vec<String>,
     /// Only for JSON.
     items: Option<Vec<Value>>,
     /// Whether steps are listed without being taken.
@@ -23,9 +26,18 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn new(args: &Undo) -> Self {
-        let (summary, notes, failures, namespace) = Default::default();
+        let (summary, notes, unresolved, failures, namespace) = Default::default();
         let (screen, items) = (Screen::new(&args.display), args.display.is_json().then(Vec::new));
-        Self { screen, summary, notes, items, is_planned: args.dry_run, failures, namespace }
+        Self {
+            screen,
+            summary,
+            notes,
+            unresolved,
+            items,
+            is_planned: args.dry_run,
+            failures,
+            namespace,
+        }
     }
 
     fn label(&self, target: &Target) -> String {
@@ -45,6 +57,13 @@ impl Report {
         self.screen.line(Tone::Bold, format!("Back to {}:", plan.summary));
         for rescue in &plan.rescues {
             self.entry(Tone::Green, '~', &rescue.target, &format!(": to be {}", rescue.text()));
+        }
+        for link in &plan.detachments {
+            let rest = format!(
+                ": stays, detached from {} until that is created again",
+                objects::referred(&link.owner)
+            );
+            self.entry(Tone::Green, '~', &link.target, &rest);
         }
         for (target, object) in &plan.releases {
             let names = objects::foreign_finalizers(object).join(", ");
@@ -69,6 +88,10 @@ impl Report {
             if is_single || before.is_some() {
                 diff::print(&mut self.screen, &diff::between(before.as_ref(), Some(&after)));
             }
+        }
+        for link in &plan.attachments {
+            let rest = format!(": to be attached to {}", objects::referred(&link.owner));
+            self.entry(Tone::Green, '~', &link.target, &rest);
         }
         for (target, _) in &plan.revivals {
             self.entry(Tone::Green, '+', target, ", with its data");
@@ -96,6 +119,9 @@ impl Report {
         writing: impl Future<Output = anyhow::Result<String>>,
     ) -> anyhow::Result<bool> {
         let outcome = if self.is_planned { Ok("planned".to_owned()) } else { writing.await };
+        if outcome.as_ref().is_err_and(anyhow::Error::is::<Outdated>) {
+            return outcome.map(|_| false);
+        }
         let is_written = outcome.is_ok() && !self.is_planned;
         self.failures += usize::from(outcome.is_err());
         let (tone, result) = match outcome {
@@ -116,6 +142,9 @@ impl Report {
 
     pub(super) fn finish(self) -> anyhow::Result<()> {
         let Some(items) = self.items.filter(|_| !self.summary.is_empty()) else { return Ok(()) };
-        terminal::print_json(&json!({"summary": self.summary, "notes": self.notes, "items": items}))
+        terminal::print_json(&json!({
+            "summary": self.summary, "notes": self.notes, "items": items,
+            "unresolved": self.unresolved,
+        }))
     }
 }

@@ -4,10 +4,12 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::plan::Write;
 use crate::past::{Changes, Filter, Operation};
 use crate::resources::Target;
 use crate::session::Session;
 use crate::trash::{Contents, Item};
+use crate::{objects, why};
 
 /// The version that the write at `revision` replaced. The trash may lack it and have an older one,
 /// which must not come back in its place.
@@ -56,4 +58,30 @@ pub(super) async fn at(
         Some(next) if next.operation == Operation::Created => Ok(None),
         Some(next) => before(session, trash, target, next.revision()).await.map(Some),
     }
+}
+
+/// The release and revision in the name of a Helm record.
+fn helm_revision(name: &str) -> Option<(&str, u64)> {
+    let (release, revision) = name.strip_prefix("sh.helm.release.v1.")?.rsplit_once(".v")?;
+    Some((release, revision.parse().ok()?))
+}
+
+/// Whether it is a Helm record, and the trash has a later one of its release.
+pub(super) fn is_superseded(secret: &Target, trash: &Contents) -> bool {
+    let Some((release, revision)) = helm_revision(&secret.name) else { return false };
+    let items = trash.items.iter().filter(|it| it.namespace == secret.namespace);
+    items.filter_map(|it| helm_revision(&it.name)).any(|it| it.0 == release && it.1 > revision)
+}
+
+/// Whether a write starts something that needs the Secret. Any new custom resource may: its
+/// operator would generate another password.
+pub(super) fn is_needed(secret: &Target, write: &Write) -> bool {
+    let is_used = || {
+        why::needs(objects::pod_template(&write.earlier))
+            .into_iter()
+            .any(|it| it.0 == "Secret" && it.1 == secret.name)
+    };
+    write.target.namespace == secret.namespace
+        && helm_revision(&secret.name).is_none()
+        && (write.is_custom() && write.current.is_none() || is_used())
 }

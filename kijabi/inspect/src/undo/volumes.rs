@@ -12,6 +12,7 @@ use kijabi_model::well_known::LOCAL_PATH;
 use serde_json::{Value, json};
 
 use super::earlier::replicas;
+use super::ownership::{self, Link};
 use super::plan::{Plan, Write};
 use crate::essence::is_unfinished;
 use crate::objects::{self, is_terminating, meta};
@@ -58,6 +59,18 @@ enum Fate {
     Unknown,
     /// With the rest of a sentence about it.
     Lost(&'static str),
+}
+
+impl Fate {
+    /// Whether the claim gets a volume: its own or, if it asks for none yet, an empty one.
+    fn gives_a_volume(&self, takes_any: bool) -> bool {
+        match self {
+            Self::Kept(volume) => !is_terminating(volume) || takes_any,
+            Self::Trashed(_) => true,
+            Self::Deleted | Self::Unknown => false,
+            Self::Lost(_) => takes_any,
+        }
+    }
 }
 
 pub(super) struct Volumes<'a> {
@@ -165,6 +178,9 @@ impl Volumes<'_> {
         mut earlier: Value,
         time: Timestamp,
     ) -> anyhow::Result<()> {
+        if !self.plan.claims.insert(claim.path()) {
+            return Ok(());
+        }
         let name = earlier["spec"].text("volumeName").to_owned();
         let current = self.session.find(&claim.path()).await?;
         if let Some(current) = &current
@@ -174,11 +190,22 @@ impl Volumes<'_> {
             self.plan.hanging.push((claim, meta(current, "uid").to_owned()));
             return Ok(());
         }
+        // Planned from this read, so that a deletion in the next moment leads to a new plan.
+        if let Some(current) = &current {
+            for owner in ownership::references(current) {
+                if self.plan.creates(&owner) {
+                    let (target, uid) = (claim.clone(), meta(current, "uid").into());
+                    self.plan.detachments.push(Link { target, uid, owner });
+                }
+            }
+        }
         let is_back =
             |it: &Value| it["spec"].text("volumeName") == name && it["status"]["phase"] == "Bound";
         if !name.is_empty() && !current.as_ref().is_some_and(is_back) {
-            let note = self.lead_back(&claim, current.as_ref(), &mut earlier, time).await?;
-            self.plan.leave(format!("{claim} {note}"));
+            let (note, is_resolved) =
+                self.lead_back(&claim, current.as_ref(), &mut earlier, time).await?;
+            let note = format!("{claim} {note}");
+            if is_resolved { self.plan.leave(note) } else { self.plan.unresolved(note) }
         }
         // An operator must initialize an empty volume itself.
         let is_left = objects::controller(&earlier).is_some() || is_terminating(&earlier);
@@ -191,27 +218,29 @@ impl Volumes<'_> {
     }
 
     /// Whether all its owners are gone, so that the garbage collector is about to delete it.
+    /// A claim whose owner this plan creates is detached instead.
     async fn is_garbage(&self, claim: &Value) -> bool {
         let references = claim["metadata"].list("ownerReferences");
         for reference in references {
             let Some(owner) = self.catalog.owner(meta(claim, "namespace"), reference) else {
                 return false;
             };
-            if !self.session.is_missing(&owner.path()).await {
+            if self.plan.creates(reference) || !self.session.is_missing(&owner.path()).await {
                 return false;
             }
         }
         !references.is_empty()
     }
 
-    /// Plans how a claim gets the volume that it had, and returns the rest of a sentence about that.
+    /// Plans how a claim gets the volume that it had. Returns the rest of a sentence about that, and
+    /// whether nothing is left for the user to do.
     async fn lead_back(
         &mut self,
         claim: &Target,
         current: Option<&Value>,
         earlier: &mut Value,
         time: Timestamp,
-    ) -> anyhow::Result<String> {
+    ) -> anyhow::Result<(String, bool)> {
         let name = earlier["spec"].text("volumeName").to_owned();
         let present = current.map_or("", |it| it["spec"].text("volumeName"));
         let fate = if current.is_none() {
@@ -221,7 +250,8 @@ impl Volumes<'_> {
         };
         let is_elsewhere = present != name
             && (!present.is_empty() || current.is_some() && matches!(fate, Fate::Trashed(_)));
-        Ok(match fate {
+        let is_resolved = !is_elsewhere && fate.gives_a_volume(present.is_empty());
+        let note = match fate {
             Fate::Lost(how) if is_elsewhere => format!("is on another volume now; {name} {how}"),
             _ if is_elsewhere => format!(
                 "is on another volume now. To give that up for {name}, stop its pods, delete the \
@@ -261,7 +291,8 @@ impl Volumes<'_> {
                 self.plan.emptied.push(claim.to_string());
                 format!("gets a new, empty volume: {name} {how}")
             }
-        })
+        };
+        Ok((note, is_resolved))
     }
 
     /// The fate of a deleted claim's volume, which may still be on its way to the trash.

@@ -5,7 +5,10 @@ use http::Method;
 use kijabi_model::look::Look as _;
 use serde_json::{Value, json};
 
-use super::plan::Write;
+use super::allocations;
+use super::ownership::{self, Link};
+use super::plan::{Plan, Write};
+use super::survivors::Inventory;
 use super::volumes::Rescue;
 use crate::essence::{self, essence};
 use crate::objects::{self, meta};
@@ -15,16 +18,36 @@ use crate::{limits, outline, trash};
 
 const CHANGED: &str = "it has been changed since it was shown";
 
+/// The field manager of owner references and statuses. Unlike [`essence::MANAGER`], it does not mark
+/// an object as unfinished.
+const RESTORER: &str = "kijabi-restore";
+
+/// The cluster has changed so that a step no longer applies, and a new plan is needed.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster has changed since the plan was made")]
+pub(super) struct Outdated;
+
 pub(super) struct Writer<'a> {
     pub(super) session: &'a Session,
     pub(super) catalog: &'a Catalog,
+    pub(super) plan: &'a Plan,
     pub(super) dry_run: bool,
 }
 
 impl Writer<'_> {
     async fn send(&self, method: Method, path: &str, object: &Value) -> anyhow::Result<()> {
+        self.send_as(essence::MANAGER, method, path, object).await
+    }
+
+    async fn send_as(
+        &self,
+        manager: &str,
+        method: Method,
+        path: &str,
+        object: &Value,
+    ) -> anyhow::Result<()> {
         let dry_run = if self.dry_run { "All" } else { "" };
-        let path = with_query(path, &[("fieldManager", essence::MANAGER), ("dryRun", dry_run)]);
+        let path = with_query(path, &[("fieldManager", manager), ("dryRun", dry_run)]);
         self.session.write(method, &path, Some(object)).await
     }
 
@@ -34,10 +57,18 @@ impl Writer<'_> {
         target: &Target,
         change: impl Fn(&Value) -> anyhow::Result<Value>,
     ) -> anyhow::Result<()> {
-        let path = target.path();
+        self.modify_as(essence::MANAGER, &target.path(), change).await
+    }
+
+    async fn modify_as(
+        &self,
+        manager: &str,
+        path: &str,
+        change: impl Fn(&Value) -> anyhow::Result<Value>,
+    ) -> anyhow::Result<()> {
         for _ in 0..limits::WRITE_ATTEMPTS {
-            let current = self.session.get(&path).await?;
-            match self.send(Method::PUT, &path, &change(&current)?).await {
+            let current = self.session.get(path).await?;
+            match self.send_as(manager, Method::PUT, path, &change(&current)?).await {
                 Err(error) if code_of(&error) == Some(409) => {}
                 written => return written,
             }
@@ -68,12 +99,103 @@ impl Writer<'_> {
         if write.current.is_none() && write.target.is(DEFINITIONS) {
             self.wait_until_served(&write.earlier).await?;
         }
+        let status = self.restore_status(write).await?;
         if !write.awaits_owners() {
             self.give_back(write)
                 .await
                 .with_context(|| format!("{done}, but without its field managers"))?;
         }
-        Ok(done.to_owned())
+        Ok(format!("{done}{status}"))
+    }
+
+    fn keeps_status(&self, write: &Write) -> bool {
+        write.is_custom()
+            && write.earlier.has("status")
+            && self.plan.with_status.contains(meta(&write.earlier, "uid"))
+    }
+
+    /// Returns what to add to the write's result.
+    async fn restore_status(&self, write: &Write) -> anyhow::Result<String> {
+        let change = |it: &Value| Ok(essence::with_status(it, &write.earlier));
+        if self.keeps_status(write)
+            && let Err(error) =
+                self.modify_as(RESTORER, &(write.target.path() + "/status"), change).await
+        {
+            match code_of(&error) {
+                // Without the subresource, the status was created with the object.
+                Some(404) => {}
+                Some(400 | 403 | 422) => return Ok(format!(", without its status: {error}")),
+                _ => return Err(error),
+            }
+        }
+        Ok(String::new())
+    }
+
+    pub(super) async fn detach(&self, link: &Link) -> anyhow::Result<String> {
+        self.relink(link, |it| ownership::detach(it, &link.owner)).await?;
+        Ok("detached".to_owned())
+    }
+
+    pub(super) async fn attach(&self, link: &Link) -> anyhow::Result<String> {
+        let owner = self.catalog.owner(&link.target.namespace, &link.owner);
+        let owner =
+            self.session.get(&owner.context("its owner's kind is not served")?.path()).await?;
+        ensure!(!objects::is_terminating(&owner), "its owner is being deleted again");
+        match self.relink(link, |it| ownership::attach(it, &link.owner, meta(&owner, "uid"))).await
+        {
+            Err(error) if error.is::<Outdated>() => Ok("is gone".to_owned()),
+            outcome => outcome.map(|()| "attached".to_owned()),
+        }
+    }
+
+    async fn relink(&self, link: &Link, change: impl Fn(&Value) -> Value) -> anyhow::Result<()> {
+        let checked = |current: &Value| {
+            ensure!(
+                meta(current, "uid") == link.uid && !objects::is_terminating(current),
+                Outdated
+            );
+            Ok(change(current))
+        };
+        match self.modify_as(RESTORER, &link.target.path(), checked).await {
+            Err(error) if code_of(&error) == Some(404) => Err(Outdated.into()),
+            outcome => outcome,
+        }
+    }
+
+    /// Fails if releasing the owners would cost a dependent, such as one created since the plan.
+    pub(super) async fn confirm_detached(&self) -> anyhow::Result<()> {
+        let plan = self.plan;
+        if self.dry_run || plan.releases.is_empty() || plan.leaving.is_empty() {
+            return Ok(());
+        }
+        let now = Inventory::of(self.session, self.catalog, &plan.namespaces).await?;
+        let attached = ownership::links(&now.objects, &plan.leaving, ownership::references);
+        ensure!(
+            attached.is_empty() && (now.unlisted.is_empty() || plan.orphans_the_rest),
+            Outdated
+        );
+        Ok(())
+    }
+
+    /// Removes the copies that controllers made of a detached object's annotation. They are never
+    /// acted on, so one that stays does no harm.
+    pub(super) async fn remove_copied_records(&self) {
+        if self.dry_run || self.plan.attachments.is_empty() {
+            return;
+        }
+        let now = Inventory::of(self.session, self.catalog, &self.plan.namespaces)
+            .await
+            .unwrap_or_default();
+        let clean = |it: &Value| {
+            Ok(ownership::with_references(
+                it,
+                ownership::references(it),
+                ownership::detached_references(it),
+            ))
+        };
+        for (target, _) in now.objects.iter().filter(|it| ownership::has_copied_record(&it.1)) {
+            _ = self.modify_as(RESTORER, &target.path(), clean).await;
+        }
     }
 
     /// A write takes over the fields that it changes, so giving them back needs one of its own.
@@ -91,7 +213,14 @@ impl Writer<'_> {
                 all.filter(|it| foreign.iter().all(|name| *it != name)).cloned().collect();
             Ok(object)
         };
-        match self.modify(target, change).await {
+        let releasing = async {
+            if self.plan.orphans_the_rest && self.plan.leaving.contains(meta(shown, "uid")) {
+                let options = json!({"preconditions": {"uid": meta(shown, "uid")}, "propagationPolicy": "Orphan"});
+                self.session.write(Method::DELETE, &target.path(), Some(&options)).await?;
+            }
+            self.modify(target, change).await
+        };
+        match releasing.await {
             Err(error) if code_of(&error) == Some(404) => Ok("is gone".to_owned()),
             outcome => outcome.map(|()| "released".to_owned()),
         }
@@ -172,6 +301,9 @@ impl Writer<'_> {
         if target.is(CLAIMS) && write.earlier["spec"].has("volumeName") {
             object["spec"]["volumeName"] = write.earlier["spec"]["volumeName"].clone();
         }
+        if self.keeps_status(write) {
+            object = essence::with_status(&object, &write.earlier);
+        }
         object["metadata"]["ownerReferences"] = self.owners(write).await?.into();
         outline::remove_if_empty(&mut object, "/metadata", "ownerReferences");
         let Err(error) = self.send(Method::POST, &target.collection(), &object).await else {
@@ -182,10 +314,15 @@ impl Writer<'_> {
             Some(409) if target.is("serviceaccounts") && target.name == "default" => {
                 self.update(write, None).await
             }
+            Some(409) => Err(error.context(Outdated)),
             Some(422) if target.is("services") => {
-                let object = essence::without_allocations(&object);
-                self.send(Method::POST, &target.collection(), &object).await?;
-                Ok("created with a new address and node ports: the old ones are taken")
+                for (object, done) in allocations::fallbacks(&object) {
+                    match self.send(Method::POST, &target.collection(), &object).await {
+                        Err(error) if code_of(&error) == Some(422) => {}
+                        outcome => return outcome.map(|()| done),
+                    }
+                }
+                Err(error)
             }
             _ => Err(error),
         }

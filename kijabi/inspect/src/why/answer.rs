@@ -139,6 +139,10 @@ impl Answer {
         Self { excuse: Some(Excuse::Intended), ..self }
     }
 
+    pub(crate) fn is_intended(&self) -> bool {
+        self.excuse == Some(Excuse::Intended)
+    }
+
     /// Names something on which the object's health depends, and which is not known.
     pub(super) fn not_examined(&mut self, what: &str) {
         self.verdict = self.verdict.min(Verdict::NotExamined);
@@ -198,7 +202,7 @@ impl Answer {
         self.verdict == Verdict::Healthy
     }
 
-    pub(super) fn is_unhealthy(&self) -> bool {
+    pub(crate) fn is_unhealthy(&self) -> bool {
         self.verdict == Verdict::Unhealthy
     }
 

@@ -48,7 +48,28 @@ pub(super) async fn node(session: &Session, node: &Value) -> Answer {
     if answer.is_unhealthy() {
         answer.summary.push_str(", but keeps new pods away");
     }
+    if let Some(overlap) = overlap(session, node).await {
+        "is ready, but shares its pod range".clone_into(&mut answer.summary);
+        answer.fault(overlap);
+        answer.acquits_change = true;
+    }
     answer
+}
+
+/// The cause, if another node has the same pod addresses.
+async fn overlap(session: &Session, node: &Value) -> Option<Reason> {
+    let path = core_path("", "nodes", "");
+    let all: &[Value] = match &session.snapshot {
+        Some(snapshot) => snapshot.items(&path),
+        None => &session.list(&path, &[]).await.ok()?,
+    };
+    let (name, (range, other)) = (meta(node, "name"), objects::range_conflict(node, all)?);
+    let text =
+        format!("the pod ranges of nodes {} and {} overlap", name.min(other), name.max(other));
+    let advice = format!(
+        "pods in {range} may be unreachable: drain and delete one of the Nodes, then restart its agent"
+    );
+    Some(Reason::with(text, [advice]).root(""))
 }
 
 fn selector(budget: &Value) -> LabelSelector {

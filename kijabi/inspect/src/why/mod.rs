@@ -29,7 +29,7 @@ use serde_json::Value;
 pub(crate) use self::answer::{Answer, Reason};
 use self::answer::{Excuse, Verdict};
 use self::deletion::terminating;
-pub(crate) use self::pod::workload_of;
+pub(crate) use self::pod::{needs, workload_of};
 pub(crate) use self::survey::Survey;
 use crate::cli::Why;
 use crate::essence::begins_deletion;
@@ -104,7 +104,12 @@ pub(crate) async fn of(
 }
 
 /// The verdict at the session's moment.
-async fn examine(session: &Session, catalog: &Catalog, target: &Target, object: &Value) -> Answer {
+pub(crate) async fn examine(
+    session: &Session,
+    catalog: &Catalog,
+    target: &Target,
+    object: &Value,
+) -> Answer {
     let id = target.resource.id();
     let rule: futures::future::LocalBoxFuture<'_, Answer> = match id.as_str() {
         "pods" => Box::pin(pod::explain(session, object)),

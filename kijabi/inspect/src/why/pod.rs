@@ -226,7 +226,7 @@ async fn node_trouble(session: &Session, name: &str) -> Option<Reason> {
 }
 
 /// The Secrets and ConfigMaps that a pod cannot start without, and what for.
-pub(super) fn needs(pod: &Value) -> BTreeSet<(&'static str, String, String)> {
+pub(crate) fn needs(pod: &Value) -> BTreeSet<(&'static str, String, String)> {
     let mut needs = BTreeSet::new();
     let mut add = |holder: &Value, [secret, map]: [&str; 2], user: String| {
         for (kind, source) in [("Secret", &holder[secret]), ("ConfigMap", &holder[map])] {

@@ -1,0 +1,110 @@
+//! Checks the pod ranges, cluster IPs and node ports of deleted objects against those in use now.
+
+use kijabi_model::look::Look as _;
+use serde_json::Value;
+
+use super::plan::{Plan, Write};
+use crate::objects::{self, meta};
+use crate::outline::remove;
+use crate::session::{Session, code_of, core_path};
+
+fn creates(write: &Write, resource: &str) -> bool {
+    write.current.is_none() && write.target.is(resource)
+}
+
+async fn existing(session: &Session, plan: &Plan, resource: &str) -> anyhow::Result<Vec<Value>> {
+    if !plan.writes.iter().any(|it| creates(it, resource)) {
+        return Ok(Vec::new());
+    }
+    match session.list(&core_path("", resource, ""), &[]).await {
+        // The API server refuses a taken address or port, but not a taken pod range.
+        Err(error) if resource == "services" && code_of(&error) == Some(403) => Ok(Vec::new()),
+        all => {
+            all.map_err(|error| error.context(format!("cannot check what other {resource} use")))
+        }
+    }
+}
+
+pub(super) async fn check(session: &Session, plan: &mut Plan) -> anyhow::Result<()> {
+    let nodes = existing(session, plan, "nodes").await?;
+    let services = existing(session, plan, "services").await?;
+    resolve(plan, &nodes, &services);
+    Ok(())
+}
+
+/// Whether the pod ranges that the plan gives back are still free.
+pub(super) async fn are_free(session: &Session, plan: &Plan) -> anyhow::Result<bool> {
+    let nodes = existing(session, plan, "nodes").await?;
+    let mut created = plan.writes.iter().filter(|it| creates(it, "nodes"));
+    Ok(created.all(|it| objects::range_conflict(&it.earlier, &nodes).is_none()))
+}
+
+/// Objects that need new values come last, so that they get none of the others' old ones. Pure.
+pub(super) fn resolve(plan: &mut Plan, nodes: &[Value], services: &[Value]) {
+    let mut last = Vec::new();
+    for mut write in std::mem::take(&mut plan.writes) {
+        let (target, name) = (&write.target, &write.target.name);
+        if creates(&write, "nodes")
+            && let Some((range, other)) = objects::range_conflict(&write.earlier, nodes)
+        {
+            plan.unresolved(format!(
+                "{target} gets a new pod range and is cordoned, because node/{other} uses {range} now. \
+                 Restart its agent, then run: kubectl uncordon {name}"
+            ));
+            remove(&mut write.earlier, "/spec", &["podCIDR", "podCIDRs"]);
+            write.earlier["spec"]["unschedulable"] = true.into();
+            last.push(write);
+        } else if creates(&write, "services")
+            && let taken @ [_, ..] = &taken(&write.earlier, services)[..]
+        {
+            plan.leave(format!("{target} cannot get back {}", taken.join(", ")));
+            last.push(write);
+        } else {
+            plan.writes.push(write);
+        }
+    }
+    plan.writes.extend(last);
+}
+
+fn allocated(service: &Value) -> Vec<String> {
+    let spec = &service["spec"];
+    let addresses =
+        spec.list("clusterIPs").iter().filter_map(Value::as_str).filter(|it| *it != "None");
+    let ports = spec.list("ports").iter().filter_map(|it| it.int_opt("nodePort"));
+    let ports =
+        ports.chain(spec.int_opt("healthCheckNodePort")).map(|it| format!("node port {it}"));
+    addresses.map(|it| format!("address {it}")).chain(ports).collect()
+}
+
+fn taken(service: &Value, others: &[Value]) -> Vec<String> {
+    let (own, mut taken) = (allocated(service), Vec::new());
+    for other in others {
+        let (namespace, name) = (meta(other, "namespace"), meta(other, "name"));
+        let shared = allocated(other).into_iter().filter(|it| own.contains(it));
+        taken.extend(shared.map(|it| format!("{it} (now of {namespace}/{name})")));
+    }
+    taken
+}
+
+/// What to try if a Service is refused, the smallest change first, each with its result.
+pub(super) fn fallbacks(service: &Value) -> [(Value, &'static str); 3] {
+    let without_address = |mut service: Value| {
+        if service["spec"].text("clusterIP") != "None" {
+            remove(&mut service, "/spec", &["clusterIP", "clusterIPs"]);
+        }
+        service
+    };
+    let mut portless = service.clone();
+    remove(&mut portless, "/spec", &["healthCheckNodePort"]);
+    for index in 0..service["spec"].list("ports").len() {
+        remove(&mut portless, &format!("/spec/ports/{index}"), &["nodePort"]);
+    }
+    [
+        (without_address(service.clone()), "created with a new address: the old one is taken"),
+        (portless.clone(), "created with new node ports: the old ones are taken"),
+        (
+            without_address(portless),
+            "created with a new address and node ports: the old ones are taken",
+        ),
+    ]
+}

@@ -1,0 +1,122 @@
+//! Decides what happens to dependents when their owner is replaced or deleted. Pure.
+//!
+//! A restored owner has a new UID, so the garbage collector would delete the old one's dependents.
+//! Detaching moves the reference into an annotation in one write. An interrupted undo finds it there.
+
+use std::collections::{BTreeSet, HashMap};
+
+use kijabi_model::look::Look as _;
+use serde_json::{Value, json};
+
+use crate::essence::DETACHED;
+use crate::objects::{self, is_terminating, meta};
+use crate::outline::{remove, remove_if_empty};
+use crate::resources::{CLAIMS, DEFINITIONS, Target, VOLUMES};
+
+pub(super) type Uids = BTreeSet<String>;
+
+/// A dependent and one of its owner references.
+#[derive(Clone)]
+pub(super) struct Link {
+    pub(super) target: Target,
+    pub(super) uid: String,
+    pub(super) owner: Value,
+}
+
+pub(super) fn references(object: &Value) -> Vec<Value> {
+    object["metadata"].list("ownerReferences").to_vec()
+}
+
+fn record(object: &Value) -> Value {
+    serde_json::from_str(object["metadata"]["annotations"].text(DETACHED)).unwrap_or_default()
+}
+
+/// Whether it has another object's annotation, as a ReplicaSet has its Deployment's.
+pub(super) fn has_copied_record(object: &Value) -> bool {
+    record(object).get("uid").is_some_and(|uid| uid != meta(object, "uid"))
+}
+
+pub(super) fn detached_references(object: &Value) -> Vec<Value> {
+    if has_copied_record(object) { Vec::new() } else { record(object).list("owners").to_vec() }
+}
+
+pub(super) fn with_references(object: &Value, attached: Vec<Value>, detached: Vec<Value>) -> Value {
+    let mut object = object.clone();
+    object["metadata"]["ownerReferences"] = attached.into();
+    remove(&mut object, "/metadata/annotations", &[DETACHED]);
+    if !detached.is_empty() {
+        let record = json!({"uid": meta(&object, "uid"), "owners": detached});
+        object["metadata"]["annotations"][DETACHED] = record.to_string().into();
+    }
+    remove_if_empty(&mut object, "/metadata", "ownerReferences");
+    remove_if_empty(&mut object, "/metadata", "annotations");
+    object
+}
+
+fn without(mut references: Vec<Value>, owner: &Value) -> Vec<Value> {
+    references.retain(|it| it["uid"] != owner["uid"]);
+    references
+}
+
+pub(super) fn detach(object: &Value, owner: &Value) -> Value {
+    let mut detached = without(detached_references(object), owner);
+    detached.push(owner.clone());
+    with_references(object, without(references(object), owner), detached)
+}
+
+/// Gives it the successor of `owner`, unless it has been adopted meanwhile.
+pub(super) fn attach(object: &Value, owner: &Value, successor: &str) -> Value {
+    let (mut attached, mut reference) = (without(references(object), owner), owner.clone());
+    reference["uid"] = successor.into();
+    let conflicts =
+        |it: &Value| it["uid"] == successor || it.flag("controller") && owner.flag("controller");
+    if !attached.iter().any(conflicts) {
+        attached.push(reference);
+    }
+    with_references(object, attached, without(detached_references(object), owner))
+}
+
+/// The references to `owners` that `read` finds in objects that are not being deleted.
+pub(super) fn links(
+    all: &[(Target, Value)],
+    owners: &Uids,
+    read: fn(&Value) -> Vec<Value>,
+) -> Vec<Link> {
+    let mut links = Vec::new();
+    for (target, object) in all.iter().filter(|it| !is_terminating(&it.1)) {
+        for owner in read(object).into_iter().filter(|it| owners.contains(it.text("uid"))) {
+            links.push(Link { target: target.clone(), uid: meta(object, "uid").into(), owner });
+        }
+    }
+    links
+}
+
+/// The direct and indirect dependents of `owner`.
+pub(super) fn descendants<'a>(
+    all: &'a [(Target, Value)],
+    owner: &'a str,
+) -> Vec<&'a (Target, Value)> {
+    let mut children = HashMap::<&str, Vec<_>>::new();
+    for entry in all.iter().filter(|it| !is_terminating(&it.1)) {
+        for reference in entry.1["metadata"].list("ownerReferences") {
+            children.entry(reference.text("uid")).or_default().push(entry);
+        }
+    }
+    let (mut open, mut seen, mut found) = (vec![owner], BTreeSet::from([owner]), Vec::new());
+    while let Some(uid) = open.pop() {
+        for entry in children.remove(uid).unwrap_or_default() {
+            if seen.insert(meta(&entry.1, "uid")) {
+                open.push(meta(&entry.1, "uid"));
+                found.push(entry);
+            }
+        }
+    }
+    found
+}
+
+/// Whether a dependent may go with its owner: a controller made it, and it holds no lasting data.
+pub(super) fn is_disposable(target: &Target, object: &Value) -> bool {
+    let has_data =
+        [CLAIMS, VOLUMES, DEFINITIONS, "namespaces", "secrets"].iter().any(|id| target.is(id));
+    objects::controller(object).is_some_and(|it| !has_data || it["kind"] == "Pod")
+}

@@ -1,0 +1,196 @@
+//! Decides which action the arguments mean, and whether a newer one stands in the way.
+//!
+//! An undo is never selected, so one that is run again finds the same action.
+
+use std::collections::{BTreeSet, HashSet};
+
+use anyhow::{Context as _, bail, ensure};
+use jiff::Timestamp;
+use kijabi_model::look::Look as _;
+use serde_json::Value;
+
+use super::plan::is_left_out;
+use crate::cli::Undo;
+use crate::essence::{begins_deletion, essence};
+use crate::past::{Change, Changes, Filter, Operation};
+use crate::resources::Target;
+use crate::session::{Session, code_of};
+use crate::{limits, moment, objects, outline};
+
+/// How much a change matters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Impact {
+    /// Status, finalizers, owners, or the end of a deletion.
+    None,
+    Annotations,
+    Creation,
+    Edit,
+    Deletion,
+}
+
+pub(super) fn impact(change: &Change) -> Impact {
+    let bare = |object: &Value| {
+        let mut object = essence(object);
+        outline::remove(&mut object, "/metadata", &["annotations"]);
+        object
+    };
+    match (change.operation, change.before.as_ref().zip(change.after.as_ref())) {
+        _ if is_left_out(&change.resource) || change.is_undo() => Impact::None,
+        _ if begins_deletion(change) => Impact::Deletion,
+        (Operation::Created, _) => Impact::Creation,
+        (Operation::Deleted | Operation::Erased, _) => Impact::None,
+        (_, Some((before, after))) if essence(before) == essence(after) => Impact::None,
+        (_, Some((before, after))) if bare(before) == bare(after) => Impact::Annotations,
+        _ => Impact::Edit,
+    }
+}
+
+/// Whether a program's change may be the accident, rather than an operator's care of what it owns.
+pub(super) fn may_be_accident(change: &Change) -> bool {
+    change.is_programs()
+        && impact(change) >= Impact::Edit
+        && change.before.as_ref().is_none_or(|it| !it["metadata"].has("ownerReferences"))
+}
+
+fn position(change: &Change) -> (Timestamp, i64) {
+    (change.time, change.revision())
+}
+
+fn describe(change: &Change) -> String {
+    format!(
+        "{} {}{} at {}",
+        change.object(),
+        change.action(),
+        change.by(),
+        moment::show(change.time)
+    )
+}
+
+/// A namespace's contents, and the Namespace itself.
+fn within(name: &str) -> Vec<Filter> {
+    vec![
+        Filter { namespace: name.into(), ..Filter::default() },
+        Filter { resource: "namespaces".into(), name: name.into(), ..Filter::default() },
+    ]
+}
+
+/// The newest change in any scope of which `holds` is true, and whether the search was complete.
+async fn search(
+    session: &Session,
+    scopes: impl Iterator<Item = Filter>,
+    mut holds: impl FnMut(&Change) -> bool,
+) -> anyhow::Result<(Option<Change>, bool)> {
+    let (mut found, mut is_complete) = (Vec::new(), true);
+    for (index, scope) in scopes.enumerate() {
+        let mut changes = Changes::new(session, scope);
+        match changes.find(&mut holds).await {
+            Err(error) if index > 0 && code_of(&error) == Some(403) => {}
+            Ok(None) => is_complete &= !changes.has_more(),
+            change => found.extend(change?),
+        }
+    }
+    Ok((found.into_iter().max_by_key(position), is_complete))
+}
+
+/// The ID of the last action. A program's is selected only by naming its user or an object.
+pub(super) async fn newest(
+    session: &Session,
+    args: &Undo,
+    target: Option<&Target>,
+) -> anyhow::Result<String> {
+    let user = args.user.clone().unwrap_or_default();
+    let scopes = match (target, &args.connection.namespace) {
+        (Some(target), _) => vec![Filter::of(target)],
+        (None, Some(name)) => within(name),
+        (None, None) => vec![Filter { is_mine: user.is_empty(), ..Filter::default() }],
+    };
+    let scopes = scopes.into_iter().map(|it| Filter { user: user.clone(), ..it });
+    let manual = scopes
+        .clone()
+        .map(|it| Filter { without_objects: true, ..it.omitting("status,events,programs") });
+    let (mut last, _) = search(session, manual, |it| it.operation != Operation::Erased).await?;
+    let is_named = target.is_some() || !user.is_empty();
+    if is_named || last.is_none() {
+        let after = last.as_ref().map(position);
+        let omit = if target.is_some() { "status" } else { "status,events,automatic" };
+        let scopes = scopes.map(|it| Filter { since: after.map(|it| it.0), ..it.omitting(omit) });
+        let counts = |it: &Change| {
+            Some(position(it)) > after
+                && (it.is_programs() && impact(it) >= Impact::Creation
+                    || target.is_some() && impact(it) == Impact::Deletion)
+        };
+        if let (Some(newer), _) = search(session, scopes, counts).await? {
+            let (what, id) = (describe(&newer), &newer.action_id);
+            if let Some(target) = target.filter(|_| !newer.is_programs()) {
+                bail!(
+                    "the last change is the cluster's own ({what}): undo what caused it, or run: kijabi undo {}",
+                    target.arguments()
+                );
+            }
+            ensure!(
+                is_named,
+                "found no action of a person to undo. For the last one of a program ({what}): kijabi undo --action={id}"
+            );
+            last = Some(newer);
+        }
+    }
+    let change = last.context("found no action to undo; `kijabi history` shows their IDs")?;
+    ensure!(
+        !change.action_id.is_empty(),
+        "the last change was recorded by an earlier release, without its action: name an object"
+    );
+    Ok(change.action_id)
+}
+
+/// A note on the actions that came after `action` in its namespaces. Fails if one of them may be
+/// the one that the user means.
+pub(super) async fn passed_over(
+    session: &Session,
+    args: &Undo,
+    action: &[Change],
+) -> anyhow::Result<Option<String>> {
+    let Some(first) = action.first() else { return Ok(None) };
+    let place =
+        |it: &Change| if it.resource == "namespaces" { &it.name } else { &it.namespace }.clone();
+    let places: BTreeSet<_> = action.iter().map(place).collect();
+    let objects: HashSet<_> = action.iter().map(Change::key).collect();
+    let scopes = if places.contains("") || places.len() > limits::NAMESPACES_READ_SINGLY {
+        vec![Filter::default()]
+    } else {
+        places.iter().flat_map(|name| within(name)).collect()
+    };
+    let scopes = scopes
+        .into_iter()
+        .map(|it| Filter { since: Some(first.time), ..it.omitting("status,events,automatic") });
+    let is_implied = args.words.is_empty() && args.user.is_none();
+    let (id, mut seen, mut newer) = (&first.action_id, HashSet::new(), Vec::new());
+    let stops = |it: &Change| {
+        let is_newer = position(it) > position(first) && !["", id].contains(&it.action_id.as_str());
+        if !is_newer || !places.contains(&place(it)) || impact(it) == Impact::None {
+            return false;
+        }
+        if seen.insert(it.action_id.clone()) {
+            newer.push(format!("{} ({} {}{})", it.action_id, it.object(), it.action(), it.by()));
+        }
+        let is_related = objects.contains(&it.key())
+            || it.resource == "namespaces" && it.is_deletion()
+            || args.connection.namespace == Some(place(it));
+        is_implied && is_related && may_be_accident(it)
+    };
+    let (obstacle, is_complete) = search(session, scopes, stops).await?;
+    let older =
+        format!("For the last one of a person ({}): kijabi undo --action={id}", describe(first));
+    if let Some(it) = obstacle {
+        crate::terminal::remark(&format!(
+            "For the program's action ({}): kijabi undo --action={}",
+            describe(&it),
+            it.action_id
+        ));
+        crate::terminal::remark(&older);
+        bail!("nothing was written, because a program's action is newer: choose one");
+    }
+    ensure!(is_complete || !is_implied, "there are too many newer changes to check. {older}");
+    newer.extend((!is_complete).then(|| "others that were not read".to_owned()));
+    Ok((!newer.is_empty())
+        .then(|| format!("newer actions are not undone: {}", objects::some_of(&newer))))
+}

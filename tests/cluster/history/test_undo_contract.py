@@ -1,0 +1,183 @@
+"""`kijabi undo` loses nothing that exists, skips no newer action, and says when it is incomplete."""
+
+import contextlib
+import subprocess
+
+import pytest
+
+from harness import crds, eventually
+from harness.commands import editor, follow, has, says
+from harness.objects import named
+from harness.storage import claim
+from harness.workloads import job, wait_status, workload
+
+from .scene import Scene
+from .test_undo_actions import APPLY, cut_off, listed, typed
+
+LONG = pytest.mark.long
+
+
+def owned(body, owner):
+    reference = {key: owner["metadata"][key] for key in ("name", "uid")} | {"controller": True}
+    body["metadata"]["ownerReferences"] = [typed(owner["apiVersion"], owner["kind"], reference)]
+    return body
+
+
+def operated(api, finalizers=("example.com/guard",)):
+    """A custom resource `db` with a status. Returns its resource and those of its dependents."""
+    definition = crds.definition(api, "Store")
+    definition["spec"]["versions"][0]["subresources"] = {"status": {}}
+    (stores,) = crds.install(api, definition)
+    owner = stores.create({"metadata": {"name": "db", "finalizers": finalizers}})
+    stores.patch("db/status", {"status": {"id": "generated"}})
+    bodies = {
+        "deployments": workload("db"),
+        "configmaps": named("db", data={"members": "a"}),
+        "secrets": named("db"),
+        "services": named("db", spec={"ports": [{"port": 80}]}),
+        "persistentvolumeclaims": claim("db"),
+    }
+    for resource, body in bodies.items():
+        api.resource(resource).create(owned(body, owner))
+    return stores, [api.resource(it) for it in bodies]
+
+
+def uid(resource, name="db"):
+    return resource.get(name)["metadata"]["uid"]
+
+
+def assert_attached(stores, dependents):
+    assert "deletionTimestamp" not in stores.get("db")["metadata"]
+    for meta in (it.get("db")["metadata"] for it in dependents):
+        assert [(it["uid"], it["controller"]) for it in meta["ownerReferences"]] == [(uid(stores), True)]
+        assert "kijabi/detached-owners" not in meta.get("annotations", {}) and "deletionTimestamp" not in meta
+
+
+@contextlib.contextmanager
+def while_it_asks(sh, code=0):
+    pipes = {name: subprocess.PIPE for name in ("stdin", "stdout", "stderr")}
+    with subprocess.Popen(["kijabi", "undo"], env=sh.environment, text=True, **pipes) as undo:
+        assert undo.stderr.read(5) == "Write"
+        yield
+        has("".join(undo.communicate("y\n" * 4)), "planning again")
+    assert undo.returncode == code
+
+
+@pytest.mark.parametrize(
+    ("subject", "writes"),
+    [("{}/db", 6), ("crd/{}", 9)]
+    + [pytest.param(it, n, marks=LONG) for it in ("{}/db", "crd/{}") for n in (2, 5, 7, 8, 11)],
+)
+def test_what_a_finalizer_guards_outlives_an_interrupted_undo(hollow, sh, subject, writes):
+    stores, dependents = operated(hollow)
+    before = [*map(uid, dependents)]
+    sh(f"kubectl delete {subject.format(crds.name_of(stores))} --wait=false")
+    has(sh.fails("kijabi undo --dry-run"), "deployment/db", "detached from store/db", "lose finalizer")
+    cut_off(sh, "kijabi undo -y", writes)
+    sh("kijabi undo -y")
+    assert [*map(uid, dependents)] == before and stores.get("db")["status"] == {"id": "generated"}
+    assert_attached(stores, dependents)
+    assert sh.json("kijabi undo -y")["items"] == []
+
+
+def test_a_dependent_that_is_newer_than_the_plan_or_hidden_from_the_user_stays(hollow, sh):
+    stores, dependents = operated(hollow)
+    sh(f"kubectl create role stores --verb=* --resource={crds.name_of(stores)}")
+    sh("kubectl create rolebinding stores --role=stores --user=alice")
+    alice, owner = editor(hollow, sh, "alice"), stores.get("db")
+    hollow.roles.create(owned(named("db"), owner))
+    alice(f"kubectl delete {crds.name_of(stores)}/db --wait=false")
+    with while_it_asks(alice):
+        hollow.serviceaccounts.create(owned(named("db"), owner))
+    assert_attached(stores, [*dependents, hollow.serviceaccounts])
+    assert not hollow.roles.get("db")["metadata"].get("ownerReferences")
+
+
+@pytest.mark.parametrize("subject", ["{stores}/db", pytest.param("ns/{namespace}", marks=LONG)])
+def test_an_operators_state_comes_back_with_its_owner(hollow, sh, subject):
+    stores, _ = operated(hollow, [])
+    address = hollow.services.get("db")["spec"]["clusterIP"]
+    hollow.persistentvolumeclaims.delete("db")
+    hollow.persistentvolumeclaims.wait_gone("db")
+    sh("kubectl delete " + subject.format(stores=crds.name_of(stores), namespace=hollow.namespace))
+    sh("kijabi undo -y")
+    assert_attached(stores, [hollow.configmaps, hollow.services, hollow.secrets])
+    assert hollow.configmaps.get("db")["data"] == {"members": "a"}
+    assert hollow.services.get("db")["spec"]["clusterIP"] == address
+
+
+def test_a_prune_is_never_skipped(hollow, sh):
+    hollow.serviceaccounts.create(named("gitops"))
+    sh(f"kubectl create rolebinding gitops --clusterrole=edit --serviceaccount={hollow.namespace}:gitops")
+    alice, gitops = editor(hollow, sh, "alice"), hollow.as_user(sh("kubectl create token gitops").strip())
+    alice(APPLY, listed([typed("apps/v1", "Deployment", workload(it)) for it in ("web", "db")]))
+    gitops.deployments.delete("web")
+    for flags in ("", f"-n {hollow.namespace}"):
+        text = has(alice.fails(f"kijabi undo -y {flags}"), "deployment/web deleted", "nothing was written")
+    has(sh("kijabi undo --user alice --dry-run"), "newer actions", "deployment/web deleted")
+    has(
+        sh(f"kijabi undo --user system:serviceaccount:{hollow.namespace}:gitops --dry-run"),
+        "+ deployment/web",
+    )
+    has(alice("kijabi undo deploy/web --action -y"), "created")
+    has(alice("kijabi undo deploy/web --action -y"), "nothing differs")
+    has(follow(alice, text, "kijabi undo --action="), "nothing differs")
+    assert hollow.deployments.names() == ["db", "web"]
+
+
+def test_a_pod_range_is_not_given_out_twice(hollow, sh):
+    taint, spec = {"key": "example.com/gpu", "effect": "NoSchedule"}, {"podCIDR": "10.99.1.0/24"}
+    hollow.nodes.create(named("one", spec=spec))
+    hollow.nodes.create({"metadata": {"name": "two", "labels": {"rack": "a"}}, "spec": {"taints": [taint]}})
+    sh("kubectl delete node one two")
+    with while_it_asks(sh, code=3):
+        hollow.nodes.create(named("two", spec=spec))
+    sh("kijabi undo node/one -y")
+    one, two = (hollow.nodes.wait(it, lambda it: it["spec"]["podCIDR"]) for it in ("one", "two"))
+    assert one["spec"]["podCIDR"] != two["spec"]["podCIDR"] and one["spec"]["unschedulable"]
+    assert two["metadata"]["labels"]["rack"] == "a" and taint in two["spec"]["taints"]
+
+    sh("kubectl delete node one two")
+    ready = hollow.nodes.list()[0]
+    hollow.nodes.create(named("twin", spec={"podCIDR": ready["spec"]["podCIDR"]}))
+    for subject in ("-A", f"node/{ready['metadata']['name']}"):
+        says(sh, subject, "the pod ranges of nodes", "twin", "overlap")
+    hollow.nodes.delete("twin")
+
+
+def test_a_service_keeps_its_address_if_only_its_port_is_taken(hollow, sh):
+    old = hollow.services.create(named("web", spec={"type": "NodePort", "ports": [{"port": 80}]}))["spec"]
+    hollow.services.delete("web")
+    other = named("other", spec={"type": "NodePort", "ports": old["ports"]})
+    other = eventually(lambda: hollow.services.create(other))["spec"]
+    has(sh("kijabi undo svc/web -y"), "cannot get back", f"{hollow.namespace}/other", "node ports")
+    assert old["clusterIP"] in (hollow.services.get("web")["spec"]["clusterIP"], other["clusterIP"])
+
+
+def test_nothing_starts_without_its_password_unasked(hollow, sh):
+    Scene(hollow, sh).make("secrets", "db").deploy({"envFrom": [{"secretRef": {"name": "db"}}]})
+    sh("kubectl delete deploy/web secret/db")
+    sh("kijabi trash --empty -y")
+    has(sh.fails("kijabi undo -y"), "nothing was written", "secret/db", "--allow-missing-secrets")
+    assert hollow.deployments.names() == []
+    has(sh.incomplete("kijabi undo -y --allow-missing-secrets"), "incomplete", "secret/db")
+    assert hollow.deployments.names() == ["web"]
+
+
+def test_a_completed_job_is_said_to_run_again(hollow, sh):
+    hollow.jobs.create(job("pay", completions=0))
+    hollow.jobs.wait_condition("pay", "Complete")
+    sh("kubectl delete job/pay")
+    assert "not finished" not in has(sh("kijabi undo job/pay --dry-run"), "had ended, and will run again")
+
+
+def test_success_means_that_the_workload_is_ready_again(hollow, sh):
+    hollow.statefulsets.create(workload("db", replicas=1))
+    wait_status(hollow.statefulsets, "db", readyReplicas=1)
+    sh("kubectl set resources sts/db --requests=cpu=999")
+    hollow.pods.wait_condition("db-0", "PodScheduled", "False")
+    text = has(sh.incomplete("kijabi undo -y --wait 1s"), "restored", "kijabi why statefulset/db")
+    action = text.split("before action ")[1].split()[0]
+    follow(sh, says(sh, "sts/db", "kubectl delete pod/"), "kubectl delete pod/")
+    sh(f"kijabi undo -y --action={action}")
+    assert hollow.statefulsets.get("db")["status"]["readyReplicas"] == 1
