@@ -5,7 +5,8 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
+use clap::CommandFactory as _;
 use serde_json::Value;
 
 /// The arguments with those of the file that `--config` names behind them. What the command line
@@ -68,15 +69,36 @@ fn flags(text: &str) -> anyhow::Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     for (name, value) in &map {
         let values = match value {
-            Value::Bool(false) | Value::Null => continue,
+            Value::Bool(false) | Value::Null => &[],
             Value::Array(values) => values.as_slice(),
             value => std::slice::from_ref(value),
         };
+        if values.is_empty() {
+            check_omitted(name, value)?;
+        }
         for value in values {
             found.push((name.clone(), scalar(name, value)?));
         }
     }
     Ok(found)
+}
+
+/// Checks a key that yields no flag, so that the parser never sees it. One file may serve both
+/// `init` and `join`.
+fn check_omitted(name: &str, value: &Value) -> anyhow::Result<()> {
+    let parser = super::Cli::command();
+    let commands = ["init", "join"].into_iter().filter_map(|it| parser.find_subcommand(it));
+    let argument = commands.chain([&parser]).flat_map(clap::Command::get_arguments).find(|it| {
+        it.get_long().unwrap_or(it.get_id().as_str()) == name
+            || it.get_all_aliases().is_some_and(|aliases| aliases.contains(&name))
+    });
+    let argument = argument
+        .with_context(|| format!("unknown key {name:?}: the keys are the flags in --help"))?;
+    ensure!(
+        !(value.is_boolean() && argument.get_action().takes_values()),
+        "{name} is not a switch: give it a value, or leave it out"
+    );
+    Ok(())
 }
 
 #[cfg(test)]
@@ -95,6 +117,18 @@ mod tests {
             .skip(arguments.len() + 1)
             .map(|it| it.to_str().unwrap().into())
             .collect())
+    }
+
+    #[test]
+    fn keys_that_yield_no_flag_are_checked() {
+        for value in ["false", "", "[]"] {
+            let error = expanded(&["init"], &format!("secrets-encryptoin: {value}")).unwrap_err();
+            assert!(format!("{error:#}").contains("unknown key \"secrets-encryptoin\""));
+        }
+        let error = expanded(&["init"], "ingress-ports: false").unwrap_err();
+        assert!(format!("{error:#}").contains("ingress-ports is not a switch"));
+        let known = "secrets-encryption: false\ncontrol-plane: false\ntls-san: []\nserver:\nlog:";
+        assert_eq!(expanded(&["join"], known).unwrap(), [""; 0]);
     }
 
     #[test]
