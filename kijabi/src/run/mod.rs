@@ -11,6 +11,7 @@ mod follow_servers;
 mod keys;
 pub(crate) mod machine;
 mod moved;
+mod privileges;
 pub(crate) mod probe;
 mod proxy;
 mod quorum;

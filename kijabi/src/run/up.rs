@@ -40,6 +40,7 @@ const NODE_POLL: Duration = Duration::from_millis(500);
 
 /// Runs the cluster until `shutdown`, or until a role fails.
 pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> {
+    super::privileges::check(&args)?;
     let data = folder(&args.data.data_dir)?;
     let node_name = args.node_name.clone().unwrap_or_else(component::host_name);
     crate::machine::layout::check_keys(&data, false)?;
