@@ -56,7 +56,7 @@ pub(crate) fn test_cluster(arguments: &[OsString]) -> Option<Cli> {
 
 /// A cluster control plane: an etcd v3 store, a Kubernetes control plane on it, and node agents.
 #[derive(Debug, Parser)]
-#[command(name = "kijabi", version = crate::process::VERSION, about, propagate_version = true)]
+#[command(name = "kijabi", version = crate::process::version(), about, propagate_version = true)]
 pub(crate) struct Cli {
     /// Least severe log lines to write: error, warn, info, debug, trace, or a tracing filter.
     #[arg(long, global = true, env = LOG_VARIABLE, default_value = LOG_DEFAULT)]

@@ -8,12 +8,11 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use kijabi_agent::components::{DNS, Logs, PROXY};
-use kijabi_server::logging::{RAFT_RETRIES, Repeats};
+use kijabi_server::logging::Repeats;
 use parking_lot::Mutex;
 use tracing::callsite::Identifier;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// The components that are shown as pods, and how the targets of their log lines begin.
@@ -32,22 +31,8 @@ static REPEATS: LazyLock<Repeats<Identifier>> = LazyLock::new(Repeats::default);
 
 /// Starts logging. `filter` is a level or a tracing filter.
 pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
-    // Libraries that narrate every connection or request are heard from warnings on only, unless
-    // the filter names them. What the Kubernetes client says of failed requests, callers know.
-    let quiet = ",h2=warn,hyper=warn,tower=warn,rustls=warn,kube=warn,openraft=warn,\
-                 kube_client::client::builder=off,kube_client::client::tls=error,\
-                 object_store=warn,\
-                 openraft::raft::responder=error";
-    let retries = RAFT_RETRIES.join("=error,");
-    let filter = if filter.contains('=') {
-        filter.to_owned()
-    } else {
-        // The program has no trace lines, and a release build leaves out those of libraries.
-        let filter = if filter.eq_ignore_ascii_case("trace") { "debug" } else { filter };
-        format!("{filter}{quiet},{retries}=error")
-    };
     tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_new(filter)?)
+        .with_env_filter(super::log_filter::parse(filter)?)
         .with_writer(Output { component: None, omitted: Some(0) })
         .with_ansi(false)
         .init();
@@ -58,7 +43,7 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
 pub(crate) fn copy_for_kubectl(agent_folder: &Path) {
     match Logs::begin(agent_folder, COMPONENTS.map(|(name, _)| name)) {
         Ok(mut logs) => {
-            let (version, pid) = (super::VERSION, std::process::id());
+            let (version, pid) = (super::version(), std::process::id());
             for (name, _) in COMPONENTS {
                 let _ = logs
                     .append(name, &format!("{name} is part of kijabi {version}, process {pid}"));

@@ -1,14 +1,27 @@
 //! What every command needs of its process: the runtime, signals, logging and the terminal.
 
 pub(crate) mod component;
+mod log_filter;
 pub(crate) mod logging;
+
+use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use kijabi_common::tasks::Shutdown;
 
+/// Set when the program starts.
+pub(crate) static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// The abbreviated commit of this build.
+pub(crate) fn commit() -> &'static str {
+    COMMIT.get().unwrap_or(&"unknown")
+}
+
 /// The release and the commit, as `--version` shows them.
-pub(crate) const VERSION: &str =
-    concat!(env!("CARGO_PKG_VERSION"), " (", env!("KIJABI_SHORT_COMMIT"), ")");
+pub(crate) fn version() -> &'static str {
+    static VERSION: OnceLock<String> = OnceLock::new();
+    VERSION.get_or_init(|| format!("{} ({})", env!("CARGO_PKG_VERSION"), commit()))
+}
 
 /// Runs a command until it ends or a signal arrives. Running it again completes it.
 pub(crate) async fn interruptible(

@@ -170,7 +170,7 @@ impl Report {
                 second_address: settings.and_then(|it| it.second_node_ip),
                 role: if is_worker { "worker" } else { "control-plane" },
                 version: env!("CARGO_PKG_VERSION"),
-                commit: env!("KIJABI_SHORT_COMMIT"),
+                commit: crate::process::commit(),
                 pid: pid::running(data).map(|pid| pid.as_raw_nonzero().get()),
                 last_error: std::fs::read_to_string(data.join(layout::LAST_ERROR)).ok(),
             },

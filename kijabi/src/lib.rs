@@ -27,7 +27,10 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-fn main() -> ExitCode {
+/// Runs the program. It is public only for `bin/kijabi.rs`, and is no stable interface.
+#[doc(hidden)]
+pub fn main(commit: &'static str) -> ExitCode {
+    process::COMMIT.get_or_init(|| commit);
     kijabi_server::memory::use_small_pages();
     kijabi_allocator::use_few_arenas();
     kijabi_allocator::use_built_in_name_services();
