@@ -1,5 +1,6 @@
 //! A whole cluster in one process, started as a user starts it: `kijabi up`.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -15,6 +16,14 @@ pub struct Cluster {
     folder: TempDir,
     program: Option<Program>,
     arguments: Vec<String>,
+    _host_network: Option<File>,
+}
+
+/// Real nodes use the host's routes and ports, so tests that run in parallel take turns.
+fn lock_host_network() -> File {
+    let file = std::env::current_exe().and_then(File::open).expect("open the test program");
+    file.lock().expect("lock the test program");
+    file
 }
 
 /// How a cluster is started.
@@ -38,7 +47,8 @@ impl Cluster {
             arguments.push(format!("--hollow={}", options.hollow_nodes));
         }
         arguments.extend(options.arguments.iter().cloned());
-        let mut cluster = Self { folder, program: None, arguments };
+        let lock = (options.hollow_nodes == 0).then(lock_host_network);
+        let mut cluster = Self { folder, program: None, arguments, _host_network: lock };
         cluster.resume();
         cluster.kubectl("1.36").until(60, "get serviceaccount default", |_| true);
         cluster

@@ -1,9 +1,7 @@
 //! End-to-end, conformance and differential tests against real clients.
 //!
 //! Owns: what tests share: starting programs, clusters and registries, stock clients, polling.
-//! Must not know: how anything is implemented; everything goes through processes and sockets. A
-//! newcomer's trap: these tests run the `kijabi` that `make test` built before them; after a
-//! change build it first (`cargo build -p kijabi`).
+//! Must not know: how anything is implemented; everything goes through processes and sockets.
 
 pub mod cluster;
 pub mod curl;

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use crate::poll;
@@ -93,16 +94,36 @@ pub fn build_folder() -> PathBuf {
     folder.to_owned()
 }
 
-/// The `kijabi` binary under test: the one built beside this test, or the one that `KIJABI_BINARY`
-/// names, such as one with optimisation.
+/// The `kijabi` binary under test: the one that `KIJABI_BINARY` names, or else that of this tree,
+/// which the first call brings up to date.
 ///
 /// # Panics
-/// If it was not built.
+/// If it is missing or cannot be built.
 pub fn kijabi() -> PathBuf {
-    let named = std::env::var_os("KIJABI_BINARY").map(PathBuf::from);
-    let path = named.unwrap_or_else(|| build_folder().join("kijabi"));
-    assert!(path.exists(), "{} is missing: run `cargo build -p kijabi` first", path.display());
+    static BUILT: LazyLock<PathBuf> = LazyLock::new(build_kijabi);
+    let path = std::env::var_os("KIJABI_BINARY").map_or_else(|| BUILT.clone(), PathBuf::from);
+    assert!(path.exists(), "{} is missing", path.display());
     path
+}
+
+/// Cargo does not build another package's program for a test.
+fn build_kijabi() -> PathBuf {
+    let directory = build_folder();
+    let profile = directory.file_name().filter(|name| *name != "debug").unwrap_or("dev".as_ref());
+    let mut cargo = Command::new(env!("CARGO"));
+    // As in scripts/build.sh. After `cargo test` of the workspace, this has nothing to do.
+    cargo.args(["build", "--locked", "--workspace", "--bin=kijabi", "--test=command_line"]);
+    cargo.arg("--profile").arg(profile);
+    cargo.arg("--target-dir").arg(directory.parent().expect("the target directory"));
+    // Cargo sets these for a test. Build scripts that watch them, such as ring's, would run again.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|it| name.to_string_lossy().starts_with(it))
+        {
+            cargo.env_remove(name);
+        }
+    }
+    succeed(cargo.current_dir(env!("CARGO_MANIFEST_DIR")).stderr(Stdio::inherit()));
+    directory.join("kijabi")
 }
 
 /// Runs `command` to its end and returns its output.
