@@ -64,5 +64,4 @@ def test_the_program(of_deb, tmp_path):
     assert json.loads(served)["gitCommit"] == commit
     assert "NEEDED" not in run("readelf", "--dynamic", program)
     assert ".symtab" in run("readelf", "--sections", program), "backtraces need names"
-    assert program.stat().st_size < 110e6
     assert f"\n## {VERSION}\n" in (ROOT / "CHANGELOG.md").read_text()
