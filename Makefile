@@ -1,16 +1,13 @@
-# Kijabi: `make up` runs a cluster, `make test` proves it. Both install what is missing from Debian.
+# Kijabi: `make up` runs a cluster, `make test` proves it. Both install what is missing.
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .PHONY: up down lab dist release-check check test test-third-party test-dist test-vm prove fuzz lint bench microbench
 .DEFAULT_GOAL := up
 
-# Where `make up` keeps its cluster.
-export KIJABI_DATA ?= /var/lib/kijabi
-
-up: ## install what is missing, build, start a cluster, run the demo
+up: ## install what is missing, build, start a cluster, run the demo (KIJABI_DATA=DIRECTORY)
 	@scripts/up.sh
 
-down: ## stop the cluster and remove everything that `make up` made
+down: ## delete the cluster that `make up` made, and name what stays
 	@scripts/down.sh
 
 lab: ## a cluster of four machines, each a network namespace on this one (LAB="--masters 3 --workers 2")
@@ -26,7 +23,7 @@ release-check: dist ## tests those files, and compares them with the last releas
 check: lint ## lint, and the tests that need no root
 	@scripts/check.sh
 
-test: ## install what is missing, run the unit, end-to-end and cluster tests
+test: ## install what is missing, run the unit, end-to-end and cluster tests that can run here
 	@scripts/test.sh
 
 test-third-party: ## the tests beside programs that Debian lacks; one whose input is missing is skipped by name

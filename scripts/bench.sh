@@ -45,7 +45,7 @@ if [ -z "${KIJABI_BINARY:-}" ]; then
     KIJABI_BINARY=$CARGO_TARGET_DIR/release/kijabi
 fi
 KIJABI_BINARY=$(realpath "$KIJABI_BINARY")
-export KIJABI_BINARY KIJABI=${KIJABI:-$KIJABI_BINARY} PATH="$PATH:/usr/sbin"
+export KIJABI_BINARY KIJABI=${KIJABI:-$KIJABI_BINARY}
 case $name in
     suite)
         [[ " $*" = *" --out"* ]] || set -- --out=target/bench "$@"

@@ -4,7 +4,5 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 scripts/install.sh build check
 source scripts/env.sh
-# Debian keeps nft there, outside a user's path.
-export PATH="$PATH:/usr/sbin"
 cargo test --workspace --locked --quiet --no-fail-fast \
     --config "target.'cfg(unix)'.runner = ['$PWD/scripts/run-test-program.sh', '--without-root']"

@@ -4,7 +4,12 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 cd "$root/tests/cluster"
 export KIJABI_LAB="${KIJABI_LAB:-t$$}" KIJABI_LAB_DATA="${KIJABI_LAB_DATA:-/tmp/kj-lab}"
-export KIJABI_BINARY="${KIJABI_BINARY:-${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target}/debug/kijabi}"
+source "$root/scripts/path.sh"
+case ${1:-} in
+    down | exec | python | format | lint) : "${KIJABI_BINARY:=${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target}/debug/kijabi}" ;;
+    *) KIJABI_BINARY=${KIJABI_BINARY:-$("$root/scripts/build.sh")} ;;
+esac
+export KIJABI_BINARY
 folder="$KIJABI_LAB_DATA/$KIJABI_LAB"
 listing="${KIJABI_CONFORMANCE:-}"
 
@@ -83,6 +88,8 @@ case ${1:-} in
         if [ ! -d "$folder" ]; then
             trap down EXIT
             up
+        elif ! cmp -s "$KIJABI_BINARY" "$folder/bin/kijabi"; then
+            echo "WARNING: the lab $KIJABI_LAB runs another build; 'cluster-tests.sh up' replaces it" >&2
         fi
         run "$@"
         ;;

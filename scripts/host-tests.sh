@@ -13,12 +13,8 @@ fi
 if [ -n "${KIJABI_BINARY:-}" ]; then KIJABI_BINARY=$(realpath -e "$KIJABI_BINARY"); fi
 cd "$(dirname "$0")/.."
 scripts/install.sh run test network
-if [ -z "${KIJABI_BINARY:-}" ]; then
-    scripts/install.sh build
-    source scripts/env.sh
-    cargo build --locked --workspace --bins --examples
-    KIJABI_BINARY="$CARGO_TARGET_DIR/debug/kijabi"
-fi
+source scripts/path.sh
+KIJABI_BINARY=${KIJABI_BINARY:-$(scripts/build.sh)}
 # Now, because the tests have no route to a mirror.
 scripts/clients.sh >/dev/null
 KIJABI_NEW_RUNTIME=$(scripts/runtime.sh)

@@ -1,63 +1,93 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that are missing: `install.sh build|run|lint|test ...`.
-# It never removes a package: what conflicts with an installed one is an error.
+# Provides what is missing of these groups of packages: `install.sh build|run|lint|test ...`.
+# It starts and enables no service, and never removes a package: a conflict is an error.
 set -euo pipefail
-declare -A packages=(
-    [network]="busybox-static socat bind9-dnsutils dnsmasq-base redis-server wireguard-tools wireguard-go"
-    [browser]="chromium fonts-dejavu-core"
-    [monitoring]="prometheus skopeo jq"
-    [figures]="iperf3 dnsperf"
-    [prove]="libfaketime strace"
-    [bench]="etcd-server"
-    [check]="etcd-server etcd-client nftables iproute2 busybox openssl curl"
-    [dist]="jq umoci xz-utils"
-    [image]="mmdebstrap skopeo"
-    [cross-amd64]="g++-x86-64-linux-gnu qemu-user"
-    [cross-arm64]="g++-aarch64-linux-gnu qemu-user"
-    [fuzz]="libfuzzer-19-dev"
-    [vm]="qemu-system-x86 kmod systemd python3 python3-pip"
-    [build]="build-essential pkg-config libclang-dev protobuf-compiler libprotobuf-dev xz-utils ca-certificates tzdata"
-    [run]="containerd runc containernetworking-plugins nftables iptables iproute2 busybox e2fsprogs curl kubernetes-client"
-    [lint]="python3 python3-pip shellcheck"
-    [test]="busybox-static openssl etcd-server etcd-client docker-registry python3 python3-pip nodejs npm unzip procps systemd dbus-daemon"
-)
-# Packages whose programs may come from elsewhere, such as Docker's containerd.io, which conflicts with
-# Debian's containerd and runc. What counts is that the command runs.
-declare -A probes=(
-    [containerd]="containerd --version"
-    [runc]="runc --version"
-    [busybox]="busybox true"
-    [kubernetes-client]="command -v kubectl"
-    [python3-pip]="python3 -m pip --version"
-    [nodejs]="node --version"
-    [npm]="npm --version"
-)
+source "$(dirname "$0")/host.sh"
+source "$(dirname "$0")/packages.sh"
+fail() { echo "$1" >&2; exit 1; }
+
 has() {
-    local -a probe
-    read -ra probe <<<"${probes[$1]:-false}"
-    dpkg-query -W -f '${Status}' "$1" 2>/dev/null | grep -q 'install ok installed' ||
-        PATH="$PATH:/usr/sbin:/sbin" "${probe[@]}" >/dev/null 2>&1
+    [[ $(dpkg-query -W -f '${Status}' "$1" 2>/dev/null) == *' ok installed' ]] || probe "$1" >/dev/null 2>&1
 }
+
+# Debian enables the units of a new package. This takes that back, and leaves all other units alone.
+disable_new_units() {
+    local link unit
+    for link in /etc/systemd/system/*.wants/*; do
+        [ -L "$link" ] || continue
+        unit=$(basename "$(readlink "$link")")
+        if [ -e "/lib/systemd/system/$unit" ] && ! grep -qxF -- "$unit" "$work/units"; then as_root rm "$link"; fi
+    done
+}
+
+install_packages() {
+    can_be_root || fail "installing packages needs root or sudo; have this run, then try again: $manager install $*"
+    echo "installing with $manager: $*"
+    if [ "$manager" = dnf ]; then
+        as_root dnf install -y --setopt=install_weak_deps=False "$@"
+    else
+        ls /lib/systemd/system >"$work/units" || true
+        # One broken source must not keep the others from being used.
+        as_root apt-get update -q || true
+        # With SYSTEMD_OFFLINE, systemctl ignores the packages' requests to start their units.
+        as_root env SYSTEMD_OFFLINE=1 RUNLEVEL=1 DEBIAN_FRONTEND=noninteractive \
+            apt-get install -y -q --no-remove --no-install-recommends "$@"
+    fi >"$work/log" 2>&1 || {
+        tail -n 30 "$work/log" >&2
+        fail "nothing was removed; to go on, install these yourself: $*"
+    }
+    printf '%s\n' "$@" >>"$KIJABI_PROGRAMS/installed"
+}
+
+unpack_packages() {
+    local package
+    echo "unpacking into $KIJABI_PROGRAMS: $*"
+    cd "$work"
+    download_debs "$@" || fail "cannot download these; put their programs on the path: $*"
+    for package; do
+        dpkg-deb --extract "$package"_*.deb tree
+        # Tests install it on machines of their own.
+        mv "$package"_*.deb "$KIJABI_PROGRAMS/$package.deb"
+    done
+    mv tree/usr/bin/* "$KIJABI_PROGRAMS/bin/"
+}
+
 missing=()
-for group in "$@"; do
-    for package in ${packages[$group]}; do
+for group; do
+    listed=$(packages "$group")
+    for package in $listed; do
+        has "$package" && continue
         # Of Debian's two builds, which conflict, the static one serves the tests, too.
-        has "$package" || missing+=("${package/%busybox/busybox-static}")
+        package=${package/%busybox/busybox-static}
+        [[ " ${missing[*]} " == *" $package "* ]] || missing+=("$package")
     done
 done
 [ ${#missing[@]} -gt 0 ] || exit 0
-sudo=""
-if [ "$(id -u)" -ne 0 ]; then
-    sudo=$(command -v sudo) || { echo "need root (or sudo) to install: ${missing[*]}" >&2; exit 1; }
+
+to_install=() to_unpack=()
+if command -v apt-get >/dev/null; then
+    manager=apt-get
+    for package in "${missing[@]}"; do
+        case $package in
+            etcd-server | docker-registry | prometheus) to_unpack+=("$package") ;;
+            # Its program is a link into the other package.
+            redis-server) to_unpack+=(redis-server redis-tools) ;;
+            etcd-client | kubernetes-client)
+                if can_be_root; then to_install+=("$package"); else to_unpack+=("$package"); fi
+                ;;
+            *) to_install+=("$package") ;;
+        esac
+    done
+elif command -v dnf >/dev/null; then
+    manager=dnf
+    for package in "${missing[@]}"; do to_install+=("$(fedora_name "$package")"); done
+else
+    fail "found neither apt-get nor dnf; install your distribution's equivalents of Debian's ${missing[*]}"
 fi
-echo "installing: ${missing[*]}"
-export DEBIAN_FRONTEND=noninteractive
-log=$(mktemp)
-trap 'rm -f "$log"' EXIT
-# Services that these packages would start are not wanted: their programs are all that is used.
-if ! { $sudo apt-get update -q && $sudo env RUNLEVEL=1 DEBIAN_FRONTEND=noninteractive \
-    apt-get install -y -q --no-remove --no-install-recommends "${missing[@]}"; } >"$log" 2>&1; then
-    tail -n 30 "$log" >&2
-    echo "nothing was removed; to go on, install these yourself: ${missing[*]}" >&2
-    exit 1
-fi
+
+mkdir -p "$KIJABI_PROGRAMS/bin"
+# On the same file system, so that a program appears whole.
+work=$(mktemp -d -p "$KIJABI_PROGRAMS")
+trap '[ ! -e "$work/units" ] || disable_new_units; rm -rf "$work"' EXIT
+[ ${#to_install[@]} -eq 0 ] || install_packages "${to_install[@]}"
+[ ${#to_unpack[@]} -eq 0 ] || unpack_packages "${to_unpack[@]}"

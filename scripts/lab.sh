@@ -244,13 +244,7 @@ shift || true
 case $command in
     up)
         scripts/install.sh run
-        if [ -z "${KIJABI_BINARY:-}" ]; then
-            scripts/install.sh build
-            source scripts/env.sh
-            # The build that `make up` and `make test` use, too.
-            cargo build --locked --workspace --bins --examples
-            KIJABI_BINARY="$CARGO_TARGET_DIR/debug/kijabi"
-        fi
+        KIJABI_BINARY=${KIJABI_BINARY:-$(scripts/build.sh)}
         up "$@"
         ;;
     exec) run_there "$@" ;;

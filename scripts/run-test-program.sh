@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Cargo runs each test program by this (`scripts/test.sh` says so): it prints how long it took, and decides
-# how many of its tests run at a time. With `--without-root` first, it leaves out those that need root.
+# how many of its tests run at a time. KIJABI_TEST_SCOPE=unprivileged leaves out those that need root's
+# capabilities; `crates`, or `--without-root` as the first argument, also all end-to-end tests.
 set -uo pipefail
-without_root=false
-if [ "$1" = --without-root ]; then without_root=true; shift; fi
+scope=${KIJABI_TEST_SCOPE:-all}
+if [ "$1" = --without-root ]; then scope=crates; shift; fi
 program=$1
 arguments=("${@:2}")
 name=$(basename "$program")
@@ -31,15 +32,36 @@ end_to_end() {
     return "$failed"
 }
 
-if $without_root; then
-    case $name in
-        "tests, it" | "node, it") echo "== $name: SKIPPED, needs root (make test)"; exit 0 ;;
-        "node, kijabi_agent")
-            echo "== $name: SKIPPED volume::, which needs root to give files away (make test)"
-            arguments+=(--skip volume::)
-            ;;
-    esac
-fi
+# Skips the tests whose names contain one of the filters, and lists them in the file KIJABI_LEFT_OUT.
+leave_out() {
+    local names filter
+    names=$(comm -23 <("$program" --list "$@" | sort) <("$program" --list --ignored | sort) | grep ': test$') || return 0
+    echo "$names" >>"${KIJABI_LEFT_OUT:-/dev/null}"
+    echo "== $name: SKIPPED $(wc -l <<<"$names") tests, which run only as root on a Debian host"
+    for filter; do arguments+=(--skip "$filter"); done
+}
+
+# End-to-end tests with containers, mounts or network namespaces.
+privileged=(
+    bench_suite:: control_plane::a_program_in_a_pod crash::sigkill draining:: machine_figures:: machines::
+    packages:: recovery:: services:: store_disk_full:: store_faults:: store_lines::members_come_from
+    streams:: walkthrough::
+)
+case "$scope: $name" in
+    all:*) ;;
+    "unprivileged: tests, it")
+        # etcd's log does not fit into the 64 MiB that containers have there by default.
+        (($(df --block-size=1M --output=avail /dev/shm | tail -n 1) >= 1024)) || privileged+=(bench::a_comparison)
+        leave_out "${privileged[@]}"
+        ;;
+    *": tests, it" | *": node, it") leave_out; exit 0 ;;
+    *": node, kijabi_agent") leave_out volume:: ;;
+    # These load their rules into a network namespace.
+    *": network, kijabi_network")
+        unshare --map-root-user --net nft list ruleset >/dev/null 2>&1 ||
+            leave_out the_kernel_takes a_pods_second_address_has the_longest_names_fit
+        ;;
+esac
 
 case $name in
     "tests, it") end_to_end ;;

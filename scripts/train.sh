@@ -5,6 +5,7 @@ KIJABI_BINARY=$(realpath -e "${1:?usage: train.sh PROGRAM}")
 export KIJABI_BINARY
 cd "$(dirname "$0")/.."
 scripts/install.sh run test
+source scripts/path.sh
 scripts/clients.sh >/dev/null
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -42,7 +42,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make test
+      - run: make test KIJABI_TEST_ALL=1
 
   dist:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'

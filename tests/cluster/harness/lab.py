@@ -11,6 +11,8 @@ from .api import Api
 from .wait import TIMEOUT, eventually
 
 ROOT = Path(__file__).resolve().parents[3]
+# Where scripts/install.sh unpacks the servers that the host lacks.
+PROGRAMS = Path.home() / ".cache/kijabi/programs"
 MASTER = "m-k8s"
 WORKERS = ["w1-k8s", "w2-k8s"]
 # The tests run in the master's network namespace.

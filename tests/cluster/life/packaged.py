@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from harness import eventually
-from harness.lab import run
+from harness.lab import PROGRAMS, run
 from harness.machines import Machine, remove_cgroup
 from harness.pages import inline
 
@@ -73,6 +73,12 @@ class Debian(Machine):
 
     def install(self, program):
         """The reader does that."""
+
+    def install_etcd(self):
+        """Debian's package, unless the host has it. Its service is not started."""
+        if not self.path("/usr/bin/etcd").exists():
+            shutil.copy(PROGRAMS / "etcd-server.deb", self.path("/tmp"))
+            self.paste("SYSTEMD_OFFLINE=1 dpkg -i /tmp/etcd-server.deb; systemctl disable etcd")
 
     def path(self, path):
         return Path(f"/proc/{self._first.pid}/root{path}")

@@ -108,6 +108,7 @@ def test_in_s3(debian, registries):
 
 def test_the_store_alone(debian):
     machine = debian("m1")
+    machine.install_etcd()
     machine.set_up("true")
 
     def start(command):

@@ -11,6 +11,7 @@ pytestmark = [long, pytest.mark.timeout(900)]
 
 def test_the_unit_takes_the_place_of_debians_etcd(debian):
     machine = debian("m1")
+    machine.install_etcd()
     machine.set_up("true")
     kv = "kijabi kv --endpoints 127.0.0.1:4001"
     machine.paste(

@@ -11,7 +11,7 @@ import pytest
 import requests
 
 from harness import eventually
-from harness.lab import run
+from harness.lab import PROGRAMS, run
 from harness.members import ETCD, KIJABI, Member, attempt, cluster, kill, start
 from harness.pages import inline
 from harness.takeover import PAGE, checksums, dry_run, go_back, leads, refusal
@@ -295,7 +295,7 @@ def test_members_that_etcd_restored_form_a_cluster_if_their_data_is_the_same(ser
 def test_v2_keys_are_not_left_behind_in_silence(servers, where):
     [member] = cluster(servers, 1)
     member.extra = ["--enable-v2", f"--snapshot-count={1000 if where == 'log' else 1}"]
-    start(("/usr/bin/etcd",), member)
+    start((shutil.which("etcd", path=f"/usr/bin:{PROGRAMS}/bin"),), member)
     if where != "nowhere":
         assert member.http.put(f"{member.url}/v2/keys/old", data={"value": "1"}).ok
     for _ in range(5):
