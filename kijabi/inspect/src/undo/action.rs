@@ -128,7 +128,7 @@ impl Planner<'_> {
         let edited = after.filter(|_| !last.is_deletion());
         let went = edited.as_ref().is_none_or(|it| meta(it, "uid") != meta(&object, "uid"));
         let has_data = target.is(CLAIMS) || target.is("secrets");
-        if is_terminating(&object) {
+        if is_terminating(&object) && (has_data || !essence::is_generated(&object)) {
             self.plan.unresolved(format!(
                 "{target} was being deleted before: kijabi undo {}",
                 target.arguments()

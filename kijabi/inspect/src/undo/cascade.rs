@@ -16,6 +16,7 @@ use crate::objects::{self, meta};
 use crate::past::{Change, Changes, Filter, Operation};
 use crate::resources::{CLAIMS, Resource, Target};
 use crate::session::code_of;
+use crate::trash::Contents;
 use crate::{limits, moment};
 
 /// How long after their owner dependents are looked for, in milliseconds.
@@ -152,6 +153,7 @@ impl Planner<'_> {
             }
             changes => changes?,
         };
+        self.refresh_trash(&changes).await?;
         let (mut seen, mut lost) = (BTreeSet::new(), Vec::new());
         for change in
             changes.iter().filter(|it| seen.insert(&it.name) && it.operation != Operation::Created)
@@ -168,6 +170,14 @@ impl Planner<'_> {
             let (names, why) = (names.join(", "), self.plan.trash.absence());
             self.plan
                 .lose_secrets(lost, format!("Secrets that you must create again: {names} ({why})"));
+        }
+        Ok(())
+    }
+
+    /// A Secret that was deleted after the trash was listed must not count as lost.
+    async fn refresh_trash(&mut self, changes: &[Change]) -> anyhow::Result<()> {
+        if changes.iter().any(|it| it.resource == "secrets") {
+            self.plan.trash = Contents::of(self.session, &[("resource", "secrets")]).await?;
         }
         Ok(())
     }
@@ -300,6 +310,7 @@ impl Planner<'_> {
                 .await?;
             }
         }
+        self.refresh_trash(&deletions).await?;
         self.owned_secrets(&deletions, &uids).await
     }
 
