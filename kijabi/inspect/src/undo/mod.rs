@@ -16,6 +16,8 @@ mod revert;
 mod secrets;
 mod selection;
 mod survivors;
+#[cfg(test)]
+mod tests;
 mod volumes;
 mod writer;
 

@@ -82,3 +82,47 @@ fn over_budget(items: Vec<Item>, budget: u64) -> Vec<Item> {
     }
     dropped
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::Revision;
+
+    fn dropped(labels: &[Label], budget: u64) -> Vec<String> {
+        let item = |it: &Label| Item {
+            label: it.clone(),
+            revision: Revision(0),
+            sealed: Default::default(),
+        };
+        over_budget(labels.iter().map(item).collect(), budget)
+            .into_iter()
+            .map(|it| it.label.name)
+            .collect()
+    }
+
+    fn deleted(name: &str, bytes: u64) -> Label {
+        Label { name: name.into(), bytes, ..Label::default() }
+    }
+
+    #[test]
+    fn the_only_copy_of_a_password_goes_last() {
+        let edited = |name| Label { overwritten: true, ..deleted(name, 500) };
+        let record = Label { superseded: true, ..deleted("record", 900) };
+        let all = [
+            deleted("db", 500),
+            edited("key"),
+            edited("token"),
+            edited("token"),
+            deleted("dump", 1 << 20),
+            record,
+        ];
+        assert_eq!(dropped(&all, 500), ["record", "dump", "token", "key", "token"]);
+        assert!(dropped(&all, 2 << 20).is_empty());
+    }
+
+    #[test]
+    fn the_largest_namespace_loses_its_oldest() {
+        let quiet = Label { namespace: "quiet".into(), overwritten: true, ..deleted("db", 500) };
+        assert_eq!(dropped(&[quiet, deleted("old", 600), deleted("new", 600)], 1_100), ["old"]);
+    }
+}
