@@ -9,7 +9,6 @@ use kijabi_model::cron::{self, Schedule};
 use super::ledger::{Fate, Ledger};
 use crate::cli::machine::Machine;
 use crate::machine::location::Location;
-use crate::process::say;
 
 const CRON: &str = "etcd-snapshot-schedule-cron";
 const DIRECTORY: &str = "etcd-snapshot-dir";
@@ -50,8 +49,7 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, server: &Path) {
     }
     let directory =
         old.map_or_else(|| machine.data.data_dir.join("backups"), |it| it.join("kijabi"));
-    let place = machine.backup_dir.get_or_insert(Location::File(directory));
-    say(format_args!("[takeover] backups go to {place} every {}", machine.backup_every));
+    machine.backup_dir.get_or_insert(Location::File(directory));
 }
 
 /// The mean time between two runs over 52 weeks.

@@ -41,7 +41,11 @@ pub(crate) fn carry_into_init(args: &mut Init) -> anyhow::Result<()> {
         node::carry(&mut ledger, &mut args.machine, Path::new("/"));
     }
     control_plane::carry(&mut ledger, &mut args.machine);
-    ledger.close().report(&args.machine.accept_loss)
+    ledger.close().report(&args.machine.accept_loss)?;
+    if let Some(place) = &args.machine.backup_dir {
+        say(format_args!("[takeover] backups go to {place} every {}", args.machine.backup_every));
+    }
+    Ok(())
 }
 
 /// The same for a machine that joins.
