@@ -69,7 +69,7 @@ pub(crate) const SIMPLE_TOKENS_MAX: usize = 65_536;
 /// Passwords that wait to be hashed or checked; more are refused with `too many requests`.
 pub(crate) const PASSWORD_CHECKS_WAITING_MAX: usize = 8_192;
 /// The same for one connection.
-pub(crate) const PASSWORD_CHECKS_OF_CONNECTION_MAX: usize = 512;
+pub(crate) const PASSWORD_CHECKS_OF_CONNECTION_MAX: usize = 256;
 /// Streams open on one connection, whatever the settings say: each costs memory.
 pub(crate) const H2_STREAMS_MAX: u32 = 16_384;
 /// Frames of one connection that ask for nothing (PING, SETTINGS, resets, empty data) which may come

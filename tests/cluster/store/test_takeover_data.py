@@ -170,7 +170,7 @@ def guarded(servers):
     """Debian's etcd 3.4 with the users root and app, who may write the key `own`."""
     [member] = cluster(servers, 1)
     member.extra = ["--bcrypt-cost=4"]
-    start(("/usr/bin/etcd", UNCOMMITTED), member)
+    start(("etcd", UNCOMMITTED), member)
     assert "need a login" not in dry_run(member)[1]
     for name in ("root", "app"):
         member.call("auth/user/add", name=name, password="p", options={})
@@ -216,7 +216,7 @@ def test_a_request_whose_outcome_only_etcd_knows_stops_the_takeover(guarded, use
         guarded.call("kv/txn", success=[nested])
     kill(guarded)
     assert inline(PAGE, "be replayed") in refusal(guarded)
-    guarded.start(("/usr/bin/etcd",))
+    guarded.start(("etcd",))
     log_in(guarded, "root")
     guarded.put("any")
     expected = guarded.keys()

@@ -39,7 +39,7 @@ impl Turns {
         Self {
             short: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX))),
             long: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX / 2))),
-            light: Pool::new(RANGE_ROWS_BYTES_MAX),
+            light: Pool::new(RANGE_MEMORY_BYTES_MAX),
             heavy: Pool::new(RANGE_ROWS_BYTES_MAX),
             whole: Pool::new(RANGE_MEMORY_BYTES_MAX),
             values: Pool::new(RANGE_MEMORY_BYTES_MAX),
