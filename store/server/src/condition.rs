@@ -1,8 +1,8 @@
 //! What is known to be wrong with this member's disk or data. Any part may report it; health and the
 //! watchdog read it.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use kijabi_base::tasks::Shutdown;
 use kijabi_disk::fault::{Fault, Kind};
@@ -43,7 +43,8 @@ pub(crate) struct Condition(Arc<Inner>);
 struct Inner {
     suspicion: Mutex<Option<Fault>>,
     finding: Mutex<Finding>,
-    diverged: AtomicBool,
+    /// The damage for which the member is stopping.
+    fatal: OnceLock<Fault>,
     stall: Mutex<Option<Stall>>,
 }
 
@@ -77,20 +78,27 @@ impl Condition {
 
     /// The data is readable but wrong, which no verification of the files takes back.
     pub(crate) fn report_divergence(&self) {
-        if !self.0.diverged.swap(true, Ordering::Relaxed) {
+        if self.0.fatal.set(Fault::new(Kind::Corrupt, DIVERGED)).is_ok() {
             tracing::error!(why = DIVERGED, "found damage in this member's data");
         }
+    }
+
+    /// Keeps a finding until the member has stopped, so that its recovery follows.
+    pub(crate) fn stop_for(&self, fault: Fault) {
+        self.0.fatal.get_or_init(|| fault);
     }
 
     /// Damage that is confirmed.
     pub(crate) fn damage(&self) -> Option<Fault> {
         match self.finding() {
-            _ if self.0.diverged.load(Ordering::Relaxed) => {
-                Some(Fault::new(Kind::Corrupt, DIVERGED))
-            }
             Finding::Damaged(fault) => Some(fault),
-            _ => None,
+            _ => self.0.fatal.get().cloned(),
         }
+    }
+
+    /// Whether nothing speaks against repairing another member from this one.
+    pub(crate) fn is_good_copy(&self) -> bool {
+        matches!(self.finding(), Finding::Sound) && self.0.fatal.get().is_none()
     }
 
     pub(crate) fn report_stall(&self, stall: Option<Stall>) {

@@ -50,7 +50,15 @@ impl State {
     /// Reads every row, and tells `progress` its size. Cached blocks are not read again.
     pub fn verify(&self, progress: &mut dyn FnMut(usize) -> ControlFlow<()>) -> Result<(), Fault> {
         self.scan_all(&mut |_, key, value| progress(key.len() + value.len()))
-            .map_err(|error| self.fault_behind(error))
+            .map_err(|error| self.fault_behind(error))?;
+        // A compaction also reads the deleted records before the first live one and after the last.
+        let mut options = rocksdb::ReadOptions::default();
+        options.fill_cache(false);
+        let mut large = self.db.raw_iterator_cf_opt(self.named(super::large::LARGE), options);
+        large.seek_to_first();
+        large.status().map_err(Fault::of_rocksdb)?;
+        large.seek_to_last();
+        large.status().map_err(Fault::of_rocksdb)
     }
 
     pub(super) fn failed(&self, error: rocksdb::Error) -> StateError {

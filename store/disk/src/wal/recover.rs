@@ -155,20 +155,10 @@ fn start_segment(
     mut segments: Vec<(Arc<Segment>, Option<u64>)>,
     options: &WalOptions,
 ) -> Result<Recovered, WalError> {
-    let create = |bytes| segment::create(vfs, dir, sequence, &memory.hard, bytes);
-    let (segment, offset) = match create(options.segment_bytes) {
-        // The purge that makes room on a full disk needs a segment to be written in.
-        Err(WalError::Io { source, .. }) if is_full(&source) && !segments.is_empty() => {
-            create(segment::FIRST_WRITE_BYTES as u64)?
-        }
-        created => created?,
-    };
+    let create = if segments.is_empty() { segment::create } else { segment::create_for_purge };
+    let (segment, offset) = create(vfs, dir, sequence, &memory.hard, options.segment_bytes)?;
     segments.push((Arc::new(segment), None));
     Ok(Recovered { memory, segments, offset })
-}
-
-fn is_full(error: &std::io::Error) -> bool {
-    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 
 /// Zeros what follows the intact frames, so that it cannot be mistaken for something later.
@@ -178,7 +168,7 @@ fn cut_tail(last: &Scanned, options: &WalOptions) -> Result<(), WalError> {
     let failed = |error| WalError::io(&segment.path, error);
     segment.file.set_size(*end).map_err(failed)?;
     match segment.file.allocate(options.segment_bytes.max(*end)) {
-        Err(error) if !is_full(&error) => Err(failed(error)),
+        Err(error) if !segment::is_full(&error) => Err(failed(error)),
         _ => segment.file.sync_data().map_err(failed),
     }
 }

@@ -88,6 +88,26 @@ pub(crate) fn create(
     Ok((Segment { sequence, path, salt, file }, bytes.len() as u64))
 }
 
+/// The same, but without reserving room on a full disk: the purge that makes room has to be written.
+pub(super) fn create_for_purge(
+    vfs: &dyn Vfs,
+    dir: &Path,
+    sequence: u64,
+    state: &HardState,
+    reserved_bytes: u64,
+) -> Result<(Segment, u64), WalError> {
+    match create(vfs, dir, sequence, state, reserved_bytes) {
+        Err(WalError::Io { source, .. }) if is_full(&source) => {
+            create(vfs, dir, sequence, state, FIRST_WRITE_BYTES as u64)
+        }
+        created => created,
+    }
+}
+
+pub(super) fn is_full(error: &std::io::Error) -> bool {
+    matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
+}
+
 /// Reads a segment, into `room` if that is there. `Ok(None)` = its creation was interrupted and
 /// nothing was ever in it.
 pub(crate) fn scan(

@@ -126,7 +126,7 @@ impl Writer {
         let is_full = self.offset + bytes as u64 > self.shared.options.segment_bytes
             && self.offset > segment::FIRST_WRITE_BYTES as u64;
         if is_full || jobs.iter().any(|job| job.rotates) {
-            self.rotate()?;
+            self.rotate(is_full)?;
         }
         let (segment, greatest) = self.segments.last_mut().expect("there is always one");
         let segment = Arc::clone(segment);
@@ -203,15 +203,16 @@ impl Writer {
     }
 
     /// Seals the segment and begins the next one. Everything in the old one is durable already.
-    fn rotate(&mut self) -> Result<(), WalError> {
+    fn rotate(&mut self, is_full: bool) -> Result<(), WalError> {
         let old = self.current();
         self.buffer.clear();
         frame::encode(&mut self.buffer, old.salt, self.durable as u32, &Record::Seal);
         self.write(&old)?;
         self.sync(&old)?;
         let Shared { vfs, dir, options, .. } = &*self.shared;
+        let create = if is_full { segment::create } else { segment::create_for_purge };
         let (segment, offset) =
-            segment::create(&**vfs, dir, old.sequence + 1, &self.written, options.segment_bytes)?;
+            create(&**vfs, dir, old.sequence + 1, &self.written, options.segment_bytes)?;
         self.segments.push((Arc::new(segment), None));
         (self.offset, self.reserved, self.durable) = (offset, offset, offset);
         Ok(())

@@ -76,7 +76,7 @@ impl Scrub {
             let pause = match finding {
                 Finding::Sound => break,
                 Finding::Unconfirmed(_) => INTERVAL_MIN,
-                Finding::Damaged(_) => INTERVAL_DAMAGED.max(10 * begun.elapsed()),
+                Finding::Damaged(_) => INTERVAL_DAMAGED.max(2 * begun.elapsed()),
             };
             tokio::time::sleep(pause).await;
             self.take_suspicion();
@@ -98,6 +98,10 @@ impl Scrub {
         let log = self.log(Duration::ZERO).await.map_err(judge);
         if let Err(unconfirmed @ Finding::Unconfirmed(_)) = log {
             return unconfirmed;
+        }
+        // No snapshot can replace an entry that is not applied.
+        if let Err(fault) = self.log_from(self.store.applied_index() + 1, Duration::ZERO).await {
+            return judge(fault);
         }
         // A checkpoint flushes, and a flush that meets a read error stops RocksDB's writes. So the
         // state is read as it is first.
@@ -130,9 +134,13 @@ impl Scrub {
     }
 
     async fn log(&self, pause: Duration) -> Result<(), Fault> {
-        let (wal, discarded) = (self.wal.clone(), self.retention.discarded());
+        let discarded = self.retention.discarded();
+        self.log_from(if discarded == 0 { 0 } else { discarded + 1 }, pause).await
+    }
+
+    async fn log_from(&self, mut next: u64, pause: Duration) -> Result<(), Fault> {
+        let wal = self.wal.clone();
         self.read(pause, move |pace| {
-            let mut next = if discarded == 0 { 0 } else { discarded + 1 };
             let end = wal.last().map_or(0, |id| id.index + 1);
             while let Some(last) = wal.read(next..end, PIECE_BYTES)?.last()
                 && pace(PIECE_BYTES).is_continue()

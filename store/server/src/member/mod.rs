@@ -158,7 +158,7 @@ impl Member {
 
 /// Repairs in a row, without a successful start, after which the disk is taken to be broken.
 const REPAIRS_MAX: usize = 2;
-/// Starts in a row that fail on files which pass verification, after which it is taken to be, too.
+/// Starts or runs that may fail on files which pass verification.
 const RETRIES_MAX: usize = 5;
 
 /// Starts a member, after recovering from `incident` and from those that the start meets.
@@ -210,6 +210,7 @@ async fn supervise(
     current: &Mutex<Option<Store>>,
 ) -> Result<(), MemberError> {
     let config = Config { force_new_cluster: false, ..running.config.clone() };
+    let mut corrupt_runs = 0;
     loop {
         let compacting = async {
             if options.compact_near_quota {
@@ -224,10 +225,20 @@ async fn supervise(
             never = compacting => never,
         };
         current.lock().take();
-        let damage = running.stop().await;
+        let mut damage = running.stop().await;
         let Some(failure) = failure else { return Ok(()) };
         if damage.is_none() || failure.has_left() {
             return failure.into_result();
+        }
+        // RocksDB's compactions read some overwritten blocks that verification skips.
+        if let Some(incident) = damage
+            .as_mut()
+            .filter(|it| it.evidence == Evidence::FailedRun && it.fault.kind() == Kind::Corrupt)
+        {
+            corrupt_runs += 1;
+            if corrupt_runs == RETRIES_MAX {
+                (incident.evidence, corrupt_runs) = (Evidence::Conclusive, 0);
+            }
         }
         running = match start_or_repair(&config, damage, stop).await.map_err(StartError) {
             Ok(running) => running,

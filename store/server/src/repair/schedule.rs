@@ -16,7 +16,7 @@ use crate::store::Store;
 /// Between two log lines while the repair is put off.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Another voter that answers, and is not being repaired.
+/// Another voter that answers, and lags by less than an election timeout.
 #[derive(Clone, Copy, Debug)]
 struct Voter {
     id: u64,
@@ -41,6 +41,7 @@ pub(crate) async fn schedule(store: Store, fatal: Fatal) {
     let (own, timeout) = (store.member_id(), store.config().election_timeout);
     let mut report_at = clock::now();
     loop {
+        let applied = store.applied_index();
         tokio::time::sleep(timeout).await;
         let Some(why) = store.condition().damage() else { continue };
         if store.integrity().is_corrupt() {
@@ -50,7 +51,9 @@ pub(crate) async fn schedule(store: Store, fatal: Fatal) {
         let asked = voters.iter().copied().filter(|id| *id != own).map(|id| {
             let link = store.route().to(id);
             async move {
-                Some(Voter { id, is_damaged: link?.position(own, timeout).await.ok()?.is_damaged })
+                let position = link?.position(own, timeout).await.ok()?;
+                (position.last?.index >= applied)
+                    .then_some(Voter { id, is_damaged: position.is_damaged })
             }
         });
         let others: Vec<Voter> = join_all(asked).await.into_iter().flatten().collect();
@@ -60,7 +63,10 @@ pub(crate) async fn schedule(store: Store, fatal: Fatal) {
             let _ = transfer::to(store.node(), sound.id, timeout).await;
         }
         match obstacle(own, voters.len(), &others) {
-            None => return fatal.stop(why.to_string()),
+            None => {
+                store.condition().stop_for(why.clone());
+                return fatal.stop(why.to_string());
+            }
             Some(because) if voters.len() > 1 && clock::now() >= report_at => {
                 report_at = clock::now() + REPORT_INTERVAL;
                 tracing::warn!(%why, because, "the repair of this member is put off");

@@ -50,8 +50,8 @@ async fn confirm_full(store: &Store, cost: u64) -> Result<(), Error> {
         let machine = store.machine().read();
         Some(machine.compacted_revision()).filter(|it| *it > machine.compaction_finished().max(0))
     };
+    store.read_barrier().await?;
     let catching_up = async {
-        store.read_barrier().await?;
         while let Some(revision) = pending().filter(|_| !fits(store, cost)) {
             store.compaction_finished(revision).await?;
         }
@@ -89,7 +89,8 @@ pub(crate) async fn disarm_if_free(store: &Store) {
 }
 
 /// Disarms what has had no cause at two looks in a row, whichever event was missed: a change of
-/// leader during a compaction, a lost proposal, a larger quota. A client's alarm stays.
+/// leader during a compaction, a lost proposal, a larger quota. An alarm that this member has seen
+/// a client raise stays.
 pub(crate) async fn reconcile(store: Store) {
     let mut before = Vec::new();
     loop {

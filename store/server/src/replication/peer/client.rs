@@ -342,7 +342,7 @@ impl Link {
     }
 }
 
-/// A header of a pre-vote's response: the member's state is damaged, though its log is not.
+/// A header of a pre-vote's response: the member cannot read all its files, though it can vote.
 pub(crate) const DAMAGED: &str = "x-kijabi-damaged";
 
 /// The answer of [`Link::position`].

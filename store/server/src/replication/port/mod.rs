@@ -300,7 +300,7 @@ impl Peer for PeerPort {
             self.0.parts.precedence.granted(term, rank > own);
         }
         let mut response = Response::new(wire::from_vote_response(&answer));
-        if self.0.parts.node.condition.damage().is_some() {
+        if !self.0.parts.node.condition.is_good_copy() {
             response.metadata_mut().insert(DAMAGED, 1.into());
         }
         Ok(response)

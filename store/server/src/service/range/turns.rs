@@ -20,6 +20,8 @@ use crate::error::Error;
 const LIGHT_BYTES_MAX: u64 = 1 << 20;
 /// How many times its size a pool may owe to reads that wait; more are refused at once.
 const BACKLOG_MAX: u64 = 16;
+/// A read of this size, such as that of the largest value, counts only as one of the waiters.
+const ONE_PLACE_BYTES_MAX: u64 = 4 << 20;
 
 pub(super) struct Turns {
     /// For one piece of an answer, or the plan of a light read.
@@ -107,6 +109,7 @@ impl Pool {
             return Ok(taken);
         }
         let places = (bytes * RANGE_WAITERS_MAX as u64).div_ceil(self.size * BACKLOG_MAX);
+        let places = if bytes <= ONE_PLACE_BYTES_MAX { 1 } else { places };
         let _waiting =
             self.queue.try_acquire_many(places as u32).map_err(|_full| Error::TooManyRequests)?;
         Arc::clone(&self.free)
@@ -133,6 +136,17 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_reads_of_one_large_value_waits() {
+        let pool = Pool::new(RANGE_ROWS_BYTES_MAX);
+        let _all = pool.take(u64::MAX).await.unwrap();
+        let mut waiting: Vec<_> =
+            (0..RANGE_WAITERS_MAX).map(|_| Box::pin(pool.take(3 << 20))).collect();
+        for one in &mut waiting {
+            assert!(futures::poll!(one).is_pending());
+        }
+    }
 
     #[tokio::test]
     async fn reads_wait_for_memory_and_too_large_a_backlog_is_refused_at_once() {
