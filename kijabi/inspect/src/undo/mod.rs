@@ -84,6 +84,7 @@ async fn undo(args: &Undo, report: &mut Report) -> anyhow::Result<()> {
         Some(target) => target.namespace.clone(),
         None => args.connection.namespace.clone().unwrap_or_default(),
     };
+    let mut was_missing = false;
     for _ in 0..limits::PLANS {
         let planner = Planner::new(&session, &catalog).await?;
         let mut plan = match &target {
@@ -92,6 +93,18 @@ async fn undo(args: &Undo, report: &mut Report) -> anyhow::Result<()> {
         };
         for write in plan.writes.iter().filter(|it| it.target.is(DEFINITIONS)) {
             catalog.add(Resource::defined_by(&write.earlier));
+        }
+        let name = target.as_ref().map(|it| it.in_full()).unwrap_or_default();
+        if let Some(write) = plan.writes.iter().find(|it| it.target.in_full() == name) {
+            let replaces = write
+                .current
+                .as_ref()
+                .is_some_and(|it| crate::essence::differs(it, &write.earlier));
+            ensure!(
+                !(was_missing && replaces),
+                "{name} was created again meanwhile, and stays: to overwrite it, run this undo again"
+            );
+            was_missing |= write.current.is_none();
         }
         plan.notes.extend(newer.take());
         report.show(&plan)?;
