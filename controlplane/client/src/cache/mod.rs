@@ -351,7 +351,7 @@ async fn fill<K: Resource + Send + Sync + 'static>(
                 cache.replace_except(take(&mut listed), take(&mut undecodable), requested);
             }
             Event::Apply(Ok(object)) => cache.put(object),
-            Event::Apply(Err(_)) => {}
+            Event::Apply(Err(meta)) => cache.progress.lock().version = version_of(&meta),
             Event::Delete(Ok(object)) => cache.remove(&Key::of(&*object)),
             Event::Delete(Err(meta)) => cache.remove(&key(meta)),
         }
