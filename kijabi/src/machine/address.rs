@@ -110,7 +110,10 @@ fn second_successor(
     let device = place.second_device.as_deref().filter(|_| settings.second_node_ip.is_some());
     let usual = second(settings.node_ip, settings.cluster.pod_ranges()?);
     let mut found = usual.into_iter().chain(usual.and_then(|it| by_default(it.family())));
-    Ok(found.find(|new| device.is_none() || place::device_of(*new, all) == device))
+    // If it shared the first address's device, it follows that to a new one.
+    let moved_to =
+        place::device_of(settings.node_ip, all).filter(|_| device == Some(&place.device));
+    Ok(found.find(|new| device.is_none() || place::device_of(*new, all) == moved_to.or(device)))
 }
 
 /// Before the roles start: moves the machine to its new address. A control plane machine cannot

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use anyhow::bail;
 
+use super::place::Place;
 use super::settings::Settings;
 use super::{layout, stored};
 
@@ -70,6 +71,7 @@ pub(crate) fn check(data: &Path, purpose: Purpose) -> anyhow::Result<()> {
     use Purpose::{Agent, Files, Init, Join, Machine, Status, Store, Up};
 
     let place = data.display();
+    let is_only_master = || Place::load(data).store.is_some_and(|it| it.peers.len() == 1);
     match (kind(data), purpose) {
         // A command that needs files there names the one that it cannot read.
         (Kind::Unused, _)
@@ -95,12 +97,37 @@ pub(crate) fn check(data: &Path, purpose: Purpose) -> anyhow::Result<()> {
             "{place} belongs to a machine of `kijabi init` or `kijabi join`: start that with \
              `systemctl start kijabi` or `kijabi run`, or give another --data-dir"
         ),
+        (Kind::MasterWithoutSettings, Init) if is_only_master() => Ok(()),
+        (Kind::MasterWithoutSettings, _) if is_only_master() => bail!(
+            "{} is missing: put it back, or repeat `kijabi init` with the same flags, which keeps the data",
+            Settings::path(data).display()
+        ),
         (Kind::MasterWithoutSettings | Kind::WorkerWithoutSettings, _) => bail!(
             "{} is missing: put it back, or run `kijabi reset` and then `kijabi join`",
             Settings::path(data).display()
         ),
         (Kind::Agent | Kind::MachinesAgent, _) => {
             bail!("{place} is the directory of a node agent: give another --data-dir")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_only_master_gets_lost_settings_back_from_init() {
+        let data = tempfile::tempdir().unwrap();
+        std::fs::write(data.path().join(stored::MARK), "").unwrap();
+        for (peers, may) in [(&["192.0.2.1:1"][..], true), (&["192.0.2.1:1", "192.0.2.2:1"], false)]
+        {
+            let mut place = Place::load(data.path());
+            let store = serde_json::json!({"cluster-id": 1, "revision": 1, "peers": peers});
+            place.store = serde_json::from_value(store).unwrap();
+            place.save(data.path()).unwrap();
+            assert_eq!(check(data.path(), Purpose::Init).is_ok(), may);
+            assert!(check(data.path(), Purpose::Up).is_err());
         }
     }
 }

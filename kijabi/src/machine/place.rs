@@ -19,7 +19,7 @@ const FORMER_MAX: usize = 8;
 pub(crate) struct Place {
     address: Option<IpAddr>,
     prefix: u8,
-    device: String,
+    pub(super) device: String,
     /// The device's other addresses.
     others: Vec<IpAddr>,
     /// The machine's earlier addresses, the latest first.

@@ -29,6 +29,8 @@ use crate::machine::{api, layout, pem};
 const FILE: &str = "fenced";
 /// The ids of the copy and of the original follow; the value is the client URL of one of its members.
 const CLAIMS: &str = "/kijabi/claims/";
+/// A claim that outlived its cause would fence the side that the operator has chosen to keep.
+const CLAIM_TTL_SECONDS: i64 = 30;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// A peer that is off delays the start of the API server by this much.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -168,12 +170,12 @@ async fn look(data: &Path, settings: &Settings, quorum: &mut Quorum) -> anyhow::
                 }
             } else if agreed.is_some() {
                 tracing::warn!(at = %peer.ip(), "a copy of this cluster runs: `kijabi reset` there");
+                let claiming = async {
+                    let lease = store.grant_lease(CLAIM_TTL_SECONDS).await?;
+                    store.put(claim.as_bytes(), url(settings.node_ip).into(), lease).await
+                };
                 // The next look tries again.
-                let _ = timeout(
-                    ANSWER_MAX,
-                    store.put(claim.as_bytes(), url(settings.node_ip).into(), 0),
-                )
-                .await;
+                let _ = timeout(ANSWER_MAX, claiming).await;
             }
         } else if let Some(own) = members.iter().find(|member| Some(member.id) == place.member)
             && let Some(at) = peer_port::address_of(own)

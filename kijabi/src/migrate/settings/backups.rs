@@ -33,7 +33,7 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, server: &Path) {
         match mean_interval(&schedule) {
             Some(every) => machine.backup_every = kijabi_common::duration::format(every),
             None => {
-                ledger.refuse(CRON, "it gives no interval; give --backup-dir and --backup-every")
+                ledger.refuse(CRON, "it gives no interval; give --backup-dir and --backup-every");
             }
         }
     }

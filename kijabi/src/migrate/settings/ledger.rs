@@ -125,7 +125,7 @@ impl Ledger {
                     refused.push(name.as_str());
                 }
                 Fate::Lost(why) | Fate::Refused(why) => {
-                    say(format_args!("\t[WARNING {name}]: {why}"))
+                    say(format_args!("\t[WARNING {name}]: {why}"));
                 }
                 _ => {}
             }

@@ -42,10 +42,10 @@ fn name(ledger: &mut Ledger, machine: &mut Machine, root: &Path) {
     if ledger.take_switch("with-node-id") {
         match kijabi_common::config_text::read(root.join("etc/rancher/node/id")) {
             Ok(id) => {
-                name = Some(format!("{}-{}", name.unwrap_or_else(component::host_name), id.trim()))
+                name = Some(format!("{}-{}", name.unwrap_or_else(component::host_name), id.trim()));
             }
             Err(_) => {
-                ledger.refuse("with-node-id", "cannot read /etc/rancher/node/id; give --node-name")
+                ledger.refuse("with-node-id", "cannot read /etc/rancher/node/id; give --node-name");
             }
         }
     }
@@ -118,7 +118,7 @@ fn disabled(ledger: &mut Ledger, machine: &mut Machine) {
                 "the StorageClass local-path is created, as the default if there is no other",
             ),
             "metrics-server" => {
-                ledger.lose(&name, "Kijabi serves metrics until a metrics-server is installed")
+                ledger.lose(&name, "Kijabi serves metrics until a metrics-server is installed");
             }
             it if it == "ingress" || SWITCHED.contains(&it) => {
                 ledger.lose(
