@@ -34,7 +34,12 @@ pub(super) fn family_options(cache: &Cache) -> Options {
     blocks.set_bloom_filter(10.0, false);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    let mut options = Options::default();
+    // Else the end of any view rewrites the tables that overlap no older one. A compaction that meets
+    // damage stops all writes, so verifying a damaged state would stop its member.
+    let never = format!("bottommost_file_compaction_delay={}", u32::MAX);
+    let mut options = Options::default()
+        .get_options_from_string(never)
+        .expect("the pinned RocksDB has this option");
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);

@@ -96,8 +96,8 @@ pub(crate) async fn assert_keeps_writing(cluster: &Cluster, member: usize) {
     let until = clock::now() + 3 * timeout;
     while clock::now() < until {
         ticks.tick().await;
-        assert!(cluster.member(member).vitals().is_some(), "it has left");
         eventually("a write", || async {
+            assert!(cluster.member(member).vitals().is_some(), "it has left");
             cluster.client(member).await.put("w", "v", None).await.is_ok()
         })
         .await;
