@@ -15,7 +15,9 @@ const LIMIT: Duration = Duration::from_secs(120);
 
 /// In a network of its own, with an address that can be an endpoint's.
 fn suite(out: &Path, flags: &str) -> Command {
-    let network = "ip link set lo up; ip address add 192.0.2.1 dev lo; ip route add default dev lo";
+    // Without `src` it would be 127.0.0.1 while a node on the host has `route_localnet` on.
+    let network = "ip link set lo up; ip address add 192.0.2.1 dev lo; \
+                   ip route add default dev lo src 192.0.2.1";
     let mut command = Command::new("unshare");
     command.args(["--net", "sh", "-ec", &format!("{network}; exec \"$@\""), "sh"]);
     command
