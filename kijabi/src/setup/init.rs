@@ -231,19 +231,7 @@ fn first_machine(
         }
         (saved.cluster, saved.cert_extra_sans, Some(saved.time))
     } else {
-        let or =
-            |given: &Option<String>, usual: &str| given.clone().unwrap_or_else(|| usual.into());
-        let cluster = Cluster {
-            pod_network_cidr: or(&args.pod_network_cidr, flags::POD_NETWORK_CIDR),
-            service_cidr: or(&args.service_cidr, flags::SERVICE_CIDR),
-            service_dns_domain: or(&args.service_dns_domain, flags::SERVICE_DNS_DOMAIN),
-            node_monitor_grace_period: args.node_monitor_grace_period.clone(),
-            service_account_issuers: Vec::new(),
-            control_plane_endpoint: None,
-            floating_address: None,
-            wireguard: false,
-        };
-        (cluster, Vec::new(), None)
+        (new_cluster(args), Vec::new(), None)
     };
     let more = names.into_iter().filter(|name| !plane.cert_extra_sans.contains(name));
     let more: Vec<_> = more.collect();
@@ -267,6 +255,20 @@ fn first_machine(
     settings.control_plane = Some(plane);
     settings.restored_from = time;
     Ok(settings)
+}
+
+fn new_cluster(args: &flags::Init) -> Cluster {
+    let or = |given: &Option<String>, usual: &str| given.clone().unwrap_or_else(|| usual.into());
+    Cluster {
+        pod_network_cidr: or(&args.pod_network_cidr, flags::POD_NETWORK_CIDR),
+        service_cidr: or(&args.service_cidr, flags::SERVICE_CIDR),
+        service_dns_domain: or(&args.service_dns_domain, flags::SERVICE_DNS_DOMAIN),
+        node_monitor_grace_period: args.node_monitor_grace_period.clone(),
+        service_account_issuers: Vec::new(),
+        control_plane_endpoint: None,
+        floating_address: None,
+        wireguard: false,
+    }
 }
 
 /// What the flags say of this machine, in any cluster.
