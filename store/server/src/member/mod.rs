@@ -9,6 +9,7 @@ mod running;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::fault::Kind;
@@ -25,7 +26,7 @@ use crate::config::{Config, Options, discovery};
 use crate::error::Error;
 use crate::fatal::MemberError;
 use crate::files::FilesError;
-use crate::ports::Ports;
+use crate::ports::{PortError, Ports};
 use crate::repair::{self, Evidence, Incident, Outcome};
 use crate::replication::peer::connect;
 use crate::store::Store;
@@ -160,6 +161,9 @@ impl Member {
 const REPAIRS_MAX: usize = 2;
 /// Starts or runs that may fail on files which pass verification.
 const RETRIES_MAX: usize = 5;
+/// Further attempts to bind the ports that this member has just closed.
+const REBINDS_MAX: usize = 50;
+const REBIND_PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts a member, after recovering from `incident` and from those that the start meets.
 async fn start_or_repair(
@@ -170,7 +174,7 @@ async fn start_or_repair(
     let (mut repairs, mut retries) = (0, 0);
     loop {
         if let Some(incident) = &incident {
-            match recover(config, incident, stop).await? {
+            match rebinding(REBINDS_MAX, || recover(config, incident, stop)).await? {
                 Outcome::Begun => (repairs, retries) = (repairs + 1, 0),
                 Outcome::Intact => retries += 1,
                 Outcome::PutOff => {}
@@ -178,7 +182,8 @@ async fn start_or_repair(
                 Outcome::Stopped => return Err(Cause::NotReady(Error::Stopped)),
             }
         }
-        incident = Some(match Running::start(config.clone(), stop).await {
+        let rebinds = if incident.is_some() { REBINDS_MAX } else { 0 };
+        incident = Some(match rebinding(rebinds, || Running::start(config.clone(), stop)).await {
             started if repairs == REPAIRS_MAX || retries == RETRIES_MAX || stop.is_triggered() => {
                 return started;
             }
@@ -193,6 +198,20 @@ async fn start_or_repair(
             }
             started => return started,
         });
+    }
+}
+
+/// A child that another thread is starting keeps a closed listener open until its exec.
+async fn rebinding<T, F>(mut rebinds: usize, attempt: impl Fn() -> F) -> Result<T, Cause>
+where
+    F: Future<Output = Result<T, Cause>>,
+{
+    loop {
+        match Box::pin(attempt()).await {
+            Err(Cause::Port(PortError::Listen(_))) if rebinds > 0 => rebinds -= 1,
+            result => return result,
+        }
+        tokio::time::sleep(REBIND_PAUSE).await;
     }
 }
 

@@ -187,7 +187,8 @@ async fn a_member_that_waits_for_the_others_says_so_and_changes_nothing() {
     let config = Config { listen_client_urls: vec![url.clone()], ..cluster.configs[0].clone() };
     Damage::Cut.apply(&file(&config, ".wal"));
     let before = contents(&config.data_dir);
-    let starting = tasks::spawn("test", Member::start(config.clone()));
+    let start = Member::start(config.clone());
+    let starting = tasks::spawn("test", async { start.await.unwrap() });
     for (path, said) in [("health", "ALARM CORRUPT"), ("metrics", "kijabi_store_damaged 1")] {
         eventually(said, || async {
             let mut curl = tokio::process::Command::new("curl");
@@ -200,7 +201,7 @@ async fn a_member_that_waits_for_the_others_says_so_and_changes_nothing() {
     assert_takes_no_write(&cluster, 2).await;
     assert!(contents(&config.data_dir) == before, "its files have changed");
     restart(&mut cluster, 1).await;
-    cluster.members[0] = Some(timeout(PATIENCE, starting).await.unwrap().unwrap().unwrap());
+    cluster.members[0] = Some(timeout(PATIENCE, starting).await.unwrap().unwrap());
     cluster.shutdown().await;
 }
 
