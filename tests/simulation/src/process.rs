@@ -1,4 +1,4 @@
-//! One life of a member: what `kijabi store` does, in a simulated process.
+//! A simulated process: one life of a store member, or of another role.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,6 +7,9 @@ use kijabi_server::{Config, Member};
 use tokio::runtime::Builder;
 
 use crate::kernel::{threads, with};
+
+/// What Linux gives a main thread.
+const MAIN_STACK_BYTES: usize = 8 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Process {
@@ -18,13 +21,23 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it with one worker thread, or with several.
+    /// Starts a member with one worker thread, or with several.
     pub fn start(machine: usize, config: Config, workers: usize) -> Self {
+        Self::spawn(machine, workers, async |process| process.serve(config).await)
+    }
+
+    /// Starts a process that ends when `work` does.
+    pub fn spawn(
+        machine: usize,
+        workers: usize,
+        work: impl AsyncFnOnce(&Self) -> Result<(), String> + Send + 'static,
+    ) -> Self {
         let id = with(|kernel| kernel.add_process(machine));
         let (terminate, killed, exit) = Default::default();
         let process = Self { id, terminate, killed, exit };
         let main = process.clone();
-        std::thread::spawn(move || main.main(config, workers));
+        let thread = std::thread::Builder::new().stack_size(MAIN_STACK_BYTES);
+        thread.spawn(move || main.main(work, workers)).expect("a thread");
         process
     }
 
@@ -38,7 +51,7 @@ impl Process {
         self.killed.trigger();
     }
 
-    fn main(self, config: Config, workers: usize) {
+    fn main(self, work: impl AsyncFnOnce(&Self) -> Result<(), String>, workers: usize) {
         threads::join_process(self.id);
         let mut builder =
             if workers > 1 { Builder::new_multi_thread() } else { Builder::new_current_thread() };
@@ -47,7 +60,7 @@ impl Process {
             tokio::select! {
                 biased;
                 () = self.killed.wait() => {}
-                ended = self.serve(config) => {
+                ended = work(&self) => {
                     let why = ended.err().unwrap_or_else(|| "without an error".to_owned());
                     tracing::info!(why, "the process exits");
                     self.exit.get_or_init(|| why);

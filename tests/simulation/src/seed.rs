@@ -6,26 +6,20 @@ use std::time::Duration;
 
 use kijabi_faults::schedule::Step;
 use kijabi_faults::{Load, Outcome};
+use kijabi_simulation::{boot, disable_fair_unlocking};
 use rand::Rng as _;
-use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use tokio::sync::RwLock;
 use tracing_subscriber::filter::Targets;
 
 use crate::cluster::Cluster;
-use crate::kernel::{self, SECOND, with};
+use crate::kernel::{SECOND, with};
 use crate::scenario::{Action, Scenario};
-use crate::{intercept, log, verdict};
+use crate::{log, verdict};
 
 /// Runs in the current directory, prints the verdict and exits.
 pub fn run(seed: u64, mut schedule: Scenario, shown: Option<Targets>) -> ! {
-    // Threads are switched fastest on one core, and a member counts the cores that it has.
-    let mut core = CpuSet::new();
-    core.set(sched_getcpu());
-    sched_setaffinity(None, &core).expect("the core that it runs on");
-    intercept::tune_process();
     log::init(shown);
-    verdict::fail_on_panic();
-    kernel::boot(seed, schedule.members);
+    boot(seed, schedule.members);
     schedule.steps.insert(0, Action::Step(Step::Settle));
     // A new thread, because this one has drawn real randomness for its hash tables.
     let outcome = std::thread::spawn(move || simulate(seed, &schedule)).join();
@@ -44,18 +38,6 @@ pub fn run(seed: u64, mut schedule: Scenario, shown: Option<Targets>) -> ! {
         log::summary()
     );
     verdict::finish(true, &text)
-}
-
-/// Now and then parking_lot hands a lock straight to a waiter, by a timer that the lock's address
-/// selects, and addresses differ between runs. The timers are set when its table grows. This makes
-/// it large enough for all threads now, by the clients' clock, which no member's ever reaches.
-fn disable_fair_unlocking() {
-    const THREADS: usize = 100;
-    let park = || {
-        parking_lot::Condvar::new()
-            .wait_for(&mut parking_lot::Mutex::new(()).lock(), Duration::from_millis(10))
-    };
-    std::thread::scope(|scope| (0..THREADS).for_each(|_| _ = scope.spawn(park)));
 }
 
 fn simulate(seed: u64, schedule: &Scenario) -> Outcome {
