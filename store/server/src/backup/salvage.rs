@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kijabi_base::clock;
+use kijabi_base::tasks::Shutdown;
+use kijabi_disk::fault::Kind;
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
@@ -24,6 +27,8 @@ use kijabi_proto::mvccpb::KeyValue;
 use prost::Message as _;
 
 use super::{BackupError, Saved, offline};
+use crate::condition::IO_ERROR_TIMEOUTS;
+use crate::config::Config;
 use crate::files::{Files, FilesError};
 use crate::identity;
 
@@ -58,6 +63,7 @@ pub fn salvage(
     else {
         return Ok(None);
     };
+    outlast_io_errors(&files);
     // A log that was cut is left to `--force-new-cluster`, which keeps the rest of it.
     let log_error = match files.check(WalOptions::default()) {
         Ok(checked) if files.check_end(&checked).is_ok() => None,
@@ -88,6 +94,18 @@ pub fn salvage(
     let lost_keys = copy.remove_markers()?;
     let saved = offline::save(&copy.to, to)?;
     Ok(Some(Salvaged { saved, lost_keys, lost_revisions, state_revision, log_error }))
+}
+
+/// An I/O error counts as a loss only if it lasts as long as a running member would wait.
+fn outlast_io_errors(files: &Files) {
+    let (pause, begun) = (Config::default().election_timeout, clock::now());
+    while begun.elapsed() < pause * IO_ERROR_TIMEOUTS
+        && let Err(FilesError::Damaged(fault)) =
+            files.verify(WalOptions::default(), &Shutdown::new())
+        && fault.kind() == Kind::Io
+    {
+        std::thread::sleep(pause);
+    }
 }
 
 /// Locks the data directory without creating one.

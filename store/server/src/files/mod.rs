@@ -152,6 +152,14 @@ impl Files {
         let wanted = LOG_FREE_SEGMENTS_MIN * options.segment_bytes;
         let is_low = |dir: &Path| space::available(dir).is_some_and(|free| free < wanted);
         let Some(applied) = checked.applied else { return Ok(checked) };
+        if !(is_low(&self.member) || is_low(&self.wal)) {
+            return Ok(checked);
+        }
+        // What would go may hold the only good copy of a value.
+        if let Err(error) = StateHome::verify(&self.state(), &mut |_| ControlFlow::Continue(())) {
+            tracing::warn!(%error, "the disk is low on space, but the state cannot replace the log");
+            return Ok(checked);
+        }
         if is_low(&self.member) {
             StateHome::remove_checkpoints(&self.state())?;
         }

@@ -5,6 +5,7 @@
 //! can be read again. A damaged log needs no repair: a snapshot takes the place of its entries.
 
 use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
@@ -39,15 +40,20 @@ pub(crate) async fn run(store: Store, wal: Wal, applier: Applier, retention: Ret
     let scrub = Scrub { store, wal, applier, retention };
     loop {
         tokio::time::sleep(INTERVAL_MIN).await;
-        if let Some(fault) = scrub.take_suspicion() {
-            scrub.examine(fault).await;
-        } else if clock::now() >= due {
-            match scrub.checkpoint(PAUSE).await.and(scrub.log(PAUSE).await) {
-                Ok(()) => scrub.store.metrics().condition.scrubs.inc(),
-                Err(fault) if fault.is_damage() => scrub.examine(fault).await,
-                Err(error) => tracing::warn!(%error, "the stored data could not be verified"),
-            }
+        let regular = async {
+            tokio::time::sleep(due.saturating_duration_since(clock::now())).await;
+            let verified = scrub.checkpoint(PAUSE).await.and(scrub.log(PAUSE).await);
             due = clock::now() + interval;
+            verified
+        };
+        let verified = tokio::select! {
+            fault = scrub.next_suspicion() => Err(fault),
+            verified = regular => verified,
+        };
+        match verified {
+            Ok(()) => scrub.store.metrics().condition.scrubs.inc(),
+            Err(fault) if fault.is_damage() => scrub.examine(fault).await,
+            Err(error) => tracing::warn!(%error, "the stored data could not be verified"),
         }
     }
 }
@@ -64,6 +70,15 @@ impl Scrub {
         take_suspicion(self.store.condition(), &self.wal, &self.applier)
     }
 
+    async fn next_suspicion(&self) -> Fault {
+        loop {
+            if let Some(fault) = self.take_suspicion() {
+                return fault;
+            }
+            tokio::time::sleep(INTERVAL_MIN).await;
+        }
+    }
+
     /// Verifies the files again and again, until they can be read.
     async fn examine(&self, error: Fault) {
         tracing::warn!(%error, "a read has failed; verifying this member's files");
@@ -76,7 +91,7 @@ impl Scrub {
             let pause = match finding {
                 Finding::Sound => break,
                 Finding::Unconfirmed(_) => INTERVAL_MIN,
-                Finding::Damaged(_) => INTERVAL_DAMAGED.max(2 * begun.elapsed()),
+                Finding::Damaged(_) => INTERVAL_DAMAGED.max(10 * begun.elapsed()),
             };
             tokio::time::sleep(pause).await;
             self.take_suspicion();
@@ -161,7 +176,8 @@ impl Scrub {
         + 'static,
     ) -> Result<(), Fault> {
         let stop = self.store.shutdown();
-        let mut pace = pace(pause, stop.clone());
+        let awaited = Arc::new(());
+        let mut pace = pace(pause, stop.clone(), Arc::downgrade(&awaited));
         let read = tasks::upkeep("scrub", move || work(&mut pace)).await;
         if stop.is_triggered() {
             // A pass that was cut short shows nothing.
@@ -171,7 +187,12 @@ impl Scrub {
     }
 }
 
-fn pace(pause: Duration, stop: Shutdown) -> impl FnMut(usize) -> ControlFlow<()> {
+/// Breaks off when the member stops, or the result is no longer `awaited`.
+fn pace(
+    pause: Duration,
+    stop: Shutdown,
+    awaited: Weak<()>,
+) -> impl FnMut(usize) -> ControlFlow<()> {
     let mut total = 0;
     move |bytes| {
         total += bytes;
@@ -180,6 +201,10 @@ fn pace(pause: Duration, stop: Shutdown) -> impl FnMut(usize) -> ControlFlow<()>
         }
         total -= PIECE_BYTES;
         std::thread::sleep(pause);
-        if stop.is_triggered() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if stop.is_triggered() || awaited.strong_count() == 0 {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 }

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_base::clock;
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::fault::Kind;
 use kijabi_disk::lock::DataDir;
@@ -161,6 +162,8 @@ impl Member {
 const REPAIRS_MAX: usize = 2;
 /// Starts or runs that may fail on files which pass verification.
 const RETRIES_MAX: usize = 5;
+/// After a run of this length, the failures before it no longer count.
+const SOUND_RUN: Duration = Duration::from_secs(3_600);
 /// Further attempts to bind the ports that this member has just closed.
 const REBINDS_MAX: usize = 50;
 const REBIND_PAUSE: Duration = Duration::from_millis(100);
@@ -231,6 +234,7 @@ async fn supervise(
     let config = Config { force_new_cluster: false, ..running.config.clone() };
     let mut corrupt_runs = 0;
     loop {
+        let begun = clock::now();
         let compacting = async {
             if options.compact_near_quota {
                 auto_compaction::near_quota(running.store()).await;
@@ -254,7 +258,7 @@ async fn supervise(
             .as_mut()
             .filter(|it| it.evidence == Evidence::FailedRun && it.fault.kind() == Kind::Corrupt)
         {
-            corrupt_runs += 1;
+            corrupt_runs = if begun.elapsed() < SOUND_RUN { corrupt_runs + 1 } else { 1 };
             if corrupt_runs == RETRIES_MAX {
                 (incident.evidence, corrupt_runs) = (Evidence::Conclusive, 0);
             }

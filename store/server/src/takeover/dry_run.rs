@@ -80,8 +80,7 @@ impl DryRun {
         if etcd.has_v2_keys {
             self.problems.push("keys were written through the v2 API, which is not served".into());
         }
-        let disk = rustix::fs::statvfs(dir)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize) >> 20;
+        let free = kijabi_disk::space::available(dir).unwrap_or(u64::MAX) >> 20;
         let needed = (etcd.source.path().metadata()?.len() + SNAPSHOT_DISK_RESERVE_BYTES) >> 20;
         if free < needed {
             self.problems.push(format!("the disk has {free} MiB free, but needs {needed}"));

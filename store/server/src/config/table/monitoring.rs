@@ -78,7 +78,7 @@ pub(super) const TRACING: &[Flag] = &[
 
 #[rustfmt::skip]
 pub(super) const FEATURES: &[Flag] = &[
-    flag("corrupt-check-time", "0s", "Time between two comparisons of the members' data (0 = never).", FlagType::Duration,
+    flag("corrupt-check-time", "0s", "Time between two comparisons of the members' data, and between two scrubs (0 = 5s and 1h).", FlagType::Duration,
         |d, v| set(&mut d.config.corrupt_check_interval, duration(v)?)),
     flag("compact-hash-check-time", "1m", "Time between two comparisons of the members' compaction hashes.", FlagType::Duration,
         |d, v| set(&mut d.config.compact_hash_check_interval, duration(v)?)),
