@@ -97,7 +97,7 @@ impl Listener {
     /// In a box: a future is compiled in the crate that polls it, and this one is the whole server.
     #[inline(never)]
     fn run(self, service: Service, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        Box::pin(serve::run(self.0, service, shutdown))
+        Box::pin(serve::run(Arc::new(self.0), service, shutdown))
     }
 }
 

@@ -13,9 +13,11 @@ use std::time::Duration;
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::state::State;
 use kijabi_machine::state::{StateReader, Table};
-use kijabi_machine::{CompactionBegun, Error, Machine, Row};
-use parking_lot::{Mutex, RwLock};
+use kijabi_machine::{CompactionBegun, Error, Row};
+use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use crate::machine_lock::MachineLock;
 
 /// Hashes of compactions that are kept, etcd's number.
 const KEPT: usize = 10;
@@ -67,7 +69,7 @@ impl CompactionHashes {
     pub(crate) async fn take(
         self: Arc<Self>,
         begun: CompactionBegun,
-        machine: Arc<RwLock<Machine>>,
+        machine: Arc<MachineLock>,
         state: Arc<State>,
         stop: Shutdown,
     ) {
@@ -90,7 +92,7 @@ impl CompactionHashes {
     fn hash(
         &self,
         begun: CompactionBegun,
-        machine: &RwLock<Machine>,
+        machine: &MachineLock,
         state: &dyn StateReader,
         stop: &Shutdown,
     ) {
@@ -122,7 +124,7 @@ impl CompactionHashes {
     pub(crate) async fn of(
         &self,
         revision: i64,
-        machine: &RwLock<Machine>,
+        machine: &MachineLock,
         limit: Duration,
     ) -> Option<Hashed> {
         let is_under_way = {
@@ -144,7 +146,7 @@ impl CompactionHashes {
 
 /// Hashes the key space up to the revision `asked` for; 0 is the current one.
 pub(crate) fn hash_kv(
-    machine: &RwLock<Machine>,
+    machine: &MachineLock,
     state: &dyn StateReader,
     asked: i64,
 ) -> Result<Hashed, Error> {
@@ -171,7 +173,7 @@ pub(crate) fn hash_kv(
 
 /// The rows alive at `upto` among those at or below `compacted`. Those who write do not wait for
 /// it: what existed at a revision does not change.
-fn alive_at(machine: &RwLock<Machine>, compacted: i64, upto: i64) -> Alive {
+fn alive_at(machine: &MachineLock, compacted: i64, upto: i64) -> Alive {
     let mut alive = Alive { old: Vec::new(), none: true };
     let mut next = Some(Box::<[u8]>::default());
     while let Some(from) = next {

@@ -30,6 +30,7 @@ mod integrity;
 mod leases;
 mod limits;
 pub mod logging;
+mod machine_lock;
 mod member;
 pub mod memory;
 mod metrics;

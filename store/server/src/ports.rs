@@ -6,7 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use kijabi_base::tasks::{self, Shutdown};
 use tokio::task::JoinHandle;
 
@@ -14,10 +16,15 @@ use crate::cluster::remote::MembershipPort;
 use crate::config::{Config, TlsFiles};
 use crate::crew::Spawner;
 use crate::logging::lines::{self, Served};
+use crate::metrics::Metrics;
 use crate::replication::port::PeerPort;
 use crate::serve::handler::Handler;
+use crate::serve::unready::Unready;
 use crate::serve::{self, Bound, Clients, Endpoints, ListenError, Protocols, Role, Service};
 use crate::tls::{ServerTls, Side, TlsError};
+
+/// A probe waits so long for a step of the start, before it is told that the member is not ready.
+const PROBE_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a member cannot listen.
 #[derive(Debug, thiserror::Error)]
@@ -30,10 +37,10 @@ pub(crate) enum PortError {
 
 /// The bound listeners.
 pub(crate) struct Ports {
-    clients: Vec<Bound>,
-    http_clients: Vec<Bound>,
-    monitoring: Vec<Bound>,
-    members: Vec<Bound>,
+    clients: Vec<Arc<Bound>>,
+    http_clients: Vec<Arc<Bound>>,
+    monitoring: Vec<Arc<Bound>>,
+    members: Vec<Arc<Bound>>,
 }
 
 impl Ports {
@@ -55,17 +62,17 @@ impl Ports {
 
     /// Those that clients speak gRPC to.
     pub(crate) fn clients(&self) -> impl Iterator<Item = &Bound> {
-        self.clients.iter()
+        self.clients.iter().map(Arc::as_ref)
     }
 
     /// Those for monitoring alone.
     pub(crate) fn monitoring(&self) -> impl Iterator<Item = &Bound> {
-        self.monitoring.iter()
+        self.monitoring.iter().map(Arc::as_ref)
     }
 
     /// Those for other members.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Bound> {
-        self.members.iter()
+        self.members.iter().map(Arc::as_ref)
     }
 
     /// The settings with the ports that the system chose, for a restart in this process.
@@ -77,7 +84,7 @@ impl Ports {
             (&mut config.listen_peer_urls, &self.members),
         ] {
             if urls.iter().any(|url| url.ends_with(":0")) {
-                *urls = bound.iter().flat_map(Bound::urls).collect();
+                *urls = bound.iter().flat_map(|it| it.urls()).collect();
             }
         }
         config
@@ -99,6 +106,35 @@ impl Ports {
             .map(|bound| serve::run(bound, service.clone(), shutdown.clone()))
             .collect();
         futures::future::join_all(serving).await;
+    }
+
+    /// Closes the ports for other members, which an election before the start binds itself.
+    pub(crate) fn without_members(self) -> Self {
+        Self { members: Vec::new(), ..self }
+    }
+
+    /// Answers probes during a `step` of the start; in a task, because the step may block its thread.
+    pub(crate) async fn answering_probes<T>(
+        &self,
+        config: &Config,
+        metrics: Option<Arc<Metrics>>,
+        step: impl Future<Output = T>,
+    ) -> T {
+        let service = service(Role::Guest(Arc::new(Unready(metrics))), Protocols::Both, config);
+        let ports = [&self.clients[..], &self.http_clients, &self.monitoring].concat();
+        let (running, mut ended) = tokio::sync::oneshot::channel::<()>();
+        let answering = tasks::spawn("probes", async move {
+            if tokio::time::timeout(PROBE_DELAY, &mut ended).await.is_err() {
+                let done = Shutdown::new();
+                let answer = |it| serve::starting::answer_probes(it, service.clone(), done.clone());
+                let answering = futures::future::join_all(ports.into_iter().map(answer));
+                tokio::join!(answering, ended.map(|_| done.trigger()));
+            }
+        });
+        let result = step.await;
+        drop(running);
+        let _ = answering.await;
+        result
     }
 
     /// Begins to accept other members.
@@ -166,7 +202,7 @@ fn service(role: Role, protocols: Protocols, config: &Config) -> Service {
 }
 
 /// Listeners, what they serve, with which protocols, and whom, as the log has it.
-type Group = (Vec<Bound>, Role, Protocols, Served);
+type Group = (Vec<Arc<Bound>>, Role, Protocols, Served);
 
 fn serve_group(
     (ports, role, protocols, served): Group,
@@ -174,7 +210,7 @@ fn serve_group(
     shutdown: &Shutdown,
 ) -> Vec<JoinHandle<()>> {
     let service = service(role, protocols, config);
-    let serve = |bound: Bound| {
+    let serve = |bound: Arc<Bound>| {
         for url in bound.urls() {
             let address = match (served, url.split_once("://")) {
                 (Served::Members | Served::Clients(_), Some((_, address))) => address,
@@ -223,7 +259,7 @@ async fn bind_shared(
     config: &Config,
     urls: &[String],
     tls: Option<&Arc<ServerTls>>,
-) -> Result<Vec<Bound>, ListenError> {
+) -> Result<Vec<Arc<Bound>>, ListenError> {
     let mut bound: Vec<(String, Bound)> = Vec::with_capacity(urls.len());
     for url in urls {
         let plain = url.replacen("s://", "://", 1);
@@ -234,17 +270,17 @@ async fn bind_shared(
             None => bound.push((plain, serve::bind(url, config.socket, tls).await?)),
         }
     }
-    Ok(bound.into_iter().map(|(_, listener)| listener).collect())
+    Ok(bound.into_iter().map(|(_, listener)| Arc::new(listener)).collect())
 }
 
 async fn bind_all(
     config: &Config,
     urls: &[String],
     tls: Option<&Arc<ServerTls>>,
-) -> Result<Vec<Bound>, ListenError> {
+) -> Result<Vec<Arc<Bound>>, ListenError> {
     let mut bound = Vec::with_capacity(urls.len());
     for url in urls {
-        bound.push(serve::bind(url, config.socket, tls).await?);
+        bound.push(Arc::new(serve::bind(url, config.socket, tls).await?));
     }
     Ok(bound)
 }

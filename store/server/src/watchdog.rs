@@ -13,7 +13,7 @@ use crate::store::Store;
 const LOOKS: u32 = 2;
 /// Election timeouts for one write to the log, or for applying one entry.
 const STALL_TIMEOUTS: u32 = 3;
-/// The same for a snapshot, which takes a dozen syncs.
+/// The same for a snapshot, which takes a dozen syncs, and for an entry that may touch all keys.
 const SNAPSHOT_TIMEOUTS: u32 = 30;
 /// Election timeouts between two handovers: the next leader's disk may be no better.
 const HANDOVER_TIMEOUTS: u32 = 5;
@@ -42,9 +42,11 @@ pub(crate) async fn run(store: Store, wal: Wal, applier: Applier) {
         // A follower may be installing a snapshot, which takes its time and holds up nobody else.
         let (leads, committed) = (store.is_leader(), store.standing().committed_index);
         let applying = Some(store.applied_index()).filter(|applied| leads && *applied < committed);
+        let is_unbounded = applying.is_some_and(|applied| applier.is_unbounded(applied + 1));
+        let apply_timeouts = if is_unbounded { SNAPSHOT_TIMEOUTS } else { STALL_TIMEOUTS };
         let stalls = [
             (Stall::Log, log.exceeds(wal.write_under_way(), STALL_TIMEOUTS)),
-            (Stall::Apply, apply.exceeds(applying, STALL_TIMEOUTS)),
+            (Stall::Apply, apply.exceeds(applying, apply_timeouts)),
             (Stall::Snapshot, snapshot.exceeds(applier.checkpoint_under_way(), SNAPSHOT_TIMEOUTS)),
         ];
         let stall = stalls.into_iter().find_map(|(stall, is_so)| is_so.then_some(stall));

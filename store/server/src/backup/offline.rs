@@ -14,7 +14,6 @@ use kijabi_disk::state::State;
 use kijabi_disk::vfs::RealVfs;
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
-use parking_lot::RwLock;
 
 use super::client::{Saved, finish};
 use super::{BackupError, write_database};
@@ -22,6 +21,7 @@ use crate::config::{Config, ETCD_VERSION};
 use crate::files::Files;
 use crate::hub::Hub;
 use crate::identity::{self, Identity};
+use crate::machine_lock::MachineLock;
 use crate::metrics::Metrics;
 use crate::replication::apply_hooks::ApplyHooks;
 use crate::replication::consensus::Applier;
@@ -75,7 +75,7 @@ pub(super) fn applier(state: &Arc<State>, home: StateHome) -> Result<Applier, Ba
     let settings = Settings::default();
     let machine = Machine::open(Arc::clone(state) as _, settings)?;
     let hub = Hub::new(machine.revision());
-    let machine = Arc::new(RwLock::new(machine));
+    let machine = Arc::new(MachineLock::new(machine));
     let metrics = Arc::new(Metrics::of(0, ETCD_VERSION, &Config::default(), &[]));
     let hooks = ApplyHooks::new(clock::now(), hub, 0, Outcomes::new(0, 0), metrics);
     Ok(Applier::new(machine, Arc::clone(state), home, settings, hooks))

@@ -15,11 +15,11 @@ use kijabi_machine::state::{
 };
 use kijabi_machine::{Machine, Row, Settings};
 use kijabi_proto::mvccpb::KeyValue;
-use parking_lot::RwLock;
 use prost::Message as _;
 
 use super::{BackupError, SnapshotFile};
 use crate::hash::hash_kv;
+use crate::machine_lock::MachineLock;
 
 /// What `status` tells.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -108,7 +108,7 @@ impl SnapshotFile {
         meta.write(&batch);
         let state = Arc::new(FileState { file: self, meta });
         let machine = Machine::open(Arc::clone(&state) as _, Settings::default())?;
-        let hashed = hash_kv(&RwLock::new(machine), &*state, revision)
+        let hashed = hash_kv(&MachineLock::new(machine), &*state, revision)
             .map_err(|error| BackupError::Settings(format!("{}: {error}", path.display())))?;
         Ok(FileHash { hash: hashed.hash, revision: hashed.upto, compacted: hashed.compacted })
     }

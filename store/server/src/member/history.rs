@@ -33,9 +33,10 @@ pub(super) async fn settle(config: &Config) -> Result<(), Cause> {
     let Ok(Some(identity)) = identity::load(&files.member) else { return Ok(()) };
     if let Some(log) = takeover::restored::pending(config, identity)? {
         let lock = DataDir::open(&files.data)?;
-        drop(Ports::bind(config).await?);
+        let ports = Ports::bind(config).await?.without_members();
         let founding = takeover::restored::found(config, identity, log, lock);
-        return Box::pin(founding).await.map_err(|why| Cause::History(why.to_string()));
+        let founded = ports.answering_probes(config, None, Box::pin(founding)).await;
+        return founded.map_err(|why| Cause::History(why.to_string()));
     }
     let mut history = identity.history.or_origin(Origin::load(&files.data));
     // One that an earlier version has joined to the cluster was not told the id.

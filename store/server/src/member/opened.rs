@@ -13,7 +13,6 @@ use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
-use parking_lot::RwLock;
 
 use super::cause::Cause;
 use super::folder;
@@ -27,6 +26,7 @@ use crate::hub::Hub;
 use crate::identity::{self, Identity};
 use crate::integrity::scrub::take_suspicion;
 use crate::logging::lines;
+use crate::machine_lock::MachineLock;
 use crate::metrics::Metrics;
 use crate::ports::{PortError, hosts};
 use crate::replication::apply_hooks::ApplyHooks;
@@ -50,7 +50,7 @@ pub(super) struct Opened {
     pub(super) changes: tokio::sync::watch::Receiver<()>,
     /// What runs in one task with Raft.
     pub(super) crew: RunningCrew,
-    pub(super) machine: Arc<RwLock<Machine>>,
+    pub(super) machine: Arc<MachineLock>,
     pub(super) applier: Applier,
     pub(super) hub: Arc<Hub>,
     pub(super) hooks: ApplyHooks,
@@ -95,7 +95,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<Opened, C
         return Err(Cause::Removed);
     }
     let hub = Hub::new(machine.revision());
-    let machine = Arc::new(RwLock::new(machine));
+    let machine = Arc::new(MachineLock::new(machine));
     let (applied, term) = (machine.read().applied_index(), machine.read().applied_term());
     let outcomes = Outcomes::new(identity.member_id, term);
     let (feed, counters) = (Arc::clone(&hub), Arc::clone(&metrics));

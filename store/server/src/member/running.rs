@@ -53,6 +53,17 @@ pub(super) struct Addresses {
     pub(super) client_urls: Vec<String>,
 }
 
+impl Addresses {
+    fn of(ports: &Ports) -> Self {
+        Self {
+            clients: ports.clients().filter_map(Bound::address).collect(),
+            monitoring: ports.monitoring().filter_map(Bound::address).collect(),
+            peers: ports.members().filter_map(Bound::address).collect(),
+            client_urls: ports.clients().flat_map(Bound::urls).collect(),
+        }
+    }
+}
+
 /// What is taken apart when the member stops.
 pub(super) struct Parts {
     pub(super) raft: Raft,
@@ -83,17 +94,13 @@ impl Running {
         }
         let mut ports = Ports::bind(&config).await?;
         let (pinned, files) = (ports.pin(config.clone()), Files::of(&config));
-        let opened = opened::open(Arc::new(config), data).await?;
+        let opening = Box::pin(opened::open(Arc::new(config), data));
+        let opened = ports.answering_probes(&pinned, None, opening).await?;
         let config = Arc::clone(&opened.config);
         let (shutdown, fatal, identity) = (Shutdown::new(), Fatal::new(), opened.identity);
         let (changes, is_repairing) = (opened.changes.clone(), opened.is_repairing);
         let (mut parts, core) = Core::run(opened, &shutdown, &fatal);
-        let addresses = Addresses {
-            clients: ports.clients().filter_map(Bound::address).collect(),
-            monitoring: ports.monitoring().filter_map(Bound::address).collect(),
-            peers: ports.members().filter_map(Bound::address).collect(),
-            client_urls: ports.clients().flat_map(Bound::urls).collect(),
-        };
+        let addresses = Addresses::of(&ports);
         // The other members first: without them there may be no leader.
         let endpoints = Arc::new(Endpoints::new(
             core.store.clone(),
@@ -116,12 +123,15 @@ impl Running {
             Contacts::update(&files, identity, &parts.raft).await;
             Ok(())
         };
-        let ready = tokio::select! {
-            ready = getting_ready => ready,
-            // It may be told meanwhile that it is no member any more.
-            why = fatal.wait() => Err(Cause::Stopped(why)),
-            () = cancel.wait() => Err(Cause::NotReady(Error::Stopped)),
-        };
+        let waiting = Box::pin(async {
+            tokio::select! {
+                ready = getting_ready => ready,
+                // It may be told meanwhile that it is no member any more.
+                why = fatal.wait() => Err(Cause::Stopped(why)),
+                () = cancel.wait() => Err(Cause::NotReady(Error::Stopped)),
+            }
+        });
+        let ready = ports.answering_probes(&config, Some(Arc::clone(&core.metrics)), waiting).await;
         if let Err(cause) = ready {
             drop((core, endpoints, ports));
             return Err(stop(parts).await.map_or(cause, Cause::Incident));
@@ -130,7 +140,7 @@ impl Running {
         tasks::spawn_until("contacts", parts.halt.clone(), noting);
         let Core { store, hub, applier, size, metrics, cluster, .. } = core;
         let grpc = Grpc::new(&store, hub, applier, size, metrics, cluster);
-        let clients = Box::new(Clients::new(grpc, &config, &shutdown));
+        let clients = Box::new(Clients::new(grpc, &store));
         parts.servers.extend(ports.serve_clients(&config, clients, &endpoints, &shutdown));
         lines::now_serving(&config, identity.member_id);
         lines::ready();

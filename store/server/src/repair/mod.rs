@@ -7,7 +7,6 @@
 // Differs from etcd: there an operator removes such a member and adds a new one.
 
 mod contacts;
-mod notice;
 mod schedule;
 mod survey;
 
@@ -36,6 +35,7 @@ use crate::metrics::Metrics;
 use crate::ports::Ports;
 use crate::replication::peer::connect::{Dial, Patience};
 use crate::replication::peer::{Activity, Peers, report};
+use crate::serve::unready::Unready;
 
 /// Election timeouts for which the others are asked before the files are verified again.
 const SURVEY_TIMEOUTS: u32 = 10;
@@ -114,7 +114,7 @@ pub(crate) async fn recover(
         done.trigger();
         outcome
     };
-    let serving = ports.serve_instead(config, Arc::new(notice::Notice(metrics)), &done);
+    let serving = ports.serve_instead(config, Arc::new(Unready(Some(metrics))), &done);
     tokio::join!(deciding, serving).0
 }
 

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_machine::Machine;
-use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::route::Route;
 use crate::condition::Condition;
 use crate::identity::Identity;
+use crate::machine_lock::MachineLock;
 use crate::standing::Standing;
 
 /// Who it is, what it has applied, and how it reaches the others. Cloning shares.
@@ -17,7 +16,7 @@ use crate::standing::Standing;
 pub(crate) struct Node {
     pub(crate) identity: Identity,
     pub(crate) route: Route,
-    pub(crate) machine: Arc<RwLock<Machine>>,
+    pub(crate) machine: Arc<MachineLock>,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) condition: Condition,
     pub(crate) election_timeout: Duration,

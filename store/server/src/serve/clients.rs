@@ -16,7 +16,8 @@ use tonic::body::Body;
 use super::access::{self, Access};
 use super::gateway::{self, Gateway, websocket};
 use super::{Endpoints, Grpc};
-use crate::config::Config;
+use crate::machine_lock::MachineLock;
+use crate::store::Store;
 
 /// What the clients' port serves. Cloning shares.
 #[derive(Clone)]
@@ -24,17 +25,19 @@ pub(crate) struct Clients {
     grpc: Grpc,
     gateway: Option<Gateway>,
     access: Arc<Access>,
+    machine: Arc<MachineLock>,
     shutdown: Shutdown,
 }
 
 // === impl Clients ===
 
 impl Clients {
-    pub(crate) fn new(grpc: Grpc, config: &Config, shutdown: &Shutdown) -> Self {
+    pub(crate) fn new(grpc: Grpc, store: &Store) -> Self {
+        let (config, machine) = (store.config(), Arc::clone(store.machine()));
         let bytes_max = config.max_request_bytes + GRPC_OVERHEAD_BYTES;
         let gateway = config.enable_grpc_gateway.then(|| Gateway::new(grpc.clone(), bytes_max));
         let access = Arc::new(Access::new(&config.cors, &config.host_whitelist));
-        Self { grpc, gateway, access, shutdown: shutdown.clone() }
+        Self { grpc, gateway, access, machine, shutdown: store.shutdown().clone() }
     }
 
     /// Answers a request that came over a connection that is `secure`, or not.
@@ -44,6 +47,9 @@ impl Clients {
         endpoints: &Endpoints,
         secure: bool,
     ) -> Response<Body> {
+        if request.method() == Method::POST {
+            self.machine.admit().await;
+        }
         if Grpc::is_for(&request) {
             return self.grpc.answer(request).await;
         }

@@ -89,7 +89,11 @@ pub(super) async fn speak(
         let service = Arc::clone(&service);
         // In a box, so that an open stream does not keep the room it took to answer it.
         Box::pin(async move {
-            let response = service.answer(request, arrival).await;
+            let response = if service.would_block_raft(&request) {
+                Box::pin(service.answer_in_task(request, arrival)).await
+            } else {
+                service.answer(request, arrival).await
+            };
             Ok::<_, Infallible>(response.map(|body| StreamBody::new(body, stream)))
         })
     });

@@ -3,6 +3,7 @@
 //! Owns: binding, and what the operating system says when it cannot. Must not know: HTTP. A
 //! newcomer's trap: `localhost` is two addresses; like etcd, only one is used, the IPv4 one.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::net::RecvFlags;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
@@ -35,6 +37,8 @@ pub(crate) struct Bound {
     tls: Option<Arc<ServerTls>>,
     /// Whether connections without TLS are taken.
     plain: bool,
+    /// Accepted during the start, and still unread.
+    deferred: Mutex<VecDeque<(Peer, Option<SocketAddr>)>>,
 }
 
 enum Listening {
@@ -49,11 +53,13 @@ pub(crate) enum Peer {
 }
 
 /// What the first record of a TLS connection begins with (RFC 8446, 5.1).
-const TLS_HANDSHAKE: u8 = 22;
+pub(super) const TLS_HANDSHAKE: u8 = 22;
 /// Time for the first byte where that tells the protocol.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 1024;
+/// Connections that wait for the end of a start. The oldest is closed for one more.
+const DEFERRED_MAX: usize = 128;
 
 /// Whether connections to a URL have TLS.
 pub(crate) fn is_secure(url: &str) -> bool {
@@ -73,7 +79,7 @@ pub(crate) async fn bind(
         let bound = bind_tcp(address, options).await.map(|(it, at)| Listening::Tcp(it, at));
         bound.map_err(|error| refused("tcp", address, &error))
     };
-    let mut bound = Bound { socket: socket?, tls: None, plain: false };
+    let mut bound = Bound { socket: socket?, tls: None, plain: false, deferred: Mutex::default() };
     bound.allow(url, tls)?;
     Ok(bound)
 }
@@ -163,7 +169,22 @@ impl Bound {
         Ok(())
     }
 
+    /// Keeps a connection for [`Bound::accept`].
+    pub(super) fn defer(&self, stream: Peer, remote: Option<SocketAddr>) {
+        let mut deferred = self.deferred.lock();
+        deferred.truncate(DEFERRED_MAX - 1);
+        deferred.push_front((stream, remote));
+    }
+
     pub(crate) async fn accept(&self) -> io::Result<(Peer, Option<SocketAddr>)> {
+        let deferred = self.deferred.lock().pop_back();
+        match deferred {
+            Some(accepted) => Ok(accepted),
+            None => self.accept_new().await,
+        }
+    }
+
+    pub(super) async fn accept_new(&self) -> io::Result<(Peer, Option<SocketAddr>)> {
         match &self.socket {
             Listening::Tcp(listener, _) => {
                 let (stream, mut remote) = listener.accept().await?;
@@ -223,16 +244,18 @@ impl Peer {
     /// be read. One that says nothing for long has none.
     pub(crate) async fn begins_with_tls(&self) -> bool {
         let mut first = [0];
-        let looking = async {
-            match self {
-                Self::Tcp(stream) => stream.peek(&mut first).await,
-                Self::Unix(stream) => {
-                    stream.async_io(Interest::READABLE, || peek(stream, &mut first)).await
-                }
-            }
-        };
-        let looked = tokio::time::timeout(FIRST_BYTE_TIMEOUT, looking).await;
+        let looked = tokio::time::timeout(FIRST_BYTE_TIMEOUT, self.peek(&mut first)).await;
         matches!(looked, Ok(Ok(1))) && first[0] == TLS_HANDSHAKE
+    }
+
+    /// Waits for bytes, and leaves them to be read.
+    pub(super) async fn peek(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(stream) => stream.peek(buffer).await,
+            Self::Unix(stream) => {
+                stream.async_io(Interest::READABLE, || peek(stream, buffer)).await
+            }
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Owns: listening, connections, telling gRPC from plain HTTP. Must not know: what a request asks.
 //! A newcomer's trap: listeners are bound before the data is opened, so that a taken port costs
-//! nothing, but nobody is accepted before the member is ready.
+//! nothing, but only probes are answered before the member is ready.
 
 mod access;
 pub(crate) mod authority;
@@ -19,16 +19,18 @@ mod listener;
 pub(crate) mod offered;
 pub mod page;
 mod reflection;
+pub(crate) mod starting;
 mod stream_body;
 mod txns;
 mod unary;
+pub(crate) mod unready;
 
 pub(crate) use clients::Clients;
 pub(crate) use grpc::Grpc;
 pub(crate) use http::Endpoints;
 pub(crate) use listener::{Bound, ListenError, bind, bind_tcp, is_secure};
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use ::http::{Method, Response, StatusCode};
@@ -43,12 +45,18 @@ use crate::cluster::remote::MembershipPort;
 use crate::config::KeepAlive;
 use crate::crew::Spawner;
 use crate::replication::port::PeerPort;
+use crate::status::EtcdError;
 use crate::tls::Handshakes;
 
 /// How long connections may finish what they are doing when the member stops.
 const DRAIN: Duration = Duration::from_secs(3);
 /// Descriptors kept for files and other members.
 const RESERVED_DESCRIPTORS: usize = 150;
+/// Of those, the ports of `--listen-metrics-urls` may take so many.
+const MONITORING_DESCRIPTORS: usize = 16;
+
+/// Each connection of this process holds a reference: all listeners share its descriptors.
+static CONNECTIONS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
 /// Whom a port is for.
 #[derive(Clone)]
@@ -92,6 +100,39 @@ struct Arrival {
 }
 
 impl Service {
+    /// Members' connections run in Raft's task, which must not wait for the state machine.
+    fn would_block_raft(&self, request: &::http::Request<Incoming>) -> bool {
+        matches!(self.role, Role::Members(..))
+            && (!Grpc::is_for(request)
+                || MembershipPort::is_for(request)
+                || PeerPort::reads_state(request.uri().path()))
+    }
+
+    async fn answer_in_task(
+        self: Arc<Self>,
+        request: ::http::Request<Incoming>,
+        arrival: Arrival,
+    ) -> Response<Body> {
+        let (mut sender, receiver) = tokio::sync::oneshot::channel();
+        tasks::spawn("peer-request", async move {
+            tokio::select! {
+                () = sender.closed() => {}
+                response = self.answer(request, arrival) => drop(sender.send(response)),
+            }
+        });
+        receiver.await.unwrap_or_else(|_| tonic::Status::from(EtcdError::Stopped).into_http())
+    }
+
+    /// Counts a connection, unless it would take a descriptor that files or members may need.
+    fn take_descriptor(&self) -> Option<Arc<()>> {
+        let most = match self.role {
+            Role::Clients(..) | Role::Guest(_) => descriptors_max(),
+            Role::Monitoring(_) => descriptors_max() + MONITORING_DESCRIPTORS,
+            Role::Members(..) => usize::MAX,
+        };
+        (Arc::strong_count(&CONNECTIONS) <= most).then(|| Arc::clone(&CONNECTIONS))
+    }
+
     async fn answer(&self, request: ::http::Request<Incoming>, arrival: Arrival) -> Response<Body> {
         let taken = match self.protocols {
             Protocols::Both => true,
@@ -128,10 +169,10 @@ impl Service {
 }
 
 /// Accepts until the member stops, then lets open connections finish.
-pub(crate) async fn run(bound: Bound, service: Service, shutdown: Shutdown) {
+pub(crate) async fn run(bound: Arc<Bound>, service: Service, shutdown: Shutdown) {
     let (most, service) = (connections_max(), Arc::new(service));
     let slots = Arc::new(Semaphore::new(most));
-    let (bound, handshakes) = (Arc::new(bound), Handshakes::default());
+    let handshakes = Handshakes::default();
     // Ends connections that do not end by themselves.
     let cut = Shutdown::new();
     loop {
@@ -148,7 +189,8 @@ pub(crate) async fn run(bound: Bound, service: Service, shutdown: Shutdown) {
                 continue;
             }
         };
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+        let Some(slot) = Arc::clone(&slots).try_acquire_owned().ok().zip(service.take_descriptor())
+        else {
             tracing::warn!(limit = most, "too many connections; one was closed");
             continue;
         };
@@ -202,10 +244,14 @@ pub(crate) async fn run_tunnels(peers: PeerPort, service: Service, shutdown: Shu
     }
 }
 
-/// Connections of one listener: what the descriptors allow, with some left for files.
+/// Connections of one listener.
 fn connections_max() -> usize {
+    descriptors_max().min(CLIENT_CONNECTIONS_MAX)
+}
+
+/// Connections of the process: what the descriptors allow, with some left for files.
+fn descriptors_max() -> usize {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let descriptors = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
-    let left = descriptors.saturating_sub(RESERVED_DESCRIPTORS).max(RESERVED_DESCRIPTORS);
-    left.min(CLIENT_CONNECTIONS_MAX)
+    descriptors.saturating_sub(RESERVED_DESCRIPTORS).max(RESERVED_DESCRIPTORS)
 }

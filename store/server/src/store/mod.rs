@@ -12,11 +12,10 @@ use std::sync::Arc;
 use kijabi_base::clock::{self, Instant};
 use kijabi_base::limits::APPLY_GAP_MAX;
 use kijabi_base::tasks::Shutdown;
-use kijabi_machine::{Caller, LeaseId, Machine, Outcome};
+use kijabi_machine::{Caller, LeaseId, Outcome};
 use kijabi_proto::command::Command;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
-use parking_lot::RwLock;
 use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -26,6 +25,7 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::hash::CompactionHashes;
 use crate::limits::{ANSWER_ROOM_BYTES, PROPOSAL_QUEUE_BYTES_MAX};
+use crate::machine_lock::MachineLock;
 use crate::metrics::Metrics;
 use crate::replication::barrier::BarrierWaiter;
 use crate::replication::node::Node;
@@ -222,7 +222,7 @@ impl Store {
     }
 
     /// The state machine. Readers hold the lock only while they plan a read.
-    pub(crate) fn machine(&self) -> &Arc<RwLock<Machine>> {
+    pub(crate) fn machine(&self) -> &Arc<MachineLock> {
         &self.0.node.machine
     }
 

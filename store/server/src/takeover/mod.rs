@@ -95,7 +95,11 @@ async fn open(config: &Config, may_run: bool) -> Result<EtcdMember, BoxError> {
 async fn take_over(config: &Config) -> Result<(), BoxError> {
     let etcd = open(config, false).await?;
     // A port that is taken, or a certificate that cannot be read, is to change nothing.
-    drop(Ports::bind(config).await?);
+    let ports = Ports::bind(config).await?.without_members();
+    ports.answering_probes(config, None, Box::pin(elect_and_convert(config, etcd))).await
+}
+
+async fn elect_and_convert(config: &Config, etcd: EtcdMember) -> Result<(), BoxError> {
     let lock = DataDir::open(&config.data_dir)?;
     let (term, index) = etcd.log.last;
     let members = etcd.log.members.len();

@@ -133,7 +133,7 @@ impl Exchange {
             let tls = listener_tls(config, side, urls)?;
             for url in urls {
                 let bound = serve::bind(url, config.socket, tls.as_ref()).await?;
-                let serving = serve::run(bound, service.clone(), this.stop.clone());
+                let serving = serve::run(Arc::new(bound), service.clone(), this.stop.clone());
                 this.servers.push(tasks::spawn("takeover", serving));
             }
         }

@@ -11,14 +11,14 @@ use kijabi_base::limits::{
 };
 use kijabi_base::tasks;
 use kijabi_machine::state::{StateError, StateView};
-use kijabi_machine::{History, HistoryLimit, Machine, read_history};
-use parking_lot::RwLock;
+use kijabi_machine::{History, HistoryLimit, read_history};
 use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::coverage::Coverage;
 use crate::hub::encoded::Encoded;
+use crate::machine_lock::MachineLock;
 
 /// Changes that are no more revisions apart are read in one scan.
 const GAP_MAX: i64 = 16;
@@ -48,7 +48,7 @@ pub(super) struct Wanted {
 
 /// Reads what is `wanted` on a thread that may block, once it is its turn.
 pub(super) fn start(
-    machine: Arc<RwLock<Machine>>,
+    machine: Arc<MachineLock>,
     readings: Arc<Semaphore>,
     wanted: Wanted,
 ) -> JoinHandle<Result<Round, StateError>> {
@@ -60,7 +60,7 @@ pub(super) fn start(
     })
 }
 
-fn read(machine: &RwLock<Machine>, wanted: &Wanted) -> Result<Round, StateError> {
+fn read(machine: &MachineLock, wanted: &Wanted) -> Result<Round, StateError> {
     let Wanted { coverage, from, to, previous } = wanted;
     let (state, from, changed) = {
         let machine = machine.read();

@@ -10,11 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kijabi_base::limits::{WATCH_CATCH_UP_BYTES_MAX, WATCH_CATCH_UP_REVISIONS_MAX};
+use kijabi_machine::Caller;
 use kijabi_machine::state::StateError;
-use kijabi_machine::{Caller, Machine};
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
-use parking_lot::RwLock;
 use tokio::task::JoinHandle;
 
 use super::catch_up::{self, Round, Wanted};
@@ -26,6 +25,7 @@ use super::watcher::Watcher;
 use crate::error::Error;
 use crate::hub::encoded::{Encoded, Part};
 use crate::hub::{Hub, Registration};
+use crate::machine_lock::MachineLock;
 use crate::metrics::tally::Share;
 use crate::status::EtcdError;
 
@@ -33,7 +33,7 @@ use crate::status::EtcdError;
 #[derive(Clone)]
 pub(crate) struct Source {
     /// History and revisions.
-    pub(crate) machine: Arc<RwLock<Machine>>,
+    pub(crate) machine: Arc<MachineLock>,
     /// New events.
     pub(crate) hub: Arc<Hub>,
     /// A response header at a revision.

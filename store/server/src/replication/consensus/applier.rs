@@ -29,6 +29,7 @@ use super::replay::{decided, read_log};
 use super::work::Work;
 use crate::crew;
 use crate::logging::lines;
+use crate::machine_lock::MachineLock;
 use crate::replication::apply_hooks::ApplyHooks;
 use crate::replication::types::{
     Answer, Entry, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
@@ -48,7 +49,7 @@ pub(super) const RAFT_MEMBERSHIP: &[u8] = b"raft_membership";
 pub(crate) struct Applier(Arc<Inner>);
 
 struct Inner {
-    machine: Arc<RwLock<Machine>>,
+    machine: Arc<MachineLock>,
     /// Replaced when a snapshot is installed; the machine's lock guards the pair.
     state: RwLock<Arc<State>>,
     home: StateHome,
@@ -61,6 +62,8 @@ struct Inner {
     checkpoints: Arc<AtomicU64>,
     /// The last index of the newest snapshot that was taken.
     taken: watch::Sender<u64>,
+    /// The index of the last entry whose time depends on the size of the store.
+    unbounded: AtomicU64,
 }
 
 /// What a state says of the log and of the voters. The log may know better.
@@ -76,7 +79,7 @@ pub(crate) struct Stored {
 
 impl Applier {
     pub(crate) fn new(
-        machine: Arc<RwLock<Machine>>,
+        machine: Arc<MachineLock>,
         state: Arc<State>,
         home: StateHome,
         settings: Settings,
@@ -92,6 +95,7 @@ impl Applier {
             snapshot: Mutex::new(None),
             checkpoints: Arc::default(),
             taken: watch::Sender::new(0),
+            unbounded: 0.into(),
         }))
     }
 
@@ -256,7 +260,17 @@ impl Applier {
             return self.apply_work(&work);
         }
         let this = self.clone();
-        kijabi_base::tasks::spawn("apply", async move { this.apply_work(&work) }).await?
+        if work.is_bounded() {
+            return kijabi_base::tasks::spawn("apply", async move { this.apply_work(&work) })
+                .await?;
+        }
+        self.0.unbounded.store(work.log_id.index, Ordering::Relaxed);
+        kijabi_base::tasks::blocking(move || this.apply_work(&work)).await?
+    }
+
+    /// Whether the entry being applied, at this index, may take long on a sound disk.
+    pub(crate) fn is_unbounded(&self, index: u64) -> bool {
+        self.0.unbounded.load(Ordering::Relaxed) == index
     }
 
     fn apply_work(&self, work: &Work) -> io::Result<()> {
@@ -407,7 +421,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Applier {
     async fn build_snapshot(
         &mut self,
     ) -> io::Result<openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotData>> {
-        lines::snapshot_begins(self.read(Machine::applied_index));
+        lines::snapshot_begins(*self.0.hooks.watch_applied().borrow());
         let taken = self.checkpoint().await.map_err(|fault| self.state().record(fault));
         let (meta, checkpoint) = taken.map_err(io::Error::other)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);

@@ -11,10 +11,10 @@ use kijabi_machine::{Machine, Settings};
 use openraft::entry::EntryPayload;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{Membership, StorageError};
-use parking_lot::RwLock;
 
 use super::*;
 use crate::hub::Hub;
+use crate::machine_lock::MachineLock;
 use crate::metrics::Metrics;
 use crate::replication::apply_hooks::ApplyHooks;
 use crate::replication::outcomes::Outcomes;
@@ -37,7 +37,7 @@ impl StoreBuilder<TypeConfig, LogStore, Applier, tempfile::TempDir> for Builder 
         let hub = Hub::new(machine.revision());
         let metrics = Arc::new(Metrics::new(1, "test", 0));
         let hooks = ApplyHooks::new(clock::now(), hub, 0, Outcomes::new(1, 0), metrics);
-        let machine = Arc::new(RwLock::new(machine));
+        let machine = Arc::new(MachineLock::new(machine));
         let applier = Applier::new(machine, state, home, Settings::default(), hooks);
         Ok((dir, LogStore::new(wal), applier))
     }

@@ -51,10 +51,14 @@ impl Work {
 
     /// Whether it is done in no time, whatever the store holds.
     pub(super) fn is_light(&self) -> bool {
-        let commands = &self.batch.commands;
         self.bytes <= LIGHT_BYTES_MAX
-            && commands.len() <= LIGHT_COMMANDS_MAX
-            && commands.iter().all(|command| command.request.as_ref().is_none_or(is_light))
+            && self.batch.commands.len() <= LIGHT_COMMANDS_MAX
+            && self.is_bounded()
+    }
+
+    /// Whether its time depends only on its own size, and not on the store's.
+    pub(super) fn is_bounded(&self) -> bool {
+        self.batch.commands.iter().all(|command| command.request.as_ref().is_none_or(is_light))
     }
 }
 

@@ -133,6 +133,12 @@ impl PeerPort {
         }))
     }
 
+    /// Whether the answer to a request reads the state machine.
+    pub(crate) fn reads_state(path: &str) -> bool {
+        let call = path.strip_prefix("/kijabi.peer.v1.Peer/");
+        path == renewals::PATH || matches!(call, Some("Digest" | "LeaseRenew" | "LeaseTimeToLive"))
+    }
+
     /// Answers a gRPC request.
     pub(crate) async fn answer(
         &self,

@@ -19,7 +19,6 @@ use kijabi_base::limits::{RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_W
 use kijabi_machine::state::StateReader;
 use kijabi_machine::{Caller, Error as MachineError, Machine, RangePlan};
 use kijabi_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
-use parking_lot::RwLock;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Response;
 use tonic::body::Body;
@@ -32,6 +31,7 @@ use send::{Snapshot, buffer_bytes};
 use turns::{Turns, decoded_bytes};
 
 use crate::error::Error;
+use crate::machine_lock::MachineLock;
 
 /// From so many rows on an answer is made of the records as they are stored.
 const ROWS_DECODED_MAX: usize = 8;
@@ -46,7 +46,7 @@ pub(super) type HeaderAt = Arc<dyn Fn(i64) -> ResponseHeader + Send + Sync>;
 /// Reads ranges.
 #[derive(Clone)]
 pub(super) struct Reader {
-    machine: Arc<RwLock<Machine>>,
+    machine: Arc<MachineLock>,
     header: HeaderAt,
     turns: Arc<Turns>,
     patience: Duration,
@@ -64,7 +64,7 @@ enum Planned {
 
 impl Reader {
     /// A transaction that does not get the memory for its answer within `patience` is refused.
-    pub(super) fn new(machine: Arc<RwLock<Machine>>, header: HeaderAt, patience: Duration) -> Self {
+    pub(super) fn new(machine: Arc<MachineLock>, header: HeaderAt, patience: Duration) -> Self {
         Self { machine, header, turns: Arc::new(Turns::new()), patience }
     }
 

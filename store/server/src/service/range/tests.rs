@@ -24,7 +24,7 @@ impl World {
     fn new() -> Self {
         let state = Arc::new(MemoryState::default());
         let machine = Machine::open(state.clone(), Settings::default()).unwrap();
-        let machine = Arc::new(RwLock::new(machine));
+        let machine = Arc::new(MachineLock::new(machine));
         let header =
             |revision| ResponseHeader { cluster_id: 1, member_id: 2, revision, raft_term: 3 };
         let reader = Reader::new(machine, Arc::new(header), Duration::from_secs(7));

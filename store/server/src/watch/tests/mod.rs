@@ -16,11 +16,11 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use kijabi_proto::mvccpb::event::EventType;
-use parking_lot::RwLock;
 use prost::Message as _;
 
 use super::session::{Session, Source};
 use crate::hub::Hub;
+use crate::machine_lock::MachineLock;
 
 /// A store of one machine and a hub.
 pub(super) struct World {
@@ -34,7 +34,7 @@ impl World {
         let state = Arc::new(MemoryState::default());
         let machine = Machine::open(state.clone(), Settings::default()).unwrap();
         let source = Source {
-            machine: Arc::new(RwLock::new(machine)),
+            machine: Arc::new(MachineLock::new(machine)),
             hub: Hub::new(1),
             header: Arc::new(|revision| ResponseHeader { revision, ..Default::default() }),
             connection: 0,

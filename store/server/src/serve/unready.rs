@@ -1,0 +1,44 @@
+//! What clients and probes are told while a member starts, or is damaged and waits for the others.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use http::{HeaderValue, Request, Response, StatusCode, Version, header};
+use hyper::body::Incoming;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::Grpc;
+use super::handler::Handler;
+use super::page::{TEXT, respond};
+use crate::metrics::Metrics;
+use crate::status::EtcdError;
+
+/// The metrics are `None` until the member has opened its files.
+pub(crate) struct Unready(pub(crate) Option<Arc<Metrics>>);
+
+impl Handler for Unready {
+    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<Body>> {
+        let mut response = match (request.uri().path(), &self.0) {
+            // Nothing was done, and clients go to another member.
+            _ if Grpc::is_for(&request) => Status::from(EtcdError::NoLeader).into_http(),
+            ("/metrics", Some(metrics)) => {
+                respond(StatusCode::OK, prometheus::TEXT_FORMAT, metrics.render())
+            }
+            // A restart would not help.
+            ("/livez", _) => respond(StatusCode::OK, TEXT, "ok\n"),
+            (_, metrics) => {
+                let is_damaged = metrics.as_ref().is_some_and(|metrics| {
+                    metrics.condition.damaged.get() + metrics.condition.repairing.get() > 0
+                });
+                let reason = if is_damaged { "ALARM CORRUPT" } else { "RAFT NO LEADER" };
+                let text = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n");
+                respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
+            }
+        };
+        if request.version() != Version::HTTP_2 {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        Box::pin(std::future::ready(response))
+    }
+}
