@@ -76,23 +76,35 @@ def _discovered(node: dict[str, Any]) -> dict[str, Any]:
 
 
 class Prometheus:
-    """The shipped configuration and rules, with short intervals and alerts that fire at once.
+    """The shipped configuration and rules, with short intervals and alerts that fire at once."""
 
-    Debian's build has no discovery through Kubernetes, so the nodes are listed here.
-    """
-
-    def __init__(self, servers: Servers, api: Api, token: str, machines: list[str]) -> None:
-        config, rules = example("prometheus.yaml"), example("rules.yaml")
-        config["global"] = {"scrape_interval": "3s", "evaluation_interval": "1s"}
+    @classmethod
+    def of_cluster(cls, servers: Servers, api: Api, token: str, machines: list[str]) -> "Prometheus":
+        """Debian's build has no discovery through Kubernetes, so the nodes are listed here."""
+        config = example("prometheus.yaml")
         for job in config["scrape_configs"]:
             assert job.pop("kubernetes_sd_configs") == [{"role": "node"}]
             job["static_configs"] = [_discovered(api.nodes.get(name)) for name in machines]
+        servers.file("token", token)
+        servers.file("ca.crt", Path(api.ca).read_text())
+        return cls(servers, config)
+
+    @classmethod
+    def of_store(cls, servers: Servers, targets: list[str]) -> "Prometheus":
+        config = example("store.yaml")
+        (job,) = config["scrape_configs"]
+        del job["scheme"], job["tls_config"]
+        job["static_configs"] = [{"targets": targets}]
+        return cls(servers, config)
+
+    def __init__(self, servers: Servers, config: dict[str, Any]) -> None:
+        config["global"] = {"scrape_interval": "3s", "evaluation_interval": "1s"}
+        (rule_file,) = config["rule_files"]
+        rules = example(rule_file)
         for group in rules["groups"]:
             for rule in group["rules"]:
                 rule.pop("for", None)
-        servers.file("rules.yaml", rules)
-        servers.file("token", token)
-        servers.file("ca.crt", Path(api.ca).read_text())
+        servers.file(rule_file, rules)
         text = json.dumps(config).replace("/var/run/secrets/kubernetes.io/serviceaccount/", "")
         self.address = f"127.0.0.1:{free_port()}"
         flags = [f"--config.file={servers.file('prometheus.yaml', text)}", "--log.level=warn"]

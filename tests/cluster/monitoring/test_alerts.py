@@ -65,7 +65,7 @@ def test_the_quorum_alerts_fire_when_masters_are_cut_off(tmp_path):
         api = own.admin().new_namespace()
         for name in MASTERS:
             api.nodes.wait_condition(name, "Ready")
-        prometheus = Prometheus(servers, api, scraper_token(api), MASTERS)
+        prometheus = Prometheus.of_cluster(servers, api, scraper_token(api), MASTERS)
 
         queries = [rule["expr"] for rule in GROUP["rules"]] + dashboard_queries()
         names = {name for query in queries for name in re.findall(r"\bkijabi_(?!ingress)\w+", query)}

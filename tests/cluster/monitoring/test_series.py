@@ -221,7 +221,7 @@ def test_prometheus_finds_data_for_the_dashboard(api, token):
         return True
 
     with Servers() as servers:
-        prometheus = Prometheus(servers, api, token, list(lab.ADDRESSES))
+        prometheus = Prometheus.of_cluster(servers, api, token, list(lab.ADDRESSES))
         # Three jobs for the master, three for each machine.
         eventually(lambda: len(prometheus.query("max_over_time(up[5m]) == 1")) == 3 + 3 * len(lab.ADDRESSES))
         # Rates need a change between two scrapes.
