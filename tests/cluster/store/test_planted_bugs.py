@@ -4,4 +4,5 @@ from tools.plant_bugs import BUGS, planted
 
 
 def test_each_bug_still_fits_the_source():
-    assert "".join(planted().values()).count("KIJABI_BUG") == len(BUGS) >= 12
+    source = "".join(planted().values())
+    assert len(BUGS) >= 12 and all(f'it == "{name}"' in source for name in BUGS)

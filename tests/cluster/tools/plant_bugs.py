@@ -9,9 +9,10 @@ import sys
 import tempfile
 import tomllib
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[3]
-BUGS: dict[str, dict[str, str]] = tomllib.loads((ROOT / "tests/simulation/bugs.toml").read_text())
+BUGS: dict[str, dict[str, Any]] = tomllib.loads((ROOT / "tests/simulation/bugs.toml").read_text())
 
 
 def planted() -> dict[str, str]:
@@ -19,12 +20,13 @@ def planted() -> dict[str, str]:
     files: dict[str, str] = {}
     for name, bug in BUGS.items():
         text = files.get(bug["file"]) or (ROOT / bug["file"]).read_text()
-        if text.count(bug["after"]) != 1:
-            raise LookupError(f"{name}: {bug['after']!r} must occur once in {bug['file']}")
-        code = bug["insert"].replace(
-            "BUG", f'std::env::var_os("KIJABI_BUG").is_some_and(|it| it == "{name}")'
-        )
-        files[bug["file"]] = text.replace(bug["after"], f"{bug['after']} {code}")
+        switch = f'std::env::var_os("KIJABI_BUG").is_some_and(|it| it == "{name}")'
+        for change in filter(None, (bug, bug.get("also"))):
+            after = change["after"]
+            if text.count(after) != 1:
+                raise LookupError(f"{name}: {after!r} must occur once in {bug['file']}")
+            text = text.replace(after, f"{after} {change['insert'].replace('BUG', switch)}")
+        files[bug["file"]] = text
     return files
 
 

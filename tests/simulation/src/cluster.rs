@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use kijabi_faults::oracle::Conditions;
 use kijabi_faults::schedule::{File, Harm, Step};
 use kijabi_faults::{Members, damage};
-use kijabi_server::config::{Config, Parsed, parse};
+use kijabi_server::config::{Config, Options, Parsed, parse_with_options};
 
 use crate::kernel::threads::Key;
 use crate::kernel::{names, outside, with};
@@ -25,6 +25,7 @@ pub struct Cluster {
     /// Of the steps that are still to come.
     storage_faults: VecDeque<Option<StorageFault>>,
     workers: usize,
+    segment_bytes: u64,
     crashes: Vec<String>,
 }
 
@@ -35,6 +36,7 @@ struct Slot {
     /// Whether its end is no crash.
     may_exit: bool,
     joins: bool,
+    flags: Vec<String>,
 }
 
 fn data(member: usize) -> PathBuf {
@@ -51,7 +53,7 @@ fn damage_file(member: usize, file: File, harm: Harm, number: u32) -> Result<Str
     Ok(done)
 }
 
-fn strike(fault: StorageFault, conditions: &Conditions) -> Result<String, String> {
+pub fn strike(fault: StorageFault, conditions: &Conditions) -> Result<String, String> {
     tracing::info!("{fault:?}");
     match fault {
         StorageFault::ReadErrors(role, ms) => {
@@ -71,18 +73,35 @@ fn strike(fault: StorageFault, conditions: &Conditions) -> Result<String, String
 }
 
 impl Cluster {
-    pub fn start(schedule: &Scenario, workers: usize) -> Self {
+    /// No member runs yet.
+    pub fn new(schedule: &Scenario, workers: usize) -> Self {
         let (slots, snapshot_count) =
             (vec![Slot::default(); schedule.members], schedule.snapshot_count);
         let (flags, storage_faults) = (schedule.flags.clone(), schedule.lower().1);
-        let mut cluster =
-            Self { slots, snapshot_count, flags, storage_faults, workers, crashes: Vec::new() };
-        (0..schedule.members).for_each(|member| cluster.launch(member));
-        cluster
+        let segment_bytes =
+            schedule.operations.as_ref().map_or(bounds::SEGMENT_BYTES, |plan| plan.segment_bytes);
+        Self {
+            slots,
+            snapshot_count,
+            flags,
+            storage_faults,
+            workers,
+            segment_bytes,
+            crashes: Vec::new(),
+        }
     }
 
-    fn config(&self, member: usize) -> Config {
-        let all = (0..self.size()).map(|it| format!("m{it}={}", self.peer_url(it)));
+    /// Further flags of the member's next starts.
+    pub fn set_flags(&mut self, member: usize, flags: Vec<String>) {
+        self.slots[member].flags = flags;
+    }
+
+    pub fn initial_cluster(&self, members: impl IntoIterator<Item = usize>) -> String {
+        let all = members.into_iter().map(|it| format!("m{it}={}", self.peer_url(it)));
+        format!("--initial-cluster={}", all.collect::<Vec<_>>().join(","))
+    }
+
+    pub fn config(&self, member: usize) -> (Config, Options) {
         let state = if self.slots[member].joins { "existing" } else { "new" };
         let mut flags = vec![
             format!("--name=m{member}"),
@@ -91,16 +110,18 @@ impl Cluster {
             format!("--advertise-client-urls={}", self.endpoint(member)),
             format!("--listen-peer-urls=http://0.0.0.0:{PEER_PORT}"),
             format!("--initial-advertise-peer-urls={}", self.peer_url(member)),
-            format!("--initial-cluster={}", all.collect::<Vec<_>>().join(",")),
+            self.initial_cluster(0..self.size()),
             format!("--initial-cluster-state={state}"),
         ];
         if let Some(count) = self.snapshot_count {
             flags.push(format!("--snapshot-count={count}"));
             flags.push(format!("--snapshot-catchup-entries={}", count / 5));
         }
-        flags.extend(self.flags.clone());
-        let Ok(Parsed::Run(config)) = parse(flags, []) else { panic!("the flags are refused") };
-        Config { wal_file_bytes: bounds::SEGMENT_BYTES, ..*config }
+        flags.extend(self.flags.iter().chain(&self.slots[member].flags).cloned());
+        let Ok((Parsed::Run(config), options)) = parse_with_options(flags, []) else {
+            panic!("the flags are refused")
+        };
+        (Config { wal_file_bytes: self.segment_bytes, ..*config }, options)
     }
 }
 
@@ -135,7 +156,7 @@ impl Members for Cluster {
             self.kill(member);
             self.slots[member].lives += 1;
             self.slots[member].process =
-                Some(Process::start(member, self.config(member), self.workers));
+                Some(Process::start_with(member, self.config(member), self.workers));
         }
     }
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
+pub use crate::intercept::space::trap_space_calls;
+
 /// Moves the calling thread into a simulation with so many machines besides its own.
 pub fn boot(seed: u64, machines: usize) {
     // Threads are switched fastest on one core, and a member counts the cores that it has.

@@ -44,6 +44,11 @@ pub fn expect_damage(machine: usize) {
     seen(|seen| seen.damaged.insert(machine));
 }
 
+/// A new history uses terms again.
+pub fn forget_terms() {
+    seen(|seen| seen.leaders.clear());
+}
+
 /// What the members have been through.
 pub fn summary() -> String {
     seen(|Seen { leaders, repairs, snapshots, .. }| {

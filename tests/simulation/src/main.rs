@@ -6,6 +6,7 @@
 mod bounds;
 mod cluster;
 mod log;
+mod operations;
 mod scenario;
 mod seed;
 

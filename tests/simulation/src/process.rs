@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use kijabi_common::tasks::Shutdown;
+use kijabi_server::config::Options;
 use kijabi_server::{Config, Member};
 use tokio::runtime::Builder;
 
@@ -23,6 +24,10 @@ pub struct Process {
 impl Process {
     /// Starts a member with one worker thread, or with several.
     pub fn start(machine: usize, config: Config, workers: usize) -> Self {
+        Self::start_with(machine, (config, Options::default()), workers)
+    }
+
+    pub fn start_with(machine: usize, config: (Config, Options), workers: usize) -> Self {
         Self::spawn(machine, workers, async |process| process.serve(config).await)
     }
 
@@ -71,9 +76,9 @@ impl Process {
         runtime.shutdown_background();
     }
 
-    async fn serve(&self, config: Config) -> Result<(), String> {
+    async fn serve(&self, (config, options): (Config, Options)) -> Result<(), String> {
         let member = tokio::select! {
-            started = Member::start(config) => started.map_err(|error| error.to_string())?,
+            started = Member::start_with(config, options) => started.map_err(|error| error.to_string())?,
             () = self.terminate.wait() => return Ok(()),
         };
         tokio::select! {

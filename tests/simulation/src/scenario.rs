@@ -8,6 +8,8 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
+use crate::operations::{self, Plan};
+
 /// Long enough for the scrub to find damage, in milliseconds.
 const SCRUB_MS: u64 = 8000;
 /// Longer than I/O errors may last without counting as damage.
@@ -22,7 +24,11 @@ pub struct Scenario {
     /// Further flags of all members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub flags: Vec<String>,
+    #[serde(default)]
     pub steps: Vec<Action>,
+    /// In place of the steps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operations: Option<Plan>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,23 +54,40 @@ impl Scenario {
     pub fn parse(text: &str) -> Result<Self, String> {
         let value: serde_json::Value =
             serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
-        serde_json::from_value(value).map_err(|error| error.to_string())
+        let scenario: Self = serde_json::from_value(value).map_err(|error| error.to_string())?;
+        if scenario.operations.is_some() && !scenario.steps.is_empty() {
+            return Err("a schedule has steps or operations, not both".into());
+        }
+        Ok(scenario)
     }
 
-    /// What a seed draws. One in five has storage faults, and a quota that keeps the log short.
+    /// What a seed draws. Of five, one has operations, and one has storage faults and a quota that
+    /// keeps the log short.
     pub fn draw(seed: u64, span: Duration) -> Self {
         let members = [3, 5, 3, 1, 3, 3][seed as usize % 6];
         let Schedule { snapshot_count, steps, .. } = Schedule::mixed(seed, members, span);
+        let mut random = kijabi_faults::generator(seed, 12);
+        if seed % 5 == 2 {
+            let members = members.max(3);
+            let (plan, flags) = operations::draw(&mut random, members, span.as_secs().div_ceil(20));
+            let snapshot_count = snapshot_count.filter(|_| random.random());
+            return Self {
+                members,
+                snapshot_count,
+                flags,
+                steps: Vec::new(),
+                operations: Some(plan),
+            };
+        }
         if seed % 5 != 4 {
             let steps = steps.into_iter().map(Action::Step).collect();
-            return Self { members, snapshot_count, flags: Vec::new(), steps };
+            return Self { members, snapshot_count, flags: Vec::new(), steps, operations: None };
         }
-        let mut random = kijabi_faults::generator(seed, 12);
         let quota = format!("--quota-backend-bytes={}", random.random_range(64..256) << 10);
         let flags = vec![quota, "--corrupt-check-time=2s".to_owned()];
         let episodes = 0..span.as_secs().div_ceil(20);
         let steps = episodes.flat_map(|_| episode(&mut random, members)).collect();
-        Self { members, snapshot_count, flags, steps }
+        Self { members, snapshot_count, flags, steps, operations: None }
     }
 
     /// The schedule that the clients carry out, and the storage fault that goes with each step.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_faults::schedule::Step;
-use kijabi_faults::{Load, Outcome};
-use kijabi_simulation::{boot, disable_fair_unlocking};
+use kijabi_faults::{Load, Members as _, Outcome};
+use kijabi_simulation::{boot, disable_fair_unlocking, trap_space_calls};
 use rand::Rng as _;
 use tokio::sync::RwLock;
 use tracing_subscriber::filter::Targets;
@@ -14,33 +14,35 @@ use tracing_subscriber::filter::Targets;
 use crate::cluster::Cluster;
 use crate::kernel::{SECOND, with};
 use crate::scenario::{Action, Scenario};
-use crate::{log, verdict};
+use crate::{log, operations, verdict};
 
 /// Runs in the current directory, prints the verdict and exits.
 pub fn run(seed: u64, mut schedule: Scenario, shown: Option<Targets>) -> ! {
     log::init(shown);
+    if schedule.operations.is_some() {
+        trap_space_calls();
+    }
     boot(seed, schedule.members);
     schedule.steps.insert(0, Action::Step(Step::Settle));
     // A new thread, because this one has drawn real randomness for its hash tables.
-    let outcome = std::thread::spawn(move || simulate(seed, &schedule)).join();
-    let Outcome { report, leases, .. } = outcome.expect("a panic ends the process");
+    let work = std::thread::spawn(move || simulate(seed, &schedule)).join();
+    let work = work.expect("a panic ends the process");
+    let (seconds, trace) = with(|kernel| (kernel.now / SECOND, kernel.trace.finish()));
+    verdict::finish(true, &format!("{seconds} s, {work}, {}, trace {trace:016x}", log::summary()))
+}
+
+/// Says how much was done. A violation ends the process.
+fn judge(Outcome { report, leases, .. }: Outcome) -> String {
     if let Some(violation) = report.violations.first() {
         let more: String =
             report.violations[1..].iter().take(4).map(|it| format!("\n  {it}")).collect();
         verdict::fail(violation.rule, &format!("{}{more}", violation.what));
     }
-    let (seconds, trace) = with(|kernel| (kernel.now / SECOND, kernel.trace.finish()));
-    let text = format!(
-        "{seconds} s, {} faults, {} requests, {} events, {leases} leases, {}, trace {trace:016x}",
-        report.faults.len(),
-        report.requests.0,
-        report.watched.1,
-        log::summary()
-    );
-    verdict::finish(true, &text)
+    let (faults, requests, events) = (report.faults.len(), report.requests.0, report.watched.1);
+    format!("{faults} faults, {requests} requests, {events} events, {leases} leases")
 }
 
-fn simulate(seed: u64, schedule: &Scenario) -> Outcome {
+fn simulate(seed: u64, schedule: &Scenario) -> String {
     disable_fair_unlocking();
     // The members share RocksDB's thread pools, which one hung disk must not use up.
     let mut pools = rocksdb::Env::new().expect("the default environment");
@@ -57,6 +59,11 @@ fn simulate(seed: u64, schedule: &Scenario) -> Outcome {
         ..Load::light(seed)
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let cluster = Arc::new(RwLock::new(Cluster::start(schedule, workers)));
-    runtime.expect("a runtime").block_on(kijabi_faults::run(cluster, load, &schedule.lower().0))
+    let (runtime, mut cluster) = (runtime.expect("a runtime"), Cluster::new(schedule, workers));
+    if let Some(plan) = &schedule.operations {
+        return runtime.block_on(operations::run(seed, plan, cluster));
+    }
+    (0..schedule.members).for_each(|member| cluster.launch(member));
+    let cluster = Arc::new(RwLock::new(cluster));
+    judge(runtime.block_on(kijabi_faults::run(cluster, load, &schedule.lower().0)))
 }

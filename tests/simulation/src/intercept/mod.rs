@@ -33,6 +33,7 @@ mod files;
 mod hash_tables;
 mod memory;
 mod sockets;
+pub mod space;
 mod threads;
 mod time;
 

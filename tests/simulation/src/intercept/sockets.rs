@@ -9,7 +9,7 @@ use libc::{addrinfo, c_char, c_int, c_uint, epoll_event, iovec, sockaddr_in, soc
 
 use super::{returned, status};
 use crate::kernel::poll::{self, Object, object};
-use crate::kernel::{Outcome, names, outside, with};
+use crate::kernel::{Outcome, capacity, names, outside, with};
 
 fn socket_of(descriptor: c_int) -> Option<usize> {
     if let Object::Socket(socket) = object(descriptor)? { Some(socket) } else { None }
@@ -137,7 +137,10 @@ intercept! {
     }
 
     fn write(descriptor: c_int, _bytes: *const u8, length: usize) -> isize {
-        let waker @ Object::Waker(_) = object(descriptor)? else { return None };
+        let Some(object) = object(descriptor) else {
+            return returned(Err(capacity::grow(descriptor, |end| end + length as u64).err()?));
+        };
+        let waker @ Object::Waker(_) = object else { return None };
         with(|kernel| kernel.notify(waker));
         Some(length as isize)
     }

@@ -13,10 +13,11 @@ use super::storage::Storage;
 use super::threads::{self, Key};
 use super::{Kernel, MICROSECOND, MILLISECOND, Outcome, with};
 
-const WORKS: &str = "the simulation's own directory can be used";
+pub(super) const WORKS: &str = "the simulation's own directory can be used";
 
 pub struct Disk {
     pub storage: Storage,
+    pub capacity: Option<u64>,
     /// Syncs that still end before one hangs until the process does.
     pub syncs_left: Option<u32>,
     /// Each process gets a new directory below this one: the threads of the last may still write.
@@ -36,6 +37,7 @@ impl Disk {
         let sync_max = [10, 300, 2000, 8000][random.random_range(0..4)] * MICROSECOND;
         Self {
             storage,
+            capacity: None,
             syncs_left: None,
             base,
             mounts: 0,
@@ -53,11 +55,8 @@ impl Disk {
     /// Makes the table or log segment that `number` selects unreadable.
     pub fn spoil_file(&mut self, number: usize) {
         let names = self.storage.list().expect(WORKS).into_iter();
-        let is_data = |path: &Path| {
-            path.starts_with("data/member")
-                && path.extension().is_some_and(|it| it == "sst" || it == "wal")
-        };
-        let files: Vec<_> = names.filter(|(path, _)| is_data(path)).collect();
+        let files: Vec<_> =
+            names.filter(|(path, _)| path.starts_with("data/member") && is_data(path)).collect();
         self.bad_file = files.get(number % files.len().max(1)).and_then(|(_, inode)| *inode);
     }
 
@@ -82,13 +81,18 @@ impl Kernel {
     }
 
     /// By the path, not by the thread: all members share RocksDB's thread pools.
-    fn owner(&self, path: &Path) -> Option<usize> {
+    pub(super) fn owner(&self, path: &Path) -> Option<usize> {
         self.machines.iter().position(|machine| path.starts_with(&machine.disk.storage.root))
     }
 }
 
+/// Whether it is a table or a log segment.
+pub(super) fn is_data(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "sst" || it == "wal")
+}
+
 /// A path that leads to an open file, and the file's name below the current directory.
-fn paths(descriptor: i32) -> (PathBuf, PathBuf) {
+pub(super) fn paths(descriptor: i32) -> (PathBuf, PathBuf) {
     let link = PathBuf::from(format!("/proc/self/fd/{descriptor}"));
     let (target, base) = (link.read_link().expect(WORKS), std::env::current_dir().expect(WORKS));
     (link, target.strip_prefix(base).unwrap_or(&target).to_owned())
@@ -140,6 +144,7 @@ pub fn read(descriptor: i32) -> Outcome<()> {
 
 /// Before a write at an offset. A full disk fails the write, or only the sync after it.
 pub fn write(descriptor: i32, bytes: Range<usize>) -> Outcome<()> {
+    super::capacity::grow(descriptor, |_| bytes.end as u64)?;
     with(|kernel| {
         let machine = &kernel.machines[kernel.here()];
         let is_full = machine.faults.disk == Fault::Full;

@@ -3,6 +3,7 @@
 //! Threads are real, but only one runs at a time: it goes on until it blocks, and then starts the
 //! thread of the next event. Time passes only between events, and every choice is drawn from the seed.
 
+pub mod capacity;
 pub mod clock;
 pub mod disk;
 pub mod names;
@@ -49,6 +50,8 @@ pub struct Machine {
     pub faults: oracle::Member,
     pub has_power: bool,
     pub disk: disk::Disk,
+    /// Bytes a second of each of its connections to members, in each direction.
+    pub link_rate: Option<u64>,
     clock: clock::Clock,
 }
 
@@ -106,6 +109,7 @@ pub fn boot(seed: u64, members: usize) {
         faults: oracle::Member::default(),
         has_power: true,
         disk: disk::Disk::new(PathBuf::from(format!("m{number}")), &mut random),
+        link_rate: None,
         clock: clock::Clock::of(number),
     });
     let mut kernel = Kernel {

@@ -9,7 +9,7 @@ use kijabi_faults::schedule::Link;
 use rand::Rng as _;
 
 use super::poll::Object;
-use super::{Event, Kernel, MICROSECOND, MILLISECOND, Outcome, names};
+use super::{Event, Kernel, MICROSECOND, MILLISECOND, Outcome, SECOND, names};
 
 /// Bytes that may be sent and not read.
 const WINDOW_BYTES: usize = 64 << 10;
@@ -145,7 +145,9 @@ impl Kernel {
         bytes.truncate(WINDOW_BYTES - peer.unread);
         let count = bytes.len();
         peer.unread += count;
-        self.transmit(socket, Segment::Data(bytes));
+        // A slow link delivers a little every 50 ms.
+        let piece = self.rate_from(socket).map_or(WINDOW_BYTES, |rate| rate.div_ceil(20) as usize);
+        bytes.chunks(piece).for_each(|it| self.transmit(socket, Segment::Data(it.into())));
         Ok(count)
     }
 
@@ -231,6 +233,13 @@ impl Kernel {
         self.machines[own.machine].faults.links.get(to).copied().unwrap_or_default()
     }
 
+    /// The lower rate of the two machines, unless one is the clients'.
+    fn rate_from(&self, socket: usize) -> Option<u64> {
+        let ends = [socket, self.peer(socket).ok()?].map(|it| self.network.sockets[it].machine);
+        let rate = ends.iter().filter_map(|it| self.machines[*it].link_rate).min();
+        rate.filter(|_| !ends.contains(&(self.machines.len() - 1)))
+    }
+
     fn transmit(&mut self, from: usize, segment: Segment) {
         (self.now, from, &segment).hash(&mut self.trace);
         let mut at = self.now + self.random.random_range(50..400) * MICROSECOND;
@@ -241,6 +250,10 @@ impl Kernel {
             }
         }
         let to = self.peer(from).expect("it is connected");
+        if let (Some(rate), Segment::Data(bytes)) = (self.rate_from(from), &segment) {
+            let free_at = self.socket(to).arriving.back().map_or(0, |it| it.0);
+            at = at.max(free_at) + bytes.len() as u64 * SECOND / rate;
+        }
         self.socket(to).arriving.push_back((at, segment));
         if self.socket(to).arriving.len() == 1 {
             self.schedule(at, Event::Arrive(to));
