@@ -134,10 +134,10 @@ pub(super) fn deletion(key: Bytes, revision: i64) -> Event {
 
 /// Which rows hold the previous values of events.
 #[derive(Debug)]
-pub struct PreviousPlan(Vec<(usize, usize, Row)>);
+pub struct PreviousPlan(Vec<(usize, usize, Row, u64)>);
 
-/// Ranges and keys that are looked up for a watcher; history is scanned for a wider one.
-const NARROW_KEYS_MAX: usize = 1_024;
+/// Ranges and changed keys that are looked up for a watcher; history is scanned for more.
+const NARROW_KEYS_MAX: usize = 4_096;
 
 impl Mvcc {
     /// See [`crate::Machine::changed_revisions`].
@@ -149,7 +149,7 @@ impl Mvcc {
     ) -> Option<Vec<i64>> {
         let mut entries = Vec::new();
         for (looked_up, range) in ranges.enumerate() {
-            self.index.visit_entries(range, |entry| {
+            self.index.visit_changed(range, from, |entry| {
                 entries.push(entry);
                 if entries.len() > NARROW_KEYS_MAX {
                     ControlFlow::Break(())
@@ -188,8 +188,11 @@ impl Mvcc {
                 let Some(kv) = &event.kv else { continue };
                 let created =
                     event.r#type() == EventType::Put && kv.create_revision == kv.mod_revision;
-                if let Some(row) = self.index.row_at(&kv.key, before).filter(|_| !created) {
-                    plan.push((at, place, row));
+                if !created {
+                    self.index.visit_at(KeyRange::One(&kv.key), before, |row, bytes| {
+                        plan.push((at, place, row, bytes));
+                        ControlFlow::Break(())
+                    });
                 }
             }
         }
@@ -198,6 +201,20 @@ impl Mvcc {
 }
 
 impl PreviousPlan {
+    /// The previous values of the planned revision number `at`: the event's number, the row, and the
+    /// bytes of its record.
+    pub fn rows(&self, at: usize) -> impl Iterator<Item = (usize, Row, u64)> {
+        let rows = &self.0[self.0.partition_point(|row| row.0 < at)..];
+        rows.iter()
+            .take_while(move |row| row.0 == at)
+            .map(|&(_, event, row, bytes)| (event, row, bytes))
+    }
+
+    /// Bytes of all the records.
+    pub fn bytes(&self) -> u64 {
+        self.0.iter().map(|(.., bytes)| bytes).sum()
+    }
+
     /// Reads the previous values into the events, at most about `bytes_max` of them; one beyond
     /// that, or that a compaction has removed, stays absent. Returns how many were beyond it.
     pub fn fetch(
@@ -215,8 +232,8 @@ impl PreviousPlan {
                 break;
             }
             read += chunk.len();
-            let rows: Vec<Row> = chunk.iter().map(|(_, _, row)| *row).collect();
-            for ((at, place, _), record) in chunk.iter().zip(state.records(&rows)?) {
+            let rows: Vec<Row> = chunk.iter().map(|(_, _, row, _)| *row).collect();
+            for ((at, place, ..), record) in chunk.iter().zip(state.records(&rows)?) {
                 if let Some(record) = record {
                     bytes += record.len();
                     revisions[*at].events[*place].prev_kv = Some(decode(record)?);

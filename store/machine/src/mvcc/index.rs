@@ -118,6 +118,18 @@ impl Index {
         self.tree.visit(range, visit);
     }
 
+    /// The same for the keys that have changed at `revision` or later.
+    pub(super) fn visit_changed<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        revision: i64,
+        mut visit: impl FnMut(&'a Entry) -> ControlFlow<()>,
+    ) {
+        self.tree.visit_since(range, revision, |entry| {
+            if entry.last_revision() >= revision { visit(entry) } else { ControlFlow::Continue(()) }
+        });
+    }
+
     /// Visits the keys of `range` that exist now, in key order.
     pub(crate) fn visit_current(&self, range: KeyRange<'_>, mut visit: impl FnMut(&[u8], Current)) {
         self.tree.visit(range, |entry| {

@@ -35,6 +35,8 @@ struct Branch {
 struct Leaf {
     entries: Sorted<Entry>,
     tally: Tally,
+    /// The last revision at which one of its keys changed, or a later one.
+    changed: i64,
 }
 
 /// What a part of the tree knows of its keys.
@@ -83,7 +85,7 @@ impl Leaf {
             live: entries.iter().filter(|entry| entry.is_live()).count(),
             turned: entries.iter().map(Entry::last_revision).max().unwrap_or(0),
         };
-        Self { entries: Sorted::new(entries), tally }
+        Self { entries: Sorted::new(entries), tally, changed: tally.turned }
     }
 
     /// Takes over part of a leaf's entries.
@@ -91,7 +93,7 @@ impl Leaf {
         let entries = old.entries.split_off(at);
         let live = entries.iter().filter(|entry| entry.is_live()).count();
         old.tally.live -= live;
-        Self { entries, tally: Tally { live, turned: old.tally.turned } }
+        Self { entries, tally: Tally { live, turned: old.tally.turned }, changed: old.changed }
     }
 }
 
@@ -166,6 +168,7 @@ impl Tree {
         let place = match self.locate_changing(key) {
             Ok(place) => {
                 let leaf = &mut self.branches[place.branch].leaves.items_mut()[place.leaf];
+                leaf.changed = leaf.changed.max(stored.main);
                 let entry = &mut leaf.entries.items_mut()[place.entry];
                 let was_live = entry.is_live();
                 entry.push(stored, created, version);
@@ -176,6 +179,8 @@ impl Tree {
             }
             Err(place) => {
                 let place = self.insert(place, Entry::new(key, stored, created, version));
+                let leaf = &mut self.branches[place.branch].leaves.items_mut()[place.leaf];
+                leaf.changed = leaf.changed.max(stored.main);
                 if stored.is_tombstone() {
                     return;
                 }
@@ -191,6 +196,16 @@ impl Tree {
     pub(super) fn visit<'a>(
         &'a self,
         range: KeyRange<'_>,
+        visit: impl FnMut(&'a Entry) -> ControlFlow<()>,
+    ) {
+        self.visit_since(range, i64::MIN, visit);
+    }
+
+    /// The same, but it skips the leaves in which nothing has changed at `revision` or later.
+    pub(super) fn visit_since<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        revision: i64,
         mut visit: impl FnMut(&'a Entry) -> ControlFlow<()>,
     ) {
         let (from, to) = match range {
@@ -202,7 +217,7 @@ impl Tree {
             KeyRange::Between { .. } if range.is_empty() => return,
             KeyRange::Between { from, to } => (from, to),
         };
-        for part in self.parts(from, to) {
+        for part in self.parts(from, to).filter(|part| part.leaf.changed >= revision) {
             if part.entries().iter().try_for_each(&mut visit).is_break() {
                 return;
             }
@@ -285,6 +300,7 @@ impl Tree {
             let next = branch.leaves.remove(at + 1);
             let leaf = &mut branch.leaves.items_mut()[at];
             leaf.entries.append(next.entries);
+            leaf.changed = leaf.changed.max(next.changed);
             leaf.tally.live += next.tally.live;
             leaf.tally.turned = leaf.tally.turned.max(next.tally.turned);
         }
@@ -339,7 +355,8 @@ impl Tree {
     fn insert(&mut self, mut place: Place, entry: Entry) -> Place {
         self.keys += 1;
         if self.branches.is_empty() {
-            let leaf = Leaf { entries: Sorted::new(vec![entry]), tally: Tally::default() };
+            let leaf =
+                Leaf { entries: Sorted::new(vec![entry]), tally: Tally::default(), changed: 0 };
             self.branches.push(Branch::of(Sorted::new(vec![leaf])));
             return place;
         }

@@ -3,14 +3,16 @@
 //! Owns: encoding. Must not know: who watches. A newcomer's trap: a previous value is the last field
 //! of an event, so an event for a watch that wants it is the one for all others and a piece more.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
-use kijabi_machine::RevisionEvents;
+use kijabi_machine::state::{StateError, StateReader, is_large as is_large_record};
+use kijabi_machine::{RevisionEvents, Row};
 use kijabi_proto::mvccpb::Event;
 use prost::Message as _;
-use prost::encoding::{encode_varint, int32, message};
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, message};
 
 /// An event whose values have more bytes is encoded for each watch: that is mostly copying them,
 /// which has to be done anyway, and they are not held twice.
@@ -29,6 +31,15 @@ pub(crate) struct Encoded {
     /// How many parts were made, up to [`UNSHARED_PARTS`].
     parts: AtomicUsize,
     wire: OnceLock<Wire>,
+    unread: Option<Box<Unread>>,
+}
+
+/// Previous values that are too large to hold together. Each is read when it is sent.
+#[derive(Debug)]
+pub(crate) struct Unread {
+    pub(crate) state: Weak<dyn StateReader>,
+    /// The row and the bytes of its record, by the event's number.
+    pub(crate) rows: BTreeMap<usize, (Row, u64)>,
 }
 
 /// The events of a revision behind each other; the large ones take no room here.
@@ -54,7 +65,17 @@ pub(crate) struct Part {
 
 impl Encoded {
     pub(crate) fn new(events: Arc<RevisionEvents>) -> Self {
-        Self { events, parts: AtomicUsize::new(0), wire: OnceLock::new() }
+        Self { events, parts: AtomicUsize::new(0), wire: OnceLock::new(), unread: None }
+    }
+
+    /// Events without previous values, and where those are.
+    pub(crate) fn with_unread(events: RevisionEvents, unread: Option<Unread>) -> Self {
+        Self { unread: unread.map(Box::new), ..Self::new(Arc::new(events)) }
+    }
+
+    fn unread(&self, number: usize, with_previous: bool) -> Option<(&Unread, Row, u64)> {
+        let unread = self.unread.as_deref().filter(|_| with_previous)?;
+        unread.rows.get(&number).map(|&(row, bytes)| (unread, row, bytes))
     }
 
     /// One of the events, by its number.
@@ -65,11 +86,14 @@ impl Encoded {
             self.parts.store(parts + 1, Ordering::Relaxed);
         }
         let is_shared = parts >= UNSHARED_PARTS && !is_large(event);
-        let bytes = if is_shared {
+        let mut bytes = if is_shared {
             self.bytes(number, with_previous).len()
         } else {
             event.encoded_len() - if with_previous { 0 } else { previous_bytes(event) }
         };
+        if let Some((.., record)) = self.unread(number, with_previous) {
+            bytes += 1 + encoded_len_varint(record) + record as usize;
+        }
         let number = u32::try_from(number).expect("a row numbers the events with 32 bits");
         Part { revision: Arc::clone(self), bytes, number, with_previous, is_shared }
     }
@@ -126,8 +150,27 @@ impl Part {
     }
 
     /// Adds the event, encoded, behind its length.
-    pub(crate) fn put(&self, wire: &mut Vec<u8>) {
+    pub(crate) fn put(&self, wire: &mut Vec<u8>) -> Result<(), StateError> {
         encode_varint(self.bytes as u64, wire);
+        self.put_event(wire);
+        if let Some((unread, row, bytes)) =
+            self.revision.unread(self.number as usize, self.with_previous)
+        {
+            let gone = || StateError("a previous value was removed before it was sent".into());
+            let record = unread
+                .state
+                .upgrade()
+                .ok_or_else(gone)?
+                .get_record(&row.key(), is_large_record(bytes))?;
+            let record = record.filter(|record| record.len() as u64 == bytes).ok_or_else(gone)?;
+            encode_key(PREVIOUS_TAG, WireType::LengthDelimited, wire);
+            encode_varint(bytes, wire);
+            wire.extend_from_slice(&record);
+        }
+        Ok(())
+    }
+
+    fn put_event(&self, wire: &mut Vec<u8>) {
         let number = self.number as usize;
         if self.is_shared {
             return wire.extend_from_slice(self.revision.bytes(number, self.with_previous));
@@ -173,7 +216,7 @@ mod tests {
                 let encoded = Arc::new(Encoded::new(Arc::clone(&revision)));
                 for earlier in 0..=UNSHARED_PARTS {
                     let (part, mut wire) = (encoded.part(number, with_previous), Vec::new());
-                    part.put(&mut wire);
+                    part.put(&mut wire).unwrap();
                     assert_eq!(wire, expected.encode_length_delimited_to_vec());
                     assert_eq!(part.encoded_len(), expected.encoded_len());
                     let is_shared = earlier == UNSHARED_PARTS && !is_large(event);

@@ -7,6 +7,7 @@
 pub(crate) mod encoded;
 pub(crate) mod interest;
 mod ring;
+pub(crate) mod rounds;
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
@@ -24,6 +25,7 @@ use tokio::sync::{Notify, Semaphore};
 use self::encoded::Encoded;
 use self::interest::{Interest, Stream, StreamId, Wanted};
 use self::ring::Ring;
+use self::rounds::Rounds;
 use crate::metrics::tally::Tally;
 
 /// The hub. The apply loop publishes into it and never waits for a stream.
@@ -38,6 +40,7 @@ pub(crate) struct Hub {
     untold: Notify,
     /// Taken by each reading of history.
     readings: Arc<Semaphore>,
+    pub(crate) rounds: Mutex<Rounds>,
     /// How many watch.
     tally: Arc<Tally>,
 }
@@ -96,6 +99,7 @@ impl Hub {
             ring: Mutex::new(ring),
             untold: Notify::new(),
             readings: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
+            rounds: Mutex::default(),
             tally: Arc::default(),
         })
     }
@@ -124,6 +128,7 @@ impl Hub {
     /// The machine was replaced by one that stands at `revision` (an installed snapshot): what
     /// happened in between was never published, so every stream reads it from history.
     pub(crate) fn reset(&self, revision: i64) {
+        *self.rounds.lock() = Rounds::default();
         let mut streams = self.streams.lock();
         {
             let mut ring = self.ring.lock();
@@ -139,7 +144,8 @@ impl Hub {
     /// Drops the events that were there at the last call already: whoever wants them reads history.
     pub(crate) fn forget_old(&self) {
         let forgotten = self.ring.lock().forget_old();
-        drop(forgotten);
+        let rounds = std::mem::take(&mut *self.rounds.lock());
+        drop((forgotten, rounds));
     }
 
     /// Drops the events that no stream has still to pick up, but for the youngest.

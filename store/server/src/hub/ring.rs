@@ -76,7 +76,7 @@ impl Ring {
 }
 
 /// Bytes that a revision's events hold, about: as they are, and encoded.
-fn bytes(revision: &RevisionEvents) -> usize {
+pub(super) fn bytes(revision: &RevisionEvents) -> usize {
     const EVENT_OVERHEAD_BYTES: usize = 256;
     let of = |kv: &Option<kijabi_proto::mvccpb::KeyValue>| {
         kv.as_ref().map_or(0, |kv| 2 * (kv.key.len() + kv.value.len()))

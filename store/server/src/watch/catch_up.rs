@@ -13,26 +13,17 @@ use kijabi_base::tasks;
 use kijabi_machine::state::{StateError, StateView};
 use kijabi_machine::{History, HistoryLimit, read_history};
 use prost::Message as _;
-use tokio::sync::Semaphore;
+use sha2::Digest as _;
 use tokio::task::JoinHandle;
 
 use super::coverage::Coverage;
-use crate::hub::encoded::Encoded;
+use crate::hub::Hub;
+use crate::hub::encoded::{Encoded, Unread};
+use crate::hub::rounds::Round;
 use crate::machine_lock::MachineLock;
 
 /// Changes that are no more revisions apart are read in one scan.
 const GAP_MAX: i64 = 16;
-
-/// What one round read.
-#[derive(Debug)]
-pub(super) struct Round {
-    /// The events by revision.
-    pub(super) revisions: Vec<Arc<Encoded>>,
-    /// The first revision that was not read.
-    pub(super) next: i64,
-    /// Watchers that want something below this have lost it.
-    pub(super) compacted: i64,
-}
 
 /// What a round is to read.
 pub(super) struct Wanted {
@@ -46,17 +37,28 @@ pub(super) struct Wanted {
     pub(super) previous: bool,
 }
 
-/// Reads what is `wanted` on a thread that may block, once it is its turn.
+/// Reads what is `wanted` on a thread that may block, once it is its turn, unless another stream
+/// has read it.
 pub(super) fn start(
     machine: Arc<MachineLock>,
-    readings: Arc<Semaphore>,
+    hub: Arc<Hub>,
     wanted: Wanted,
-) -> JoinHandle<Result<Round, StateError>> {
+) -> JoinHandle<Result<Arc<Round>, StateError>> {
     tasks::spawn("watch history", async move {
         let failed = |error: &dyn std::fmt::Display| StateError(error.to_string());
-        let _turn = readings.acquire().await.map_err(|error| failed(&error))?;
+        let subject =
+            wanted.coverage.digest().chain_update([u8::from(wanted.previous)]).finalize().into();
+        let _turn = hub.readings().acquire().await.map_err(|error| failed(&error))?;
+        let (from, compacted) = (wanted.from, machine.read().compacted_revision());
+        if let Some(round) = hub.rounds.lock().find(&subject, from, compacted) {
+            return Ok(round);
+        }
         let read = tasks::blocking(move || read(&machine, &wanted)).await;
-        read.map_err(|error| failed(&error))?
+        let round = Arc::new(read.map_err(|error| failed(&error))??);
+        if hub.tally().streams() > 1 {
+            hub.rounds.lock().keep(subject, from, Arc::clone(&round));
+        }
+        Ok(round)
     })
 }
 
@@ -69,32 +71,21 @@ fn read(machine: &MachineLock, wanted: &Wanted) -> Result<Round, StateError> {
             machine.changed_revisions(coverage.ranges(), from, WATCH_CATCH_UP_REVISIONS_MAX);
         (machine.state(), from, changed)
     };
-    let History { mut revisions, mut next } = match changed {
+    let History { mut revisions, next } = match changed {
         Some(changed) => read_changed(&*state, coverage, changed, (from, *to))?,
         None => scan(&*state, coverage, (from, *to), WATCH_CATCH_UP_BYTES_MAX)?,
     };
-    // Differs from etcd: it reads any amount of previous values into one response.
-    let bytes_max = if *previous { WATCH_PREVIOUS_BYTES_MAX } else { 0 };
-    let compacted = loop {
-        let (plan, compacted) = {
-            let machine = machine.read();
-            (machine.plan_previous(&revisions), machine.compacted_revision())
-        };
-        let left_out = plan.fetch(&*state, &mut revisions, bytes_max)?;
-        if !previous || left_out == 0 {
-            break compacted;
-        }
-        if revisions.len() == 1 {
-            tracing::warn!(
-                left_out,
-                "one revision has too many bytes of previous values for a watch"
-            );
-            break compacted;
-        }
-        // The later half is left to the next round.
-        next = revisions.split_off(revisions.len() / 2)[0].revision;
-    };
-    let encoded = |events| Arc::new(Encoded::new(Arc::new(events)));
+    let plan = machine.read().plan_previous(if *previous { &revisions } else { &[] });
+    let mut unread = Vec::new();
+    if plan.bytes() > WATCH_PREVIOUS_BYTES_MAX as u64 {
+        unread.extend((0..revisions.len()).map(|at| Unread {
+            state: Arc::downgrade(&state),
+            rows: plan.rows(at).map(|(event, row, bytes)| (event, (row, bytes))).collect(),
+        }));
+    }
+    plan.fetch(&*state, &mut revisions, if unread.is_empty() { usize::MAX } else { 0 })?;
+    let (compacted, mut unread) = (machine.read().compacted_revision(), unread.into_iter());
+    let encoded = |events| Arc::new(Encoded::with_unread(events, unread.next()));
     Ok(Round { revisions: revisions.into_iter().map(encoded).collect(), next, compacted })
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use kijabi_machine::KeyRange;
+use sha2::{Digest as _, Sha256};
 
 /// The union of key ranges: `from` to the end, where no end is "every key from there on".
 #[derive(Clone, Debug, Default)]
@@ -63,6 +64,15 @@ impl Coverage {
 
     pub(crate) fn ranges(&self) -> impl Iterator<Item = KeyRange<'_>> {
         self.ranges.iter().map(|(from, to)| KeyRange::Between { from, to: to.as_deref() })
+    }
+
+    pub(super) fn digest(&self) -> Sha256 {
+        // No end is empty, so an empty one stands for none.
+        let bounds =
+            self.ranges.iter().flat_map(|(from, to)| [from, to.as_deref().unwrap_or_default()]);
+        bounds.fold(Sha256::new(), |hash, key| {
+            hash.chain_update(key.len().to_le_bytes()).chain_update(key)
+        })
     }
 
     /// Whether `key` is in the set.

@@ -7,11 +7,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use kijabi_base::limits::{WATCH_STREAM_BYTES_MAX, WATCH_STREAM_QUEUE_MAX};
+use kijabi_machine::state::StateError;
 
 use super::respond::Message;
 
 /// Responses that are sent in one piece have no more bytes than this together.
 const TOGETHER_BYTES_MAX: usize = 16 << 10;
+/// A larger response is encoded in pieces of about this size.
+const PIECE_BYTES: usize = 128 << 10;
 
 /// The responses.
 #[derive(Debug, Default)]
@@ -36,8 +39,8 @@ impl Outbox {
     }
 
     /// Takes the oldest one as it goes over the wire, together with those after it if they are
-    /// small.
-    pub(super) fn pop(&mut self) -> Option<Bytes> {
+    /// small, or its next piece if it is large. Nothing follows an error.
+    pub(super) fn pop(&mut self) -> Option<Result<Bytes, StateError>> {
         let mut bytes = self.responses.front()?.wire_bytes();
         let mut count = 1;
         for next in self.responses.iter().skip(1) {
@@ -47,15 +50,23 @@ impl Outbox {
             bytes += next.wire_bytes();
             count += 1;
         }
-        let mut wire = Vec::with_capacity(bytes);
-        for response in self.responses.drain(..count) {
-            response.put(&mut wire);
+        let mut wire = Vec::with_capacity(bytes.min(PIECE_BYTES + TOGETHER_BYTES_MAX));
+        for response in self.responses.range_mut(..count) {
+            match response.put(&mut wire, PIECE_BYTES) {
+                Ok(true) => {}
+                Ok(false) => return Some(Ok(wire.into())),
+                Err(error) => {
+                    *self = Self::default();
+                    return Some(Err(error));
+                }
+            }
         }
+        self.responses.drain(..count);
         self.bytes -= bytes;
         if self.responses.is_empty() {
             // An idle stream keeps no memory for what it has said.
             self.responses.shrink_to(4);
         }
-        Some(wire.into())
+        Some(Ok(wire.into()))
     }
 }

@@ -4,6 +4,7 @@
 //! the revision in the header of an event response is a promise: everything up to it has been
 //! delivered to that watch, so a partial answer names the last revision it holds.
 
+use kijabi_machine::state::StateError;
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use prost::Message as _;
 use prost::encoding::encoded_len_varint;
@@ -48,16 +49,18 @@ pub(super) struct Message {
     events: Vec<Part>,
     /// Bytes of the message.
     bytes: usize,
+    /// Events that have been put on the wire.
+    sent: usize,
 }
 
 impl Message {
     /// A response with no events.
     pub(super) fn of(head: WatchResponse) -> Self {
-        Self { bytes: head.encoded_len(), head, events: Vec::new() }
+        Self { bytes: head.encoded_len(), head, events: Vec::new(), sent: 0 }
     }
 
     fn with_events(head: WatchResponse, events: Vec<Part>, fields: usize) -> Self {
-        Self { bytes: head.encoded_len() + fields, head, events }
+        Self { bytes: head.encoded_len() + fields, head, events, sent: 0 }
     }
 
     /// Bytes on the wire, gRPC's prefix included.
@@ -65,14 +68,22 @@ impl Message {
         PREFIX_BYTES + self.bytes
     }
 
-    /// Adds the message as it goes over the wire.
-    pub(super) fn put(&self, wire: &mut Vec<u8>) {
-        wire.extend_from_slice(&prefix(u32::try_from(self.bytes).unwrap_or(u32::MAX)));
-        self.head.encode_raw(wire);
-        for event in &self.events {
-            wire.push(EVENTS_TAG);
-            event.put(wire);
+    /// Adds more of the message, until `wire` has `bytes_max` bytes. Returns whether it is complete.
+    pub(super) fn put(&mut self, wire: &mut Vec<u8>, bytes_max: usize) -> Result<bool, StateError> {
+        if self.sent == 0 {
+            let too_large = |_| StateError("the events of a revision exceed 4 GiB".into());
+            wire.extend_from_slice(&prefix(u32::try_from(self.bytes).map_err(too_large)?));
+            self.head.encode_raw(wire);
         }
+        for event in &self.events[self.sent..] {
+            wire.push(EVENTS_TAG);
+            event.put(wire)?;
+            self.sent += 1;
+            if wire.len() >= bytes_max {
+                break;
+            }
+        }
+        Ok(self.sent == self.events.len())
     }
 }
 
@@ -135,9 +146,9 @@ mod tests {
         let parts: Vec<_> = (0..count).map(|number| encoded.part(number, true)).collect();
         let header = ResponseHeader { revision: 7, ..Default::default() };
         let mut sent = Vec::new();
-        super::events(header, 1, parts, bytes_max, |message| {
+        super::events(header, 1, parts, bytes_max, |mut message| {
             let mut frame = Vec::new();
-            message.put(&mut frame);
+            while !message.put(&mut frame, 0).unwrap() {}
             assert_eq!(frame.len(), message.wire_bytes());
             assert_eq!(frame[1..5], u32::try_from(frame.len() - 5).unwrap().to_be_bytes());
             sent.push(WatchResponse::decode(&frame[5..]).unwrap());

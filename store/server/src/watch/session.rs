@@ -16,7 +16,7 @@ use kijabi_proto::etcdserverpb::watch_request::RequestUnion;
 use kijabi_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::task::JoinHandle;
 
-use super::catch_up::{self, Round, Wanted};
+use super::catch_up::{self, Wanted};
 use super::coverage::Coverage;
 use super::index::{INDEXED_WATCHES_MIN, Index};
 use super::outbox::Outbox;
@@ -24,6 +24,7 @@ use super::respond::{self, Message};
 use super::watcher::Watcher;
 use crate::error::Error;
 use crate::hub::encoded::{Encoded, Part};
+use crate::hub::rounds::Round;
 use crate::hub::{Hub, Registration};
 use crate::machine_lock::MachineLock;
 use crate::metrics::tally::Share;
@@ -45,7 +46,7 @@ pub(crate) struct Source {
 }
 
 /// A reading of history under way.
-pub(super) type Reading = JoinHandle<Result<Round, StateError>>;
+pub(super) type Reading = JoinHandle<Result<Arc<Round>, StateError>>;
 
 /// One stream.
 pub(super) struct Session {
@@ -105,7 +106,7 @@ impl Session {
     }
 
     /// The next bytes to be sent.
-    pub(super) fn next_bytes(&mut self) -> Option<Bytes> {
+    pub(super) fn next_bytes(&mut self) -> Option<Result<Bytes, StateError>> {
         self.outbox.pop()
     }
 
@@ -367,8 +368,7 @@ impl Session {
                     previous: participants().any(Watcher::wants_previous),
                 };
                 let machine = Arc::clone(&self.source.machine);
-                let readings = Arc::clone(self.source.hub.readings());
-                return Some(catch_up::start(machine, readings, wanted));
+                return Some(catch_up::start(machine, Arc::clone(&self.source.hub), wanted));
             };
             let next = match revisions.last() {
                 Some(last) if revisions.len() == WATCH_CATCH_UP_REVISIONS_MAX => last.revision + 1,

@@ -25,9 +25,9 @@ use tokio::time::Sleep;
 use tonic::Status;
 
 use super::asker::Asker;
-use super::catch_up::Round;
 use super::session::{Reading, Session, Source};
 use crate::framing::trailers;
+use crate::hub::rounds::Round;
 use crate::standing::Standing;
 use crate::status::EtcdError;
 
@@ -130,13 +130,19 @@ impl Responses {
         told
     }
 
-    fn next_bytes(&self) -> Option<Bytes> {
+    fn next_bytes(&mut self) -> Option<Bytes> {
         let mut session = self.session.lock();
         let bytes = session.next_bytes();
         if bytes.is_some() && session.take_wish_for_room() {
             self.news.any.store(true, Ordering::Release);
         }
-        bytes
+        drop(session);
+        bytes?
+            .map_err(|error| {
+                tracing::warn!(%error, "a watch stream is ended");
+                (self.rest, self.end) = (None, Some(Status::unavailable(error.0)));
+            })
+            .ok()
     }
 }
 
@@ -222,9 +228,9 @@ fn progress_period(interval: Duration) -> Duration {
 }
 
 /// Resolves when the reading under way is finished; `None` if it failed.
-async fn finished(reading: &mut Option<Reading>) -> Option<Round> {
+async fn finished(reading: &mut Option<Reading>) -> Option<Arc<Round>> {
     let Some(task) = reading.as_mut() else { return std::future::pending().await };
-    let result: Result<Result<Round, StateError>, _> = task.await;
+    let result: Result<Result<Arc<Round>, StateError>, _> = task.await;
     *reading = None;
     match result {
         Ok(Ok(round)) => Some(round),

@@ -34,7 +34,6 @@ fn revisions(events: &[Event]) -> Vec<i64> {
 async fn each_of_many_watches_gets_its_own_events_once() {
     const RANGES: [(&str, &str); 5] =
         [("k3", ""), ("k1", "k2"), ("k15", "k4"), ("k8", "\0"), ("z", "")];
-    // Few keys are looked up in the index; for many, history is scanned.
     for (keys, tell_previous) in [(40, true), (40, false), (2_400, true)] {
         let (mut world, mut got) = (World::new(), BTreeMap::new());
         world.source.machine.write().tell_previous(tell_previous);
@@ -89,11 +88,67 @@ async fn a_quiet_key_is_caught_up_without_the_history_of_others() {
 }
 
 #[tokio::test]
-async fn previous_values_that_do_not_fit_one_round_come_in_the_next() {
+async fn previous_values_that_are_too_large_to_hold_are_sent_or_the_stream_fails() {
     let (mut world, value) = (World::new(), "v".repeat(WATCH_PREVIOUS_BYTES_MAX / 64));
     (0..70).for_each(|number| world.put(&format!("k{number}"), &value));
-    (0..70).for_each(|number| world.delete(&format!("k{number}")));
-    let (events, _) = resume(world, create("k", "l", 72)).await;
-    assert_eq!(revisions(&events), (72..142).collect::<Vec<_>>());
-    assert!(events.iter().all(|event| event.prev_kv.is_some()));
+    world.delete("k5");
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    world.apply(Command::DeleteRange(all));
+    world.forget_ring();
+    let [mut quick, mut slow] = [72; 2].map(|from| watching(&world, create("k", "l", from)));
+    let mut got = BTreeMap::new();
+    drain(&mut quick, &mut got).await;
+    assert_eq!(got[&0].len(), 70);
+    for Event { kv, prev_kv, .. } in got.remove(&0).unwrap() {
+        assert!(prev_kv.is_some_and(|it| it.key == kv.unwrap().key && it.value == value));
+    }
+    let round = slow.catch_up().unwrap().await.unwrap().unwrap();
+    slow.finish_round(&round);
+    world.compact(73);
+    assert!(std::iter::from_fn(|| slow.next_bytes()).last().unwrap().is_err());
+}
+
+fn watching(world: &World, watch: pb::WatchCreateRequest) -> Session {
+    let mut session = Session::new(world.source.clone());
+    session.handle(&Ok(Caller::Member), request(watch));
+    session
+}
+
+#[tokio::test]
+async fn a_wide_watch_scans_history_only_if_many_of_its_keys_have_changed() {
+    for (from, is_scanned) in [(2, true), (5_000, false)] {
+        let mut world = World::new();
+        let is_watched = |at: &i64| *at < 5_000 || at % 500 == 0;
+        for at in 2..9_000 {
+            world.put(
+                &format!("{}{}", if is_watched(&at) { "k" } else { "z" }, at * 7 % 4_999),
+                "v",
+            );
+        }
+        let (events, readings) = resume(world, create("k", "l", from)).await;
+        assert_eq!(revisions(&events), (from..9_000).filter(is_watched).collect::<Vec<_>>());
+        assert_eq!(readings > 1, is_scanned);
+    }
+}
+
+#[tokio::test]
+async fn streams_share_a_reading_only_if_it_has_what_they_want() {
+    let mut world = World::new();
+    (2..20).for_each(|_| world.put("k", "v"));
+    world.forget_ring();
+    let _other = Session::new(world.source.clone());
+    let read = async |world: &World, watch| {
+        watching(world, watch).catch_up().unwrap().await.unwrap().unwrap()
+    };
+    let first = read(&world, create("k", "l", 5)).await;
+    for (watch, is_shared) in [
+        (create("k", "l", 9), true),
+        (create("k", "m", 5), false),
+        (pb::WatchCreateRequest { prev_kv: false, ..create("k", "l", 5) }, false),
+        (create("k", "l", 4), false),
+    ] {
+        assert_eq!(Arc::ptr_eq(&first, &read(&world, watch).await), is_shared);
+    }
+    world.compact(7);
+    assert_eq!(read(&world, create("k", "l", 5)).await.compacted, 7);
 }

@@ -135,8 +135,8 @@ pub(super) async fn settle(session: &mut Session) -> Vec<String> {
 
 /// What is to be sent.
 pub(super) fn taken(session: &mut Session) -> Vec<WatchResponse> {
-    let pieces = std::iter::from_fn(|| session.next_bytes());
-    pieces.flat_map(|piece| messages(&piece)).collect()
+    let pieces = std::iter::from_fn(|| session.next_bytes()).map(Result::unwrap);
+    messages(&pieces.collect::<Vec<_>>().concat())
 }
 
 /// The messages of a piece of a body.
