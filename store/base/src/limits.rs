@@ -9,7 +9,7 @@ pub const TXN_OPS_MAX: usize = 128;
 /// Deepest nesting of transactions: below what the protobuf decoder takes, so that a request that
 /// was accepted can be read back from the log.
 pub const TXN_DEPTH_MAX: usize = 40;
-/// Proposals waiting for the batcher; a full queue answers `too many requests`.
+/// Proposals waiting for the batcher; more wait for a place.
 pub const PROPOSAL_QUEUE_MAX: usize = 16_384;
 /// Most commands in one Raft entry.
 pub const BATCH_COMMANDS_MAX: usize = 4_096;
@@ -19,7 +19,7 @@ pub const BATCH_BYTES_MAX: usize = 1 << 20;
 /// its client reads, and catches up from history then.
 pub const WATCH_STREAM_QUEUE_MAX: usize = 128;
 /// Bytes of responses queued for one watch stream.
-pub const WATCH_STREAM_BYTES_MAX: usize = 4 << 20;
+pub const WATCH_STREAM_BYTES_MAX: usize = 512 << 10;
 /// Revisions whose events are kept in memory for watchers that are nearly up to date.
 pub const EVENT_RING_REVISIONS_MAX: usize = 65_536;
 /// Bytes of events kept in memory for them, as they are and encoded; more than those of one entry with
@@ -41,7 +41,8 @@ pub const ANSWER_ROWS_UNMEASURED: usize = 32;
 /// Bytes of previous values kept with the events of one Raft entry; watchers read those beyond it
 /// from history.
 pub const EVENT_PREVIOUS_BYTES_MAX: usize = 4 << 20;
-/// Bytes of previous values that one round of a watcher that is behind reads.
+/// Bytes of previous values that one round of a watcher that is behind holds; more are read
+/// while they are sent.
 pub const WATCH_PREVIOUS_BYTES_MAX: usize = 64 << 20;
 /// Rounds of watchers that are behind which read history at once; others wait.
 pub const WATCH_HISTORY_READS_MAX: usize = 8;
@@ -61,7 +62,7 @@ pub const RANGE_KEY_BYTES: u64 = 160;
 /// wait. One that is larger alone is read alone.
 pub const RANGE_ROWS_BYTES_MAX: u64 = 64 << 20;
 /// Reads that wait for their turn; more are refused with `too many requests`.
-pub const RANGE_WAITERS_MAX: usize = 4_096;
+pub const RANGE_WAITERS_MAX: usize = 16_384;
 /// Bytes of one piece of an answer that is sent while it is read.
 pub const RANGE_PIECE_BYTES: usize = 128 << 10;
 /// Pieces of such an answer that are ready before the client has taken them.

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// Bytes of requests that wait for the batcher; more are refused with `too many requests`.
 pub(crate) const PROPOSAL_QUEUE_BYTES_MAX: usize = 256 << 20;
+/// What a small request counts of them: the memory of its call.
+pub(crate) const PROPOSAL_BYTES_MIN: usize = 4 << 10;
 /// Bytes of entries in the Raft log, however few they are and however large the quota is.
 pub(crate) const LOG_BYTES_MAX: u64 = 256 << 20;
 /// With room for fewer segments of the log than this, a disk is low on space.

@@ -23,6 +23,9 @@ const HEADERS: u8 = 1;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
+/// Bytes sent to the client that earn it one more frame: grpc-go follows each response with a PING,
+/// and ends a stream with a reset. The answer to a PING is shorter, so a flood does not pay for itself.
+const EARNING_BYTES: usize = 24;
 /// More pieces of a header block than the library takes.
 const TOO_MANY: usize = 64;
 
@@ -75,7 +78,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Calm<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        Pin::new(&mut self.stream).poll_write(context, bytes).map_ok(|sent| self.frames.earn(sent))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -91,7 +94,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Calm<S> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        Pin::new(&mut self.stream)
+            .poll_write_vectored(context, slices)
+            .map_ok(|sent| self.frames.earn(sent))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -182,6 +187,13 @@ impl Frames {
         }
     }
 
+    /// Credits bytes that were sent, and returns their number.
+    fn earn(&mut self, sent: usize) -> usize {
+        let allowance = self.allowance as usize + sent / EARNING_BYTES;
+        self.allowance = allowance.min(H2_IDLE_FRAMES_BURST as usize) as u32;
+        sent
+    }
+
     fn spend(&mut self) {
         let now = clock::now();
         let since = now - *self.refilled.get_or_insert(now);
@@ -258,6 +270,20 @@ mod tests {
         tokio::time::advance(std::time::Duration::from_secs(1)).await;
         assert_eq!(frames.pass(&ping.repeat(H2_IDLE_FRAMES_PER_SECOND as usize)), None);
         assert!(frames.pass(&ping.repeat(2)).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_pay_for_pings_and_their_acknowledgements_do_not() {
+        let ping = frame(6, 0, &[0; 8]);
+        for (response_bytes, is_stopped) in [(30, false), (0, true)] {
+            let mut frames = Frames::default();
+            frames.pass(PREFACE);
+            let stopped = (0..H2_IDLE_FRAMES_BURST).any(|_| {
+                frames.earn(10 * (ping.len() + response_bytes));
+                frames.pass(&ping.repeat(10)).is_some()
+            });
+            assert_eq!(stopped, is_stopped);
+        }
     }
 
     #[test]

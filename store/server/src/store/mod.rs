@@ -24,7 +24,7 @@ use crate::condition::{Condition, Integrity};
 use crate::config::Config;
 use crate::error::Error;
 use crate::hash::CompactionHashes;
-use crate::limits::{ANSWER_ROOM_BYTES, PROPOSAL_QUEUE_BYTES_MAX};
+use crate::limits::{ANSWER_ROOM_BYTES, PROPOSAL_BYTES_MIN, PROPOSAL_QUEUE_BYTES_MAX};
 use crate::machine_lock::MachineLock;
 use crate::metrics::Metrics;
 use crate::replication::barrier::BarrierWaiter;
@@ -144,23 +144,25 @@ impl Store {
         }
         let bytes = request_bytes(&request) + answer_room(&request);
         // A request above the queue's size has been refused above: the limit is far below it.
-        let claim = u32::try_from(bytes.min(PROPOSAL_QUEUE_BYTES_MAX)).unwrap_or(u32::MAX);
+        let claim = bytes.clamp(PROPOSAL_BYTES_MIN, PROPOSAL_QUEUE_BYTES_MAX) as u32;
+        // Large requests leave room for small ones.
+        if self.0.proposal_room.available_permits() < (8 * bytes).min(PROPOSAL_QUEUE_BYTES_MAX / 2)
+        {
+            return Err(Error::TooManyRequests);
+        }
         let room = Arc::clone(&self.0.proposal_room)
             .try_acquire_many_owned(claim)
             .map_err(|_full| Error::TooManyRequests)?;
         let (answer, outcome) = oneshot::channel();
         let from = tokio::task::try_id();
-        self.0
-            .proposals
-            .try_send(Proposal { caller, request, from, bytes, room, answer })
-            .map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => Error::TooManyRequests,
-                mpsc::error::TrySendError::Closed(_) => Error::Stopped,
-            })?;
+        let proposing = async {
+            let place = self.0.proposals.reserve().await.map_err(|_closed| Error::Stopped)?;
+            place.send(Proposal { caller, request, from, bytes, room, answer });
+            outcome.await.unwrap_or(Err(Error::Stopped))
+        };
         let begun = clock::now();
-        match tokio::time::timeout(self.0.config.request_timeout(), outcome).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_dropped)) => Err(Error::Stopped),
+        match tokio::time::timeout(self.0.config.request_timeout(), proposing).await {
+            Ok(outcome) => outcome,
             Err(_elapsed) => Err(self.why_late(standing, begun)),
         }
     }
