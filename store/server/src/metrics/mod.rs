@@ -3,6 +3,7 @@
 //! Owns: the collectors of one member. Must not know: HTTP. A newcomer's trap: each member has a
 //! registry of its own, because tests and `kijabi up` run several members in one process.
 
+mod apply;
 mod condition;
 pub(crate) mod disk;
 pub(crate) mod lease;
@@ -46,6 +47,7 @@ pub(crate) struct Metrics {
     pub(crate) rpc: RpcMetrics,
     pub(crate) condition: ConditionMetrics,
     pub(crate) disk: DiskMetrics,
+    pub(crate) apply: apply::ApplyMetrics,
     pub(crate) mvcc: MvccMetrics,
     pub(crate) lease: LeaseMetrics,
     pub(crate) proposals_pending: IntGauge,
@@ -204,6 +206,7 @@ impl Metrics {
             slow_apply: config.warning_apply,
             condition: ConditionMetrics::new(&registry),
             disk: DiskMetrics::new(&registry),
+            apply: apply::ApplyMetrics::new(&registry),
             mvcc: MvccMetrics::new(&registry),
             lease: LeaseMetrics::new(&registry),
             invariant_violations: gauge("invariant_violations_total", "Invariants found broken."),

@@ -117,6 +117,11 @@ impl ApplyHooks {
         self.metrics.disk.committed(took);
     }
 
+    /// The commands of an entry have been applied and written in this time.
+    pub(crate) fn commands_took(&self, batch: &Batch, applied: &Applied, took: Duration) {
+        self.metrics.apply.observe(batch, applied, took);
+    }
+
     /// An entry has been applied in this time.
     pub(crate) fn took(&self, index: u64, took: Duration) {
         self.metrics.apply_took(index, took);

@@ -303,6 +303,7 @@ impl Applier {
             inner.hooks.members(&before, &now);
         }
         let (bytes, id) = (batch_bytes(&applied.state), to_disk_id(log_id));
+        inner.hooks.commands_took(batch, &applied, begun.elapsed());
         inner.hooks.applied((id.term, id.index), revision, bytes, batch, applied);
         inner.hooks.took(id.index, begun.elapsed());
         Ok(())
