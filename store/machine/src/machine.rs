@@ -125,7 +125,7 @@ impl Machine {
 
     /// Plans a range read at the machine's current revision or the one asked for.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<RangePlan, Error> {
-        self.mvcc.plan_read(&self.leases, request, 1)
+        self.mvcc.plan_read(&self.leases, request, self.revision(), 1)
     }
 
     /// How many rows the plan of a range read lists at most, while it is made; nothing is checked.
@@ -165,7 +165,7 @@ impl Machine {
     }
 
     /// The revisions of the first `max` changes in `ranges` from the revision `from` on, in order and
-    /// one for each change. `None` if the ranges hold too many keys to look them up.
+    /// one for each change. `None` if too many keys have changed to look them up.
     pub fn changed_revisions<'a>(
         &self,
         ranges: impl Iterator<Item = KeyRange<'a>>,

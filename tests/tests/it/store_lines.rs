@@ -105,6 +105,35 @@ fn a_member_says_what_it_does_in_etcds_words() {
     }
 }
 
+#[test]
+fn a_costly_request_is_logged_with_its_client_and_without_values() {
+    let flags = ["--warning-unary-request-duration=1ns", "--bcrypt-cost=4"];
+    let mut member = Member::start_with(Kind::Ours, &flags);
+    let endpoint = member.endpoint();
+    for call in [
+        "user add root:pw",
+        "auth enable",
+        "--user=root:pw put /a/1 hidden",
+        "--user=root:pw get --prefix /a/",
+    ] {
+        succeed(Command::new("etcdctl").args(["--endpoints", &endpoint]).args(call.split(' ')));
+    }
+    let line: Value = poll::eventually("the range is logged", LIMIT, || {
+        let output = member.program().output();
+        let line = output.lines().find(|line| line.contains("KV/Range"));
+        line.and_then(|line| serde_json::from_str(line).ok()).ok_or(output)
+    });
+    assert_eq!(line["request content"], r#"key:"/a/" range_end:"/a0""#);
+    assert!(line["user"] == "root" && line["response count"] == 1, "{line}");
+    assert!(line["remote"].as_str().unwrap().starts_with("127.") && line["raft time"].is_string());
+    let output = member.program().output();
+    assert!(output.contains("/a/1") && !output.contains("hidden"), "{output}");
+    let metrics = succeed(Command::new("curl").args(["-s", &format!("{endpoint}/metrics")]));
+    let puts =
+        r#"etcd_server_apply_duration_seconds_count{op="Put",success="true",version="v3"} 1"#;
+    assert!(metrics.lines().any(|line| line == puts), "{metrics}");
+}
+
 /// A member that is to be started: its certificate, its address, a flag.
 type Secure = (&'static str, &'static str, &'static str);
 

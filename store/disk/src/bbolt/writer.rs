@@ -82,7 +82,14 @@ impl Writer {
     }
 
     /// Writes what is missing and makes the file durable. Returns it and its length.
-    pub fn finish(mut self) -> Result<(File, u64), BboltError> {
+    pub fn finish(self) -> Result<(File, u64), BboltError> {
+        let (file, bytes) = self.finish_unsynced()?;
+        file.sync_all()?;
+        Ok((file, bytes))
+    }
+
+    /// The same for a file that need not survive a crash.
+    pub fn finish_unsynced(mut self) -> Result<(File, u64), BboltError> {
         self.end_bucket()?;
         let mut tree = Tree::default();
         for (name, root) in &self.buckets {
@@ -107,7 +114,6 @@ impl Writer {
             self.out.write_all(&page)?;
         }
         let file = self.out.into_inner().map_err(io::IntoInnerError::into_error)?;
-        file.sync_all()?;
         Ok((file, end * PAGE_BYTES as u64))
     }
 
@@ -162,7 +168,10 @@ impl Tree {
         let wanted = ELEMENT_BYTES + key.len() + value.len();
         // A level of branches with one child each would be as long as the one below, without end.
         let least = if level == 0 { 1 } else { 2 };
-        if filling.heads.len() >= least && filling.bytes() + wanted > PAGE_BYTES {
+        // Large values share a leaf of several pages until little of it is padding.
+        let bytes = filling.bytes();
+        let padding = bytes.next_multiple_of(PAGE_BYTES) - bytes;
+        if filling.heads.len() >= least && wanted > padding && (level > 0 || padding * 8 <= bytes) {
             let (first, page) = filling.write(out, next, level == 0)?;
             self.add(out, next, level + 1, page, &first, &[])?;
         }
@@ -233,7 +242,7 @@ impl Filling {
         self.heads.clear();
         self.pairs.clear();
         // A large value shall not stay in memory for the rest of the bucket.
-        self.pairs.shrink_to(PAGE_BYTES);
+        self.pairs.shrink_to(16 * PAGE_BYTES);
         Ok(written)
     }
 }

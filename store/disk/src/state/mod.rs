@@ -345,7 +345,10 @@ impl kijabi_machine::state::StateView for StateView<'_> {
         keys: &[(Vec<u8>, bool)],
         visit: &mut dyn FnMut(Option<&[u8]>),
     ) -> Result<(), StateError> {
-        self.state.visit_records_with(keys, &self.options(), visit)
+        // Small records share their blocks with those of later keys of the same list.
+        let mut options = self.options();
+        options.fill_cache(keys.iter().any(|(_, is_large)| !is_large));
+        self.state.visit_records_with(keys, &options, visit)
     }
 
     fn scan(

@@ -4,75 +4,96 @@
 //! in the order of the keys that clients gave, records lie in the order of revisions. Keys that were
 //! written one after the other lie side by side, and a walk past them costs less than their searches.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use kijabi_proto::mvccpb::KeyValue;
 
 use super::row::Row;
+use super::store::decode;
+use crate::error::Error;
 use crate::state::{StateError, StateView, Table, Wanted};
 
 /// Fewer rows are not worth a walk of their own.
 const RUN_ROWS_MIN: usize = 16;
 /// Revisions from one wanted row to the next one in a run.
-const RUN_GAP_MAX: i64 = 4;
-/// A walk gives up when it has passed so many bytes more than twice those it was for.
+const RUN_GAP_MAX: i64 = 32;
+/// A walk gives up when it has passed so many bytes more than the lookups would have cost.
 const PASSED_BYTES_MAX: usize = 64 << 10;
 /// What it takes to pass a row, however short.
 const ROW_BYTES: usize = 128;
-/// Bytes of records that are copied to bring them in order.
-const COPIED_BYTES_MAX: usize = 1 << 20;
+/// A lookup costs as much as passing so many bytes.
+const LOOKUP_BYTES: usize = 3 << 10;
+/// Rows that are looked up at once.
+const LOOKUP_ROWS: usize = 64;
 
-/// Visits the records of `rows`, in their order; `None` for one that is not there.
+/// Visits the records of `rows` with their places, in any order; `None` for one that is not there.
 pub(super) fn visit_records(
     view: &dyn StateView,
-    rows: &[Row],
-    visit: &mut dyn FnMut(Option<&[u8]>),
+    rows: impl Iterator<Item = Row>,
+    visit: &mut dyn FnMut(usize, Option<&[u8]>),
 ) -> Result<(), StateError> {
-    if rows.len() < RUN_ROWS_MIN {
-        return search(view, rows, visit);
+    let mut sorted: Vec<(Row, usize)> = rows.zip(0..).collect();
+    sorted.sort_unstable_by_key(|(row, _)| (row.main, row.sub));
+    let mut left = Vec::new();
+    for run in sorted.chunk_by(|before, after| after.0.main - before.0.main <= RUN_GAP_MAX) {
+        let mut done = 0;
+        if run.len() >= RUN_ROWS_MIN {
+            walk(view, run, &mut |at, record| {
+                left.extend_from_slice(&run[done..at]);
+                visit(run[at].1, Some(record));
+                done = at + 1;
+            })?;
+        }
+        left.extend_from_slice(&run[done..]);
     }
-    if rows.is_sorted() && rows.windows(2).all(is_run) {
-        let (mut done, mut failed) = (0, None);
-        walk(view, rows, &mut |at, record| {
-            if let Err(error) = search(view, &rows[done..at], visit) {
-                failed = Some(error);
-                return ControlFlow::Break(());
-            }
-            visit(Some(record));
-            done = at + 1;
-            ControlFlow::Continue(())
+    for rows in left.chunks(LOOKUP_ROWS) {
+        let keys: Vec<_> = rows.iter().map(|(row, _)| (row.key(), row.large.0)).collect();
+        let mut at = 0;
+        view.visit_records(&keys, &mut |record| {
+            visit(rows[at].1, record);
+            at += 1;
         })?;
-        failed.map_or(Ok(()), Err)?;
-        return search(view, &rows[done..], visit);
     }
-    let copies = Copies::of_runs(view, rows)?;
-    copies.visit(view, rows, visit)
+    Ok(())
 }
 
-fn is_run(pair: &[Row]) -> bool {
-    pair[1].main - pair[0].main <= RUN_GAP_MAX
-}
-
-/// Looks each record up.
-fn search(
+/// The same for rows that only a compaction can have removed, until `visit` fails.
+pub(super) fn visit_present(
     view: &dyn StateView,
-    rows: &[Row],
-    visit: &mut dyn FnMut(Option<&[u8]>),
-) -> Result<(), StateError> {
-    if rows.is_empty() {
-        return Ok(());
-    }
-    let keys: Vec<(Vec<u8>, bool)> = rows.iter().map(|row| (row.key(), row.large.0)).collect();
-    view.visit_records(&keys, visit)
+    rows: impl Iterator<Item = Row>,
+    mut visit: impl FnMut(usize, &[u8]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut done = Ok(());
+    visit_records(view, rows, &mut |place, record| {
+        if done.is_ok() {
+            done = record.ok_or(Error::Compacted).and_then(|record| visit(place, record));
+        }
+    })?;
+    done
+}
+
+/// The same with decoded records.
+pub(super) fn visit_pairs(
+    view: &dyn StateView,
+    rows: impl Iterator<Item = Row>,
+    mut visit: impl FnMut(usize, KeyValue),
+) -> Result<(), Error> {
+    visit_present(view, rows, |place, record| {
+        visit(place, decode(Bytes::copy_from_slice(record))?);
+        Ok(())
+    })
 }
 
 /// Visits the records of sorted rows, by their places, on one way past all that lie between them.
 /// It may give up before the end.
 fn walk(
     view: &dyn StateView,
-    rows: &[Row],
-    visit: &mut dyn FnMut(usize, &[u8]) -> ControlFlow<()>,
+    rows: &[(Row, usize)],
+    visit: &mut dyn FnMut(usize, &[u8]),
 ) -> Result<(), StateError> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(()) };
-    let (from, mut to) = (first.key(), last.key());
+    let (from, mut to) = (first.0.key(), last.0.key());
     // The least key beyond the last one.
     to.push(0);
     let (mut at, mut failed) = (0, None);
@@ -82,21 +103,21 @@ fn walk(
             failed = Some(StateError(format!("not a row's key: {key:?}")));
             return ControlFlow::Break(());
         };
-        while rows.get(at).is_some_and(|wanted| *wanted < found) {
+        while rows.get(at).is_some_and(|wanted| wanted.0 < found) {
             at += 1;
         }
-        let bytes = record.len() + ROW_BYTES;
-        if rows.get(at) == Some(&found) {
-            taken += bytes;
-            return visit(at, record);
+        if rows.get(at).is_some_and(|wanted| wanted.0 == found) {
+            taken += LOOKUP_BYTES;
+            visit(at, record);
+            return ControlFlow::Continue(());
         }
-        passed += bytes;
-        if passed > 2 * taken + PASSED_BYTES_MAX {
+        passed += record.len() + ROW_BYTES;
+        if passed > taken + PASSED_BYTES_MAX {
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
     };
-    if rows.iter().all(|row| row.large.0) {
+    if rows.iter().all(|(row, _)| row.large.0) {
         view.scan_rows(Wanted::Large, &from, Some(&to), &mut pass)?;
     } else {
         view.scan(Table::Key, &from, Some(&to), &mut pass)?;
@@ -104,70 +125,9 @@ fn walk(
     failed.map_or(Ok(()), Err)
 }
 
-/// Copies of the records of some rows, by the rows' places.
-struct Copies {
-    bytes: Vec<u8>,
-    places: Vec<Option<Range<usize>>>,
-}
-
-impl Copies {
-    /// Copies the records that lie in runs, as long as there is room.
-    fn of_runs(view: &dyn StateView, rows: &[Row]) -> Result<Self, StateError> {
-        let mut sorted: Vec<(Row, usize)> = rows.iter().copied().zip(0..).collect();
-        sorted.sort_unstable();
-        let mut copies = Self { bytes: Vec::new(), places: vec![None; rows.len()] };
-        for run in sorted.chunk_by(|before, after| is_run(&[before.0, after.0])) {
-            if run.len() < RUN_ROWS_MIN {
-                continue;
-            }
-            let run_rows: Vec<Row> = run.iter().map(|(row, _)| *row).collect();
-            walk(view, &run_rows, &mut |at, record| {
-                let left = COPIED_BYTES_MAX - copies.bytes.len();
-                if record.len() > left {
-                    return ControlFlow::Break(());
-                }
-                if record.len() > copies.bytes.capacity() - copies.bytes.len() {
-                    // The others are about as long as this one.
-                    copies.bytes.reserve_exact(left.min(record.len() * (run.len() - at)));
-                }
-                let begin = copies.bytes.len();
-                copies.bytes.extend_from_slice(record);
-                copies.places[run[at].1] = Some(begin..copies.bytes.len());
-                ControlFlow::Continue(())
-            })?;
-        }
-        Ok(copies)
-    }
-
-    /// Visits the records of all rows: the copies, and between them what has to be looked up.
-    fn visit(
-        &self,
-        view: &dyn StateView,
-        rows: &[Row],
-        visit: &mut dyn FnMut(Option<&[u8]>),
-    ) -> Result<(), StateError> {
-        let missing = rows.iter().zip(&self.places).filter(|(_, place)| place.is_none());
-        let missing: Vec<Row> = missing.map(|(row, _)| *row).collect();
-        let mut places = self.places.iter();
-        search(view, &missing, &mut |record| {
-            for place in places.by_ref() {
-                let Some(copy) = place else { break };
-                visit(Some(&self.bytes[copy.clone()]));
-            }
-            visit(record);
-        })?;
-        for copy in places.flatten() {
-            visit(Some(&self.bytes[copy.clone()]));
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-
-    use bytes::Bytes;
 
     use super::*;
     use crate::state::{MemoryState, StateBatch, VisitPair};
@@ -211,9 +171,10 @@ mod tests {
 
         /// The visited records, how many were searched and how many were walked past.
         fn fetch(&self, rows: &[Row]) -> (Vec<Option<Vec<u8>>>, usize, usize) {
-            let mut records = Vec::new();
-            visit_records(self, rows, &mut |record| records.push(record.map(<[u8]>::to_vec)))
-                .unwrap();
+            let mut records = vec![Some(Vec::new()); rows.len()];
+            let mut keep =
+                |at: usize, record: Option<&[u8]>| records[at] = record.map(<[u8]>::to_vec);
+            visit_records(self, rows.iter().copied(), &mut keep).unwrap();
             (records, self.searched.take(), self.walked.take())
         }
     }
@@ -241,8 +202,8 @@ mod tests {
 
     #[test]
     fn rows_far_from_each_other_and_few_rows_are_looked_up() {
-        let state = Counting::holding((1..=900).map(|main| row(main, 0)), named);
-        let far: Vec<Row> = (0..100).map(|at| row(1 + at * 9, 0)).collect();
+        let state = Counting::holding((1..=4_000).map(|main| row(main, 0)), named);
+        let far: Vec<Row> = (0..100).map(|at| row(1 + at * 40, 0)).collect();
         assert_eq!(state.fetch(&far), (expected(&far), 100, 0));
         let few: Vec<Row> = (0..15).map(|at| row(1 + at, 0)).collect();
         assert_eq!(state.fetch(&few), (expected(&few), 15, 0));
@@ -290,16 +251,5 @@ mod tests {
         let state = Counting::holding((1..=400).map(|main| row(main, 0)), record);
         let rows: Vec<Row> = (1..=100).map(|at| row(at * 4, 0)).collect();
         gives_up(&state, &rows, &expected(&rows), 5);
-    }
-
-    #[test]
-    fn records_that_have_no_room_are_looked_up() {
-        let large = |row: Row| vec![row.main as u8; COPIED_BYTES_MAX / 10];
-        let state = Counting::holding((1..=40).map(|main| row(main, 0)), large);
-        let rows: Vec<Row> = (1..=40).rev().map(|main| row(main, 0)).collect();
-        let (records, searched, _) = state.fetch(&rows);
-        let expected: Vec<_> = rows.iter().map(|row| Some(large(*row))).collect();
-        assert!(records == expected, "the records of the rows, in their order");
-        assert_eq!(searched, 30);
     }
 }

@@ -46,9 +46,13 @@ pub(crate) trait Rows {
 
 impl Rows for &dyn StateView {
     fn records(&self, rows: &[Row]) -> Result<Vec<Option<Bytes>>, StateError> {
-        let mut records = Vec::with_capacity(rows.len());
-        let mut copy = |record: Option<&[u8]>| records.push(record.map(Bytes::copy_from_slice));
-        visit_records(*self, rows, &mut copy)?;
+        if let [row] = rows {
+            return Ok(vec![self.get_record(&row.key(), row.large.0)?]);
+        }
+        let mut records = vec![None; rows.len()];
+        visit_records(*self, rows.iter().copied(), &mut |at, record| {
+            records[at] = record.map(Bytes::copy_from_slice);
+        })?;
         Ok(records)
     }
 }

@@ -4,7 +4,6 @@
 //! Owns: the sum over all reads of a command. Must not know: the answer's form. A newcomer's trap:
 //! the decision must be the same on every member and come before the first change; so it counts
 //! stored records, which are the same everywhere, and nothing else.
-// Differs from etcd: it takes any such command and lets the answer fail on its way.
 
 use std::collections::vec_deque;
 

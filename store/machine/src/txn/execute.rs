@@ -4,7 +4,6 @@
 //! read sees the transaction's own writes, and its header says the new revision from the first
 //! write on.
 
-use kijabi_base::limits::{RANGE_KEY_BYTES, RANGE_MEMORY_BYTES_MAX};
 use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::etcdserverpb::response_op::Response;
 use kijabi_proto::etcdserverpb::{
@@ -19,6 +18,9 @@ use crate::id::LeaseId;
 use crate::lease::Leases;
 use crate::mvcc::{KeyRange, Mvcc, RangePlan, Write};
 use crate::state::{StateError, StateView};
+
+/// Keys that the ranges of a read-only transaction may hold together, if the store has fewer.
+const READ_KEYS_MAX: usize = 3_000_000;
 
 fn header(revision: i64) -> ResponseHeader {
     ResponseHeader { revision, ..Default::default() }
@@ -89,7 +91,7 @@ fn execute(
     for op in branch(request, succeeded) {
         let response = match &op.request {
             Some(Request::RequestRange(range)) => {
-                let plan = write.mvcc.plan_range(range, write.revision())?;
+                let plan = write.mvcc.plan_read(write.leases, range, write.revision(), 1)?;
                 Some(Response::ResponseRange(plan.fetch_from(&*write.mvcc)?))
             }
             Some(Request::RequestPut(put)) => Some(Response::ResponsePut(put_checked(write, put)?)),
@@ -127,13 +129,19 @@ impl TxnPlan {
             _ => None,
         });
         let keys: usize = ranges.clone().map(|range| mvcc.range_count(range)).sum();
-        if keys as u64 > RANGE_MEMORY_BYTES_MAX / RANGE_KEY_BYTES {
+        if keys > READ_KEYS_MAX.max(mvcc.key_count()) {
             return Err(Error::AnswerTooLarge);
         }
         let count = ranges.clone().count();
-        let ranges =
-            ranges.map(|range| mvcc.plan_read(leases, range, count)).collect::<Result<_, _>>()?;
+        let ranges = ranges
+            .map(|range| mvcc.plan_read(leases, range, revision, count))
+            .collect::<Result<_, _>>()?;
         Ok(Self { succeeded, revision, ranges })
+    }
+
+    /// The plans of its ranges, in their order.
+    pub fn into_ranges(self) -> Vec<RangePlan> {
+        self.ranges
     }
 
     /// Bytes of the records that will be read.

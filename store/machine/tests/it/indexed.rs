@@ -1,4 +1,4 @@
-//! A read that is planned from the index answers as the same read in a command does from the records.
+//! A read that is planned from the index answers as if all records had been read.
 
 use kijabi_machine::Outcome;
 use kijabi_machine::state::MemoryState;
@@ -57,6 +57,36 @@ fn request() -> impl Strategy<Value = pb::RangeRequest> {
     )
 }
 
+/// Filters, sorts and cuts the plain list, in etcd's order of steps.
+fn expected(store: &Store, request: &pb::RangeRequest) -> pb::RangeResponse {
+    let mut answer =
+        store.range(&pb::RangeRequest { revision: request.revision, ..all() }).unwrap();
+    let limit = if request.limit > 0 { request.limit as usize } else { answer.kvs.len() };
+    let modified = [request.min_mod_revision, request.max_mod_revision];
+    let created = [request.min_create_revision, request.max_create_revision];
+    if request.sort_order == 0 && [modified, created] == [[0; 2]; 2] {
+        answer.kvs.truncate(limit + 1);
+    }
+    let within = |at, [min, max]: [i64; 2]| at >= min && (max == 0 || at <= max);
+    answer
+        .kvs
+        .retain(|kv| within(kv.mod_revision, modified) && within(kv.create_revision, created));
+    answer.kvs.sort_by(|a, b| {
+        let (a, b) = if request.sort_order == 2 { (b, a) } else { (a, b) };
+        [
+            a.key.cmp(&b.key),
+            a.version.cmp(&b.version),
+            a.create_revision.cmp(&b.create_revision),
+            a.mod_revision.cmp(&b.mod_revision),
+            a.value.cmp(&b.value),
+        ][request.sort_target as usize]
+    });
+    answer.more = answer.kvs.len() > limit;
+    answer.kvs.truncate(limit);
+    answer.kvs.iter_mut().filter(|_| request.keys_only).for_each(|kv| kv.value.clear());
+    answer
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -69,6 +99,7 @@ proptest! {
             let Outcome::Txn(applied) = store.apply(Request::Txn(command)).unwrap() else {
                 panic!("not a transaction");
             };
+            prop_assert_eq!(store.range(&request).unwrap(), expected(&store, &request));
             prop_assert_eq!(read, applied);
             let (mut plan, mut sent) = (store.machine.range(&request).unwrap(), Vec::new());
             plan.resolve_with_values(&*store.state).unwrap();
@@ -91,4 +122,20 @@ fn names_need_no_record_and_the_oldest_key_needs_two() {
     oldest.set_sort_target(pb::range_request::SortTarget::Create);
     oldest.set_sort_order(pb::range_request::SortOrder::Ascend);
     assert_eq!(store.machine.range(&oldest).unwrap().row_count(), 2);
+}
+
+#[test]
+fn large_values_that_differ_only_at_their_end_are_sorted() {
+    let mut store = Store::new();
+    for number in 0..40_u8 {
+        let value = [vec![200; 1 << 20], vec![number % 3; usize::from(number % 4)]].concat().into();
+        let put = pb::PutRequest { key: vec![b'k', number].into(), value, ..Default::default() };
+        store.apply(Request::Put(put)).unwrap();
+    }
+    for sort_order in [1, 2] {
+        let request = pb::RangeRequest { sort_target: 4, sort_order, keys_only: true, ..all() };
+        let mut plan = store.machine.range(&request).unwrap();
+        plan.resolve_with_values(&*store.state).unwrap();
+        assert_eq!(plan.fetch(&*store.state).unwrap(), expected(&store, &request));
+    }
 }

@@ -10,7 +10,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use kijabi_base::{rng, tasks};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::error::Error;
 use crate::limits::{PASSWORD_CHECKS_OF_CONNECTION_MAX, PASSWORD_CHECKS_WAITING_MAX};
@@ -32,6 +33,12 @@ pub(crate) struct Origin {
     pub(crate) bytes: usize,
 }
 
+impl Origin {
+    fn places(self) -> u32 {
+        1 + (self.bytes / PLACE_BYTES) as u32
+    }
+}
+
 /// Hashes and checks passwords.
 #[derive(Debug)]
 pub(crate) struct Passwords {
@@ -41,6 +48,12 @@ pub(crate) struct Passwords {
     waiting: Semaphore,
     /// A connection's checks queue here first, so that its flood delays others by one turn only.
     connections: Mutex<BTreeMap<u64, Weak<Semaphore>>>,
+    /// The logins in progress, by a digest of name, hash and password.
+    logins: Mutex<BTreeMap<[u8; 32], Weak<OnceCell<bool>>>>,
+    /// Places of logins that may share a check.
+    sharing: Semaphore,
+    /// Keeps those digests from being compared with a table.
+    salt: [u8; 16],
     /// What a password is checked against if there is no such user.
     decoy: Bytes,
 }
@@ -54,15 +67,18 @@ impl Passwords {
             tracing::warn!(cost, default = DEFAULT_COST, "the bcrypt cost is out of range");
             DEFAULT_COST
         };
-        // Half of the cores at most: a flood of logins leaves the others to those who are in.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let threads = (cores / 2).max(1);
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        let mut salt = [0; 16];
+        rng::fill(&mut salt);
         Self {
             cost,
             threads,
             running: Arc::new(Semaphore::new(threads)),
             waiting: Semaphore::new(PASSWORD_CHECKS_WAITING_MAX),
             connections: Mutex::default(),
+            logins: Mutex::default(),
+            sharing: Semaphore::new(PASSWORD_CHECKS_WAITING_MAX),
+            salt,
             decoy: decoy(cost),
         }
     }
@@ -85,6 +101,31 @@ impl Passwords {
         })
     }
 
+    /// [`Passwords::check`], once for equal logins that are in progress together: when its token runs
+    /// out, clientv3 logs in for each of its calls. No verdict outlives them.
+    pub(crate) async fn check_login(
+        &self,
+        name: &str,
+        password: &str,
+        hash: Option<Bytes>,
+        origin: Origin,
+    ) -> Result<bool, Error> {
+        let check = || self.check(password.to_owned(), hash.clone(), origin);
+        let Ok(_place) = self.sharing.try_acquire_many(origin.places()) else {
+            return check().await;
+        };
+        // With the name, or the time would tell that two unknown names have the same hash.
+        let parts = [name.as_bytes(), hash.as_deref().unwrap_or_default(), password.as_bytes()];
+        let digest = parts.iter().fold(Sha256::new_with_prefix(self.salt), |digest, part| {
+            digest.chain_update(part.len().to_le_bytes()).chain_update(part)
+        });
+        let key = digest.finalize().into();
+        let verdict = shared(&self.logins, key, OnceCell::new);
+        let verdict = verdict.get_or_try_init(check).await.copied();
+        self.logins.lock().remove(&key);
+        verdict
+    }
+
     /// Whether `password` is the one that `hash` is of; without a hash it is not, after as long.
     pub(crate) async fn check(
         &self,
@@ -101,27 +142,17 @@ impl Passwords {
         Ok(checked.await? && known)
     }
 
-    /// The queue of a connection; each of its requests holds one reference.
-    fn queue_of(&self, connection: u64) -> Arc<Semaphore> {
-        let mut connections = self.connections.lock();
-        connections.get(&connection).and_then(Weak::upgrade).unwrap_or_else(|| {
-            connections.retain(|_, queue| queue.strong_count() > 0);
-            let queue = Arc::new(Semaphore::new(self.threads));
-            connections.insert(connection, Arc::downgrade(&queue));
-            queue
-        })
-    }
-
     /// Waits for a thread for as long as the client does.
     async fn run<T: Send + 'static>(
         &self,
         origin: Origin,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let waiting = self.waiting.try_acquire_many(1 + (origin.bytes / PLACE_BYTES) as u32);
+        let waiting = self.waiting.try_acquire_many(origin.places());
         // Differs from etcd: as many as come may wait there.
         let waiting = waiting.map_err(|_full| Error::TooManyRequests)?;
-        let queue = self.queue_of(origin.connection);
+        // Each request of the connection holds one reference.
+        let queue = shared(&self.connections, origin.connection, || Semaphore::new(self.threads));
         if Arc::strong_count(&queue) > PASSWORD_CHECKS_OF_CONNECTION_MAX {
             return Err(Error::TooManyRequests);
         }
@@ -137,6 +168,17 @@ impl Passwords {
         });
         done.await.map_err(|_panicked| Error::Stopped)
     }
+}
+
+/// The value that others hold for `key`, or a new one.
+fn shared<K: Ord, T>(all: &Mutex<BTreeMap<K, Weak<T>>>, key: K, new: impl FnOnce() -> T) -> Arc<T> {
+    let mut all = all.lock();
+    all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+        all.retain(|_, value| value.strong_count() > 0);
+        let value = Arc::new(new());
+        all.insert(key, Arc::downgrade(&value));
+        value
+    })
 }
 
 /// A hash that costs as much to check as any made here, and that nobody knows a password for.
@@ -181,6 +223,23 @@ mod tests {
         let decoy = decoy(4);
         let checked = bcrypt::verify("pw", std::str::from_utf8(&decoy).unwrap());
         assert!(!checked.unwrap());
+    }
+
+    #[tokio::test]
+    async fn only_equal_logins_share_a_check() {
+        let passwords = Passwords::new(4);
+        let hash = passwords.hash("pw".into()).await.unwrap();
+        let kinds =
+            [("pw", Some(hash.clone()), true), ("no", Some(hash), false), ("pw", None, false)];
+        let logins = kinds.iter().cycle().take(6 * PASSWORD_CHECKS_OF_CONNECTION_MAX).map(
+            async |(password, hash, is_right)| {
+                let verdict =
+                    passwords.check_login("name", password, hash.clone(), Origin::default());
+                assert_eq!(verdict.await.unwrap(), *is_right);
+            },
+        );
+        futures::future::join_all(logins).await;
+        assert!(passwords.logins.lock().is_empty());
     }
 
     #[tokio::test]

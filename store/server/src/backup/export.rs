@@ -42,7 +42,8 @@ pub(crate) enum WriteError {
 /// Bytes between two looks at how much room is left.
 const BYTES_BETWEEN_LOOKS: u64 = 16 << 20;
 
-/// Writes the state as it is now into an empty file. Reads and writes of the state go on.
+/// Writes the state as it is now into an empty file, without a sync. Reads and writes of the state
+/// go on.
 pub(crate) fn write_database(state: &State, file: File) -> Result<Database, WriteError> {
     let view = state.view();
     let mut giving = Giving::default();
@@ -84,7 +85,7 @@ pub(crate) fn write_database(state: &State, file: File) -> Result<Database, Writ
             out.put(&key, &value)?;
         }
     }
-    let (file, bytes) = out.finish()?;
+    let (file, bytes) = out.finish_unsynced()?;
     Ok(Database { file, bytes, revision: giving.revision() })
 }
 

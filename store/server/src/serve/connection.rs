@@ -41,6 +41,9 @@ const CLIENT_WINDOW_BYTES: (u32, u32) = (512 << 10, 64 << 20);
 const _: () =
     assert!(CLIENT_WINDOW_BYTES.0 / PREFIX_BYTES as u32 * 256 < CLIENT_WINDOW_BYTES.1 / 2);
 
+/// Calls that a client has given up before the member saw them, as during a stall.
+const CLIENT_PENDING_RESETS_MAX: usize = 4_096;
+
 /// Serves a connection until its end, or until the member stops.
 pub(super) async fn serve(
     stream: Peer,
@@ -54,7 +57,7 @@ pub(super) async fn serve(
     // largest of what it holds itself, for as long as it lives.
     let Some(tls) = tls else {
         let arrival = Arrival { secure: false };
-        return Box::pin(speak(Box::new(stream), arrival, None, service, shutdown)).await;
+        return Box::pin(speak(Box::new(stream), remote, arrival, None, service, shutdown)).await;
     };
     let shaken = tokio::select! {
         () = shutdown.wait() => return,
@@ -62,13 +65,14 @@ pub(super) async fn serve(
     };
     if let Some((stream, identity)) = shaken {
         let arrival = Arrival { secure: true };
-        Box::pin(speak(Box::new(stream), arrival, identity, service, shutdown)).await;
+        Box::pin(speak(Box::new(stream), remote, arrival, identity, service, shutdown)).await;
     }
 }
 
 /// The stream's type is erased so that HTTP is compiled once, with or without TLS.
 pub(super) async fn speak(
     stream: Box<dyn Stream>,
+    remote: Option<SocketAddr>,
     arrival: Arrival,
     identity: Option<PeerIdentity>,
     service: Arc<Service>,
@@ -77,7 +81,7 @@ pub(super) async fn speak(
     let (crew, spawner) = Crew::new();
     let (builder, streams) = (builder(&service, spawner), Streams::default());
     let stream = Calm::new(Gather::new(stream, streams.clone()));
-    let connection = Connection::next();
+    let connection = Connection::next(remote);
     let answer = hyper::service::service_fn(move |mut request: http::Request<_>| {
         request.extensions_mut().insert(connection);
         if let Some(identity) = &identity {
@@ -132,7 +136,11 @@ fn builder(service: &Service, spawner: Spawner) -> auto::Builder<Spawner> {
         .initial_connection_window_size(connection_window)
         .max_concurrent_streams(service.max_concurrent_streams.min(H2_STREAMS_MAX))
         .max_header_list_size(H2_HEADER_BYTES_MAX)
-        .max_pending_accept_reset_streams(H2_PENDING_RESETS_MAX)
+        .max_pending_accept_reset_streams(if is_for_clients {
+            CLIENT_PENDING_RESETS_MAX
+        } else {
+            H2_PENDING_RESETS_MAX
+        })
         .max_local_error_reset_streams(H2_RESETS_BY_ERROR_MAX)
         .max_send_buf_size(H2_SEND_BUFFER_BYTES)
         // Differs from etcd: plain HTTP over HTTP/2 has no date. gRPC never has one, and both share

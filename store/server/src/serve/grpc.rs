@@ -4,6 +4,7 @@
 //! a message is the request limit plus etcd's overhead, so that a request just over the limit gets
 //! etcd's own error instead of the transport's.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,6 @@ use super::{reflection, txns, unary};
 use crate::cluster::Cluster;
 use crate::drivers::DatabaseSize;
 use crate::hub::Hub;
-use crate::logging::lines;
 use crate::metrics::Metrics;
 use crate::metrics::rpc::Call;
 use crate::refusal;
@@ -66,8 +66,6 @@ pub(crate) struct Grpc {
     metrics: Arc<Metrics>,
     /// The largest message taken.
     bytes_max: usize,
-    /// How long a unary request may take before it is logged.
-    slow: Duration,
 }
 
 /// The calls that are answered without tonic (`unary.rs`).
@@ -89,7 +87,6 @@ impl Grpc {
         cluster: Cluster,
     ) -> Self {
         let bytes_max = store.config().max_request_bytes + GRPC_OVERHEAD_BYTES;
-        let slow = store.config().warning_unary_request;
         let store = || store.clone();
         let maintenance = MaintenanceService::new(store(), applier, size);
         let health = HealthService::new(store().shutdown().clone());
@@ -112,7 +109,6 @@ impl Grpc {
             health: HealthServer::new(health),
             metrics,
             bytes_max,
-            slow,
         }
     }
 
@@ -148,8 +144,9 @@ impl Grpc {
         let request = request.map(|body| Body::new(Received::new(body, method)));
         // Cloning shares the path's bytes.
         let (uri, begun) = (request.uri().clone(), clock::now());
+        let remote = request.extensions().get::<service::Connection>().and_then(|it| it.remote);
         let response = Box::pin(self.dispatch(request)).await;
-        self.warn_if_slow(uri.path(), begun.elapsed());
+        self.warn_if_slow(uri.path(), remote, begun.elapsed());
         if let Some(code) = counted::code(response.headers()) {
             call.end(code);
             return response;
@@ -162,26 +159,23 @@ impl Grpc {
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let (kv, bytes_max, begun) = (&*self.plain, self.bytes_max, clock::now());
-        let response = match plain {
+        let (kv, bytes_max) = (&*self.plain, self.bytes_max);
+        match plain {
             Plain::Range => unary::answer(request, call, bytes_max, |r| kv.range(r)).await,
             Plain::Put => unary::answer(request, call, bytes_max, |r| kv.put(r)).await,
             Plain::DeleteRange => {
                 unary::answer(request, call, bytes_max, |r| kv.delete_range(r)).await
             }
             Plain::Txn => unary::answer(request, call, bytes_max, |r| kv.txn(r)).await,
-        };
-        self.warn_if_slow(plain.path(), begun.elapsed());
-        response
+        }
     }
 
     async fn answer_txns(&self, request: Request<Body>) -> Response<Body> {
-        let ((head, mut body), begun) = (request.into_parts(), clock::now());
+        let (head, mut body) = request.into_parts();
         let answers = match unary::receive(&mut body, self.bytes_max).await {
             Ok(message) => txns::run(&self.plain, &self.metrics.rpc, &head, message).await,
             Err(status) => Err(status),
         };
-        self.warn_if_slow(TXN_PATH, begun.elapsed());
         match answers {
             Ok(answers) => unary::uncounted(&answers),
             Err(status) => status.into_http(),
@@ -189,11 +183,12 @@ impl Grpc {
     }
 
     /// etcd's line for a unary request that took long (`--warning-unary-request-duration`).
-    fn warn_if_slow(&self, path: &str, took: Duration) {
+    fn warn_if_slow(&self, path: &str, remote: Option<SocketAddr>, took: Duration) {
         const STREAMS: &[&str] =
             &["/Watch", "/LeaseKeepAlive", "/Snapshot", "/RangeStream", "/Observe"];
-        if took > self.slow && !STREAMS.iter().any(|name| path.ends_with(name)) {
-            lines::slow_request(path, took);
+        // The KV service logs these itself.
+        if Plain::of(path).is_none() && !STREAMS.iter().any(|name| path.ends_with(name)) {
+            self.plain.log.other(path, remote, took);
         }
     }
 

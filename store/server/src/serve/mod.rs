@@ -231,7 +231,8 @@ pub(crate) async fn run_tunnels(peers: PeerPort, service: Service, shutdown: Shu
     let serve = |stream| {
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { return };
         let (service, arrival) = (Arc::clone(&service), Arrival { secure: false });
-        let serving = connection::speak(Box::new(stream), arrival, None, service, shutdown.clone());
+        let serving =
+            connection::speak(Box::new(stream), None, arrival, None, service, shutdown.clone());
         let serving = async move {
             serving.await;
             drop(slot);

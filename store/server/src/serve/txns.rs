@@ -9,7 +9,6 @@ use http::request::Parts;
 use kijabi_machine::is_read_only;
 use kijabi_proto::command::{TxnAnswer, TxnsRequest, TxnsResponse};
 use kijabi_proto::etcdserverpb::TxnRequest;
-use kijabi_proto::etcdserverpb::kv_server::Kv as _;
 use kijabi_proto::{TXN_PATH, TXNS_MAX};
 use prost::{DecodeError, Message as _};
 use tonic::metadata::MetadataMap;
@@ -58,7 +57,7 @@ async fn one(kv: &KvService, head: &Parts, request: Bytes) -> Result<Bytes, Stat
     }
     let metadata = MetadataMap::from_headers(head.headers.clone());
     let request = tonic::Request::from_parts(metadata, head.extensions.clone(), request);
-    Ok(kv.txn(request).await?.into_inner().encode_to_vec().into())
+    Ok(kv.txn_whole(request).await?.encode_to_vec().into())
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]

@@ -92,7 +92,7 @@ impl AuthService {
             Err(error) => return Err(error.into()),
         };
         let passwords = self.store.access().passwords();
-        if passwords.check(password.to_owned(), hash, origin).await? {
+        if passwords.check_login(name, password, hash, origin).await? {
             return Ok(auth_revision);
         }
         tracing::info!(user = name, "a login failed");
@@ -193,7 +193,7 @@ service! {
         ) -> Result<Response<pb::AuthenticateResponse>, Status> {
             admit(&self.store, request.metadata(), Learner::Refuses)?;
             self.store.read_barrier().await?;
-            let connection = request.extensions().get::<Connection>().map_or(0, |it| it.0);
+            let connection = request.extensions().get::<Connection>().map_or(0, |it| it.number);
             let pb::AuthenticateRequest { name, password } = request.into_inner();
             let origin = Origin { connection, bytes: name.len() + password.len() };
             Ok(Response::new(self.log_in(&name, &password, origin).await?))

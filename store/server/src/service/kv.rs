@@ -6,26 +6,30 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::stream::Empty;
-use kijabi_base::clock;
-use kijabi_machine::{Outcome, is_read_only, needs_read_barrier};
+use kijabi_machine::{Caller, Error as MachineError, Outcome, is_read_only, needs_read_barrier};
+use kijabi_proto::TXN_PATH;
 use kijabi_proto::command::command::Request as Command;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::kv_server::Kv;
 use tonic::{Request, Response, Status};
 
 use super::guard::{Learner, admit};
-use super::range::{Reader, Streamed};
+use super::range::{Deferred, Read, Reader};
+use super::trace::{self, RequestLog, Step, Trace};
 use super::{mismatch, stamp};
 use crate::access::Rpc;
 use crate::check;
 use crate::credentials;
+use crate::error::Error;
 use crate::store::Store;
 
 /// The service.
 pub(crate) struct KvService {
     store: Store,
     reader: Reader,
+    pub(crate) log: Arc<RequestLog>,
 }
 
 impl KvService {
@@ -33,32 +37,86 @@ impl KvService {
     pub(crate) fn new(store: Store) -> Self {
         let headers = store.clone();
         let header = Arc::new(move |revision| headers.header(revision));
-        let patience = store.config().request_timeout();
-        let reader = Reader::new(store.machine().clone(), header, patience);
-        Self { store, reader }
+        let reader = Reader::new(store.machine().clone(), header);
+        let log = RequestLog::new(store.config().warning_unary_request);
+        Self { store, reader, log }
     }
 
-    fn admit_range(&self, request: &Request<pb::RangeRequest>) -> Result<(), Status> {
+    /// All that comes before a range is read.
+    async fn admit_range(
+        &self,
+        request: &Request<pb::RangeRequest>,
+        path: &'static str,
+        rpc: Rpc,
+    ) -> Result<(Caller, Trace), Status> {
         let serializable = request.get_ref().serializable;
         let learner = if serializable { Learner::Answers } else { Learner::Refuses };
         admit(&self.store, request.metadata(), learner)?;
         check::range(request.get_ref())?;
-        Ok(())
+        let mut trace = self.log.begin(path, request, request.get_ref().clone());
+        self.barrier(!serializable).await?;
+        let caller = credentials::caller(&self.store, request, rpc).await?;
+        trace.caller(&caller);
+        trace.step(Step::Read);
+        Ok((caller, trace))
     }
 
-    /// A range for the member's own services: the message of [`Kv::range`] is empty if the answer is
-    /// encoded already.
-    pub(super) async fn range_decoded(
+    async fn admit_txn(
         &self,
-        request: Request<pb::RangeRequest>,
-    ) -> Result<pb::RangeResponse, Status> {
-        self.admit_range(&request)?;
-        self.barrier(!request.get_ref().serializable).await?;
-        let caller = credentials::caller(&self.store, &request, Rpc::Range).await?;
-        let begun = clock::now();
-        let read = self.reader.decoded(&caller, request.into_inner()).await;
-        self.store.metrics().mvcc.ranged(begun.elapsed(), read.is_ok());
-        Ok(read?)
+        request: &Request<pb::TxnRequest>,
+    ) -> Result<(Caller, Trace), Status> {
+        let txn = request.get_ref();
+        admit(&self.store, request.metadata(), Learner::Refuses)?;
+        check::txn(txn, self.store.config().max_txn_ops)?;
+        let mut trace = self.log.begin(TXN_PATH, request, trace::keys_of_txn(txn));
+        self.barrier(is_read_only(txn) && needs_read_barrier(txn)).await?;
+        let caller = credentials::caller(&self.store, request, Rpc::Txn).await?;
+        trace.caller(&caller);
+        Ok((caller, trace))
+    }
+
+    /// A transaction that writes, for a caller that cannot stream a large answer.
+    pub(crate) async fn txn_whole(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<pb::TxnResponse, Status> {
+        let (caller, trace) = self.admit_txn(&request).await?;
+        let outcome = self.store.propose(&caller, Command::Txn(request.into_inner())).await?;
+        Ok(trace.finish(Response::new(self.txn_response(outcome)?), 0).into_inner())
+    }
+
+    fn txn_response(&self, outcome: Outcome) -> Result<pb::TxnResponse, Status> {
+        let Outcome::Txn(mut response) = outcome else { return Err(mismatch(&outcome)) };
+        stamp(&self.store, &mut response.header);
+        Ok(response)
+    }
+
+    /// Runs a transaction again that was refused, without effect, for what it reads. Its permissions
+    /// were checked then, and `caller` is refused if they have changed since (AUTH-1).
+    async fn txn_deferred(
+        &self,
+        caller: &Caller,
+        mut request: pb::TxnRequest,
+        trace: &mut Trace,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
+        let deferred = Deferred::take(&mut request);
+        let response =
+            self.txn_response(self.store.propose(caller, Command::Txn(request)).await?)?;
+        self.read_after_write(deferred.read(response), trace).await
+    }
+
+    /// The error of this read must not pass for a refusal of the write.
+    async fn read_after_write<T: Default>(
+        &self,
+        read: Read,
+        trace: &mut Trace,
+    ) -> Result<Response<T>, Status> {
+        trace.step(Step::Read);
+        self.reader.permitted(read, T::default()).await.map_err(|error| {
+            Status::unknown(format!(
+                "etcdserver: the request was applied, but its answer is lost: {error}"
+            ))
+        })
     }
 
     /// Waits until a linearizable read may look (READ-1).
@@ -76,13 +134,13 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        self.admit_range(&request)?;
-        self.barrier(!request.get_ref().serializable).await?;
-        let caller = credentials::caller(&self.store, &request, Rpc::Range).await?;
-        let begun = clock::now();
+        let (caller, mut trace) =
+            self.admit_range(&request, "/etcdserverpb.KV/Range", Rpc::Range).await?;
         let read = self.reader.range(&caller, request.get_ref()).await;
-        self.store.metrics().mvcc.ranged(begun.elapsed(), read.is_ok());
-        Ok(read?)
+        self.store.metrics().mvcc.ranged(trace.step(Step::Send), read.is_ok());
+        let response = read?;
+        let keys = response.get_ref().kvs.len();
+        Ok(trace.finish(response, keys))
     }
 
     async fn put(
@@ -92,11 +150,14 @@ impl Kv for KvService {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
         check::put(request.get_ref())?;
         let caller = credentials::caller(&self.store, &request, Rpc::Put).await?;
+        let keys = trace::keys(&request.get_ref().key, &Bytes::new());
+        let mut trace = self.log.begin("/etcdserverpb.KV/Put", &request, keys);
+        trace.caller(&caller);
         let request = request.into_inner();
         match self.store.propose(&caller, Command::Put(request)).await? {
             Outcome::Put(mut response) => {
                 stamp(&self.store, &mut response.header);
-                Ok(Response::new(response))
+                Ok(trace.finish(Response::new(response), 0))
             }
             other => Err(mismatch(&other)),
         }
@@ -109,38 +170,51 @@ impl Kv for KvService {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
         check::delete_range(request.get_ref())?;
         let caller = credentials::caller(&self.store, &request, Rpc::DeleteRange).await?;
-        let request = request.into_inner();
-        match self.store.propose(&caller, Command::DeleteRange(request)).await? {
-            Outcome::DeleteRange(mut response) => {
-                stamp(&self.store, &mut response.header);
-                Ok(Response::new(response))
+        let keys = trace::keys(&request.get_ref().key, &request.get_ref().range_end);
+        let mut trace = self.log.begin("/etcdserverpb.KV/DeleteRange", &request, keys);
+        trace.caller(&caller);
+        let (mut request, mut is_deferred) = (request.into_inner(), false);
+        let mut response = loop {
+            match self.store.propose(&caller, Command::DeleteRange(request.clone())).await {
+                // As in `txn_deferred`.
+                Err(Error::Machine(MachineError::AnswerTooLarge)) if request.prev_kv => {
+                    (request.prev_kv, is_deferred) = (false, true);
+                }
+                Err(error) => return Err(error.into()),
+                Ok(Outcome::DeleteRange(response)) => break response,
+                Ok(other) => return Err(mismatch(&other)),
             }
-            other => Err(mismatch(&other)),
-        }
+        };
+        stamp(&self.store, &mut response.header);
+        let keys = response.deleted as usize;
+        let response = if is_deferred {
+            Box::pin(self.read_after_write(Read::deleted(&request, &response), &mut trace)).await?
+        } else {
+            Response::new(response)
+        };
+        Ok(trace.finish(response, keys))
     }
 
     async fn txn(
         &self,
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
-        admit(&self.store, request.metadata(), Learner::Refuses)?;
-        check::txn(request.get_ref(), self.store.config().max_txn_ops)?;
-        let reads = is_read_only(request.get_ref());
-        self.barrier(reads && needs_read_barrier(request.get_ref())).await?;
-        let caller = credentials::caller(&self.store, &request, Rpc::Txn).await?;
+        let (caller, mut trace) = self.admit_txn(&request).await?;
         let request = request.into_inner();
-        let mut response = if reads {
+        let response = if is_read_only(&request) {
+            trace.step(Step::Read);
             let response = self.reader.txn(&caller, &request).await?;
             self.store.metrics().mvcc.answered(response.get_ref());
             response
         } else {
-            match self.store.propose(&caller, Command::Txn(request)).await? {
-                Outcome::Txn(response) => Response::new(response),
-                other => return Err(mismatch(&other)),
+            match self.store.propose(&caller, Command::Txn(request.clone())).await {
+                Err(Error::Machine(MachineError::AnswerTooLarge)) => {
+                    Box::pin(self.txn_deferred(&caller, request, &mut trace)).await?
+                }
+                outcome => Response::new(self.txn_response(outcome?)?),
             }
         };
-        stamp(&self.store, &mut response.get_mut().header);
-        Ok(response)
+        Ok(trace.finish(response, 0))
     }
 
     async fn compact(
@@ -171,11 +245,11 @@ impl Kv for KvService {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.admit_range(&request)?;
-        self.barrier(!request.get_ref().serializable).await?;
-        let caller = credentials::caller(&self.store, &request, Rpc::RangeStream).await?;
+        let (caller, mut trace) =
+            self.admit_range(&request, "/etcdserverpb.KV/RangeStream", Rpc::RangeStream).await?;
         let bytes_target = self.store.config().max_request_bytes;
-        let body = self.reader.stream(&caller, request.get_ref(), bytes_target).await?;
-        Ok(Streamed::response(futures::stream::empty(), body))
+        let read = self.reader.stream(&caller, request.get_ref(), bytes_target).await;
+        self.store.metrics().mvcc.ranged(trace.step(Step::Send), read.is_ok());
+        Ok(trace.finish(read?, 0).map(|()| futures::stream::empty()))
     }
 }

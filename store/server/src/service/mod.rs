@@ -19,8 +19,10 @@ pub(crate) use range::{complete, streamed};
 pub(crate) mod recipe;
 mod responses;
 mod snapshot;
+mod trace;
 pub(crate) mod watch;
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kijabi_machine::Outcome;
@@ -31,12 +33,16 @@ use crate::store::Store;
 
 /// Which connection a request came on; in the extensions of each request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Connection(pub(crate) u64);
+pub(crate) struct Connection {
+    pub(crate) number: u64,
+    /// `None` on a Unix socket.
+    pub(crate) remote: Option<SocketAddr>,
+}
 
 impl Connection {
-    pub(crate) fn next() -> Self {
+    pub(crate) fn next(remote: Option<SocketAddr>) -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        Self(LAST.fetch_add(1, Ordering::Relaxed) + 1)
+        Self { number: LAST.fetch_add(1, Ordering::Relaxed) + 1, remote }
     }
 }
 

@@ -27,6 +27,7 @@ use tonic::{Code, Extensions, Request, Status};
 use super::guard::{Learner, admit};
 use super::kv::KvService;
 use super::lease::LeaseService;
+use super::range::decoded;
 use crate::hub::Hub;
 use crate::limits::LOCK_WAITERS_MAX;
 use crate::status::EtcdError;
@@ -204,7 +205,7 @@ impl Recipe {
         caller: &Caller,
         request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
-        self.kv.range_decoded(caller.asks(request)).await
+        decoded(self.kv.range(caller.asks(request)).await?).await
     }
 
     pub(super) async fn txn(
@@ -212,7 +213,7 @@ impl Recipe {
         caller: &Caller,
         request: pb::TxnRequest,
     ) -> Result<pb::TxnResponse, Status> {
-        Ok(self.kv.txn(caller.asks(request)).await?.into_inner())
+        decoded(self.kv.txn(caller.asks(request)).await?).await
     }
 
     /// The lease to use: the one that was named, or a new one.

@@ -4,21 +4,22 @@
 //! is written whole before the first blob is sent, because each blob says how much is to come; it
 //! has no name and is gone with the stream.
 
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _};
 use std::sync::{Arc, LazyLock};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kijabi_base::limits::SNAPSHOT_STREAMS_MAX;
 use kijabi_base::{clock, tasks};
 use kijabi_proto::etcdserverpb as pb;
 use sha2::{Digest as _, Sha256};
-use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 
 use super::maintenance::{STORAGE_VERSION, failed, internal};
+use super::range::{Pool, room};
 use super::responses::{Responses, Sink};
 use crate::backup::write_database;
-use crate::error::Error;
 use crate::logging::lines;
 use crate::metrics::Metrics;
 use crate::replication::consensus::Applier;
@@ -28,17 +29,15 @@ pub(crate) type Blobs = Responses<pb::SnapshotResponse>;
 
 /// Size of a blob, etcd's.
 const BLOB_BYTES: usize = 32 * 1024;
-/// Blobs handed to the transport before it has taken them.
-const BLOBS_MAX: usize = 4;
+/// Blobs that are read at once, and handed to the transport before it has taken them.
+const BLOBS_MAX: usize = 32;
 
 /// Room for snapshots being made and sent.
-static STREAMS: LazyLock<Arc<Semaphore>> =
-    LazyLock::new(|| Arc::new(Semaphore::new(SNAPSHOT_STREAMS_MAX)));
+static STREAMS: LazyLock<Pool> = LazyLock::new(|| Pool::new(SNAPSHOT_STREAMS_MAX as u64));
 
 /// Makes a snapshot of the state and sends it.
 pub(crate) async fn stream(applier: &Applier, metrics: Arc<Metrics>) -> Result<Blobs, Status> {
-    let room = Arc::clone(&STREAMS).try_acquire_owned();
-    let room = room.map_err(|_full| Status::from(Error::TooManyRequests))?;
+    let room = STREAMS.take(1).await?;
     let (state, home) = (applier.state(), applier.home().clone());
     let database = tasks::upkeep("snapshot", move || -> Result<_, String> {
         let file = home.scratch().map_err(|error| error.to_string())?;
@@ -48,10 +47,9 @@ pub(crate) async fn stream(applier: &Applier, metrics: Arc<Metrics>) -> Result<B
     let (database, room) = database.await.ok_or_else(failed)?.map_err(|e| internal(&e))?;
     let at = (database.bytes, database.revision);
     lines::snapshot_to_client(at, STORAGE_VERSION, None);
-    let file = tokio::fs::File::from_std(database.file);
     let begun = clock::now();
     Ok(Responses::of("snapshot", BLOBS_MAX, |blobs| async move {
-        let sent = send(file, database.bytes, &blobs, room).await;
+        let sent = send(database.file, database.bytes, &blobs, room).await;
         let took = begun.elapsed();
         metrics.disk.snapshot_sent(took);
         sent.inspect(|()| lines::snapshot_to_client(at, STORAGE_VERSION, Some(took)))
@@ -59,23 +57,32 @@ pub(crate) async fn stream(applier: &Applier, metrics: Arc<Metrics>) -> Result<B
 }
 
 async fn send(
-    mut file: tokio::fs::File,
+    mut file: File,
     bytes: u64,
     blobs: &Sink<pb::SnapshotResponse>,
     _room: OwnedSemaphorePermit,
 ) -> Result<(), Status> {
-    file.rewind().await.map_err(|error| internal(&error))?;
+    file.rewind().map_err(|error| internal(&error))?;
     let mut hash = Sha256::new();
     let mut remaining = bytes;
     while remaining > 0 {
-        let size = usize::try_from(remaining).unwrap_or(BLOB_BYTES).min(BLOB_BYTES);
-        let mut blob = BytesMut::zeroed(size);
-        file.read_exact(&mut blob).await.map_err(|error| internal(&error))?;
-        hash.update(&blob);
-        remaining -= size as u64;
-        blobs.send(response(remaining, blob.freeze())).await?;
+        let size = remaining.min((BLOBS_MAX * BLOB_BYTES) as u64);
+        let reading = tasks::blocking(move || {
+            let mut read = vec![0; size as usize];
+            file.read_exact(&mut read)?;
+            hash.update(&read);
+            io::Result::Ok((file, hash, Bytes::from(read)))
+        });
+        let read;
+        (file, hash, read) =
+            reading.await.map_err(|_panicked| failed())?.map_err(|error| internal(&error))?;
+        for blob in read.chunks(BLOB_BYTES) {
+            remaining -= blob.len() as u64;
+            room(blobs, &STREAMS).await?.send(response(remaining, read.slice_ref(blob)));
+        }
     }
-    blobs.send(response(0, Bytes::copy_from_slice(&hash.finalize()))).await
+    room(blobs, &STREAMS).await?.send(response(0, Bytes::copy_from_slice(&hash.finalize())));
+    Ok(())
 }
 
 fn response(remaining_bytes: u64, blob: Bytes) -> pb::SnapshotResponse {

@@ -102,7 +102,7 @@ impl DryRun {
         note(
             true,
             &format!(
-                "a write fails if its answer needs over {} MiB, or if it nests over {TXN_DEPTH_MAX} transactions",
+                "a transaction fails if it reads over {} MiB between writes to those keys, or if it nests over {TXN_DEPTH_MAX} transactions",
                 ANSWER_BYTES_MAX >> 20
             ),
         );

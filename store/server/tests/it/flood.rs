@@ -135,7 +135,7 @@ async fn a_client_that_gives_up_its_calls_at_once_keeps_its_connection() {
     let member = Member::start(config(dir.path())).await.unwrap();
     let mut stream = TcpStream::connect(member.client_addrs()[0]).await.unwrap();
     let (ping, pong) = (frame(6, 0, 0, &[7; 8]), frame(6, 1, 0, &[7; 8]));
-    let sent = [PREFACE, &frame(4, 0, 0, &[]), &given_up(0..100), &ping].concat();
+    let sent = [PREFACE, &frame(4, 0, 0, &[]), &given_up(0..2_000), &ping].concat();
     stream.write_all(&sent).await.unwrap();
     let mut answer = Vec::new();
     while !answer.windows(pong.len()).any(|bytes| bytes == pong) {

@@ -1,7 +1,10 @@
 //! One client that asks for much: many leases, a burst of requests, a long list.
 
 use bytes::Bytes;
-use etcd_client::{CompactionOptions, DeleteOptions, LeaseGrantOptions};
+use etcd_client::{
+    CompactionOptions, DeleteOptions, GetOptions, LeaseGrantOptions, SortOrder, SortTarget, Txn,
+    TxnOp, TxnOpResponse,
+};
 use futures::TryStreamExt as _;
 use kijabi_base::tasks;
 use kijabi_proto::etcdserverpb as pb;
@@ -86,5 +89,45 @@ async fn an_election_sees_a_leader_with_a_large_value() {
     let lease = client.lease_grant(600, None).await.unwrap().id();
     client.campaign("office", vec![7; 1_200_000], lease).await.unwrap();
     assert_eq!(client.leader("office").await.unwrap().kv().unwrap().lease(), lease);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_may_read_more_than_a_command_can_hold() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.client(0).await.kv_client().max_decoding_message_size(usize::MAX);
+    for number in (0..50).rev() {
+        client.put(format!("k{number}"), vec![7; 1_400_000], None).await.unwrap();
+    }
+    let oldest = GetOptions::new()
+        .with_prefix()
+        .with_limit(1)
+        .with_sort(SortTarget::Create, SortOrder::Ascend);
+    let txn = Txn::new().and_then([TxnOp::put("k", "", None), TxnOp::get("k", Some(oldest))]);
+    let answer = client.txn(txn).await.unwrap();
+    let TxnOpResponse::Get(oldest) = &answer.op_responses()[1] else { panic!("not a range") };
+    assert_eq!((oldest.kvs()[0].key(), oldest.count(), oldest.more()), (&b"k49"[..], 51, true));
+    let all = DeleteOptions::new().with_prefix().with_prev_key();
+    let deleted = client.delete("k", Some(all)).await.unwrap();
+    let bytes: usize = deleted.prev_kvs().iter().map(|kv| kv.value().len()).sum();
+    assert_eq!(
+        (deleted.header().unwrap().revision(), deleted.deleted(), bytes),
+        (53, 51, 70_000_000)
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_wait_for_their_turn() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(0).await;
+    let saving = (0..12).map(async |_| {
+        let (mut blobs, mut last) = (client.clone().snapshot().await.unwrap(), 0);
+        while let Some(response) = blobs.message().await.unwrap() {
+            last = response.blob().len();
+        }
+        assert_eq!(last, 32, "the checksum");
+    });
+    futures::future::join_all(saving).await;
     cluster.shutdown().await;
 }

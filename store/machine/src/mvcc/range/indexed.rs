@@ -1,8 +1,9 @@
 //! Plans sorted, filtered and keys-only reads from the index, without reading a record.
 //!
-//! Only reads outside the log come here. A command is refused by the size of its plan, and members
-//! of all versions must agree on that, so commands keep [`Mvcc::plan_range`].
+//! A command is refused by the size of [`Mvcc::plan_range`], not by that of these plans: members of
+//! all versions must agree on it.
 
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
@@ -16,12 +17,17 @@ use super::{Filter, RangePlan, field_bytes, number};
 use crate::error::Error;
 use crate::lease::Leases;
 use crate::mvcc::entry::Entry;
-use crate::mvcc::{KeyRange, Mvcc};
+use crate::mvcc::{KeyRange, Mvcc, Row};
+use crate::state::StateError;
 
 /// Bytes of keys that one request copies from the index; more are read from the records.
 const NAMES_BYTES_MAX: u64 = 16 << 20;
 /// Rows that are sorted while writes wait for the index; more are sorted from the records.
 const SORTED_ROWS_MAX: usize = 65_536;
+/// Bytes of records that are read meanwhile for keys that have changed since the revision asked for,
+/// and what each counts at least.
+const PAST_BYTES_MAX: u64 = 4 << 20;
+const PAST_RECORD_BYTES_MIN: u64 = 4 << 10;
 /// The tag of `KeyValue.key`, which is the first field.
 const KEY_TAG: u8 = 0x0a;
 
@@ -47,12 +53,22 @@ impl Names {
 /// A key of the answer, after its rank: what it is sorted by, then its place among the keys.
 type Ranked<'a> = ((i64, usize), &'a Entry);
 
+/// The keys of an answer in its order, and one beyond the limit.
+struct Selection<'a> {
+    keys: Vec<Ranked<'a>>,
+    at: i64,
+    /// The records of keys that have changed since `at`: the index has only the latest creation,
+    /// version and lease.
+    past: BTreeMap<Row, KeyValue>,
+}
+
 impl Mvcc {
-    /// Plans a read that is no part of a command, as one of `ranges` in its request.
+    /// Plans a read as one of `ranges` in its request; `current` is as for [`Mvcc::plan_range`].
     pub(crate) fn plan_read(
         &self,
         leases: &Leases,
         request: &RangeRequest,
+        current: i64,
         ranges: usize,
     ) -> Result<RangePlan, Error> {
         let (target, order) = (request.sort_target(), request.sort_order());
@@ -63,64 +79,91 @@ impl Mvcc {
         if !is_plain && !request.count_only && target != SortTarget::Value {
             // This checks the request and counts the keys.
             let count = RangeRequest { count_only: true, ..request.clone() };
-            let mut plan = self.plan_range(&count, self.revision())?;
-            if let Some(selected) = self.select(request, &plan) {
+            let mut plan = self.plan_range(&count, current)?;
+            if let Some(selected) = self.select(request, &plan, ranges)? {
                 plan.fill(&selected, leases, NAMES_BYTES_MAX / ranges as u64);
                 return Ok(plan);
             }
         }
-        self.plan_range(request, self.revision())
+        self.plan_range(request, current)
     }
 
-    /// The keys of the answer in its order, and one beyond the limit. `None` if one has changed since
-    /// the revision asked for: the index has only the latest creation and version.
-    fn select(&self, request: &RangeRequest, plan: &RangePlan) -> Option<Vec<Ranked<'_>>> {
+    /// `None` if it would hold up writes for too long.
+    fn select(
+        &self,
+        request: &RangeRequest,
+        plan: &RangePlan,
+        ranges: usize,
+    ) -> Result<Option<Selection<'_>>, StateError> {
         let (target, order) = (request.sort_target(), request.sort_order());
-        let at = if request.revision <= 0 { self.revision() } else { request.revision };
+        let at = if request.revision <= 0 { plan.revision } else { request.revision };
         let wanted = plan.limit().map_or(usize::MAX, |limit| limit.saturating_add(1));
         let in_key_order = target == SortTarget::Key && order != SortOrder::Descend;
         // Without an order, etcd sorts only the first keys.
         let stops_early = in_key_order || order == SortOrder::None && plan.filter.is_off();
-        let (mut selected, mut is_known) = (Vec::<Ranked<'_>>::new(), true);
+        let (mut keys, mut past, mut is_known) =
+            (Vec::<Ranked<'_>>::new(), BTreeMap::new(), Ok(true));
+        let (mut place, mut worst, mut now) = (0, i64::MAX, KeyValue::default());
+        let mut past_bytes = 0;
         self.index.visit_entries(KeyRange::of(&request.key, &request.range_end), |entry| {
-            if entry.stored_at(at).is_none() {
-                return ControlFlow::Continue(());
-            }
-            is_known = entry.last_revision() <= at;
-            let (kv, place) = (revisions(entry), selected.len());
-            if plan.filter.passes(&kv) {
-                let by = if target == SortTarget::Key { place as i64 } else { number(target, &kv) };
-                selected.push(((if order == SortOrder::Descend { !by } else { by }, place), entry));
-            }
-            if !is_known || stops_early && selected.len() == wanted {
-                return ControlFlow::Break(());
+            let Some(stored) = entry.stored_at(at) else { return ControlFlow::Continue(()) };
+            let kv = if entry.last_revision() <= at {
+                set_revisions(&mut now, entry);
+                &now
+            } else {
+                past_bytes += stored.record_bytes().max(PAST_RECORD_BYTES_MIN);
+                let fits = past_bytes <= PAST_BYTES_MAX / ranges as u64;
+                match fits.then(|| self.record(stored.row())).transpose() {
+                    Ok(Some(kv)) => &*past.entry(stored.row()).or_insert(KeyValue {
+                        key: Bytes::new(),
+                        value: Bytes::new(),
+                        ..kv
+                    }),
+                    unread => {
+                        is_known = unread.map(|_| false);
+                        return ControlFlow::Break(());
+                    }
+                }
+            };
+            place += 1;
+            let by = if target == SortTarget::Key { place as i64 } else { number(target, kv) };
+            let by = if order == SortOrder::Descend { !by } else { by };
+            if by <= worst && plan.filter.passes(kv) {
+                keys.push(((by, place), entry));
+                if stops_early && keys.len() == wanted {
+                    return ControlFlow::Break(());
+                }
+                if keys.len() / 2 > wanted {
+                    worst = keys.select_nth_unstable_by_key(wanted, |(rank, _)| *rank).1.0.0;
+                    keys.truncate(wanted);
+                }
             }
             ControlFlow::Continue(())
         });
-        if !is_known || target != SortTarget::Key && selected.len().min(wanted) > SORTED_ROWS_MAX {
-            return None;
+        if !is_known? || target != SortTarget::Key && keys.len().min(wanted) > SORTED_ROWS_MAX {
+            return Ok(None);
         }
-        if selected.len() > wanted {
-            selected.select_nth_unstable_by_key(wanted, |(rank, _)| *rank);
-            selected.truncate(wanted);
-        }
-        selected.sort_unstable_by_key(|(rank, _)| *rank);
-        Some(selected)
+        keys.sort_unstable_by_key(|(rank, _)| *rank);
+        keys.truncate(wanted);
+        Ok(Some(Selection { keys, at, past }))
     }
 }
 
 impl RangePlan {
-    /// Makes these keys, which exist now, the rows of an empty plan.
-    fn fill(&mut self, selected: &[Ranked<'_>], leases: &Leases, names_bytes_max: u64) {
-        self.rows.reserve_exact(selected.len());
-        self.sizes.reserve_exact(selected.len());
+    /// Makes these keys the rows of an empty plan.
+    fn fill(&mut self, selected: &Selection<'_>, leases: &Leases, names_bytes_max: u64) {
+        self.rows.reserve_exact(selected.keys.len());
+        self.sizes.reserve_exact(selected.keys.len());
         let mut names = self.keys_only.then(|| (Vec::new(), vec![0]));
-        for (_, entry) in selected {
-            let Some(stored) = entry.stored_at(i64::MAX) else { continue };
+        let mut now = KeyValue::default();
+        for (_, entry) in &selected.keys {
+            let Some(stored) = entry.stored_at(selected.at) else { continue };
             let mut size = stored.record_bytes();
             self.bytes += size;
             if self.keys_only {
-                let rest = KeyValue { lease: leases.of_key(&entry.key).0, ..revisions(entry) };
+                set_revisions(&mut now, entry);
+                now.lease = leases.of_key(&entry.key).0;
+                let rest = selected.past.get(&stored.row()).unwrap_or(&now);
                 size = field_bytes(entry.key.len() as u64) + rest.encoded_len() as u64;
                 names.take_if(|(bytes, _)| bytes.len() as u64 + size > names_bytes_max);
                 if let Some((bytes, offsets)) = &mut names {
@@ -144,12 +187,10 @@ impl RangePlan {
     }
 }
 
-/// The present revisions and version of a key, as a pair without key and value.
-fn revisions(entry: &Entry) -> KeyValue {
-    entry.current().map_or_else(KeyValue::default, |now| KeyValue {
-        create_revision: now.created,
-        mod_revision: now.row.main,
-        version: now.version,
-        ..KeyValue::default()
-    })
+/// Gives a pair the present revisions and version of a key.
+fn set_revisions(kv: &mut KeyValue, entry: &Entry) {
+    if let Some(now) = entry.current() {
+        (kv.create_revision, kv.mod_revision, kv.version) =
+            (now.created, now.row.main, now.version);
+    }
 }

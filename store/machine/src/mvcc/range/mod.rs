@@ -5,9 +5,10 @@
 //! whatever limit and filters say; the header's revision is the current one even for a read of
 //! the past.
 
+mod by_value;
 mod indexed;
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use kijabi_proto::mvccpb::KeyValue;
 use prost::Message as _;
 use prost::encoding::encoded_len_varint;
 
-use super::fetch::visit_records;
+use super::fetch::{visit_pairs, visit_present};
 use super::key_range::KeyRange;
 use super::row::Row;
 use super::store::{Mvcc, Rows, decode};
@@ -258,7 +259,7 @@ impl RangePlan {
         (lists + self.names.as_ref().map_or(0, indexed::Names::memory_bytes)) as u64
     }
 
-    /// Whether only the values tell the order, so that they must all be held to answer.
+    /// Whether only the values tell the order.
     pub fn needs_all_values(&self) -> bool {
         matches!(self.sort, Some((SortTarget::Value, _)))
     }
@@ -270,53 +271,46 @@ impl RangePlan {
         if self.wire_bytes.is_some() || self.needs_all_values() {
             return Ok(());
         }
-        let target = self.sort.map_or(SortTarget::Key, |(target, _)| target);
-        self.resolve_by(view, |kv| number(target, kv))
+        self.resolve_with_values(view)
     }
 
-    /// The same for any plan. One that is sorted by value holds all its values meanwhile.
+    /// The same for any plan. One that is sorted by value holds up to 32 MiB of values meanwhile.
     pub fn resolve_with_values(&mut self, view: &dyn StateView) -> Result<(), Error> {
-        if self.needs_all_values() {
-            self.resolve_by(view, |kv| kv.value.clone())
-        } else {
-            self.resolve(view)
+        if self.wire_bytes.is_some() {
+            return Ok(());
         }
-    }
-
-    fn resolve_by<K: Ord + Clone>(
-        &mut self,
-        view: &dyn StateView,
-        sort_key: impl Fn(&KeyValue) -> K,
-    ) -> Result<(), Error> {
+        let (target, order) = self.sort.unwrap_or((SortTarget::Key, SortOrder::None));
         let mut found = Vec::with_capacity(self.rows.len());
-        for rows in self.rows.chunks(FETCH_ROWS) {
-            for (row, record) in rows.iter().zip((&view).records(rows)?) {
-                let record = record.ok_or(Error::Compacted)?;
-                let mut bytes = record.len();
-                let mut kv = decode(record)?;
-                if !self.filter.passes(&kv) {
-                    continue;
-                }
-                let by = sort_key(&kv);
+        visit_pairs(view, self.rows.iter().copied(), |place, mut kv| {
+            if self.filter.passes(&kv) {
+                let by = if target == SortTarget::Value {
+                    by_value::rank(&kv.value)
+                } else {
+                    number(target, &kv)
+                };
                 if self.keys_only {
                     kv.value.clear();
-                    bytes = kv.encoded_len();
                 }
-                found.push(Found { row: *row, by, bytes: bytes as u64 });
+                let by = if order == SortOrder::Descend { !by } else { by };
+                found.push(Found {
+                    row: self.rows[place],
+                    by,
+                    place: place as u32,
+                    bytes: kv.encoded_len() as u32,
+                });
             }
-        }
-        match self.sort {
-            Some((_, SortOrder::Descend)) => found.sort_by_key(|found| Reverse(found.by.clone())),
-            Some(_) => found.sort_by_key(|found| found.by.clone()),
-            None => {}
+        })?;
+        found.sort_unstable_by_key(|found| (found.by, found.place));
+        if target == SortTarget::Value {
+            by_value::sort_ties(view, &mut found, order)?;
         }
         let limit = self.limit().unwrap_or(usize::MAX);
         found.truncate(limit.saturating_add(1));
         self.rows = found.iter().map(|found| found.row).collect();
-        self.sizes = found.iter().map(|found| found.bytes as u32).collect();
+        self.sizes = found.iter().map(|found| found.bytes).collect();
         let answer = found.iter().take(limit);
-        self.wire_bytes = Some(answer.map(|found| field_bytes(found.bytes)).sum());
-        self.bytes = found.iter().map(|found| found.bytes).sum();
+        self.wire_bytes = Some(answer.map(|found| field_bytes(found.bytes.into())).sum());
+        self.bytes = found.iter().map(|found| u64::from(found.bytes)).sum();
         self.sort = None;
         self.filter = Filter::default();
         Ok(())
@@ -345,26 +339,33 @@ impl RangePlan {
         view: &dyn StateView,
         mut visit: impl FnMut(&[u8]),
     ) -> Result<(), Error> {
+        self.read(part, &view, |kv| visit(&kv.encode_to_vec()))
+    }
+
+    /// The same in the order in which they are stored, each with its place in `part`. The more rows
+    /// it is given, the more of them are neighbours there.
+    pub fn visit_unordered(
+        &self,
+        part: std::ops::Range<usize>,
+        view: &dyn StateView,
+        mut visit: impl FnMut(usize, &[u8]),
+    ) -> Result<(), Error> {
         if let Some(names) = &self.names {
-            names.part(part).for_each(|name| visit(&name));
+            names.part(part).enumerate().for_each(|(place, name)| visit(place, &name));
             return Ok(());
         }
-        let rows = self.rows.get(part).unwrap_or_default();
-        let mut done = Ok(());
-        visit_records(view, rows, &mut |record| {
-            let visited = match record {
-                None => Err(Error::Compacted),
-                Some(record) if !self.keys_only => {
-                    visit(record);
-                    Ok(())
+        visit_present(
+            view,
+            self.rows.get(part).unwrap_or_default().iter().copied(),
+            |place, record| {
+                if self.keys_only {
+                    visit(place, &without_value(record)?);
+                } else {
+                    visit(place, record);
                 }
-                Some(record) => without_value(record).map(|record| visit(&record)),
-            };
-            if done.is_ok() {
-                done = visited;
-            }
-        })?;
-        done
+                Ok(())
+            },
+        )
     }
 
     /// Visits the encoded key-value pairs of the answer, if the bytes they take are known.
@@ -426,10 +427,13 @@ impl RangePlan {
 }
 
 /// A row of the answer, with what it is sorted by and the bytes of its key-value pair.
-struct Found<K> {
+#[derive(Clone, Copy)]
+struct Found {
     row: Row,
-    by: K,
-    bytes: u64,
+    by: i64,
+    /// Its place in the plan, which decides ties.
+    place: u32,
+    bytes: u32,
 }
 
 /// An encoded key-value pair with no value.

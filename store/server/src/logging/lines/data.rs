@@ -1,5 +1,7 @@
 //! Lines on the data: what is slow, compacted, copied, compared, full.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
@@ -25,8 +27,44 @@ pub(crate) fn slow_sync(took: Duration, expected: Duration) {
 }
 
 /// A unary request took long.
-pub(crate) fn slow_request(path: &str, took: Duration) {
-    line!(warn, "request stats", "time spent": time(took), "response type": path);
+pub(crate) fn slow_request(path: &str, remote: Option<SocketAddr>, took: Duration, omitted: u64) {
+    line!(warn, "request stats",
+        "time spent": time(took),
+        "remote": remote,
+        "response type": path,
+        "omitted": omitted,
+    );
+}
+
+/// What a request about keys has cost.
+#[derive(Default)]
+pub(crate) struct RequestStats {
+    pub(crate) remote: Option<SocketAddr>,
+    pub(crate) user: Option<Arc<str>>,
+    pub(crate) request_bytes: usize,
+    pub(crate) response_bytes: usize,
+    pub(crate) keys: usize,
+    /// Time in Raft, until the answer began, and until it was sent.
+    pub(crate) steps: [Duration; 3],
+}
+
+/// A request about keys was slow or large.
+pub(crate) fn costly_request(path: &str, stats: &RequestStats, content: &str, omitted: u64) {
+    let [raft, read, send] = stats.steps;
+    line!(warn, "request stats",
+        "time spent": time(raft + read + send),
+        "remote": stats.remote,
+        "user": stats.user.as_deref().unwrap_or_default(),
+        "response type": path,
+        "request size": stats.request_bytes,
+        "response count": stats.keys,
+        "response size": stats.response_bytes,
+        "request content": content,
+        "raft time": time(raft),
+        "read time": time(read),
+        "send time": time(send),
+        "omitted": omitted,
+    );
 }
 
 /// Nobody could say up to where a linearizable read must wait.

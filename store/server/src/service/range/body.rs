@@ -10,9 +10,13 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::framing::PREFIX_BYTES;
 
 /// A body that takes the place of the message's.
 #[derive(Clone)]
@@ -30,6 +34,36 @@ impl Streamed {
         let mut response = tonic::Response::new(placeholder);
         response.extensions_mut().insert(Self(Arc::new(Mutex::new(Some(body)))));
         response
+    }
+
+    pub(in crate::service) fn wrap(&self, wrap: impl FnOnce(Body) -> Body) {
+        let mut body = self.0.lock();
+        *body = body.take().map(wrap);
+    }
+}
+
+/// How many keys a [`Streamed`] body has.
+#[derive(Clone, Copy)]
+pub(in crate::service) struct Keys(pub(in crate::service) usize);
+
+impl Keys {
+    pub(super) fn response<T>(self, placeholder: T, body: Body) -> tonic::Response<T> {
+        let mut response = Streamed::response(placeholder, body);
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
+/// The message that a client would get, for the member's own services.
+pub(in crate::service) async fn decoded<T: prost::Message + Default>(
+    mut response: tonic::Response<T>,
+) -> Result<T, Status> {
+    let Some(body) = streamed(response.extensions_mut()) else { return Ok(response.into_inner()) };
+    let body = body.collect().await?;
+    match body.trailers().and_then(Status::from_header_map) {
+        Some(status) if status.code() != Code::Ok => Err(status),
+        _ => T::decode(body.to_bytes().slice(PREFIX_BYTES..))
+            .map_err(|error| Status::internal(error.to_string())),
     }
 }
 

@@ -4,29 +4,24 @@
 //! length that stands before a message is known without reading a value.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use http_body::Frame;
-use http_body_util::StreamBody;
-use kijabi_machine::state::StateView;
+use kijabi_machine::state::{StateView, is_large};
 use kijabi_machine::{Error as MachineError, RangePlan};
 use kijabi_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use prost::Message as _;
 use prost::encoding::{encode_varint, encoded_len_varint};
-use tonic::Status;
-use tonic::body::Body;
 
 use crate::error::Error;
 use crate::framing;
 
-/// Rows read at once for a piece, and for a whole answer, whose records are known to be small.
-const PIECE_ROWS_AT_ONCE: usize = 64;
-const WHOLE_ROWS_AT_ONCE: usize = 256;
+/// Bounds the lists that reading a piece of tiny records takes.
+const PIECE_ROWS_MAX: usize = 1 << 17;
 /// Keys of a streamed range's first chunk, etcd's.
 const FIRST_CHUNK_KEYS: usize = 10;
 /// The tags of `RangeResponse.kvs` and `RangeStreamResponse.range_response`.
-const KVS_TAG: u8 = 0x12;
+pub(super) const KVS_TAG: u8 = 0x12;
 const CHUNK_TAG: u8 = 0x0a;
-/// Room for what a message has besides its keys.
-const ENVELOPE_BYTES: usize = 96;
+/// Room for what the messages of a piece have besides their keys.
+const ENVELOPE_BYTES: usize = 512;
 
 /// Which messages an answer consists of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,6 +29,8 @@ pub(super) enum Form {
     Single,
     /// Chunks of about so many bytes. Only the last has the header, the count and `more`.
     Chunks(usize),
+    /// Fields with this tag inside a message. The count and `more` follow those of a range.
+    Fields(u8),
 }
 
 /// How far an answer has been encoded.
@@ -52,7 +49,7 @@ pub(super) struct Cursor {
 impl Cursor {
     pub(super) fn new(plan: RangePlan, header: ResponseHeader, form: Form) -> Self {
         let rows = plan.row_count().min(plan.limit().unwrap_or(usize::MAX));
-        let keys = if form == Form::Single { rows } else { FIRST_CHUNK_KEYS };
+        let keys = if matches!(form, Form::Chunks(_)) { FIRST_CHUNK_KEYS } else { rows };
         Self { plan, header, form, rows, next: 0, message_end: 0, keys }
     }
 
@@ -61,48 +58,67 @@ impl Cursor {
         self.next == self.rows
     }
 
+    /// Bytes of the next rows, up to `bytes_max`, that are worth reading together. Large records
+    /// share no blocks, so they count more.
+    pub(super) fn bytes_ahead(&self, bytes_max: u64) -> u64 {
+        let mut weight = 0;
+        let sizes = self.plan.wire_sizes(self.next..self.rows).take(PIECE_ROWS_MAX);
+        sizes
+            .take_while(|size| {
+                weight += if is_large(*size) { size * 64 } else { *size };
+                weight <= bytes_max
+            })
+            .sum()
+    }
+
+    pub(super) fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// Bytes of the keys and what follows them.
+    pub(super) fn fields_bytes(&self) -> u64 {
+        self.plan.wire_bytes().unwrap_or(0) + self.suffix().encoded_len() as u64
+    }
+
+    fn tag(&self) -> u8 {
+        if let Form::Fields(tag) = self.form { tag } else { KVS_TAG }
+    }
+
     /// The next piece: rows of at most `bytes_max` together, or a single larger one.
     pub(super) fn piece(&mut self, view: &dyn StateView, bytes_max: u64) -> Result<Bytes, Error> {
-        self.read(view, bytes_max, PIECE_ROWS_AT_ONCE)
-    }
-
-    /// A [`Form::Single`] answer in one buffer, with the status behind it.
-    pub(super) fn whole(mut self, view: &dyn StateView) -> Result<Body, Error> {
-        let message = self.read(view, u64::MAX, WHOLE_ROWS_AT_ONCE)?;
-        let frames = [Ok(Frame::data(message)), framing::trailers(Status::ok(""))];
-        Ok(Body::new(StreamBody::new(futures::stream::iter(frames))))
-    }
-
-    fn read(
-        &mut self,
-        view: &dyn StateView,
-        bytes_max: u64,
-        at_once: usize,
-    ) -> Result<Bytes, Error> {
-        let begins = self.next == self.message_end;
-        if begins {
-            self.message_end = self.rows.min(self.next.saturating_add(self.keys));
-        }
-        let (mut end, mut bytes) = (self.next, 0);
-        for size in self.plan.wire_sizes(self.next..self.message_end) {
+        let (first, mut end, mut bytes) = (self.next, self.next, 0);
+        for size in self.plan.wire_sizes(first..self.rows) {
             if bytes > 0 && bytes + size > bytes_max {
                 break;
             }
             (end, bytes) = (end + 1, bytes + size);
         }
+        // The framing first, with a gap for each record.
         let mut piece = BytesMut::with_capacity(bytes as usize + ENVELOPE_BYTES);
-        if begins {
-            self.begin_message(&mut piece)?;
+        let mut gaps = Vec::with_capacity(end - first);
+        loop {
+            if self.next == self.message_end {
+                self.message_end = self.rows.min(self.next.saturating_add(self.keys));
+                self.begin_message(&mut piece)?;
+            }
+            let (upto, mut length) = (self.message_end.min(end), piece.len());
+            for size in self.plan.wire_sizes(self.next..upto) {
+                gaps.push(length..length + size as usize);
+                length += size as usize;
+            }
+            piece.resize(length, 0);
+            self.next = upto;
+            if upto == end {
+                break;
+            }
         }
-        let expected = piece.len() + bytes as usize;
-        for from in (self.next..end).step_by(at_once) {
-            let part = from..end.min(from + at_once);
-            self.plan.visit_part(part, view, |record| put_record(&mut piece, record))?;
-        }
-        if piece.len() != expected {
+        let mut fit = true;
+        self.plan.visit_unordered(first..end, view, |place, record| {
+            fit &= put_record(&mut piece[gaps[place].clone()], self.tag(), record);
+        })?;
+        if !fit {
             return Err(wrong_length());
         }
-        self.next = end;
         if self.is_done() {
             self.suffix().encode_raw(&mut piece);
         }
@@ -110,6 +126,9 @@ impl Cursor {
     }
 
     fn begin_message(&mut self, piece: &mut BytesMut) -> Result<(), Error> {
+        if matches!(self.form, Form::Fields(_)) {
+            return Ok(());
+        }
         let is_last = self.message_end == self.rows;
         let prefix = RangeResponse { header: is_last.then_some(self.header), ..Default::default() };
         let around = if is_last { prefix.encoded_len() + self.suffix().encoded_len() } else { 0 };
@@ -129,18 +148,23 @@ impl Cursor {
     }
 
     fn suffix(&self) -> RangeResponse {
+        if self.tag() != KVS_TAG {
+            return RangeResponse::default();
+        }
         let more = self.plan.row_count() > self.rows;
         RangeResponse { more, count: self.plan.count(), ..Default::default() }
     }
 }
 
-/// Adds a record as one of `RangeResponse.kvs`.
-fn put_record(message: &mut BytesMut, record: &[u8]) {
-    // Room is made once for all three.
-    message.reserve(1 + encoded_len_varint(record.len() as u64) + record.len());
-    message.put_u8(KVS_TAG);
-    encode_varint(record.len() as u64, message);
-    message.extend_from_slice(record);
+/// Writes a record as a field, if that fills the gap.
+fn put_record(mut gap: &mut [u8], tag: u8, record: &[u8]) -> bool {
+    let fits = gap.len() == 1 + encoded_len_varint(record.len() as u64) + record.len();
+    if fits {
+        gap.put_u8(tag);
+        encode_varint(record.len() as u64, &mut gap);
+        gap.copy_from_slice(record);
+    }
+    fits
 }
 
 /// A record is not as long as the index says: the client must not take the answer for whole.

@@ -5,7 +5,9 @@
 //! has no view of its own; then the read is planned again, and only a read of the past fails.
 
 mod body;
+mod deferred;
 mod large;
+mod layout;
 mod send;
 #[cfg(test)]
 mod tests;
@@ -13,22 +15,27 @@ mod turns;
 mod txn;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kijabi_base::limits::{RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_WHOLE_BYTES_MAX};
 use kijabi_machine::state::StateReader;
 use kijabi_machine::{Caller, Error as MachineError, Machine, RangePlan};
-use kijabi_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use kijabi_proto::etcdserverpb::{
+    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, request_op,
+};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Response;
 use tonic::body::Body;
 
 use body::Held;
-pub(super) use body::Streamed;
+pub(super) use body::{Keys, Streamed, decoded};
 pub(crate) use body::{complete, streamed};
+pub(super) use deferred::Deferred;
 use large::{Cursor, Form};
+use layout::{Layout, Part};
+pub(super) use send::room;
 use send::{Snapshot, buffer_bytes};
-use turns::{Turns, decoded_bytes};
+pub(super) use turns::Pool;
+use turns::Turns;
 
 use crate::error::Error;
 use crate::machine_lock::MachineLock;
@@ -49,23 +56,31 @@ pub(super) struct Reader {
     machine: Arc<MachineLock>,
     header: HeaderAt,
     turns: Arc<Turns>,
-    patience: Duration,
 }
 
-/// An answer that is not small, and the memory that it holds as a whole.
-type Large = (Body, Option<Held>);
+/// Ranges, and the answer that their keys go into.
+pub(super) struct Read {
+    ranges: Vec<RangeRequest>,
+    layout: Layout,
+}
+
+impl Read {
+    fn range(request: &RangeRequest, form: Form) -> Self {
+        Self { ranges: vec![request.clone()], layout: Layout::Keys(form) }
+    }
+}
 
 /// What came of planning one.
 enum Planned {
-    Whole(Body, Held),
+    /// The answer, the number of its keys, and its memory.
+    Whole(Body, usize, Held),
     /// It is to be sent while it is read, which takes so many bytes.
-    InPieces(Box<RangePlan>, Arc<Snapshot>, u64),
+    InPieces(Vec<RangePlan>, Arc<Snapshot>, u64),
 }
 
 impl Reader {
-    /// A transaction that does not get the memory for its answer within `patience` is refused.
-    pub(super) fn new(machine: Arc<MachineLock>, header: HeaderAt, patience: Duration) -> Self {
-        Self { machine, header, turns: Arc::new(Turns::new()), patience }
+    pub(super) fn new(machine: Arc<MachineLock>, header: HeaderAt) -> Self {
+        Self { machine, header, turns: Arc::new(Turns::new()) }
     }
 
     /// Reads a range for a caller. What the caller may read is decided together with what there is
@@ -80,13 +95,8 @@ impl Reader {
             let answer = match small {
                 Some((plan, state)) => self.small(plan, &*state),
                 None => {
-                    Box::pin(self.large(caller, request, Form::Single)).await.map(|(body, held)| {
-                        let mut response = Streamed::response(RangeResponse::default(), body);
-                        if let Some(held) = held {
-                            response.extensions_mut().insert(held);
-                        }
-                        response
-                    })
+                    let read = Read::range(request, Form::Single);
+                    Box::pin(self.large(caller, read, RangeResponse::default())).await
                 }
             };
             match answer {
@@ -105,15 +115,20 @@ impl Reader {
         if plan.row_count() < ROWS_DECODED_MAX || plan.wire_bytes().is_none() {
             return Ok(Response::new(self.finish(plan.fetch(state)?)));
         }
-        Ok(Streamed::response(
-            RangeResponse::default(),
-            self.cursor(plan, Form::Single).whole(state)?,
-        ))
+        let parts = self.parts(&Layout::Keys(Form::Single), vec![plan])?;
+        let keys = layout::keys(&parts);
+        Ok(Keys(keys).response(RangeResponse::default(), layout::whole(parts, state)?))
     }
 
-    fn cursor(&self, plan: RangePlan, form: Form) -> Cursor {
-        let header = (self.header)(plan.revision());
-        Cursor::new(plan, header, form)
+    fn parts(&self, layout: &Layout, plans: Vec<RangePlan>) -> Result<Vec<Part>, Error> {
+        let (mut plans, mut parts) = (plans.into_iter(), Vec::new());
+        let mut next = |form| {
+            let plan = plans.next().expect("each range of a layout was planned");
+            let header = (self.header)(plan.revision());
+            Cursor::new(plan, header, form)
+        };
+        layout.flatten(&mut next, &mut parts)?;
+        Ok(parts)
     }
 
     fn finish(&self, mut response: RangeResponse) -> RangeResponse {
@@ -144,30 +159,44 @@ impl Reader {
         caller: &Caller,
         request: &RangeRequest,
         bytes_target: usize,
-    ) -> Result<Body, Error> {
+    ) -> Result<Response<()>, Error> {
         permit(&self.machine.read(), caller, request)?;
-        Ok(self.large(caller, request, Form::Chunks(bytes_target)).await?.0)
+        self.large(caller, Read::range(request, Form::Chunks(bytes_target)), ()).await
+    }
+
+    /// Reads history for a request whose permissions were checked at that revision.
+    pub(super) async fn permitted<T>(
+        &self,
+        read: Read,
+        placeholder: T,
+    ) -> Result<Response<T>, Error> {
+        self.large(&Caller::Member, read, placeholder).await
     }
 
     /// A read that waits for memory holds no plan: one that takes more than was reserved for it is
     /// dropped, and made again when there is room.
-    async fn large(
+    async fn large<T>(
         &self,
         caller: &Caller,
-        request: &RangeRequest,
-        form: Form,
-    ) -> Result<Large, Error> {
-        let rows = self.machine.read().range_count(request);
-        let mut reserved = ROW_BYTES * (rows as u64 + 1) + buffer_bytes(0);
+        read: Read,
+        placeholder: T,
+    ) -> Result<Response<T>, Error> {
+        let rows: usize =
+            read.ranges.iter().map(|it| self.machine.read().range_count(it) + 1).sum();
+        let (mut reserved, read) = (ROW_BYTES * rows as u64 + buffer_bytes(0), Arc::new(read));
         loop {
             let (mut pool, threads) = self.turns.class(reserved);
             let memory = pool.take(reserved).await?;
-            let (this, caller, request) = (self.clone(), caller.clone(), request.clone());
-            let planning = threads.run(move || Ok((this.plan(&caller, &request, form)?, memory)));
+            let (this, caller, shared) = (self.clone(), caller.clone(), Arc::clone(&read));
+            let planning = threads.run(move || Ok((this.plan(&caller, &shared)?, memory)));
             let (planned, mut memory) = planning.await?;
-            let (plan, snapshot, needed) = match planned {
-                Planned::Whole(body, held) => return Ok((body, Some(held))),
-                Planned::InPieces(plan, snapshot, needed) => (*plan, snapshot, needed),
+            let (plans, snapshot, needed) = match planned {
+                Planned::Whole(body, keys, held) => {
+                    let mut response = Keys(keys).response(placeholder, body);
+                    response.extensions_mut().insert(held);
+                    return Ok(response);
+                }
+                Planned::InPieces(plans, snapshot, needed) => (plans, snapshot, needed),
             };
             if needed > reserved {
                 drop(memory);
@@ -180,55 +209,63 @@ impl Reader {
                 memory = more;
             }
             drop(memory.split(memory.num_permits().saturating_sub(needed as usize)));
-            let (plan, memory) = self.resolve(plan, &snapshot, memory).await?;
-            let (cursor, turns) = (self.cursor(plan, form), Arc::clone(&self.turns));
-            return Ok((send::body(cursor, snapshot, turns, (pool.clone(), memory)), None));
+            let (plans, memory) = self.resolve(plans, &snapshot, memory).await?;
+            let (parts, turns) = (self.parts(&read.layout, plans)?, Arc::clone(&self.turns));
+            let keys = Keys(layout::keys(&parts));
+            return Ok(keys.response(
+                placeholder,
+                send::body(parts, snapshot, turns, (pool.clone(), memory)),
+            ));
         }
     }
 
     /// Plans on a thread that may block. An answer of moderate size is made there at once.
-    fn plan(&self, caller: &Caller, request: &RangeRequest, form: Form) -> Result<Planned, Error> {
+    fn plan(&self, caller: &Caller, read: &Read) -> Result<Planned, Error> {
         let machine = self.machine.read();
-        permit(&machine, caller, request)?;
-        let (mut plan, state) = (machine.range(request)?, machine.state());
-        if form == Form::Single
-            && plan.bytes() <= RANGE_WHOLE_BYTES_MAX
-            && let Some(memory) = self.turns.whole.take_spare(plan.bytes())
+        read.ranges.iter().try_for_each(|range| permit(&machine, caller, range))?;
+        let mut plans = if let [only] = &read.ranges[..] {
+            vec![machine.range(only)?]
+        } else {
+            let ops = read.ranges.iter().cloned().map(request_op::Request::RequestRange);
+            let success = ops.map(|op| RequestOp { request: Some(op) }).collect();
+            machine.txn_read(&TxnRequest { success, ..Default::default() })?.into_ranges()
+        };
+        let (bytes, state) = (plans.iter().map(RangePlan::bytes).sum(), machine.state());
+        if !matches!(read.layout, Layout::Keys(Form::Chunks(_)))
+            && bytes <= RANGE_WHOLE_BYTES_MAX
+            && let Some(memory) = self.turns.whole.try_take(bytes)
         {
             drop(machine);
-            plan.resolve_with_values(&*state)?;
-            return Ok(Planned::Whole(self.cursor(plan, form).whole(&*state)?, Held::new(memory)));
+            plans.iter_mut().try_for_each(|plan| plan.resolve_with_values(&*state))?;
+            let parts = self.parts(&read.layout, plans)?;
+            let keys = layout::keys(&parts);
+            return Ok(Planned::Whole(layout::whole(parts, &*state)?, keys, Held::new(memory)));
         }
         // The snapshot is of the moment of the plan; from here on the machine may go on.
         let snapshot = Arc::new(Snapshot::of(state));
         drop(machine);
-        let largest = plan.wire_sizes(0..plan.row_count()).max().unwrap_or(0);
-        let needed = plan.memory_bytes() + buffer_bytes(largest);
-        Ok(Planned::InPieces(Box::new(plan), snapshot, needed))
+        let largest = plans.iter().flat_map(|plan| plan.wire_sizes(0..plan.row_count())).max();
+        let needed = plans.iter().map(RangePlan::memory_bytes).sum::<u64>()
+            + buffer_bytes(largest.unwrap_or(0));
+        Ok(Planned::InPieces(plans, snapshot, needed))
     }
 
     /// Reads the records once, if only they tell the answer's order and length.
     async fn resolve(
         &self,
-        mut plan: RangePlan,
+        mut plans: Vec<RangePlan>,
         snapshot: &Arc<Snapshot>,
         memory: OwnedSemaphorePermit,
-    ) -> Result<(RangePlan, OwnedSemaphorePermit), Error> {
-        if plan.wire_bytes().is_some() {
-            return Ok((plan, memory));
-        }
-        let mut values = None;
-        if plan.needs_all_values() {
-            let bytes = decoded_bytes(plan.bytes(), plan.row_count())?;
-            values = Some(self.turns.values.take(bytes).await?);
+    ) -> Result<(Vec<RangePlan>, OwnedSemaphorePermit), Error> {
+        if plans.iter().all(|plan| plan.wire_bytes().is_some()) {
+            return Ok((plans, memory));
         }
         let snapshot = Arc::clone(snapshot);
         let resolve = move || {
-            let _values = values;
-            plan.resolve_with_values(snapshot.view())?;
-            Ok((plan, memory))
+            plans.iter_mut().try_for_each(|plan| plan.resolve_with_values(snapshot.view()))?;
+            Ok((plans, memory))
         };
-        self.turns.long.run(resolve).await
+        self.turns.sorting.run(resolve).await
     }
 }
 

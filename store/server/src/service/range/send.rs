@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::large::Cursor;
+use super::layout::Part;
 use super::turns::{Pool, Turns};
 use crate::limits::H2_SEND_BUFFER_BYTES;
 use crate::service::responses::{Responses, Sink};
@@ -20,6 +20,22 @@ use crate::service::responses::{Responses, Sink};
 const CONTENDED_STALL_MAX: Duration = Duration::from_secs(10);
 /// The same while none does: its snapshot keeps compacted revisions on the disk.
 const STALL_MAX: Duration = Duration::from_secs(3_600);
+
+/// Keys that were written in random order lie all over the backend, so a large piece costs far less
+/// for each. A client gets such pieces once it has taken the first, of this part of the free memory.
+const AHEAD_SHARE: u64 = 4;
+
+/// A piece whose memory counts until it has been sent.
+struct Ahead {
+    piece: Bytes,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for Ahead {
+    fn as_ref(&self) -> &[u8] {
+        &self.piece
+    }
+}
 
 type View<'a> = Option<Box<dyn StateView + Send + Sync + 'a>>;
 
@@ -53,35 +69,58 @@ pub(super) fn buffer_bytes(row_bytes: u64) -> u64 {
 
 /// The body of an answer, which keeps `memory` of `pool` until its last piece is read.
 pub(super) fn body(
-    mut cursor: Cursor,
+    parts: Vec<Part>,
     snapshot: Arc<Snapshot>,
     turns: Arc<Turns>,
     (pool, memory): (Pool, OwnedSemaphorePermit),
 ) -> Body {
     Body::new(Responses::of("range", RANGE_PIECES_READY_MAX, |sink| async move {
-        let _memory = memory;
-        loop {
-            let (room, snapshot) = (room(&sink, &pool).await?, Arc::clone(&snapshot));
-            let read =
-                move || Ok((cursor.piece(snapshot.view(), RANGE_PIECE_BYTES as u64)?, cursor));
-            let piece;
-            (piece, cursor) = turns.short.run(read).await?;
-            room.send(piece);
-            if cursor.is_done() {
-                return Ok(());
+        let (_memory, mut is_first) = (memory, true);
+        for part in parts {
+            let mut cursor = match part {
+                Part::Encoded(bytes) => {
+                    room(&sink, &pool).await?.send(bytes);
+                    continue;
+                }
+                Part::Keys(cursor) => cursor,
+            };
+            loop {
+                let (room, snapshot) = (room(&sink, &pool).await?, Arc::clone(&snapshot));
+                let ahead = if std::mem::take(&mut is_first) {
+                    0
+                } else {
+                    cursor.bytes_ahead(turns.ahead.free_bytes() / AHEAD_SHARE)
+                };
+                let memory = turns.ahead.try_take(ahead);
+                let bytes = memory.as_ref().map_or(0, |_| ahead).max(RANGE_PIECE_BYTES as u64);
+                let read = move || {
+                    let piece = cursor.piece(snapshot.view(), bytes)?;
+                    Ok((Bytes::from_owner(Ahead { piece, _memory: memory }), cursor))
+                };
+                let piece;
+                (piece, cursor) = turns.short.run(read).await?;
+                room.send(piece);
+                if cursor.is_done() {
+                    break;
+                }
             }
         }
+        Ok(())
     }))
 }
 
-async fn room<'a>(sink: &'a Sink<Bytes>, pool: &Pool) -> Result<mpsc::Permit<'a, Bytes>, Status> {
+/// Waits until the client takes more, but not for long if others wait for what it holds of `pool`.
+pub(in crate::service) async fn room<'a, T>(
+    sink: &'a Sink<T>,
+    pool: &Pool,
+) -> Result<mpsc::Permit<'a, T>, Status> {
     let since = clock::now();
     loop {
         if let Ok(room) = tokio::time::timeout(CONTENDED_STALL_MAX, sink.room()).await {
             return room;
         }
         if pool.has_waiters() || since.elapsed() >= STALL_MAX {
-            return Err(Status::unavailable("etcdserver: the client stopped reading the range"));
+            return Err(Status::unavailable("etcdserver: the client stopped reading"));
         }
     }
 }

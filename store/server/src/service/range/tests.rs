@@ -1,5 +1,7 @@
 //! Reading ranges: what is sent in pieces is what would have been sent as a whole.
 
+use std::time::Duration;
+
 use bytes::{Buf as _, Bytes};
 use http_body_util::BodyExt as _;
 use kijabi_base::tasks;
@@ -9,6 +11,7 @@ use kijabi_proto::command::command::Request as Command;
 use kijabi_proto::command::{Batch, Command as Entry};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kijabi_proto::etcdserverpb::request_op::Request as Op;
 use prost::Message as _;
 
 use super::*;
@@ -27,18 +30,18 @@ impl World {
         let machine = Arc::new(MachineLock::new(machine));
         let header =
             |revision| ResponseHeader { cluster_id: 1, member_id: 2, revision, raft_term: 3 };
-        let reader = Reader::new(machine, Arc::new(header), Duration::from_secs(7));
+        let reader = Reader::new(machine, Arc::new(header));
         Self { state, reader, index: 0 }
     }
 
-    fn apply(&mut self, request: Command) {
+    fn apply(&mut self, request: Command) -> kijabi_machine::Outcome {
         self.index += 1;
         let entry = Entry { request: Some(request), by_member: true, ..Default::default() };
         let batch = Batch { commands: vec![entry], ..Default::default() };
         let mut machine = self.reader.machine.write();
-        let applied = machine.apply(0, self.index, 1, &batch).unwrap();
+        let mut applied = machine.apply(0, self.index, 1, &batch).unwrap();
         self.state.write(&applied.state);
-        assert!(applied.outcomes[0].is_ok(), "{:?}", applied.outcomes);
+        applied.outcomes.remove(0).unwrap()
     }
 
     /// `count` keys whose values are `bytes` long, more or less.
@@ -73,9 +76,23 @@ impl World {
         RangeResponse::decode(&bytes[5..]).unwrap()
     }
 
+    async fn stream(&self, request: &RangeRequest, chunk_bytes: usize) -> Body {
+        let mut response = self.reader.stream(&Caller::Member, request, chunk_bytes).await.unwrap();
+        streamed(response.extensions_mut()).unwrap()
+    }
+
+    /// The answer to a range as a transaction gives it.
+    async fn in_txn(&self, request: RangeRequest) -> RangeResponse {
+        let answer = self.reader.txn(&Caller::Member, &txn([Op::RequestRange(request)])).await;
+        match decoded(answer.unwrap()).await.unwrap().responses.remove(0).response {
+            Some(pb::response_op::Response::ResponseRange(range)) => self.reader.finish(range),
+            other => panic!("{other:?}"),
+        }
+    }
+
     /// The merged chunks, and how many there were.
     async fn streamed(&self, request: RangeRequest) -> (RangeResponse, usize) {
-        let body = self.reader.stream(&Caller::Member, &request, 2000).await.unwrap();
+        let body = self.stream(&request, 2000).await;
         let body = body.collect().await.unwrap();
         assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
         let (mut bytes, mut merged, mut count) = (body.to_bytes(), RangeResponse::default(), 0);
@@ -136,7 +153,7 @@ async fn large_and_streamed_answers_are_the_same_as_whole_ones() {
     for request in requests() {
         let expected = world.expected(&request);
         assert_eq!(world.unary(&request).await, expected, "{request:?}");
-        let decoded = world.reader.decoded(&Caller::Member, request.clone()).await.unwrap();
+        let decoded = world.in_txn(request.clone()).await;
         assert_eq!(decoded, expected, "{request:?}");
         let (streamed, chunks) = world.streamed(request.clone()).await;
         assert_eq!(streamed, expected, "{request:?}");
@@ -152,7 +169,7 @@ async fn large_and_streamed_answers_are_the_same_as_whole_ones() {
     }
 }
 
-/// A transaction whose answer could never be held is refused before its rows are listed.
+/// A transaction whose plan could never be held is refused before its rows are listed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_reads_too_much_is_refused() {
     let mut world = World::new();
@@ -162,9 +179,9 @@ async fn a_transaction_that_reads_too_much_is_refused() {
     };
     let txn = |ops: Vec<pb::RequestOp>| pb::TxnRequest { success: ops, ..Default::default() };
     let all = requests()[0].clone();
-    let answer = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 2])).await;
-    assert_eq!(answer.unwrap().get_ref().responses.len(), 2);
-    let refused = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 100])).await;
+    let answer = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 128])).await;
+    assert_eq!(answer.unwrap().get_ref().responses.len(), 128);
+    let refused = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 4000])).await;
     let refused = refused.err();
     assert!(matches!(refused, Some(Error::Machine(MachineError::AnswerTooLarge))), "{refused:?}");
     let counts = RangeRequest { count_only: true, ..all };
@@ -246,7 +263,7 @@ async fn readers_that_stand_still_hold_nobody_up_and_get_everything() {
     world.fill(1000, 1500);
     let (request, mut paused) = (requests()[0].clone(), Vec::new());
     for _ in 0..30 {
-        paused.push(world.reader.stream(&Caller::Member, &request, 1 << 20).await.unwrap());
+        paused.push(world.stream(&request, 1 << 20).await);
     }
     let begun = kijabi_base::clock::now();
     assert_eq!(world.unary(&request).await, world.expected(&request));
@@ -263,7 +280,7 @@ async fn readers_that_stand_still_hold_nobody_up_and_get_everything() {
 async fn a_reader_that_stands_still_gets_an_error_if_others_need_its_memory() {
     let mut world = World::new();
     world.fill(1000, 1500);
-    let paused = world.reader.stream(&Caller::Member, &requests()[0], 2000).await.unwrap();
+    let paused = world.stream(&requests()[0], 2000).await;
     let all = world.reader.turns.class(1).0.take(u64::MAX);
     assert!(tokio::time::timeout(Duration::from_secs(60), all).await.unwrap().is_ok());
     assert_eq!(status_of(paused).await, tonic::Code::Unavailable);
@@ -274,10 +291,10 @@ async fn small_reads_do_not_wait_for_large_ones() {
     let mut world = World::new();
     world.fill(1000, 1500);
     let turns = &world.reader.turns;
-    let _taken = [&turns.whole, &turns.values, turns.class(u64::MAX).0]
-        .map(|pool| pool.try_take(u64::MAX).unwrap());
+    let _taken =
+        [&turns.whole, turns.class(u64::MAX).0].map(|pool| pool.try_take(u64::MAX).unwrap());
     let few = RangeRequest { limit: 2, ..requests()[0].clone() };
-    assert_eq!(world.reader.decoded(&Caller::Member, few.clone()).await.unwrap().kvs.len(), 2);
+    assert_eq!(world.in_txn(few.clone()).await.kvs.len(), 2);
     assert_eq!(world.unary(&RangeRequest { limit: 500, ..few }).await.kvs.len(), 500);
 }
 
@@ -294,4 +311,55 @@ async fn a_read_that_needs_more_than_it_reserved_waits_and_is_planned_again() {
         drop(taken);
     };
     assert!(tokio::join!(world.unary(&request), release).0 == world.expected(&request));
+}
+
+fn txn(ops: impl IntoIterator<Item = Op>) -> pb::TxnRequest {
+    let success = ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+#[tokio::test]
+async fn deferred_reads_give_the_answer_of_the_whole_transaction() {
+    let all = requests()[0].clone();
+    let put = |key: &'static str| {
+        Op::RequestPut(pb::PutRequest { key: key.into(), ..Default::default() })
+    };
+    let delete = |key: &'static str, end: &'static str| {
+        Op::RequestDeleteRange(pb::DeleteRangeRequest {
+            key: key.into(),
+            range_end: end.into(),
+            prev_kv: true,
+        })
+    };
+    let ops = [
+        put("k0001"),
+        put("z"),
+        delete("a", "k0003"),
+        delete("x", "y"),
+        Op::RequestRange(all.clone()),
+        Op::RequestRange(RangeRequest { revision: 3, limit: 1, keys_only: true, ..all.clone() }),
+        Op::RequestTxn(pb::TxnRequest {
+            compare: vec![pb::Compare { key: "k0000".into(), ..Default::default() }],
+            failure: txn([Op::RequestRange(all), put("k9")]).success,
+            ..txn([put("k8")])
+        }),
+    ];
+    let run = |request| {
+        let mut world = World::new();
+        world.fill(6, 1);
+        let kijabi_machine::Outcome::Txn(response) = world.apply(Command::Txn(request)) else {
+            panic!("not a transaction")
+        };
+        (world, response)
+    };
+    for number in 0..ops.len().pow(3) {
+        let mut request =
+            txn([0, 1, 2].map(|digit| ops[number / ops.len().pow(digit) % ops.len()].clone()));
+        let expected = run(request.clone()).1;
+        let deferred = Deferred::take(&mut request);
+        let (mut world, response) = run(request);
+        world.fill(7, 2);
+        let answer = world.reader.permitted(deferred.read(response), pb::TxnResponse::default());
+        assert_eq!(decoded(answer.await.unwrap()).await.unwrap(), expected, "{number}");
+    }
 }

@@ -7,11 +7,9 @@
 use std::sync::Arc;
 
 use kijabi_base::limits::{
-    LARGE_RANGES_MAX, RANGE_KEY_BYTES, RANGE_MEMORY_BYTES_MAX, RANGE_ROWS_BYTES_MAX,
-    RANGE_WAITERS_MAX,
+    LARGE_RANGES_MAX, RANGE_MEMORY_BYTES_MAX, RANGE_ROWS_BYTES_MAX, RANGE_WAITERS_MAX,
 };
 use kijabi_base::tasks;
-use kijabi_machine::Error as MachineError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::Error;
@@ -26,14 +24,16 @@ const ONE_PLACE_BYTES_MAX: u64 = 4 << 20;
 pub(super) struct Turns {
     /// For one piece of an answer, or the plan of a light read.
     pub(super) short: Threads,
-    /// For work that grows with the range.
-    pub(super) long: Threads,
+    /// For the plan of a heavy read.
+    long: Threads,
+    /// For a pass over all records of a range.
+    pub(super) sorting: Threads,
     light: Pool,
     heavy: Pool,
     /// Whole answers, until they are sent.
     pub(super) whole: Pool,
-    /// Values, while they are sorted.
-    pub(super) values: Pool,
+    /// Pieces that are larger than their read has reserved. Nobody waits for it.
+    pub(super) ahead: Pool,
 }
 
 impl Turns {
@@ -41,10 +41,11 @@ impl Turns {
         Self {
             short: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX))),
             long: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX / 2))),
+            sorting: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX / 2))),
             light: Pool::new(RANGE_MEMORY_BYTES_MAX),
             heavy: Pool::new(RANGE_ROWS_BYTES_MAX),
-            whole: Pool::new(RANGE_MEMORY_BYTES_MAX),
-            values: Pool::new(RANGE_MEMORY_BYTES_MAX),
+            ahead: Pool::new(RANGE_MEMORY_BYTES_MAX),
+            whole: Pool::new(RANGE_MEMORY_BYTES_MAX / 2),
         }
     }
 
@@ -55,16 +56,6 @@ impl Turns {
         } else {
             (&self.heavy, &self.long)
         }
-    }
-}
-
-/// The memory for `rows` decoded records of `bytes` together, if they can ever be held.
-pub(super) fn decoded_bytes(bytes: u64, rows: usize) -> Result<u64, Error> {
-    let bytes = bytes + RANGE_KEY_BYTES * rows as u64;
-    if bytes > RANGE_MEMORY_BYTES_MAX {
-        Err(MachineError::AnswerTooLarge.into())
-    } else {
-        Ok(bytes)
     }
 }
 
@@ -89,7 +80,7 @@ impl Threads {
 
 /// Bytes of memory, given out in the order in which they were asked for. Cloning shares.
 #[derive(Clone)]
-pub(super) struct Pool {
+pub(in crate::service) struct Pool {
     size: u64,
     free: Arc<Semaphore>,
     /// [`RANGE_WAITERS_MAX`] places, of which a large read takes several.
@@ -97,13 +88,13 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    fn new(size: u64) -> Self {
+    pub(in crate::service) fn new(size: u64) -> Self {
         let free = Arc::new(Semaphore::new(size as usize));
         Self { size, free, queue: Arc::new(Semaphore::new(RANGE_WAITERS_MAX)) }
     }
 
     /// Waits for so many bytes; who asks for more than there is gets all of it.
-    pub(super) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
+    pub(in crate::service) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Error> {
         let bytes = bytes.min(self.size);
         if let Some(taken) = self.try_take(bytes) {
             return Ok(taken);
@@ -122,10 +113,8 @@ impl Pool {
         Arc::clone(&self.free).try_acquire_many_owned(bytes.min(self.size) as u32).ok()
     }
 
-    /// For a read that can do without: it leaves half of the pool to those that cannot.
-    pub(super) fn take_spare(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
-        let is_spare = self.free.available_permits() as u64 >= self.size / 2 + bytes;
-        is_spare.then(|| self.try_take(bytes))?
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.free.available_permits() as u64
     }
 
     pub(super) fn has_waiters(&self) -> bool {

@@ -1,0 +1,194 @@
+//! Takes the large reads out of a transaction, to make them from history once it has run.
+//!
+//! What is left only counts keys. It is an ordinary command with the same effect, so members of all
+//! versions apply it alike, and none holds its answer in memory.
+// Differs from etcd: a read between two writes to its keys has no revision, so it stays in the
+// command, where it may be refused as too large.
+
+use bytes::Bytes;
+use kijabi_machine::KeyRange;
+use kijabi_proto::etcdserverpb::request_op::Request;
+use kijabi_proto::etcdserverpb::response_op::Response;
+use kijabi_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest,
+    TxnResponse,
+};
+
+use super::Read;
+use super::large::{Form, KVS_TAG};
+use super::layout::Layout;
+
+/// The tags of `TxnResponse.responses`, the kinds of `ResponseOp`, and `DeleteRangeResponse.prev_kvs`.
+const RESPONSES_TAG: u8 = 0x1a;
+const RANGE_TAG: u8 = 0x0a;
+const DELETE_TAG: u8 = 0x1a;
+const TXN_TAG: u8 = 0x22;
+const PREVIOUS_TAG: u8 = 0x1a;
+/// Pairs of a read and a write that are compared; later reads stay in the command.
+const COMPARISONS_MAX: usize = 1 << 20;
+
+/// What was taken out of each operation of the two branches.
+pub(in crate::service) struct Deferred([Vec<Taken>; 2]);
+
+enum Taken {
+    Nothing,
+    /// A read of the state before the transaction, or after it.
+    Before(RangeRequest),
+    After(RangeRequest),
+    Nested(Deferred),
+}
+
+/// The keys and range ends that a transaction may write, in the order of its operations.
+#[derive(Default)]
+struct Writes {
+    all: Vec<(Bytes, Bytes)>,
+    /// How many come before the present operation.
+    passed: usize,
+    compared: usize,
+}
+
+impl Deferred {
+    pub(in crate::service) fn take(request: &mut TxnRequest) -> Self {
+        let mut writes = Writes::default();
+        writes.list(request);
+        writes.take_all(request)
+    }
+
+    /// The read that completes `response`.
+    pub(in crate::service) fn read(self, response: TxnResponse) -> Read {
+        let after = response.header.map_or(0, |header| header.revision);
+        let (before, mut ranges) = (after - i64::from(has_written(&response)), Vec::new());
+        let layout = Layout::Message(self.layout(response, (before, after), &mut ranges));
+        Read { ranges, layout }
+    }
+
+    fn layout(
+        self,
+        mut response: TxnResponse,
+        (before, after): (i64, i64),
+        ranges: &mut Vec<RangeRequest>,
+    ) -> Vec<Layout> {
+        let Self([success, failure]) = self;
+        let taken = if response.succeeded { success } else { failure };
+        let ops = std::mem::take(&mut response.responses);
+        let mut layout = vec![Layout::encoded(&response)];
+        for (taken, op) in taken.into_iter().zip(ops) {
+            let at = if matches!(taken, Taken::After(_)) { after } else { before };
+            let op = match (taken, op.response) {
+                (Taken::Nested(nested), Some(Response::ResponseTxn(response))) => {
+                    Layout::Field(TXN_TAG, nested.layout(response, (before, after), ranges))
+                }
+                (
+                    Taken::Before(range) | Taken::After(range),
+                    Some(Response::ResponseRange(response)),
+                ) => {
+                    let revision = if range.revision > 0 { range.revision } else { at };
+                    ranges.push(RangeRequest { revision, ..range });
+                    let header = Layout::encoded(&RangeResponse { count: 0, ..response });
+                    Layout::Field(RANGE_TAG, vec![header, Layout::Keys(Form::Fields(KVS_TAG))])
+                }
+                (Taken::Before(range), Some(Response::ResponseDeleteRange(response))) => {
+                    ranges.push(RangeRequest { revision: before, ..range });
+                    Layout::Field(DELETE_TAG, with_previous(&response))
+                }
+                (_, response) => Layout::encoded(&ResponseOp { response }),
+            };
+            layout.push(Layout::Field(RESPONSES_TAG, vec![op]));
+        }
+        layout
+    }
+}
+
+impl Read {
+    /// The read that adds the previous values to the response to a deletion.
+    pub(in crate::service) fn deleted(
+        request: &DeleteRangeRequest,
+        response: &DeleteRangeResponse,
+    ) -> Self {
+        let revision =
+            response.header.map_or(0, |header| header.revision) - i64::from(response.deleted > 0);
+        let ranges = vec![RangeRequest { revision, ..range_of(request) }];
+        Self { ranges, layout: Layout::Message(with_previous(response)) }
+    }
+}
+
+impl Writes {
+    fn list(&mut self, request: &TxnRequest) {
+        for op in request.success.iter().chain(&request.failure) {
+            match &op.request {
+                Some(Request::RequestPut(put)) => self.all.push((put.key.clone(), Bytes::new())),
+                Some(Request::RequestDeleteRange(it)) => {
+                    self.all.push((it.key.clone(), it.range_end.clone()));
+                }
+                Some(Request::RequestTxn(nested)) => self.list(nested),
+                Some(Request::RequestRange(_)) | None => {}
+            }
+        }
+    }
+
+    fn take_all(&mut self, request: &mut TxnRequest) -> Deferred {
+        Deferred([&mut request.success, &mut request.failure].map(|ops| {
+            ops.iter_mut()
+                .map(|op| op.request.as_mut().map_or(Taken::Nothing, |op| self.take(op)))
+                .collect()
+        }))
+    }
+
+    fn take(&mut self, op: &mut Request) -> Taken {
+        let (earlier, later) = (0..self.passed, self.passed..self.all.len());
+        self.passed +=
+            usize::from(matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_)));
+        match op {
+            Request::RequestTxn(nested) => Taken::Nested(self.take_all(nested)),
+            Request::RequestRange(range) if !range.count_only => {
+                let taken = if range.revision > 0 || self.miss(earlier, range) {
+                    Taken::Before(range.clone())
+                } else if self.miss(later, range) {
+                    Taken::After(range.clone())
+                } else {
+                    return Taken::Nothing;
+                };
+                range.count_only = true;
+                taken
+            }
+            Request::RequestDeleteRange(delete)
+                if delete.prev_kv && self.miss(earlier, &range_of(delete)) =>
+            {
+                delete.prev_kv = false;
+                Taken::Before(range_of(delete))
+            }
+            _ => Taken::Nothing,
+        }
+    }
+
+    /// Whether these writes are known to touch no key of `range`.
+    fn miss(&mut self, writes: std::ops::Range<usize>, range: &RangeRequest) -> bool {
+        self.compared += writes.len();
+        let read = KeyRange::of(&range.key, &range.range_end);
+        let touches = |(key, end): &(Bytes, Bytes)| {
+            read.contains(key) || KeyRange::of(key, end).contains(&range.key)
+        };
+        self.compared <= COMPARISONS_MAX && !self.all[writes].iter().any(touches)
+    }
+}
+
+fn range_of(delete: &DeleteRangeRequest) -> RangeRequest {
+    RangeRequest {
+        key: delete.key.clone(),
+        range_end: delete.range_end.clone(),
+        ..Default::default()
+    }
+}
+
+fn with_previous(response: &DeleteRangeResponse) -> Vec<Layout> {
+    vec![Layout::encoded(response), Layout::Keys(Form::Fields(PREVIOUS_TAG))]
+}
+
+fn has_written(response: &TxnResponse) -> bool {
+    response.responses.iter().any(|op| match &op.response {
+        Some(Response::ResponsePut(_)) => true,
+        Some(Response::ResponseDeleteRange(delete)) => delete.deleted > 0,
+        Some(Response::ResponseTxn(nested)) => has_written(nested),
+        Some(Response::ResponseRange(_)) | None => false,
+    })
+}

@@ -1,0 +1,170 @@
+//! Logs slow and large requests, so that an operator can find their client. Values are never logged.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use kijabi_base::clock::{self, Instant};
+use kijabi_machine::Caller;
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::etcdserverpb::request_op::Request as Op;
+use prost::Message;
+use tonic::body::Body;
+use tonic::{Request, Response};
+
+use super::Connection;
+use super::range::{Keys, Streamed};
+use crate::logging::Repeats;
+use crate::logging::lines::{self, RequestStats};
+use crate::tls::PeerIdentity;
+
+/// From these sizes on, a request is logged however quick it is.
+const LARGE_REQUEST_BYTES: usize = 1 << 20;
+const LARGE_RESPONSE_BYTES: usize = 8 << 20;
+/// Bytes of a key that are logged.
+const KEY_BYTES_MAX: usize = 256;
+
+pub(crate) struct RequestLog {
+    slow: Duration,
+    /// By method, size and width: the victims of a costly client do not use up its lines.
+    repeats: Repeats<(String, bool, bool)>,
+}
+
+/// The steps of a request, in the order of [`RequestStats::steps`].
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Raft,
+    Read,
+    Send,
+}
+
+/// A request in progress. It is logged when this is dropped, so also if its client gives up.
+pub(super) struct Trace {
+    log: Arc<RequestLog>,
+    path: &'static str,
+    stats: RequestStats,
+    range: Box<pb::RangeRequest>,
+    step: (Step, Instant),
+}
+
+impl RequestLog {
+    pub(super) fn new(slow: Duration) -> Arc<Self> {
+        Arc::new(Self { slow, repeats: Repeats::default() })
+    }
+
+    /// Follows a request about the keys of `range`.
+    pub(super) fn begin(
+        self: &Arc<Self>,
+        path: &'static str,
+        request: &Request<impl Message>,
+        range: pb::RangeRequest,
+    ) -> Trace {
+        let extensions = request.extensions();
+        let stats = RequestStats {
+            remote: extensions.get::<Connection>().and_then(|it| it.remote),
+            user: extensions.get::<PeerIdentity>().map(|it| Arc::clone(&it.common_name)),
+            request_bytes: request.get_ref().encoded_len(),
+            ..RequestStats::default()
+        };
+        Trace {
+            log: Arc::clone(self),
+            path,
+            stats,
+            range: Box::new(range),
+            step: (Step::Raft, clock::now()),
+        }
+    }
+
+    /// Logs a call of another service than KV if it was slow. `path` is that of a known method.
+    pub(crate) fn other(&self, path: &str, remote: Option<SocketAddr>, took: Duration) {
+        if took > self.slow
+            && let Some(omitted) = self.repeats.admit((path.to_owned(), false, false))
+        {
+            lines::slow_request(path, remote, took, omitted);
+        }
+    }
+}
+
+impl Trace {
+    pub(super) fn caller(&mut self, caller: &Caller) {
+        if let Caller::User { name, .. } = caller {
+            self.stats.user = Some(Arc::clone(name));
+        }
+    }
+
+    /// Begins a step, and returns how long the last one took.
+    pub(super) fn step(&mut self, next: Step) -> Duration {
+        let (last, since) = std::mem::replace(&mut self.step, (next, clock::now()));
+        self.stats.steps[last as usize] += self.step.1 - since;
+        self.step.1 - since
+    }
+
+    /// Ends with a response of so many keys, or, if that is streamed, once it has been sent.
+    pub(super) fn finish<T: Message>(mut self, response: Response<T>, keys: usize) -> Response<T> {
+        self.stats.keys = response.extensions().get::<Keys>().map_or(keys, |keys| keys.0);
+        let Some(streamed) = response.extensions().get::<Streamed>() else {
+            self.stats.response_bytes = response.get_ref().encoded_len();
+            return response;
+        };
+        self.step(Step::Send);
+        streamed.wrap(|body| {
+            Body::new(body.map_frame(move |frame| {
+                self.sent(frame.data_ref().map_or(0, Bytes::len));
+                frame
+            }))
+        });
+        response
+    }
+
+    fn sent(&mut self, bytes: usize) {
+        self.stats.response_bytes += bytes;
+    }
+}
+
+impl Drop for Trace {
+    fn drop(&mut self) {
+        self.step(Step::Send);
+        let Self { log, path, stats, range, .. } = &*self;
+        let is_large = stats.request_bytes >= LARGE_REQUEST_BYTES
+            || stats.response_bytes >= LARGE_RESPONSE_BYTES;
+        if (is_large || stats.steps.iter().sum::<Duration>() > log.slow)
+            && let Some(omitted) =
+                log.repeats.admit(((*path).to_owned(), is_large, range.range_end.is_empty()))
+        {
+            lines::costly_request(path, stats, &describe(range), omitted);
+        }
+    }
+}
+
+pub(super) fn keys(key: &Bytes, range_end: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() }
+}
+
+/// The first range of a transaction, or else its first key.
+pub(super) fn keys_of_txn(txn: &pb::TxnRequest) -> pb::RangeRequest {
+    let ops = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref());
+    let ranges = ops.map(|op| match op {
+        Op::RequestRange(range) => range.clone(),
+        Op::RequestPut(put) => keys(&put.key, &Bytes::new()),
+        Op::RequestDeleteRange(delete) => keys(&delete.key, &delete.range_end),
+        Op::RequestTxn(nested) => keys_of_txn(nested),
+    });
+    ranges.min_by_key(|range| range.range_end.is_empty()).unwrap_or_default()
+}
+
+fn describe(range: &pb::RangeRequest) -> String {
+    let text = |key: &[u8]| format!("\"{}\"", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii());
+    let fields = [
+        Some(format!("key:{}", text(&range.key))),
+        (!range.range_end.is_empty()).then(|| format!("range_end:{}", text(&range.range_end))),
+        (range.limit != 0).then(|| format!("limit:{}", range.limit)),
+        (range.revision != 0).then(|| format!("revision:{}", range.revision)),
+        (range.sort_target != 0)
+            .then(|| format!("sort_target:{}", range.sort_target().as_str_name())),
+        range.keys_only.then(|| "keys_only:true".to_owned()),
+        range.count_only.then(|| "count_only:true".to_owned()),
+    ];
+    fields.into_iter().flatten().collect::<Vec<_>>().join(" ")
+}
