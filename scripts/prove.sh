@@ -20,7 +20,7 @@ KIJABI_MEMBERSHIP_SEEDS="$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + KIJABI_PROVE
     cargo test -p kijabi-server --test it --locked -- membership_sequences
 cargo test -p kijabi-tests --test it --locked -- many_seeds --ignored --nocapture
 # All other ignored tests, but for those of `make test-third-party`.
-cargo test --workspace --tests --locked -- --ignored --nocapture --test-threads=1 --skip many_seeds --skip etcd_3_6
+cargo test --workspace --tests --locked -- --ignored --nocapture --test-threads=1 --skip many_seeds --skip etcd_3_7
 # What operators do to machines, with power cuts; then all cluster tests, the long ones too.
 scripts/cluster-tests.sh tool life --jobs "$(nproc)" \
     "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + ${KIJABI_PROVE_LIVES:-20}))"

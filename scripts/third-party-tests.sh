@@ -7,9 +7,9 @@ scripts/clients.sh >/dev/null
 source scripts/env.sh
 [ -n "${KIJABI_BINARY:-}" ] || cargo build --locked --workspace --bins --examples
 if [ -n "${KIJABI_TEST_ETCD:-}" ] && [ -n "${KIJABI_TEST_ETCDCTL:-}" ]; then
-    cargo test --workspace --test it --locked -- --ignored etcd_3_6
+    cargo test --workspace --test it --locked -- --ignored etcd_3_7
 else
-    echo "SKIPPED the comparisons with etcd 3.6: set KIJABI_TEST_ETCD and KIJABI_TEST_ETCDCTL"
+    echo "SKIPPED the comparisons with etcd 3.7: set KIJABI_TEST_ETCD and KIJABI_TEST_ETCDCTL"
 fi
 if command -v go >/dev/null; then
     # Now: the tests have no route to a module proxy.

@@ -122,7 +122,7 @@ fn launch(kind: Kind, folder: &Path, port: u16, peer_port: u16, flags: &[&str]) 
     Program::start(&mut command, &folder.join(format!("log-{port}")))
 }
 
-/// The etcd to compare with instead of Debian's, if there is one: one of 3.6, then.
+/// The etcd to compare with instead of Debian's, if there is one: one of 3.7, then.
 pub fn other_etcd() -> Option<PathBuf> {
     std::env::var_os(OTHER_ETCD).map(PathBuf::from)
 }

@@ -22,7 +22,7 @@ pub struct Version {
 
 impl Version {
     /// The newest one this machine knows.
-    pub const NEWEST: Self = Self { major: 3, minor: 6 };
+    pub const NEWEST: Self = Self { major: 3, minor: 7 };
 
     /// Reads `major.minor.0`.
     pub fn parse(text: &str) -> Option<Self> {

@@ -139,8 +139,8 @@ async fn status_and_hashes_say_what_is_new() {
     put(&client, "k", "x").await;
     let status = client.maintenance().status(pb::StatusRequest {}).await.unwrap().into_inner();
     let version: Vec<u32> = status.version.split('.').map(|part| part.parse().unwrap()).collect();
-    assert!(version >= vec![3, 6, 14], "feature detection reads {}", status.version);
-    assert_eq!(status.storage_version, "3.6.0");
+    assert!(version >= vec![3, 7, 1], "feature detection reads {}", status.version);
+    assert_eq!(status.storage_version, "3.7.0");
     assert_eq!(status.db_size_quota, 2 << 30);
     assert!(!status.downgrade_info.unwrap_or_default().enabled);
     let hash = client.maintenance().hash_kv(pb::HashKvRequest { revision: 0 }).await;

@@ -165,7 +165,7 @@ async fn rusts_etcd_client_upkeep() {
     let alarms = client.alarm(AlarmAction::Get, AlarmType::None, options).await.unwrap();
     assert!(alarms.alarms().is_empty());
     let status = client.status().await.unwrap();
-    assert!(status.db_size() > 0 && status.version().starts_with("3.6."));
+    assert!(status.db_size() > 0 && status.version().starts_with("3.7."));
     client.defragment().await.unwrap();
     client.hash().await.unwrap();
     assert_ne!(client.hash_kv(0).await.unwrap().hash(), 0);

@@ -93,7 +93,7 @@ rpcs! {
     "etcdserverpb.Auth" {
         AuthEnable Admin;
         AuthDisable Admin;
-        // Differs from etcd: 3.6 wants the role root, 3.7 asks for nothing.
+        // etcd 3.6 wants the role root, 3.7 asks for nothing.
         AuthStatus Any;
         Authenticate Open;
         UserAdd Admin;

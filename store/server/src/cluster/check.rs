@@ -49,7 +49,7 @@ impl Facts {
             }
             let voting = self.voting().count();
             // The new one counts as down. One member alone may always be given a second one.
-            // Differs from etcd: 3.6 wants all to be there, 3.7 does not.
+            // etcd 3.6 wants all to be there, 3.7 does not.
             if voting > 1 && self.healthy() < quorum(voting + 1) {
                 return Err(EtcdError::Unhealthy);
             }

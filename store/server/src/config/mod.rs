@@ -37,11 +37,11 @@ pub use settings::{
 pub(crate) use values::parse_duration;
 
 /// The version of etcd whose behaviour is kept, as clients see it.
-pub const ETCD_VERSION: &str = "3.6.14";
+pub const ETCD_VERSION: &str = "3.7.1";
 
 /// What `--version` prints.
 pub const VERSION_TEXT: &str =
-    concat!("etcd Version: 3.6.14\nKijabi Version: ", env!("CARGO_PKG_VERSION"), "\n");
+    concat!("etcd Version: 3.7.1\nKijabi Version: ", env!("CARGO_PKG_VERSION"), "\n");
 
 /// A member's configuration. Callers write it as a literal, so new settings go into [`Options`].
 #[derive(Clone, Debug)]

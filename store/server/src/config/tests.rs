@@ -393,7 +393,7 @@ fn version_and_help_are_known() {
     for flag in ["-h", "--help"] {
         assert!(matches!(parse([flag.to_owned()], []), Ok(Parsed::Help)));
     }
-    assert!(VERSION_TEXT.starts_with("etcd Version: 3.6.14\n"));
+    assert!(VERSION_TEXT.starts_with("etcd Version: 3.7.1\n"));
     let help = help_text();
     for flag in all() {
         assert!(help.contains(&format!("  --{}", flag.name)), "{}", flag.name);

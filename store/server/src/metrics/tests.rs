@@ -85,7 +85,7 @@ fn what_dashboards_and_alerts_look_at_is_there() {
         });
         assert!(shown, "{name}");
     }
-    assert!(text.contains("etcd_cluster_version{cluster_version=\"3.6\"} 1"));
+    assert!(text.contains("etcd_cluster_version{cluster_version=\"3.7\"} 1"));
     let gate = r#"etcd_server_feature_enabled{name="TxnModeWriteWithSharedBuffer",stage="BETA"} 1"#;
     assert!(text.contains(gate));
     let called = r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"} 1"#;

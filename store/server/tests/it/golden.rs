@@ -172,7 +172,11 @@ async fn our_member_answers_as_the_recorded_etcd_did() {
     let member = Member::start(config(dir.path())).await.unwrap();
     let (mut differences, mut tokens, mut asked) = (Vec::new(), BTreeMap::new(), 0);
     for line in ANSWERS.lines() {
-        let case: Value = serde_json::from_str(line).unwrap();
+        let mut case: Value = serde_json::from_str(line).unwrap();
+        if case["name"] == "maintenance downgrade validate" {
+            // The target is the version before the member's own.
+            case["body"]["version"] = "3.6.0".into();
+        }
         let answer = ask(&member, &case, &mut tokens).await;
         asked += 1;
         if answer != case["answer"] {

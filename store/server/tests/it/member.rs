@@ -278,7 +278,7 @@ async fn requests_beyond_the_limit_get_etcds_error() {
 async fn http_answers_as_etcd_does() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _client) = start(config(dir.path())).await;
-    let version = "{\"etcdserver\":\"3.6.14\",\"etcdcluster\":\"3.6.0\",\"storage\":\"3.6.0\"}";
+    let version = "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
     for (path, status, body) in [
         ("/health", 200, "{\"health\":\"true\",\"reason\":\"\"}"),
         ("/health?serializable=true", 200, "{\"health\":\"true\",\"reason\":\"\"}"),
@@ -312,7 +312,7 @@ async fn http_answers_as_etcd_does() {
     for line in [
         "etcd_server_has_leader 1",
         "etcd_server_is_leader 1",
-        "etcd_server_version{server_version=\"3.6.14\"} 1",
+        "etcd_server_version{server_version=\"3.7.1\"} 1",
         "etcd_server_quota_backend_bytes 2147483648",
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} is not in\n{metrics}");

@@ -2,8 +2,8 @@
 //! ids, terms and remaining times must agree.
 //!
 //! `cases.rs` is the script. Both members start empty and see all requests in the same order, so
-//! revisions are compared as they are. Debian's etcd is 3.4; where that differs from 3.6, which is
-//! what we are, the case says so. `KIJABI_TEST_ETCD=path/to/etcd` puts an etcd 3.6 in its place, with
+//! revisions are compared as they are. Debian's etcd is 3.4; where that differs from 3.7, which is
+//! what we are, the case says so. `KIJABI_TEST_ETCD=path/to/etcd` puts an etcd 3.7 in its place, with
 //! many more cases: those that 3.4 cannot be asked, and more drawn ones.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests; the count is a result")]
 
@@ -28,8 +28,8 @@ async fn our_member_answers_as_debians_etcd_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd 3.6 in KIJABI_TEST_ETCD: make test-third-party"]
-async fn our_member_answers_as_etcd_3_6_does() {
+#[ignore = "needs etcd 3.7 in KIJABI_TEST_ETCD: make test-third-party"]
+async fn our_member_answers_as_etcd_3_7_does() {
     assert!(other_etcd().is_some(), "KIJABI_TEST_ETCD is not set");
     compare().await;
 }

@@ -167,12 +167,12 @@ pub(crate) const CALLS: &[Call] = &[
 /// What 3.4 cannot be asked.
 pub(crate) const NEWER: &[Call] = &[
     call("auth status"),
+    call("downgrade validate 3.6.0"),
     call("downgrade validate 3.5.0"),
-    call("downgrade validate 3.4.0"),
     call("downgrade validate nonsense"),
     call("downgrade cancel"),
-    call("downgrade enable 3.5.0"),
-    call("downgrade enable 3.5.0"),
+    call("downgrade enable 3.6.0"),
+    call("downgrade enable 3.6.0"),
     call("downgrade cancel"),
     call("alarm list -w json"),
     call("put m1 1"),

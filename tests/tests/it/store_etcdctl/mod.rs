@@ -77,8 +77,8 @@ fn letters(line: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs etcd 3.6 in KIJABI_TEST_ETCD and KIJABI_TEST_ETCDCTL: make test-third-party"]
-fn etcdctl_sees_no_difference_from_etcd_3_6() {
+#[ignore = "needs etcd 3.7 in KIJABI_TEST_ETCD and KIJABI_TEST_ETCDCTL: make test-third-party"]
+fn etcdctl_sees_no_difference_from_etcd_3_7() {
     assert!(other_etcd().is_some(), "KIJABI_TEST_ETCD is not set");
     etcdctl_sees_no_difference();
 }

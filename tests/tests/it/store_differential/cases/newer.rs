@@ -64,32 +64,32 @@ fn downgrades(script: &mut Script) {
     for version in [
         "",
         "3",
-        "3.5",
-        "3.5.0",
-        "3.5.9",
         "3.6",
         "3.6.0",
+        "3.6.9",
         "3.7",
         "3.7.0",
-        "3.4.0",
+        "3.8",
+        "3.8.0",
+        "3.5.0",
         "2.3.0",
         "x.y.z",
         "-1.0.0",
-        "3.5.0-rc.1",
-        "v3.5.0",
+        "3.6.0-rc.1",
+        "v3.6.0",
     ] {
         script.odd(format!("newer: downgrade to {version:?}?"), ask(0, version));
     }
     script.odd("newer: cancel no downgrade", ask(2, ""));
     for action in [3, -1] {
-        script.odd(format!("newer: downgrade action {action}"), ask(action, "3.5.0"));
+        script.odd(format!("newer: downgrade action {action}"), ask(action, "3.6.0"));
     }
-    script.odd("newer: downgrade to a version that does not fit", ask(1, "3.4.0"));
-    script.case("newer: downgrade", ask(1, "3.5.0"));
-    script.odd("newer: downgrade again", ask(1, "3.5.0"));
-    script.odd("newer: may it be downgraded while it is", ask(0, "3.5.0"));
+    script.odd("newer: downgrade to a version that does not fit", ask(1, "3.5.0"));
+    script.case("newer: downgrade", ask(1, "3.6.0"));
+    script.odd("newer: downgrade again", ask(1, "3.6.0"));
+    script.odd("newer: may it be downgraded while it is", ask(0, "3.6.0"));
     script.case("newer: put while it is downgraded", Call::Put(set("n3", "3")));
-    script.case("newer: cancel the downgrade", ask(2, "3.5.0"));
+    script.case("newer: cancel the downgrade", ask(2, "3.6.0"));
     script.odd("newer: cancel it again", ask(2, ""));
 }
 
