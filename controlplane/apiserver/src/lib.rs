@@ -50,6 +50,7 @@ pub mod server;
 mod stamps;
 pub mod status;
 pub mod storage;
+mod streamed;
 #[cfg(test)]
 mod testing;
 pub mod tls;

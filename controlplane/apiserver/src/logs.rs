@@ -8,7 +8,6 @@ use kijabi_common::tasks::Shutdown;
 use kijabi_meta::field::FieldError;
 use serde_json::Value;
 
-use crate::body;
 use crate::connect::websocket;
 use crate::exchange::{self, ApiRequest, Response};
 use crate::nodes::{self, Nodes};
@@ -92,9 +91,7 @@ impl Logs {
 
 /// The agent's output, passed on as it comes.
 fn streamed(answer: http::Response<hyper::body::Incoming>) -> Response {
-    let pieces = http_body_util::BodyDataStream::new(answer.into_body());
-    let pieces = futures::StreamExt::map(pieces, |piece| piece.map_err(std::io::Error::other));
-    let mut response = http::Response::new(body::stream(pieces));
+    let mut response = http::Response::new(crate::forward::answer(answer).into_body());
     let plain = http::HeaderValue::from_static("text/plain");
     response.headers_mut().insert(http::header::CONTENT_TYPE, plain);
     response

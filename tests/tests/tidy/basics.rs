@@ -52,6 +52,7 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         "kijabi_net::tls",
     ),
     (&["Client::builder(", "HttpConnector::new"], &["common/net/"], "kijabi_net::http"),
+    (&["body::stream("], &["controlplane/apiserver/src/streamed.rs"], "streamed::body"),
     (&["AuthClient::new("], &["store/client/"], "kijabi_store_client"),
     (&["Some(\"Succeeded\" | \"Failed\")"], &["controlplane/client/"], "kijabi_client::pods"),
     (

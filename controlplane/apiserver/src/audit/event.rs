@@ -17,6 +17,7 @@ use crate::body;
 use crate::exchange::{self, Response, Warnings};
 use crate::request::RequestInfo;
 use crate::status::ApiError;
+use crate::streamed;
 use crate::user::{User, user_info};
 
 /// The record of a request.
@@ -175,10 +176,8 @@ impl Record {
             self.log(Stage::ResponseStarted);
             let end = End(self, Stage::ResponseComplete);
             return response.map(|body| {
-                let pieces = body.into_data_stream();
-                body::stream(futures::StreamExt::map(pieces, move |piece| {
+                streamed::body(futures::StreamExt::inspect(streamed::parts(body), move |_| {
                     let _logged_at_the_end = &end;
-                    piece
                 }))
             });
         }

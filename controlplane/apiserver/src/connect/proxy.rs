@@ -10,20 +10,20 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Request, StatusCode};
-use http_body_util::BodyDataStream;
 use hyper::body::Incoming;
 use kijabi_common::rng;
 use serde_json::Value;
 
 use super::Connections;
 use super::links::{Pages, Rewriter};
-use crate::body::{self, RequestBody};
+use crate::body::RequestBody;
 use crate::exchange::{self, ApiRequest, Response};
 use crate::forward;
 use crate::nodes::{Agent, is_reachable};
 use crate::outbound;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
+use crate::streamed::{self, Part};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Headers by which a server allows pages of others to read its answers; its origin is not this server's.
@@ -315,12 +315,11 @@ fn rewritten(answer: http::Response<Incoming>, pages: &Pages) -> Response {
     headers.remove(header::CONTENT_LENGTH);
     response.map(|page| {
         let mut rewriter = Rewriter::new(pages.clone());
-        let pieces = BodyDataStream::new(page).map(Some);
-        let ended = futures::stream::once(std::future::ready(None));
-        body::stream(pieces.chain(ended).map(move |piece| match piece {
-            Some(piece) => Ok(rewriter.push(&piece?).into()),
-            None => Ok(rewriter.finish().into()),
-        }))
+        let rewritten = streamed::parts(page).map(move |part| match part? {
+            Part::Data(piece) => Ok(Part::Data(rewriter.push(&piece).into())),
+            Part::Finished => Ok(Part::Data(rewriter.finish().into())),
+        });
+        streamed::body(rewritten.chain(streamed::finished()))
     })
 }
 

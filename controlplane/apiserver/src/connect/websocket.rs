@@ -83,11 +83,18 @@ pub(super) async fn open(client: OnUpgrade) -> Option<Socket> {
 }
 
 /// Says goodbye and waits for the client to do the same, so that it has read everything before.
-pub(super) async fn close<R>(to_client: &mut impl Sender, mut from_client: R)
+pub(super) async fn close<R>(to_client: &mut impl Sender, from_client: R)
 where
     R: Stream<Item = Result<Message, Error>> + Unpin,
 {
-    let frame = CloseFrame { code: CloseCode::Normal, reason: "".into() };
+    close_with(CloseCode::Normal, to_client, from_client).await;
+}
+
+async fn close_with<R>(code: CloseCode, to_client: &mut impl Sender, mut from_client: R)
+where
+    R: Stream<Item = Result<Message, Error>> + Unpin,
+{
+    let frame = CloseFrame { code, reason: "".into() };
     let goodbye = async {
         if to_client.send(Message::Close(Some(frame))).await.is_ok() {
             while let Some(Ok(_)) = from_client.next().await {}
@@ -194,18 +201,17 @@ async fn relay(client: OnUpgrade, answer: Response, messages: impl Fn(Bytes) -> 
     let (mut to_client, mut from_client) = socket.split();
     let mut pieces = BodyDataStream::new(answer.into_body());
     let telling = async {
-        while let Some(Ok(piece)) = pieces.next().await {
-            for message in messages(piece) {
-                if to_client.send(message).await.is_err() {
-                    return;
-                }
+        while let Some(piece) = pieces.next().await {
+            for message in messages(piece.ok()?) {
+                to_client.send(message).await.ok()?;
             }
         }
+        Some(CloseCode::Normal)
     };
-    tokio::select! {
+    let code = tokio::select! {
         // A client may go while there is nothing to tell it.
         () = async { while let Some(Ok(_)) = from_client.next().await {} } => return,
-        () = telling => {}
-    }
-    close(&mut to_client, from_client).await;
+        finished = telling => finished.unwrap_or(CloseCode::Error),
+    };
+    close_with(code, &mut to_client, from_client).await;
 }

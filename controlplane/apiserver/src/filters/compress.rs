@@ -39,7 +39,7 @@ pub(super) async fn compressed(response: Response) -> Response {
         // It has failed as it would have while being sent.
         Err(error) => {
             let failed = futures::stream::once(async { Err(error) });
-            return http::Response::from_parts(parts, body::stream(failed));
+            return http::Response::from_parts(parts, crate::streamed::body(failed));
         }
     };
     let content = plain.clone();

@@ -6,12 +6,11 @@
 use futures::StreamExt as _;
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, WARNING};
 use http_body::Body as _;
-use http_body_util::BodyExt as _;
 use kijabi_common::tasks::Shutdown;
 
 use crate::body;
 use crate::exchange::{Response, Warnings};
-use crate::metrics::OpenStream;
+use crate::streamed::{self, Part};
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const AUDIT_ID_BYTES_MAX: usize = 64;
@@ -76,20 +75,41 @@ fn warning_value(text: &str) -> String {
     format!("299 - \"{quoted}\"")
 }
 
-/// A stream that also ends when the server stops, and is counted until then.
-pub(super) fn end_with(response: Response, shutdown: Shutdown, open: OpenStream) -> Response {
+/// A stream that also ends when the server stops, and holds `open` until then. A watch then ends
+/// cleanly, because its client resumes it; a log or a proxied body is cut short.
+pub(super) fn end_with(
+    response: Response,
+    shutdown: Shutdown,
+    open: impl Send + 'static,
+    is_watch: bool,
+) -> Response {
     response.map(|body| {
-        let pieces = body.into_data_stream().map(move |piece| {
+        let parts = streamed::parts(body).inspect(move |_| {
             let _counted = &open;
-            piece
         });
-        body::stream(pieces.take_until(async move { shutdown.wait().await }))
+        let at_stop = futures::stream::iter(is_watch.then_some(Ok(Part::Finished)));
+        streamed::body(parts.take_until(async move { shutdown.wait().await }).chain(at_stop))
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_stop_ends_a_watch_cleanly_and_a_log_in_an_error() {
+        for is_watch in [true, false] {
+            let line = futures::stream::iter([Ok(Part::Data("line".into()))]);
+            let endless = Response::new(streamed::body(line.chain(futures::stream::pending())));
+            let shutdown = Shutdown::new();
+            let mut body = end_with(endless, shutdown.clone(), (), is_watch).into_body();
+            body.frame().await.unwrap().unwrap();
+            shutdown.trigger();
+            assert_eq!(body.collect().await.is_ok(), is_watch);
+        }
+    }
 
     #[test]
     fn warnings_are_quoted() {

@@ -135,7 +135,7 @@ impl Filters {
         }
         if info.is_long_running() && response.status().is_success() {
             let open = self.metrics.open_stream(&info, served);
-            return decorate::end_with(response, self.shutdown.clone(), open);
+            return decorate::end_with(response, self.shutdown.clone(), open, info.verb == "watch");
         }
         response
     }

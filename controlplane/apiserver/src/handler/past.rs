@@ -13,7 +13,6 @@ use super::list::Page;
 use super::options::ListOptions;
 use super::watch_frame::EventWriter;
 use super::{Call, Handlers, watch};
-use crate::body;
 use crate::cache::{Entry, Selection};
 use crate::exchange::{self, Response};
 use crate::history::{self, Reach, Reading, key_of};
@@ -21,6 +20,7 @@ use crate::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
 use crate::negotiate::{ListMeta, ListWriter};
 use crate::status::{ApiError, GroupResource};
 use crate::storage::{Record, Revision};
+use crate::streamed::{self, Part};
 
 impl Handlers {
     /// Answers a read of the time `at`.
@@ -51,9 +51,9 @@ impl Handlers {
                 let is_new = options.resource_version.is_none_or(|version| version == Revision(0));
                 let initial =
                     objects.iter().filter(|_| options.send_initial_events.unwrap_or(is_new));
-                let mut events: Vec<_> = initial.map(|object| Ok(writer.added(object))).collect();
+                let mut events: Vec<_> = initial.map(|object| writer.added(object)).collect();
                 if options.send_initial_events == Some(true) && options.bookmarks {
-                    events.push(Ok(writer.bookmark(page.meta.revision, true)));
+                    events.push(writer.bookmark(page.meta.revision, true));
                 }
                 // The past does not change.
                 let seconds = options.timeout_seconds.unwrap_or(WATCH_SECONDS_MIN);
@@ -61,8 +61,9 @@ impl Handlers {
                     tokio::time::sleep(Duration::from_secs(seconds.min(WATCH_SECONDS_MAX))).await;
                     drop(slot);
                 };
-                let events = futures::stream::iter(events).chain(futures::stream::pending());
-                let events = body::stream(events.take_until(end));
+                let events = futures::stream::iter(events).map(|event| Ok(Part::Data(event)));
+                let events = events.chain(futures::stream::pending()).take_until(end);
+                let events = streamed::body(events.chain(streamed::finished()));
                 Ok(exchange::with_type(StatusCode::OK, content_type, "").map(|_| events))
             }
         }

@@ -17,13 +17,13 @@ use super::options::ListOptions;
 use super::watch_frame::EventWriter;
 use super::watch_stream::WatchStream;
 use super::{Call, Handlers};
-use crate::body;
 use crate::cache::{Start, WatchCache};
 use crate::exchange::Response;
 use crate::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN, WATCHES_MAX};
 use crate::negotiate::{Format, Shape};
 use crate::status::ApiError;
 use crate::storage::Revision;
+use crate::streamed;
 use crate::user::{MASTERS, SERVICE_ACCOUNT_PREFIX, User};
 
 const STREAM_FORMATS: &[&str] =
@@ -74,10 +74,10 @@ impl Handlers {
             .with_bookmarks(options.bookmarks)
             .with_initial_end(marks_initial_end);
         // The closure owns the slot for as long as the body lives.
-        let pieces = stream.into_bytes().inspect(move |_| {
+        let pieces = stream.into_parts().inspect(move |_| {
             let _ = &slot;
         });
-        let mut response = http::Response::new(body::stream(pieces));
+        let mut response = http::Response::new(streamed::body(pieces));
         *response.status_mut() = StatusCode::OK;
         let content_type = HeaderValue::from_static(content_type);
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);

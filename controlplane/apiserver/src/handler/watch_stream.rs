@@ -24,6 +24,7 @@ use crate::limits::{
 };
 use crate::registry::Registry;
 use crate::storage::Revision;
+use crate::streamed::Part;
 
 /// A watch that is being sent.
 pub(super) struct WatchStream {
@@ -102,11 +103,11 @@ impl WatchStream {
         (now + BOOKMARK_PERIOD).min(last.unwrap_or(now + BOOKMARK_PERIOD))
     }
 
-    /// The bytes, piece by piece.
-    pub(super) fn into_bytes(self) -> impl Stream<Item = Result<Bytes, Error>> + Send {
+    /// A watch is finished at its timeout, at a stop, when its cache ends, and after an `ERROR` event.
+    pub(super) fn into_parts(self) -> impl Stream<Item = Result<Part, Error>> + Send {
         futures::stream::unfold(Box::new(self), |mut watch| async move {
-            let piece = watch.next().await?;
-            Some((Ok(piece), watch))
+            let part = watch.next().await.map_or(Part::Finished, Part::Data);
+            Some((Ok(part), watch))
         })
     }
 

@@ -32,6 +32,7 @@ use crate::registry::Registry;
 use crate::request::RequestInfo;
 use crate::status::ApiError;
 use crate::storage::{Key, on_behalf};
+use crate::streamed::{self, Part};
 use crate::user::User;
 
 pub(super) const DUMP_PATH: &str = "/history/dump";
@@ -292,23 +293,25 @@ impl HistoryRoutes {
             return Err(ApiError::service_unavailable("this server's history has stopped"));
         };
         let (sender, pieces) = mpsc::channel(2);
-        // It ends when the receiver is dropped. A dump that is cut short fails its reader's check.
+        // It ends when the receiver is dropped.
         drop(tasks::blocking(move || {
-            if let Err(error) = history.dump(&mut Piped(sender)) {
-                tracing::warn!(%error, "the history was not sent whole");
-            }
+            let dumped = history.dump(&mut Piped(sender.clone()));
+            let dumped = dumped
+                .inspect_err(|error| tracing::warn!(%error, "the history was not sent whole"));
+            let _ = sender
+                .blocking_send(dumped.map(|()| Part::Finished).map_err(std::io::Error::other));
         }));
-        let pieces = body::stream(ReceiverStream::new(pieces));
+        let pieces = streamed::body(ReceiverStream::new(pieces));
         Ok(exchange::with_type(StatusCode::OK, "application/octet-stream", "").map(|_| pieces))
     }
 }
 
 /// A response's body as a file.
-struct Piped(mpsc::Sender<std::io::Result<Bytes>>);
+struct Piped(mpsc::Sender<std::io::Result<Part>>);
 
 impl Write for Piped {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        let sent = self.0.blocking_send(Ok(Part::Data(Bytes::copy_from_slice(bytes))));
         sent.map(|()| bytes.len()).map_err(|_| std::io::ErrorKind::BrokenPipe.into())
     }
 
