@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 usage="usage: make bench BENCH='[NAME] [FLAGS]', where NAME is one of
   suite      store, cluster, ingress and DNS beside their peers (the default)
-  compare    every load of the store beside etcd: 40 minutes
+  compare    sweeps over clients, sizes and members beside etcd: 40 minutes
   cluster    one rollout in detail, with its requests
   requests   CPU time of API requests, beside kube-apiserver
   history    what the history adds to a write
@@ -49,6 +49,12 @@ export KIJABI_BINARY KIJABI=${KIJABI:-$KIJABI_BINARY}
 case $name in
     suite)
         [[ " $*" = *" --out"* ]] || set -- --out=target/bench "$@"
+        previous=
+        for word; do
+            [[ $previous = --out || $word = --out=* ]] && out=${word#--out=}
+            previous=$word
+        done
+        [[ " $*" = *" --markdown"* ]] || set -- "--markdown=${out:-target/bench}/report.md" "$@"
         command=("$KIJABI_BINARY" --log=warn bench suite)
         ;;
     compare | cluster) command=("$KIJABI_BINARY" --log=warn bench "$name") ;;

@@ -7,7 +7,7 @@ packages() {
         monitoring) echo prometheus skopeo jq ;;
         figures) echo iperf3 dnsperf ;;
         prove) echo libfaketime strace ;;
-        bench) echo etcd-server ;;
+        bench) echo etcd-server strace ;;
         check) echo etcd-server etcd-client nftables iproute2 busybox openssl curl ;;
         dist) echo jq umoci xz-utils ;;
         image) echo mmdebstrap skopeo ;;
@@ -37,7 +37,7 @@ any_exists() {
 # cache, or from Docker's containerd.io, which conflicts with Debian's containerd and runc.
 probe() {
     case $1 in
-        containerd | runc | npm | curl | iptables | pkg-config | python3 | shellcheck | docker-registry) "$1" --version ;;
+        containerd | runc | npm | curl | iptables | pkg-config | python3 | shellcheck | strace | docker-registry) "$1" --version ;;
         build-essential) cc --version && g++ --version && make --version ;;
         busybox) busybox true ;;
         ca-certificates) any_exists /etc/ssl/{certs/ca-certificates.crt,ca-bundle.pem} /etc/pki/tls/certs/ca-bundle.crt ;;

@@ -10,6 +10,8 @@ mod command;
 pub mod compare;
 mod interrupt;
 pub mod load;
+mod servers;
+mod stats;
 mod suite;
 
 pub use command::Line;

@@ -105,3 +105,14 @@ async fn a_server_that_is_not_there_is_an_error() {
     let error = load::measure(&bench).await.unwrap_err();
     assert!(format!("{error:#}").contains("127.0.0.1:1"), "{error:#}");
 }
+
+#[tokio::test]
+async fn a_comparison_can_be_spawned_and_names_a_missing_etcd() {
+    let out = tempfile::tempdir().unwrap();
+    let flag = format!("--out={}", out.path().display());
+    let line = Line::parse_from(["bench", "compare", "--etcd=/missing", "--kijabi=false", &flag]);
+    let load::Workload::Compare(args) = line.bench.workload else { panic!("another load") };
+    let task = kijabi_common::tasks::spawn("compare", kijabi_benches::compare::run(*args));
+    let error = task.await.unwrap().unwrap_err().to_string();
+    assert!(error.contains("cannot start /missing"), "{error}");
+}

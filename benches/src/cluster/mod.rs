@@ -30,6 +30,7 @@ use kube::{Api, Client};
 use serde_json::json;
 
 use self::applications::Applications;
+pub(crate) use self::peer::ApiServer;
 use self::report::{Phase, Report};
 use self::roles::Roles;
 use self::versus::Versus;

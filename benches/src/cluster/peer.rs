@@ -1,8 +1,10 @@
 //! Starts etcd and Kubernetes' own control plane, with the clients' rate limits lifted.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use anyhow::Context as _;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;
 
@@ -10,6 +12,31 @@ use super::PEER_PROGRAMS;
 use super::roles::{CLUSTER_CIDR, QUOTA, Roles, free_ports};
 
 const QPS: u32 = 100_000;
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A kube-apiserver alone, on a given store. Dropping it kills it.
+pub(crate) struct ApiServer {
+    pub(crate) kubeconfig: PathBuf,
+    _process: Roles,
+}
+
+impl ApiServer {
+    pub(crate) async fn start(
+        program: &Path,
+        data: PathBuf,
+        endpoints: &[String],
+    ) -> anyhow::Result<Self> {
+        let (roles, [port], store) =
+            (Roles::new(None, Some(data), &[])?, free_ports()?, endpoints.join(","));
+        let ready =
+            tokio::time::timeout(START_TIMEOUT, roles.start_kube_apiserver(program, &store, port));
+        let kubeconfig = tokio::select! {
+            ready = ready => ready.context("kube-apiserver does not become ready")??,
+            error = roles.first_exit() => return Err(error),
+        };
+        Ok(Self { kubeconfig, _process: roles })
+    }
+}
 
 impl Roles {
     /// Starts `PEER_PROGRAMS` from these paths. Returns an administrator's kubeconfig.
@@ -17,13 +44,12 @@ impl Roles {
         &self,
         programs: &[PathBuf; 4],
     ) -> anyhow::Result<PathBuf> {
-        let [etcd, apiserver, scheduler, controllers] = [0, 1, 2, 3].map(|at| {
+        let [etcd, scheduler, controllers] = [0, 2, 3].map(|at| {
             move |flags: &str| {
                 let flags: Vec<_> = flags.split_whitespace().collect();
                 self.spawn(PEER_PROGRAMS[at], &programs[at], &flags)
             }
         });
-        self.write_pki()?;
         let [client, peer, port] = free_ports()?;
         let (client, peer) =
             (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
@@ -33,17 +59,7 @@ impl Roles {
              --initial-cluster=default={peer} --log-level=warn {QUOTA}"
         );
         etcd(&flags)?;
-        let flags = format!(
-            "--etcd-servers={client} --bind-address=127.0.0.1 --secure-port={port} \
-             --advertise-address=192.0.2.1 --endpoint-reconciler-type=none \
-             --tls-cert-file=pki/serving.crt --tls-private-key-file=pki/serving.key \
-             --client-ca-file=pki/ca.crt --authorization-mode=Node,RBAC \
-             --service-account-issuer=https://kubernetes.default.svc \
-             --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key \
-             --service-cluster-ip-range=10.96.0.0/16"
-        );
-        apiserver(&flags)?;
-        let admin = self.wait_for_api(port).await?;
+        let admin = self.start_kube_apiserver(&programs[1], &client, port).await?;
         let config = json!({
             "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
             "clientConnection": {"kubeconfig": "scheduler.conf", "qps": QPS, "burst": QPS},
@@ -59,6 +75,26 @@ impl Roles {
         controllers(&flags)?;
         Self::wait_for_leaders(&admin).await?;
         Ok(admin)
+    }
+
+    async fn start_kube_apiserver(
+        &self,
+        program: &Path,
+        store: &str,
+        port: u16,
+    ) -> anyhow::Result<PathBuf> {
+        self.write_pki()?;
+        let flags = format!(
+            "--etcd-servers={store} --bind-address=127.0.0.1 --secure-port={port} \
+             --advertise-address=192.0.2.1 --endpoint-reconciler-type=none \
+             --tls-cert-file=pki/serving.crt --tls-private-key-file=pki/serving.key \
+             --client-ca-file=pki/ca.crt --authorization-mode=Node,RBAC \
+             --service-account-issuer=https://kubernetes.default.svc \
+             --service-account-key-file=pki/sa.pub --service-account-signing-key-file=pki/sa.key \
+             --service-cluster-ip-range=10.96.0.0/16"
+        );
+        self.spawn(PEER_PROGRAMS[1], program, &flags.split_whitespace().collect::<Vec<_>>())?;
+        self.wait_for_api(port).await
     }
 
     fn write_pki(&self) -> anyhow::Result<()> {

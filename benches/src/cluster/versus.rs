@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::report::Report;
 use crate::chart;
-use crate::compare::median;
+use crate::stats::median;
 
 const SIZE: (u32, u32) = (780, 300);
 const SIDES: [(&str, RGBColor); 2] = [("Kijabi", chart::OURS), ("Kubernetes", chart::PEER)];

@@ -15,6 +15,7 @@ mod pacer;
 pub(crate) mod probe;
 mod progress;
 pub mod report;
+pub(crate) mod scenario;
 pub(crate) mod server;
 mod session;
 pub(crate) mod unused;
@@ -41,7 +42,7 @@ pub async fn run(bench: Bench) -> anyhow::Result<()> {
 pub(crate) async fn run_as(bench: Bench, store: &StoreFlags) -> anyhow::Result<()> {
     unused::warn(bench.workload.name(), |flag| unused::applies(&bench.workload, flag));
     if let Workload::Compare(compare) = bench.workload {
-        return crate::interrupt::or_signal(crate::compare::run(*compare)).await;
+        return crate::interrupt::or_signal(crate::suite::compare::run(&compare)).await;
     }
     if let Workload::Cluster(options) = &bench.workload {
         return crate::cluster::run(options, &bench.common).await;

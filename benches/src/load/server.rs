@@ -131,6 +131,14 @@ fn machine_cpu_s() -> f64 {
     busy / rustix::param::clock_ticks_per_second() as f64
 }
 
+/// CPU seconds of everything on the machine but this process and its children, running or ended.
+pub(crate) fn other_programs_cpu_s() -> f64 {
+    let own = std::process::id();
+    let children = all_stats().filter(|it| it.get(1) == Some(&own.into()));
+    let running: f64 = children.map(|it| seconds(&it, 11)).sum();
+    machine_cpu_s() - cpu_s(own) - ended_children_cpu_s() - running
+}
+
 /// User and system time of a process in seconds.
 pub(crate) fn cpu_s(pid: u32) -> f64 {
     seconds(&stat(pid), 11)
@@ -143,9 +151,12 @@ pub(crate) fn ended_children_cpu_s() -> f64 {
 
 /// The same of all processes of a process group.
 pub(crate) fn group_cpu_s(group: u32) -> f64 {
+    all_stats().filter(|it| it.get(2) == Some(&group.into())).map(|it| seconds(&it, 11)).sum()
+}
+
+fn all_stats() -> impl Iterator<Item = Vec<u64>> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let stats = entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).map(stat);
-    stats.filter(|it| it.get(2) == Some(&group.into())).map(|it| seconds(&it, 11)).sum()
+    entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).map(stat)
 }
 
 /// The fields of `/proc/PID/stat` behind the name, which may hold blanks.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use tempfile::TempDir;
 
-use super::results::{Sample, Side};
+use super::results::{Metric, Sample, Side};
 use super::{Run, Section};
 use crate::cluster::edge::Edge;
 use crate::cluster::report::Report;
@@ -26,7 +26,7 @@ impl Run<'_> {
         let count = self.options.applications;
         let section = format!("{count} applications on {} nodes", self.options.nodes);
         let peer = programs.is_some().then_some(("Kubernetes", rounds));
-        self.in_turns(&section, peer, async |run, side| {
+        self.in_turns(&section, self.options.rounds, peer, async |run, side| {
             let programs = programs.as_ref().filter(|_| side == Side::Peer);
             Ok(samples(&run.applications(count, false, programs).await?))
         })
@@ -36,7 +36,7 @@ impl Run<'_> {
     pub(super) async fn growth(&mut self) {
         let few = self.options.applications;
         let section = format!("{} applications against {few}", few * GROWTH);
-        self.in_turns(&section, None, async |run, _| {
+        self.in_turns(&section, self.options.rounds, None, async |run, _| {
             let cost =
                 async |count| anyhow::Ok(cpu_ms(&run.applications(count, true, None).await?));
             let (few, many) = (cost(few).await?, cost(few * GROWTH).await?);
@@ -79,7 +79,8 @@ impl Run<'_> {
         let data = self.data.path().join(format!("{title}-{}", self.results.figures.len()));
         let edge = Edge::start(&self.program, data).await;
         let peer = program.as_ref().filter(|_| edge.is_ok()).map(|_| (name, self.options.rounds));
-        self.in_turns(title, peer, async |run, side| {
+        let disturbed = self.disturbed.len();
+        self.in_turns(title, self.options.rounds, peer, async |run, side| {
             let edge = edge.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
             let program = program.as_deref().filter(|_| side == Side::Peer);
             let length = run.options.each;
@@ -89,12 +90,17 @@ impl Run<'_> {
                 edge.ingress(program, length).await?
             };
             Ok(vec![
-                Sample::rate(format!("{what} a second"), rate.per_second, rate.is_generator_bound),
-                Sample::cost("CPU for each, µs", rate.cpu_us),
+                Sample::rate(format!("{what} a second"), rate.per_second, rate.is_generator_bound)
+                    .of(title, Metric::Rate),
+                Sample::cost("CPU for each, µs", rate.cpu_us).of(title, Metric::Cpu),
                 Sample::cost("p99, ms", rate.latency.p99 as f64 / 1e3),
             ])
         })
         .await;
+        if !is_dns && peer.is_some() {
+            // nginx's workers are killed with their parent, so their CPU time looks like another program's.
+            self.disturbed.truncate(disturbed);
+        }
     }
 }
 
@@ -104,18 +110,25 @@ fn cpu_ms(report: &Report) -> f64 {
 
 fn samples(report: &Report) -> Vec<Sample> {
     let is_bound = report.generator_share() >= GENERATOR_SHARE;
+    let load = "applications: installation";
     let plane = || report.control_plane();
     let mut samples = vec![
-        Sample::rate("pods Ready a second", report.rollout.ready_per_s, is_bound),
-        Sample::cost("CPU a pod, ms", cpu_ms(report)),
-        Sample::cost("memory afterwards, MiB", plane().map(|it| it.final_mib as f64).sum()),
+        Sample::rate("pods Ready a second", report.rollout.ready_per_s, is_bound)
+            .of(load, Metric::Rate),
+        Sample::cost("CPU a pod, ms", cpu_ms(report)).of(load, Metric::Cpu),
+        Sample::cost("memory afterwards, MiB", plane().map(|it| it.final_mib as f64).sum())
+            .of(load, Metric::Memory),
         Sample::cost("p99 from a pod's creation to Ready, s", report.rollout.startup_p99_s),
     ];
     for phase in &report.later {
         let name = phase.name;
-        samples.push(Sample::rate(format!("{name}: pods a second"), phase.pods_per_s, false));
+        let load = format!("applications: {name}");
+        samples.push(
+            Sample::rate(format!("{name}: pods a second"), phase.pods_per_s, false)
+                .of(&load, Metric::Rate),
+        );
         let cpu = phase.control_plane_cpu_ms_per_pod;
-        samples.push(Sample::cost(format!("{name}: CPU a pod, ms"), cpu));
+        samples.push(Sample::cost(format!("{name}: CPU a pod, ms"), cpu).of(&load, Metric::Cpu));
     }
     samples.extend([
         Sample::cost("idle: CPU, % of a core", plane().map(|it| it.idle_cores * 100.0).sum()),

@@ -8,8 +8,8 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 use super::results::{FORMAT, Figure, Results, number, range};
-use crate::compare::median;
 use crate::load::{Common, unused};
+use crate::stats::median;
 
 /// Fewer rounds do not show the noise.
 const ROUNDS_MIN: usize = 3;

@@ -2,15 +2,23 @@
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::results::{Figure, GENERATOR_NOTE, Results, Series, number, range};
+use super::results::{Figure, GENERATOR_NOTE, Results, Series, number, peer_of, range};
+use super::summary::{COLUMNS, Load, RULE, Summary, advantage};
 use crate::chart;
-use crate::compare::median;
+use crate::stats::median;
 
 const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:70em;margin:2em auto;padding:0 1em}\
 table{border-collapse:collapse;width:100%}th,td{padding:.25em .6em;border-bottom:1px solid #ddd;text-align:right}\
 th:first-child,td:first-child{text-align:left}dt{float:left;clear:left;width:14em;color:#555}\
 .ours{color:#006ec8;fill:#006ec8}.peer{color:#5a5a5a;fill:#5a5a5a}.problems{background:#fff3d6;padding:.6em 2em}\
-.charts svg{width:49%;min-width:22em;height:auto}";
+.charts svg{width:49%;min-width:22em;height:auto}\
+.ratios{font-size:13px;margin-bottom:2em}.ratios td{padding:0 .6em;border-color:#f0f0f0;white-space:nowrap}\
+.ratios svg{display:block;margin-left:auto}.behind{background:#fde8e6}";
+/// Of the columns of the summary.
+const COLORS: [&str; 4] = ["#006ec8", "#d97400", "#8e44ad", "#888"];
+const RATIO_WIDTH: f64 = 480.0;
+/// The chart of ratios spans 2 to the power of this in each direction.
+const DOUBLINGS: i32 = 5;
 const SPREAD_WIDTH: f64 = 160.0;
 
 pub(super) fn report(results: &Results) -> anyhow::Result<String> {
@@ -22,14 +30,15 @@ pub(super) fn report(results: &Results) -> anyhow::Result<String> {
             head { meta charset="utf-8"; title { "Kijabi benchmarks" } style { (PreEscaped(STYLE)) } }
             body {
                 h1 { "Kijabi benchmarks" }
+                @if !results.problems.is_empty() {
+                    ul.problems { @for problem in &results.problems { li { (problem) } } }
+                }
+                (ratios(&Summary::of(results)))
                 dl {
                     dt { "date" } dd { (results.date) }
                     dt { "command" } dd { code { (results.command) } }
                     dt { "machine" } dd { (results.machine) }
                     @for (program, version) in &results.versions { dt { (program) } dd { (version) } }
-                }
-                @if !results.problems.is_empty() {
-                    ul.problems { @for problem in &results.problems { li { (problem) } } }
                 }
                 p {
                     "Values are medians of rounds in which the programs took turns. The ratio is the "
@@ -43,6 +52,60 @@ pub(super) fn report(results: &Results) -> anyhow::Result<String> {
     Ok(page.into_string())
 }
 
+/// The chart of all ratios: a row for each load, on a logarithmic axis.
+fn ratios(summary: &Summary<'_>) -> Markup {
+    html! {
+        @for headline in &summary.headlines { p { b { (headline) } } }
+        @if !summary.loads.is_empty() {
+            p { "Numbers are Kijabi ÷ peer. Bars to the right are in Kijabi's favour. " (RULE) }
+            table.ratios {
+                tr {
+                    th { "the worst first" }
+                    @for ((_, name), color) in COLUMNS.iter().zip(COLORS) {
+                        th style={ "color:" (color) } { (name) }
+                    }
+                    th { svg width=(RATIO_WIDTH) height="18" text-anchor="middle" {
+                        @for (factor, label) in
+                            [(0.0625, "16× worse"), (0.25, "4×"), (1.0, "level"), (4.0, "4×"), (16.0, "16× better")]
+                        {
+                            text x=(position(factor)) y="14" { (label) }
+                        }
+                    } }
+                }
+                @for load in &summary.loads {
+                    tr.behind[load.is_behind()] {
+                        td { (load.name) @if let Some(failure) = load.failure() { ": " b { (failure) } } }
+                        @for cell in load.cells() { td { (cell) } }
+                        td { (bars(load)) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn position(advantage: f64) -> f64 {
+    let offset = (advantage.log2() / f64::from(DOUBLINGS)).clamp(-1.0, 1.0);
+    ((1.0 + offset) * RATIO_WIDTH / 2.0).round()
+}
+
+fn bars(load: &Load<'_>) -> Markup {
+    let ends = COLUMNS.iter().zip(COLORS).filter_map(|((metric, _), color)| {
+        Some((position(advantage(*metric, load.ratio(*metric)?)), color))
+    });
+    html! {
+        svg width=(RATIO_WIDTH) height="20" {
+            @for power in 1 - DOUBLINGS..DOUBLINGS {
+                path d={ "M" (position(2_f64.powi(power))) " 0v20" }
+                    stroke=(if power == 0 { "#333" } else { "#ddd" }) {}
+            }
+            @for (row, (end, color)) in ends.enumerate() {
+                path d={ "M" (position(1.0)) " " (5 + 4 * row) "H" (end) } stroke=(color) stroke-width="4" {}
+            }
+        }
+    }
+}
+
 fn section(subject: &str, figures: &[Figure]) -> anyhow::Result<Markup> {
     let mut titles: Vec<_> =
         figures.iter().filter_map(|it| Some(&it.meaning.point.as_ref()?.0)).collect();
@@ -54,7 +117,7 @@ fn section(subject: &str, figures: &[Figure]) -> anyhow::Result<Markup> {
         h2 { (figures[0].section) }
         table {
             tr {
-                th {} th.ours { (subject) } th.peer { (figures[0].peer.program) }
+                th {} th.ours { (subject) } th.peer { (peer_of(figures).unwrap_or_default()) }
                 th { "ratio" } th { "range" } th { "better" } th { "rounds" }
             }
             @for figure in figures {

@@ -1,18 +1,22 @@
 //! `kijabi bench suite`: store, cluster, ingress and DNS, each in turns with its peer.
 //!
 //! ```text
-//! store.rs, cluster.rs   the sections
-//! peers.rs               the programs that are found, and their versions
-//! results.rs             the figures, as JSON and as a table
-//! html.rs, diff.rs       the report; the comparison of two results
+//! store.rs, loads.rs, cluster.rs   the sections
+//! compare/                         the preset `bench compare`
+//! peers.rs                         the programs that are found, and their versions
+//! results.rs, summary.rs           the figures, as JSON and as tables; the ranking of the loads
+//! html.rs, diff.rs                 the report; the comparison of two results
 //! ```
 
 mod cluster;
+pub(crate) mod compare;
 mod diff;
 mod html;
+mod loads;
 mod peers;
 mod results;
 mod store;
+mod summary;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -25,9 +29,14 @@ use tempfile::TempDir;
 
 pub(crate) use self::diff::Diff;
 use self::results::{Results, Sample, Side};
-use crate::compare::servers::version_of;
+use self::summary::Summary;
 use crate::load::args::duration;
+use crate::load::server::other_programs_cpu_s;
 use crate::load::{Common, unused};
+use crate::servers::version_of;
+
+/// The share of the machine that other programs and the kernel may use without a warning.
+const OTHERS_SHARE_MAX: f64 = 0.15;
 
 /// Flags of `kijabi bench suite`.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,7 +48,13 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DIR")]
     peers: Option<PathBuf>,
     /// The sections to run.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "store,cluster,ingress,dns")]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "store,loads,cluster,ingress,dns",
+        default_value_if("loads", clap::builder::ArgPredicate::IsPresent, "loads")
+    )]
     sections: Vec<Section>,
     /// Turns of each program. `bench diff` needs three.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -47,10 +62,20 @@ pub(crate) struct Options {
     /// Turns of Kubernetes, each of which takes minutes; at most --rounds.
     #[arg(long, default_value_t = 1)]
     kubernetes_rounds: u32,
-    /// How long each load of store, ingress and DNS is measured.
+    /// Turns of each program in the section `loads`, which take minutes.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    load_rounds: u32,
+    /// Run only this group of the section `loads`, or the loads whose name contains this; may be
+    /// given more than once.
+    #[arg(long, value_name = "TEXT", value_parser = loads::filter)]
+    loads: Vec<String>,
+    /// Shrink the section `loads` to this share of its keys, leases and watches.
+    #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
+    load_size: u32,
+    /// How long each load of store, ingress and DNS is measured; half of it in the section `loads`.
     #[arg(long, default_value = "2s", value_parser = length)]
     each: Duration,
-    /// Sizes of the store.
+    /// Sizes of the store. The section `loads` takes the largest.
     #[arg(long, value_delimiter = ',', default_value = "1,3", value_parser = clap::value_parser!(u8).range(1..=9))]
     members: Vec<u8>,
     /// Hollow nodes of the cluster.
@@ -65,12 +90,24 @@ pub(crate) struct Options {
     /// Directory for the results. The servers have their data there meanwhile: its disk is measured.
     #[arg(long, value_name = "DIR", default_value = "kijabi-bench")]
     out: PathBuf,
+    /// Also write the report in Markdown to this file, replacing it.
+    #[arg(long, value_name = "FILE")]
+    markdown: Option<PathBuf>,
+}
+
+impl Options {
+    fn defaults() -> Result<Self, clap::Error> {
+        let command = <Self as clap::Args>::augment_args(clap::Command::new("suite"));
+        clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(["suite"])?)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Section {
     /// Puts, watches, and latency against offered load, beside etcd.
     Store,
+    /// Reads, writes, watches, leases, logins, YCSB and kube-apiserver, beside etcd.
+    Loads,
     /// Applications on hollow nodes, beside Kubernetes.
     Cluster,
     /// The installation of ten times the applications, without a peer.
@@ -98,6 +135,8 @@ struct Run<'a> {
     results: Results,
     /// Whether Kijabi itself, or the store of `--endpoints`, failed in a section.
     has_failed: bool,
+    /// The section of each turn that other programs disturbed, and the cores that they used.
+    disturbed: Vec<(String, f64)>,
 }
 
 pub(crate) async fn run(
@@ -110,18 +149,12 @@ pub(crate) async fn run(
     if let Some(peers) = &options.peers {
         anyhow::ensure!(peers.is_dir(), "--peers: {} is not a directory", peers.display());
     }
-    let program =
-        options.program.as_ref().map_or_else(std::env::current_exe, std::fs::canonicalize);
-    let program = program.context("cannot find the kijabi program")?;
-    let data = std::fs::create_dir_all(&options.out)
-        .and_then(|()| TempDir::with_prefix_in("data-", options.out.canonicalize()?))
-        .with_context(|| format!("cannot write to {}", options.out.display()))?;
-    let (began, results) = (clock::now(), Results::new());
-    let mut run = Run { options, common, program, data, began, results, has_failed: false };
+    let mut run = Run::new(options, common)?;
     if is_remote {
         run.remote_store(store).await?;
     } else {
         crate::interrupt::or_signal(run.sections()).await?;
+        run.warn_of_other_programs();
     }
     run.report()?;
     anyhow::ensure!(!run.has_failed, "a measurement failed; see the problems in the report");
@@ -134,7 +167,8 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     let has_cluster = has(Section::Cluster) || has(Section::Growth);
     unused::warn("suite", |flag| match flag {
         "json" | "quiet" => true,
-        "val-size" | "seed" | "threads" => has_store,
+        "val-size" | "threads" => has_store,
+        "seed" => has_store || has(Section::Loads),
         "endpoints" | "cacert" | "cert" | "key" | "server-pid" => is_remote,
         "user" | "password" | "insecure-skip-tls-verify" => is_remote,
         "dial-timeout" | "command-timeout" => is_remote,
@@ -144,11 +178,15 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         ("peers", !is_remote),
         ("sections", !is_remote),
         ("program", !is_remote),
-        ("members", has(Section::Store)),
+        ("members", has(Section::Store) || has(Section::Loads)),
+        ("rounds", is_remote || options.sections != [Section::Loads]),
+        ("loads", has(Section::Loads)),
+        ("load-rounds", has(Section::Loads)),
+        ("load-size", has(Section::Loads)),
         ("nodes", has_cluster),
         ("applications", has_cluster),
         ("kubernetes-rounds", has(Section::Cluster)),
-        ("each", has_store || has(Section::Ingress) || has(Section::Dns)),
+        ("each", has_store || has(Section::Loads) || has(Section::Ingress) || has(Section::Dns)),
     ] {
         if !applies && unused::is_given(flag) {
             eprintln!("warning: --{flag} has no effect on this run of `bench suite`");
@@ -156,7 +194,18 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     }
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(options: &'a Options, common: &'a Common) -> anyhow::Result<Self> {
+        let program =
+            options.program.as_ref().map_or_else(std::env::current_exe, std::fs::canonicalize);
+        let program = program.context("cannot find the kijabi program")?;
+        let data = std::fs::create_dir_all(&options.out)
+            .and_then(|()| TempDir::with_prefix_in("data-", options.out.canonicalize()?))
+            .with_context(|| format!("cannot write to {}", options.out.display()))?;
+        let (began, results, disturbed) = (clock::now(), Results::new(), Vec::new());
+        Ok(Self { options, common, program, data, began, results, has_failed: false, disturbed })
+    }
+
     async fn sections(&mut self) -> anyhow::Result<()> {
         let version = version_of(&self.program, "--version").await;
         self.results.versions.insert("Kijabi".into(), version);
@@ -166,6 +215,7 @@ impl Run<'_> {
         for section in &self.options.sections {
             match section {
                 Section::Store => self.store().await,
+                Section::Loads => self.loads().await,
                 Section::Cluster => self.cluster().await,
                 Section::Growth => self.growth().await,
                 Section::Ingress | Section::Dns => self.edge(*section).await,
@@ -179,11 +229,12 @@ impl Run<'_> {
     async fn in_turns(
         &mut self,
         section: &str,
+        rounds: u32,
         peer: Option<(&str, u32)>,
         mut turn: impl AsyncFnMut(&Self, Side) -> anyhow::Result<Vec<Sample>>,
     ) {
         let (peer, mut peer_rounds) = peer.unwrap_or_default();
-        let rounds = self.options.rounds;
+        let first_figure = self.results.figures.len();
         for round in 0..rounds {
             let mut sides = [(Side::Peer, peer), (Side::Ours, self.results.subject())];
             sides.rotate_left(round as usize % 2);
@@ -192,11 +243,16 @@ impl Run<'_> {
                     continue;
                 }
                 self.progress(&format!("{section}: {name}, round {} of {rounds}", round + 1));
-                match turn(self, side).await {
+                let (began, before) = (clock::now(), other_programs_cpu_s());
+                let samples = turn(self, side).await;
+                // CPU time is too coarse for shorter turns.
+                let seconds = began.elapsed().as_secs_f64().max(1.0);
+                self.note_other_programs(section, (other_programs_cpu_s() - before) / seconds);
+                match samples {
                     Ok(samples) => self.results.add(section, side, name, samples),
                     Err(error) => {
                         self.problem(format!("{section}: {name} failed: {error:#}"));
-                        self.results.discard(section, side);
+                        self.results.discard(side, |at, _| at >= first_figure);
                         if side == Side::Ours {
                             self.has_failed = true;
                             return;
@@ -208,6 +264,25 @@ impl Run<'_> {
         }
     }
 
+    fn note_other_programs(&mut self, section: &str, used_cores: f64) {
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        if used_cores > cores as f64 * OTHERS_SHARE_MAX {
+            self.disturbed.push((section.to_owned(), used_cores));
+        }
+    }
+
+    fn warn_of_other_programs(&mut self) {
+        for turns in std::mem::take(&mut self.disturbed).chunk_by(|a, b| a.0 == b.0) {
+            let most = turns.iter().map(|it| it.1).fold(0.0, f64::max);
+            self.problem(format!(
+                "{}: other programs used up to {most:.1} cores in {} of the turns, so rates and \
+                 latencies are unreliable",
+                turns[0].0,
+                turns.len()
+            ));
+        }
+    }
+
     fn progress(&self, text: &str) {
         if !self.common.quiet {
             let seconds = self.began.elapsed().as_secs();
@@ -216,8 +291,10 @@ impl Run<'_> {
     }
 
     fn problem(&mut self, text: String) {
-        eprintln!("warning: {text}");
-        self.results.problems.push(text);
+        if !self.results.problems.contains(&text) {
+            eprintln!("warning: {text}");
+            self.results.problems.push(text);
+        }
     }
 
     /// Writes both files under new names, and prints the figures.
@@ -229,8 +306,15 @@ impl Run<'_> {
             write_new(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
             self.progress(&path.display().to_string());
         }
-        let text = if self.common.json { json } else { self.results.to_string() };
-        Ok(std::io::stdout().write_all(text.as_bytes())?)
+        let tables = format!("{}{}", Summary::of(&self.results), self.results);
+        std::io::stdout().write_all(if self.common.json { &json } else { &tables }.as_bytes())?;
+        let Some(path) = &self.options.markdown else { return Ok(()) };
+        let Results { date, command, machine, versions, .. } = &self.results;
+        let versions = versions.values().map(String::as_str).collect::<Vec<_>>().join("; ");
+        let page = format!(
+            "# Kijabi benchmarks\n\n`{command}`, {date}, on {machine}. {versions}.\n\n{tables}"
+        );
+        std::fs::write(path, page).with_context(|| format!("cannot write {}", path.display()))
     }
 }
 

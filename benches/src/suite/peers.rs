@@ -1,9 +1,17 @@
 //! Finds the peers' programs and notes their versions.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Run;
-use crate::compare::servers::version_of;
+use crate::servers::version_of;
+
+/// The program of this name in `PATH`.
+pub(super) fn installed(name: impl AsRef<Path>) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .map(|it| it.join(&name))
+        .find(|it| it.is_absolute() && it.is_file())
+}
 
 impl Run<'_> {
     /// The program of this name in `--peers`.
@@ -19,10 +27,7 @@ impl Run<'_> {
 
     /// The same, or else in `PATH`. One that is missing becomes a problem of the report.
     pub(super) async fn peer(&mut self, name: &str) -> Option<PathBuf> {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let mut installed = std::env::split_paths(&path).map(|it| it.join(name));
-        let found =
-            self.given(name).or_else(|| installed.find(|it| it.is_absolute() && it.is_file()));
+        let found = self.given(name).or_else(|| installed(name));
         if let Some(program) = &found {
             let flag = if name == "nginx" { "-v" } else { "--version" };
             self.results.versions.insert(name.to_owned(), version_of(program, flag).await);

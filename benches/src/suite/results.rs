@@ -5,8 +5,8 @@ use std::{fmt, fs};
 
 use serde::{Deserialize, Serialize};
 
-use crate::compare::median;
 use crate::load::{server, unused};
+use crate::stats::median;
 
 pub(super) const FORMAT: u32 = 1;
 /// The key in `versions` of a store that was given with `--endpoints`.
@@ -24,7 +24,7 @@ pub(super) struct Results {
     pub(super) figures: Vec<Figure>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Side {
     Ours,
     Peer,
@@ -38,6 +38,23 @@ pub(super) struct Meaning {
     /// For a point of a chart of latency: its title, and the offered puts a second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) point: Option<(String, f64)>,
+    /// For a figure of the summary: its load, and what it says of that.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub(super) load: Option<String>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub(super) metric: Option<Metric>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Metric {
+    Rate,
+    Cpu,
+    Latency,
+    Memory,
+    /// The factor by which CPU time grows with ten times the size.
+    Growth,
+    Lost,
 }
 
 /// One value of one turn.
@@ -65,13 +82,31 @@ pub(super) struct Series {
 }
 
 impl Sample {
+    /// Makes it a figure of the summary.
+    pub(super) fn of(mut self, load: &str, metric: Metric) -> Self {
+        (self.meaning.load, self.meaning.metric) = (Some(load.to_owned()), Some(metric));
+        self
+    }
+
     pub(super) fn rate(name: impl Into<String>, value: f64, is_generator_bound: bool) -> Self {
-        let meaning = Meaning { name: name.into(), higher_is_better: true, point: None };
+        let meaning = Meaning {
+            name: name.into(),
+            higher_is_better: true,
+            point: None,
+            load: None,
+            metric: None,
+        };
         Self { meaning, value, is_generator_bound }
     }
 
     pub(super) fn cost(name: impl Into<String>, value: f64) -> Self {
-        let meaning = Meaning { name: name.into(), higher_is_better: false, point: None };
+        let meaning = Meaning {
+            name: name.into(),
+            higher_is_better: false,
+            point: None,
+            load: None,
+            metric: None,
+        };
         Self { meaning, value, is_generator_bound: false }
     }
 }
@@ -110,8 +145,11 @@ impl Results {
         }
     }
 
-    pub(super) fn discard(&mut self, section: &str, side: Side) {
-        for figure in self.figures.iter_mut().filter(|it| it.section == section) {
+    /// Drops one side's values of the figures that `is_affected` picks, given with their positions.
+    pub(super) fn discard(&mut self, side: Side, is_affected: impl Fn(usize, &Figure) -> bool) {
+        for (_, figure) in
+            self.figures.iter_mut().enumerate().filter(|(at, it)| is_affected(*at, it))
+        {
             *figure.side(side) = Series::default();
         }
     }
@@ -124,6 +162,14 @@ impl Results {
 impl Figure {
     pub(super) fn is(&self, section: &str, name: &str) -> bool {
         self.section == section && self.meaning.name == name
+    }
+
+    pub(super) fn load(&self) -> Option<&str> {
+        self.meaning.load.as_deref()
+    }
+
+    pub(super) fn is_generator_bound(&self) -> bool {
+        self.ours.is_generator_bound || self.peer.is_generator_bound
     }
 
     fn side(&mut self, side: Side) -> &mut Series {
@@ -150,6 +196,11 @@ impl Figure {
     }
 }
 
+/// The peer of a section, if it has any value there.
+pub(super) fn peer_of(figures: &[Figure]) -> Option<&str> {
+    figures.iter().map(|it| it.peer.program.as_str()).find(|it| !it.is_empty())
+}
+
 pub(super) fn range(values: &[f64]) -> (f64, f64) {
     let widen = |(low, high): (f64, f64), it: &f64| (low.min(*it), high.max(*it));
     values.iter().fold((f64::INFINITY, f64::NEG_INFINITY), widen)
@@ -157,7 +208,7 @@ pub(super) fn range(values: &[f64]) -> (f64, f64) {
 
 /// With two or three significant digits, or as a whole number.
 pub(super) fn number(value: f64) -> String {
-    let decimals = [100.0, 10.0, 0.1].iter().filter(|it| value < **it).count();
+    let decimals = [100.0, 10.0, 0.1].iter().filter(|it| value > 0.0 && value < **it).count();
     format!("{value:.decimals$}")
 }
 
@@ -178,8 +229,7 @@ fn machine() -> String {
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for figures in self.sections() {
-            let Figure { section, peer, .. } = &figures[0];
-            let peer = if peer.program.is_empty() { "no peer" } else { &peer.program };
+            let (section, peer) = (&figures[0].section, peer_of(figures).unwrap_or("no peer"));
             writeln!(f, "| {section} | {} | {peer} | ratio | range |", self.subject())?;
             writeln!(f, "|---|---|---|---|---|")?;
             for figure in figures {
@@ -187,7 +237,7 @@ impl fmt::Display for Results {
             }
             writeln!(f)?;
         }
-        if self.figures.iter().any(|it| it.ours.is_generator_bound || it.peer.is_generator_bound) {
+        if self.figures.iter().any(Figure::is_generator_bound) {
             writeln!(f, "* {GENERATOR_NOTE}")?;
         }
         self.problems.iter().try_for_each(|problem| writeln!(f, "problem: {problem}"))

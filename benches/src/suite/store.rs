@@ -9,11 +9,11 @@ use kijabi_common::{clock, rng};
 use kijabi_store_flags::StoreFlags;
 
 use super::Run;
-use super::results::{REMOTE, Sample, Side};
-use crate::compare::servers::{Cluster, Program};
+use super::results::{Metric, REMOTE, Sample, Side};
 use crate::load::probe::Probe;
 use crate::load::server::{cpu_s, ended_children_cpu_s, status_kib};
 use crate::load::{self, Bench, Common, Report};
+use crate::servers::{Cluster, Program, Settings};
 
 /// The offered loads, in per cent of the peak.
 const SHARES: [u32; 4] = [25, 50, 75, 100];
@@ -54,17 +54,11 @@ impl Run<'_> {
             let section = format!("store of {members}{under}");
             let peer = etcd.is_some().then_some(("etcd", self.options.rounds));
             let mut peak = None;
-            self.in_turns(&section, peer, async |run, side| {
+            self.in_turns(&section, self.options.rounds, peer, async |run, side| {
                 let program = etcd.as_ref().filter(|_| side == Side::Peer).unwrap_or(&ours);
-                let cluster = Cluster::start(program, run.data.path(), members.into(), 0).await?;
-                let common = Common {
-                    endpoints: cluster.endpoints(),
-                    server_pid: cluster.pids(),
-                    cacert: None,
-                    cert: None,
-                    key: None,
-                    ..run.common.clone()
-                };
+                let cluster =
+                    Cluster::start(program, run.data.path(), Settings::of(members.into())).await?;
+                let common = cluster.access(run.common);
                 let (each, generator) = (run.options.each, generator.as_deref());
                 let store = StoreFlags::default();
                 Target { common, store, each, prefix: None, generator }
@@ -91,7 +85,7 @@ impl Run<'_> {
         let mut peak = None;
         let measured = crate::interrupt::or_signal(async {
             let turn = async |_: &Self, side| target.measure(side, &mut peak).await;
-            self.in_turns("store at --endpoints", None, turn).await;
+            self.in_turns("store at --endpoints", self.options.rounds, None, turn).await;
             Ok(())
         });
         let measured = measured.await;
@@ -139,9 +133,11 @@ impl Target<'_> {
         ] {
             let Throughput { per_second, cpu_us, is_generator_bound } = throughput;
             let name = format!("{load}: {what} a second");
-            samples.push(Sample::rate(name, per_second, is_generator_bound));
+            let title = format!("store of {}: {what}, {load}", self.common.endpoints.len());
             samples
-                .extend(is_local.then(|| Sample::cost(format!("{load}: CPU {each}, µs"), cpu_us)));
+                .push(Sample::rate(name, per_second, is_generator_bound).of(&title, Metric::Rate));
+            let cpu = Sample::cost(format!("{load}: CPU {each}, µs"), cpu_us);
+            samples.extend(is_local.then(|| cpu.of(&title, Metric::Cpu)));
         }
         for share in SHARES {
             let rate = (peak * f64::from(share) / 100.0).max(1.0).round();

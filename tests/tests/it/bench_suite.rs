@@ -52,7 +52,8 @@ fn each_section_is_reported_and_a_peer_that_fails_is_named() {
         fs::set_permissions(peers.join(name), fs::Permissions::from_mode(0o755)).unwrap();
     }
     let flags = "--json --rounds=1 --each=2s --members=1 --nodes=3 --applications=6 --clients=3";
-    let output = process::run(suite(&out, flags).arg("--peers").arg(&peers));
+    let flags = format!("{flags} --sections=store,cluster,ingress,dns");
+    let output = process::run(suite(&out, &flags).arg("--peers").arg(&peers));
     let log = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && log.contains("--clients has no effect"), "{log}");
     let results: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -91,6 +92,47 @@ fn each_section_is_reported_and_a_peer_that_fails_is_named() {
     );
 }
 
+/// The section `loads` at its smallest.
+fn loads(out: &Path, flags: &str) -> Command {
+    let mut command = Command::new(process::kijabi());
+    command.args(["bench", "suite", "--json", "--each=100ms", "--load-size=1", "--out"]).arg(out);
+    command.args(flags.split(' '));
+    command
+}
+
+#[test]
+fn every_load_gets_the_right_responses_from_three_members() {
+    let out = tempfile::tempdir().unwrap();
+    // Without etcd and strace, which would triple the time.
+    let results = succeed(loads(out.path(), "--sections=loads").env("PATH", ""));
+    let results: Value = serde_json::from_str(&results).unwrap();
+    for name in [
+        "YCSB E: operations a second",
+        "50 logins beside a quiet client: p99 of the quiet client, ms",
+        "50,000 watches on one stream: CPU as a factor of that with a tenth",
+    ] {
+        let figure = figure(&results, "loads at 1 % of their size on a store of 3", name);
+        assert!(figure["ours"]["values"][0].as_f64() > Some(0.0), "{figure}");
+    }
+    assert!(results["problems"].to_string().contains("slow disk: not measured"), "{results}");
+}
+
+#[test]
+fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {
+    let out = tempfile::tempdir().unwrap();
+    let (program, report) = (out.path().join("limited"), out.path().join("report.md"));
+    let script =
+        format!("#!/bin/sh\nexec '{}' \"$@\" --max-txn-ops=1", process::kijabi().display());
+    fs::write(&program, script).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let mut command = loads(out.path(), "--members=1 --loads=delete --loads=MB");
+    let output = process::run(command.arg("--program").arg(program).arg("--markdown").arg(&report));
+    assert_eq!(output.status.code(), Some(1));
+    let report = fs::read_to_string(report).unwrap();
+    let ranking = "|---|\n| delete 1,000 keys |  |  |  |  | failed |\n| put of 1 MB | ";
+    assert!(report.contains(ranking) && report.contains("too many operations"), "{report}");
+}
+
 #[test]
 fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c() {
     let (member, directory) = (Member::start(Kind::Debians), tempfile::tempdir().unwrap());
@@ -125,7 +167,9 @@ fn a_store_of_somebody_else_keeps_its_keys_and_gets_no_others_also_after_ctrl_c(
 #[test]
 fn ctrl_c_leaves_no_process_and_no_data() {
     let directory = tempfile::tempdir().unwrap();
-    for (section, processes) in [("store --members=3", 3), ("cluster --kubernetes-rounds=0", 2)] {
+    for (section, processes) in
+        [("store --members=3", 3), ("loads", 3), ("cluster --kubernetes-rounds=0", 2)]
+    {
         let out = directory.path().join("out");
         let mut command = suite(&out, &format!("--each=10m --sections={section}"));
         let mut running = Program::start(&mut command, &directory.path().join("log"));

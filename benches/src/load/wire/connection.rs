@@ -142,11 +142,25 @@ impl Connection {
             stream.closed = last;
             return true;
         }
+        if stream.unsent.is_empty() {
+            self.blocked.push_back(id);
+        }
         stream.unsent.extend_from_slice(message);
         stream.last = last;
-        self.blocked.push_back(id);
         self.send_blocked();
         true
+    }
+
+    /// Resets a call; false if it has ended already.
+    pub(in crate::load) fn cancel(&mut self, id: u32) -> bool {
+        self.streams.remove(&id).map(|_| frame::put_reset(&mut self.out, id)).is_some()
+    }
+
+    /// Replaces the content of `buffer` with the pending bytes, which then count as written.
+    pub(in crate::load) fn swap_pending(&mut self, buffer: &mut Vec<u8>) {
+        buffer.clear();
+        self.out.drain(..std::mem::take(&mut self.written));
+        std::mem::swap(&mut self.out, buffer);
     }
 
     /// Sends what flow control now lets pass.

@@ -30,6 +30,16 @@ pub(super) enum Method {
     Status,
     Snapshot,
     Defragment,
+    LeaseLeases,
+    MoveLeader,
+    Lock,
+    Unlock,
+    AuthEnable,
+    Authenticate,
+    UserAdd,
+    UserGrantRole,
+    RoleAdd,
+    RoleGrantPermission,
 }
 
 impl Method {
@@ -48,6 +58,16 @@ impl Method {
             Self::Status => "/etcdserverpb.Maintenance/Status",
             Self::Snapshot => "/etcdserverpb.Maintenance/Snapshot",
             Self::Defragment => "/etcdserverpb.Maintenance/Defragment",
+            Self::LeaseLeases => "/etcdserverpb.Lease/LeaseLeases",
+            Self::MoveLeader => "/etcdserverpb.Maintenance/MoveLeader",
+            Self::Lock => "/v3lockpb.Lock/Lock",
+            Self::Unlock => "/v3lockpb.Lock/Unlock",
+            Self::AuthEnable => "/etcdserverpb.Auth/AuthEnable",
+            Self::Authenticate => "/etcdserverpb.Auth/Authenticate",
+            Self::UserAdd => "/etcdserverpb.Auth/UserAdd",
+            Self::UserGrantRole => "/etcdserverpb.Auth/UserGrantRole",
+            Self::RoleAdd => "/etcdserverpb.Auth/RoleAdd",
+            Self::RoleGrantPermission => "/etcdserverpb.Auth/RoleGrantPermission",
         }
     }
 

@@ -102,6 +102,22 @@ pub(in crate::load) fn range_under(prefix: &str) -> (Bytes, Bytes) {
     (format!("{prefix}0").into(), format!("{prefix}:").into())
 }
 
+/// A permutation of `0..count` that needs no memory. Key order would be the best case for a backend
+/// that is ordered by revision.
+fn scattered(mut number: u64, count: u64) -> u64 {
+    let bits = count.ilog2() + 1;
+    // Each step permutes the numbers of that many bits; results out of range are permuted again.
+    loop {
+        for _ in 0..3 {
+            number = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) & (u64::MAX >> (64 - bits));
+            number ^= number >> bits.div_ceil(2);
+        }
+        if number < count {
+            return number;
+        }
+    }
+}
+
 /// Puts its share of all keys, many in a transaction.
 struct Filler {
     keys: Keys,
@@ -117,7 +133,7 @@ impl Client for Filler {
         }
         let puts = (self.next..last).map(|number| pb::RequestOp {
             request: Some(Request::RequestPut(pb::PutRequest {
-                key: self.keys.key(number),
+                key: self.keys.key(scattered(number, self.keys.count)),
                 value: self.keys.value(rng),
                 ..Default::default()
             })),
@@ -131,6 +147,16 @@ impl Client for Filler {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fill_writes_each_key_once_and_out_of_order() {
+        for count in [1, 2, 1_024, 10_000] {
+            let mut order: Vec<_> = (0..count).map(|it| scattered(it, count)).collect();
+            assert!(order.windows(2).filter(|it| it[0].abs_diff(it[1]) == 1).count() < 20);
+            order.sort_unstable();
+            assert!(order.into_iter().eq(0..count));
+        }
+    }
 
     #[test]
     fn keys_are_as_wide_as_asked_for_and_lie_in_their_range() {

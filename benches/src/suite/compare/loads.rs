@@ -48,7 +48,7 @@ pub(super) struct Group {
     pub(super) loads: Vec<Load>,
     /// Only in the first round: how cost grows, and what takes minutes.
     pub(super) once: bool,
-    /// etcd must come first: the rate follows from what it does.
+    /// Its rate is a share of the peak in etcd's first turn.
     pub(super) paced: bool,
 }
 

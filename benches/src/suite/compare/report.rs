@@ -4,88 +4,53 @@
 //! newcomer's trap: a ratio is taken within one round; ratios of medians of different rounds
 //! would compare different moments of a noisy machine.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 
 use anyhow::Context as _;
 
-use super::figure::{Figure, Row, Value};
+use super::figure::{Row, Value};
 use super::growth::{self, SERIES};
 use super::loads::{Load, Measure};
 use super::{Compare, Storage, charts};
+use crate::stats::median;
+use crate::suite::results::{Results, range};
 
 /// A setup: where the data is, and how many members.
 pub(super) type Setup = (Storage, usize);
 
 /// Both programs, as findings name them.
 pub(super) const PROGRAMS: [&str; 2] = ["etcd", "kijabi"];
-/// From this share of its threads on the generator may be what limits.
-const CLIENT_BUSY: f64 = 0.9;
 
-/// All values so far.
+/// The loads so far, and the whole report of each turn.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    etcd: String,
-    /// In the order in which they were first measured.
+    /// In the order in which they were measured.
     pub(super) loads: Vec<(Setup, Load)>,
-    /// By setup, load, program and round.
-    values: BTreeMap<(Setup, String, &'static str, usize), Value>,
+    pub(super) records: Vec<Record>,
 }
 
-/// A value as it is kept for programs.
-#[derive(serde::Serialize)]
-struct Kept<'a> {
-    storage: Storage,
-    members: usize,
-    load: &'a str,
-    program: &'a str,
-    round: usize,
-    value: &'a Value,
+/// An element of `values.json`.
+#[derive(Debug, serde::Serialize)]
+pub(super) struct Record {
+    pub(super) storage: Storage,
+    pub(super) members: usize,
+    pub(super) load: String,
+    pub(super) program: &'static str,
+    pub(super) round: usize,
+    pub(super) value: Value,
 }
 
 impl Findings {
-    /// Nothing yet, beside an etcd that says this of its version.
-    pub(super) fn new(etcd: String) -> Self {
-        Self { etcd, ..Self::default() }
-    }
-
-    pub(super) fn add(
-        &mut self,
-        setup: Setup,
-        round: usize,
-        load: &Load,
-        program: &'static str,
-        value: Value,
-    ) {
-        if !self.loads.iter().any(|(known, one)| *known == setup && one.id == load.id) {
-            self.loads.push((setup, load.clone()));
-        }
-        self.values.insert((setup, load.id.clone(), program, round), value);
-    }
-
     /// The values of a program in all rounds.
-    pub(super) fn values<'a>(
-        &'a self,
-        setup: Setup,
-        id: &'a str,
-        program: &'static str,
-    ) -> impl Iterator<Item = (usize, &'a Value)> {
-        self.values
-            .iter()
-            .filter(move |((s, i, p, _), _)| *s == setup && i == id && *p == program)
-            .map(|((.., round), value)| (*round, value))
-    }
-
-    pub(super) fn figures(
+    pub(super) fn values(
         &self,
         setup: Setup,
         id: &str,
-        program: &'static str,
-        figure: Figure,
-    ) -> BTreeMap<usize, f64> {
-        let of = |(round, value)| Some((round, figure.of(value)?));
-        self.values(setup, id, program).filter_map(of).collect()
+        program: &str,
+    ) -> impl Iterator<Item = &Value> {
+        let records = self.records.iter().filter(move |it| (it.storage, it.members) == setup);
+        records.filter(move |it| it.load == id && it.program == program).map(|it| &it.value)
     }
 
     fn setups(&self) -> Vec<Setup> {
@@ -100,30 +65,27 @@ impl Findings {
     }
 }
 
-/// The middle one; the mean of the two middle ones of an even number.
-pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
-    let mut sorted: Vec<f64> = values.into_iter().collect();
-    sorted.sort_by(f64::total_cmp);
-    let middle = sorted.len() / 2;
-    match sorted.len() {
-        0 => None,
-        len if len % 2 == 1 => Some(sorted[middle]),
-        _ => Some(f64::midpoint(sorted[middle - 1], sorted[middle])),
-    }
+pub(super) fn section((storage, members): Setup) -> String {
+    format!("{members} member(s), {}", storage.name())
+}
+
+/// The name of a figure: the first two cells of its row.
+pub(super) fn label(load: &Load, row: Row) -> String {
+    format!("{} | {}", load.id, row.figure.unit())
 }
 
 /// Writes `report.md`, `values.json` and the charts.
-pub(super) fn write(args: &Compare, findings: &Findings) -> anyhow::Result<()> {
+pub(super) fn write(args: &Compare, results: &Results, findings: &Findings) -> anyhow::Result<()> {
     let mut text = String::from("# Kijabi's store beside etcd\n\n");
     let _ = writeln!(
         text,
         "Beside {} on the same machine in the same run, fsync on, defaults; each group of loads on \
          servers restarted, the two programs one right after the other, up to {} round(s). The \
          ratio is Kijabi ÷ etcd within a round; shown are the median of the rounds' ratios and the \
-         lowest and the highest. {} {}\n",
-        findings.etcd,
+         lowest and the highest. The machine: {}. {}\n",
+        results.versions["etcd"],
         args.rounds,
-        machine(),
+        results.machine,
         noise(findings),
     );
     text.push_str("## Summary\n\n");
@@ -132,16 +94,16 @@ pub(super) fn write(args: &Compare, findings: &Findings) -> anyhow::Result<()> {
         for load in findings.of(setup) {
             for row in load.rows.iter().filter(|row| row.is_main) {
                 let _ = write!(text, "| {}, {} ", setup.1, setup.0.name());
-                text.push_str(&table_row(findings, setup, load, *row));
+                text.push_str(&table_row(results, setup, load, *row));
             }
         }
     }
     for setup in findings.setups() {
-        let _ = writeln!(text, "\n## {} member(s), {}\n", setup.1, setup.0.name());
+        let _ = writeln!(text, "\n## {}\n", section(setup));
         head(&mut text, "load");
         for load in findings.of(setup) {
             for row in &load.rows {
-                text.push_str(&table_row(findings, setup, load, *row));
+                text.push_str(&table_row(results, setup, load, *row));
             }
         }
         text.push('\n');
@@ -153,23 +115,9 @@ pub(super) fn write(args: &Compare, findings: &Findings) -> anyhow::Result<()> {
     commands(&mut text, findings);
     let path = args.out.join("report.md");
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    keep(args, findings)
-}
-
-fn keep(args: &Compare, findings: &Findings) -> anyhow::Result<()> {
-    let kept =
-        |((setup, load, program, round), value): (&(Setup, String, &'static str, usize), _)| {
-            serde_json::to_value(Kept {
-                storage: setup.0,
-                members: setup.1,
-                load,
-                program,
-                round: *round,
-                value,
-            })
-        };
-    let all: Result<Vec<_>, _> = findings.values.iter().map(kept).collect();
-    let text = all.and_then(|all| serde_json::to_string(&all)).context("values as JSON")?;
+    let mut records: Vec<_> = findings.records.iter().collect();
+    records.sort_by_key(|it| (it.storage, it.members, &it.load, it.program, it.round));
+    let text = serde_json::to_value(records)?.to_string();
     let path = args.out.join("values.json");
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
 }
@@ -183,31 +131,18 @@ fn head(text: &mut String, first: &str) {
     );
 }
 
-fn table_row(findings: &Findings, setup: Setup, load: &Load, row: Row) -> String {
-    let of = |program| findings.figures(setup, &load.id, program, row.figure);
-    let (theirs, ours) = (of(PROGRAMS[0]), of(PROGRAMS[1]));
-    let ratios: Vec<f64> = ours
-        .iter()
-        .filter_map(|(round, value)| Some(value / theirs.get(round)?))
-        .filter(|ratio| ratio.is_finite())
-        .collect();
-    let number = |value: Option<f64>| value.map_or_else(|| "-".into(), shown);
-    let ratio = median(ratios.iter().copied());
-    let spread =
-        match (ratios.iter().copied().reduce(f64::min), ratios.iter().copied().reduce(f64::max)) {
-            (Some(low), Some(high)) => format!("{low:.2} to {high:.2}"),
-            _ => String::new(),
-        };
-    let our_median = median(ours.values().copied());
-    format!(
-        "| {} | {} | {} | {} | {} | {spread} | {} |\n",
-        load.id,
-        row.figure.unit(),
-        number(median(theirs.values().copied())),
-        number(our_median),
-        ratio.map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}")),
-        ratios.len(),
-    )
+fn table_row(results: &Results, setup: Setup, load: &Load, row: Row) -> String {
+    let (section, label) = (section(setup), label(load, row));
+    let Some(figure) = results.figures.iter().find(|it| it.is(&section, &label)) else {
+        return format!("| {label} | - | - | - |  | 0 |\n");
+    };
+    let [theirs, ours] = [&figure.peer, &figure.ours]
+        .map(|it| median(it.values.iter().copied()).map_or_else(|| "-".into(), shown));
+    let ratios = figure.ratios();
+    let (rounds, (low, high)) = (ratios.len(), range(&ratios));
+    let ratio = median(ratios)
+        .map_or_else(|| "- | ".into(), |it| format!("{it:.2} | {low:.2} to {high:.2}"));
+    format!("| {label} | {theirs} | {ours} | {ratio} | {rounds} |\n")
 }
 
 /// How cost grows, in words.
@@ -257,7 +192,7 @@ fn commands(text: &mut String, findings: &Findings) {
 /// What else the machine did, and where this program may have been the limit.
 fn noise(findings: &Findings) -> String {
     let reports = || {
-        findings.values.iter().filter_map(|((_, load, program, _), value)| match value {
+        findings.records.iter().filter_map(|Record { load, program, value, .. }| match value {
             Value::Report(report) => Some((load, program, report)),
             Value::Seconds(_) => None,
         })
@@ -265,7 +200,7 @@ fn noise(findings: &Findings) -> String {
     let others = median(reports().map(|(.., report)| report.others_cores)).unwrap_or(0.0);
     let mut text = format!("Others used {others:.2} cores meanwhile (median).");
     let busy: std::collections::BTreeSet<String> = reports()
-        .filter(|(.., report)| report.client_busy > CLIENT_BUSY)
+        .filter(|(.., report)| report.is_generator_bound())
         .map(|(load, program, _)| format!("{load} ({program})"))
         .collect();
     if !busy.is_empty() {
@@ -286,37 +221,24 @@ fn shown(value: f64) -> String {
     }
 }
 
-fn machine() -> String {
-    let cpus = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
-    let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let kib =
-        memory.lines().next().and_then(|line| line.split_whitespace().nth(1)?.parse::<f64>().ok());
-    format!("The machine: {cpus} cores, {:.0} GiB.", kib.unwrap_or(0.0) / 1_048_576.0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_median_is_the_middle() {
-        assert_eq!(median([]), None);
-        assert_eq!(median([3.0, 1.0, 2.0]), Some(2.0));
-        assert_eq!(median([4.0, 1.0]), Some(2.5));
-    }
+    use crate::suite::compare::Figure;
+    use crate::suite::results::{Sample, Side};
 
     #[test]
     fn a_ratio_is_taken_within_a_round_and_judged_by_its_median() {
-        let mut findings = Findings::default();
+        let mut results = Results::new();
         let row = Row::main(Figure::Seconds);
         let load =
             Load { id: "r".into(), measure: Measure::Recovery, rows: vec![row], point: None };
         let setup = (Storage::Disk, 1);
-        for (round, theirs, ours) in [(0, 1.0, 0.4), (1, 10.0, 3.0), (2, 2.0, 1.8)] {
-            findings.add(setup, round, &load, "etcd", Value::Seconds(theirs));
-            findings.add(setup, round, &load, "kijabi", Value::Seconds(ours));
+        for (side, values) in [(Side::Peer, [1.0, 10.0, 2.0]), (Side::Ours, [0.4, 3.0, 1.8])] {
+            let samples = values.map(|it| Sample::cost(label(&load, row), it));
+            results.add(&section(setup), side, "", samples.into());
         }
-        let line = table_row(&findings, setup, &load, row);
+        let line = table_row(&results, setup, &load, row);
         let expected = "| r | s | 2.00 | 1.80 | 0.40 | 0.30 to 0.90 | 3 |\n";
         assert_eq!(line, expected);
     }

@@ -3,9 +3,9 @@
 //! Owns: the series, the fit, the words. Must not know: how points were measured. A newcomer's
 //! trap: both axes are logarithmic, so the slope is the exponent; 0 is flat, 1 is in proportion.
 
-use super::Storage;
 use super::figure::Figure;
-use super::report::{Findings, Setup, median};
+use super::report::{Findings, Setup, section};
+use crate::stats::median;
 
 /// Points of a program.
 pub(super) type Points = Vec<(f64, f64)>;
@@ -65,8 +65,9 @@ pub(super) fn points(
     series: &Series,
     program: &'static str,
 ) -> Points {
-    let value =
-        |setup, id: &str| median(findings.figures(setup, id, program, series.figure).into_values());
+    let value = |setup, id: &str| {
+        median(findings.values(setup, id, program).filter_map(|it| series.figure.of(it)))
+    };
     if series.name == MEMBERS {
         let of = |members: usize| Some((members as f64, value((setup.0, members), OF_MEMBERS)?));
         return if setup.1 == 1 { [1, 3, 5].into_iter().filter_map(of).collect() } else { vec![] };
@@ -114,15 +115,7 @@ pub(super) fn words(exponent: f64) -> String {
 
 /// The setups a series is drawn for: each that has points.
 pub(super) fn heading(setup: Setup, series: &Series) -> String {
-    let storage = match setup.0 {
-        Storage::Tmpfs => "tmpfs",
-        Storage::Disk => "disk",
-    };
-    if series.name == MEMBERS {
-        storage.into()
-    } else {
-        format!("{} member(s), {storage}", setup.1)
-    }
+    if series.name == MEMBERS { setup.0.name().into() } else { section(setup) }
 }
 
 #[cfg(test)]

@@ -5,8 +5,9 @@ use anyhow::Context as _;
 use super::Compare;
 use super::figure::Value;
 use super::growth::{self, Points, SERIES};
-use super::report::{Findings, PROGRAMS, Setup, median};
+use super::report::{Findings, PROGRAMS, Setup};
 use crate::chart;
+use crate::stats::median;
 
 /// Loads whose latencies are drawn.
 const LATENCIES: [&str; 3] =
@@ -49,7 +50,7 @@ pub(super) fn draw(
 /// How slow the slowest of so many are.
 fn percentiles(findings: &Findings, setup: Setup, load: &str, program: &'static str) -> Points {
     let mut of_rounds: [Vec<f64>; 4] = Default::default();
-    for (_, value) in findings.values(setup, load, program) {
+    for value in findings.values(setup, load, program) {
         let Value::Report(report) = value else { continue };
         let latency = &report.latency;
         let all = [latency.p50, latency.p90, latency.p99, latency.p999];

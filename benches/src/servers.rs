@@ -15,6 +15,7 @@ use kijabi_common::clock;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
+use crate::load::Common;
 use crate::load::probe::Probe;
 
 /// How long a cluster may take to serve.
@@ -28,6 +29,17 @@ const QUOTA_BYTES: u64 = 16 << 30;
 /// How often a new write is tried while there may be no leader, and how many may wait.
 const TRY: Duration = Duration::from_millis(5);
 const TRIES_WAITING: usize = 400;
+
+/// Makes each sync take 10 ms longer. With `-D` the member stays this process's child.
+const STRACE_FLAGS: [&str; 7] = [
+    "-D",
+    "-f",
+    "--seccomp-bpf",
+    "-qq",
+    "-o/dev/null",
+    "-etrace=fsync,fdatasync",
+    "-einject=fsync,fdatasync:delay_exit=10000",
+];
 
 /// A program that speaks etcd's protocol and takes its flags.
 #[derive(Clone, Debug)]
@@ -47,10 +59,6 @@ impl Program {
         let alone = path.file_name().is_some_and(|name| name == "member");
         Self { name: "kijabi", path, first: if alone { &[] } else { &["store"] } }
     }
-
-    pub(crate) async fn version(&self) -> String {
-        version_of(&self.path, "--version").await
-    }
 }
 
 /// The first line that `program` prints when it is given `flag`.
@@ -61,9 +69,36 @@ pub(crate) async fn version_of(program: &Path, flag: &str) -> String {
     String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned()
 }
 
+/// Whether this strace is new enough, and may trace.
+pub(crate) async fn can_delay_syncs(strace: &Path) -> bool {
+    let output = Command::new(strace).args(STRACE_FLAGS).arg("true").kill_on_drop(true).output();
+    let output = tokio::time::timeout(STOP, output).await;
+    matches!(output, Ok(Ok(it)) if it.status.success() && it.stderr.is_empty())
+}
+
+/// How a cluster is started.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Settings<'a> {
+    pub(crate) members: usize,
+    /// The size of the data, if the usual quota may be too small.
+    pub(crate) store_gib: u64,
+    /// Whether the members also listen with TLS.
+    pub(crate) tls: bool,
+    /// With this program, the members' syncs are delayed.
+    pub(crate) strace: Option<&'a Path>,
+}
+
+impl Settings<'_> {
+    pub(crate) fn of(members: usize) -> Self {
+        Self { members, ..Self::default() }
+    }
+}
+
 /// A running cluster.
 pub(crate) struct Cluster {
     members: Vec<Member>,
+    /// The certificate and the endpoints with TLS.
+    tls: Option<(PathBuf, Vec<String>)>,
     _folder: TempDir,
 }
 
@@ -79,24 +114,42 @@ impl Cluster {
     pub(crate) async fn start(
         program: &Program,
         parent: &Path,
-        members: usize,
-        store_gib: u64,
+        Settings { members, store_gib, tls, strace }: Settings<'_>,
     ) -> anyhow::Result<Self> {
         let folder = TempDir::with_prefix_in("kijabi-bench-", parent)
             .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
-        let urls = free_urls(2 * members)?;
+        let mut urls = free_urls(3 * members)?;
+        let tls_urls: Vec<_> =
+            urls.drain(..members).map(|it| it.replace("http:", "https:")).collect();
+        let [cert, key] = ["server.crt", "server.key"].map(|name| folder.path().join(name));
+        if tls {
+            let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+            std::fs::write(&cert, made.cert.pem())?;
+            std::fs::write(&key, made.signing_key.serialize_pem())?;
+        }
+        let path = strace.unwrap_or(&program.path);
         let (client_urls, peer_urls) = urls.split_at(members);
         let initial: Vec<String> =
             peer_urls.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect();
         let quota = QUOTA_BYTES + (store_gib << 31);
         let mut running = Vec::new();
         for number in 0..members {
-            let mut command: Vec<String> =
-                program.first.iter().map(|arg| (*arg).to_owned()).collect();
+            let mut command = Vec::new();
+            if strace.is_some() {
+                command.extend(STRACE_FLAGS.map(str::to_owned));
+                command.push(program.path.display().to_string());
+            }
+            command.extend(program.first.iter().map(|arg| (*arg).to_owned()));
+            let mut listen = client_urls[number].clone();
+            if tls {
+                listen = format!("{listen},{}", tls_urls[number]);
+                command.push(format!("--cert-file={}", cert.display()));
+                command.push(format!("--key-file={}", key.display()));
+            }
             command.extend([
                 format!("--name=m{number}"),
                 format!("--data-dir={}", folder.path().join(format!("m{number}")).display()),
-                format!("--listen-client-urls={}", client_urls[number]),
+                format!("--listen-client-urls={listen}"),
                 format!("--advertise-client-urls={}", client_urls[number]),
                 format!("--listen-peer-urls={}", peer_urls[number]),
                 format!("--initial-advertise-peer-urls={}", peer_urls[number]),
@@ -105,13 +158,28 @@ impl Cluster {
                 "--log-level=error".to_owned(),
             ]);
             let log = folder.path().join(format!("m{number}.log"));
-            let child = spawn(&program.path, &command, &log)?;
+            let child = spawn(path, &command, &log)?;
             let client_url = client_urls[number].clone();
-            running.push(Member { command, path: program.path.clone(), log, client_url, child });
+            running.push(Member { command, path: path.to_owned(), log, client_url, child });
         }
-        let mut cluster = Self { members: running, _folder: folder };
+        let mut cluster =
+            Self { members: running, tls: tls.then_some((cert, tls_urls)), _folder: folder };
         cluster.ready().await?;
         Ok(cluster)
+    }
+
+    /// `common` with this cluster's processes and endpoints; those with TLS, if it has any.
+    pub(crate) fn access(&self, common: &Common) -> Common {
+        let (cacert, endpoints) = self.tls.clone().unzip();
+        let endpoints = endpoints.unwrap_or_else(|| self.endpoints());
+        Common {
+            endpoints,
+            server_pid: self.pids(),
+            cacert,
+            cert: None,
+            key: None,
+            ..common.clone()
+        }
     }
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
