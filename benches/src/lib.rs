@@ -1,8 +1,7 @@
-//! The load generator behind `kijabi bench`, and (in `benches/`) criterion benches of the pure parts.
+//! The load generator behind `kijabi bench`; criterion benches of the pure parts are in `benches/`.
 //!
-//! Owns: making load on any etcd endpoint and measuring what it costs. Must not know: how a server
-//! works; it is asked over the wire only. A newcomer's trap: on a small machine the generator and
-//! the server share the cores, so only ratios between servers in one run mean anything.
+//! Servers are reached only over the network. On a small machine they share the cores with the
+//! generator, so only ratios between servers in one run are meaningful.
 
 mod chart;
 pub mod cluster;

@@ -1,7 +1,6 @@
-//! The servers of a comparison: processes on free ports, with data of their own.
+//! Starts, kills and restarts the members of a store, on free ports and with temporary data.
 //!
-//! Owns: starting, killing and stopping them. Must not know: the loads. A newcomer's trap: both
-//! programs get the same flags, etcd's; a cluster is ready when a linearizable read succeeds.
+//! Both programs get the same etcd flags. A member is ready when a linearizable read succeeds.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -19,16 +18,16 @@ use crate::load::Common;
 use crate::load::probe::Probe;
 
 /// How long a cluster may take to serve.
-const READY: Duration = Duration::from_secs(120);
-/// How often it is asked meanwhile.
-const ASK: Duration = Duration::from_millis(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The interval of readiness probes.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long it may take to stop.
-const STOP: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Larger than the default, so that the largest key spaces fit; the largest store is added.
 const QUOTA_BYTES: u64 = 16 << 30;
 /// How often a new write is tried while there may be no leader, and how many may wait.
-const TRY: Duration = Duration::from_millis(5);
-const TRIES_WAITING: usize = 400;
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+const WRITES_IN_FLIGHT_MAX: usize = 400;
 
 /// Makes each sync take 10 ms longer. With `-D` the member stays this process's child.
 const STRACE_FLAGS: [&str; 7] = [
@@ -64,7 +63,9 @@ impl Program {
 /// The first line that `program` prints when it is given `flag`.
 pub(crate) async fn version_of(program: &Path, flag: &str) -> String {
     let output = Command::new(program).arg(flag).kill_on_drop(true).output();
-    let Ok(Ok(output)) = tokio::time::timeout(STOP, output).await else { return String::new() };
+    let Ok(Ok(output)) = tokio::time::timeout(STOP_TIMEOUT, output).await else {
+        return String::new();
+    };
     let text = [output.stdout, output.stderr].concat();
     String::from_utf8_lossy(&text).lines().next().unwrap_or_default().to_owned()
 }
@@ -72,7 +73,7 @@ pub(crate) async fn version_of(program: &Path, flag: &str) -> String {
 /// Whether this strace is new enough, and may trace.
 pub(crate) async fn can_delay_syncs(strace: &Path) -> bool {
     let output = Command::new(strace).args(STRACE_FLAGS).arg("true").kill_on_drop(true).output();
-    let output = tokio::time::timeout(STOP, output).await;
+    let output = tokio::time::timeout(STOP_TIMEOUT, output).await;
     matches!(output, Ok(Ok(it)) if it.status.success() && it.stderr.is_empty())
 }
 
@@ -99,7 +100,7 @@ pub(crate) struct Cluster {
     members: Vec<Member>,
     /// The certificate and the endpoints with TLS.
     tls: Option<(PathBuf, Vec<String>)>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 struct Member {
@@ -116,12 +117,12 @@ impl Cluster {
         parent: &Path,
         Settings { members, store_gib, tls, strace }: Settings<'_>,
     ) -> anyhow::Result<Self> {
-        let folder = TempDir::with_prefix_in("kijabi-bench-", parent)
+        let directory = TempDir::with_prefix_in("kijabi-bench-", parent)
             .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
         let mut urls = free_urls(3 * members)?;
         let tls_urls: Vec<_> =
             urls.drain(..members).map(|it| it.replace("http:", "https:")).collect();
-        let [cert, key] = ["server.crt", "server.key"].map(|name| folder.path().join(name));
+        let [cert, key] = ["server.crt", "server.key"].map(|name| directory.path().join(name));
         if tls {
             let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
             std::fs::write(&cert, made.cert.pem())?;
@@ -148,7 +149,7 @@ impl Cluster {
             }
             command.extend([
                 format!("--name=m{number}"),
-                format!("--data-dir={}", folder.path().join(format!("m{number}")).display()),
+                format!("--data-dir={}", directory.path().join(format!("m{number}")).display()),
                 format!("--listen-client-urls={listen}"),
                 format!("--advertise-client-urls={}", client_urls[number]),
                 format!("--listen-peer-urls={}", peer_urls[number]),
@@ -157,13 +158,13 @@ impl Cluster {
                 format!("--quota-backend-bytes={quota}"),
                 "--log-level=error".to_owned(),
             ]);
-            let log = folder.path().join(format!("m{number}.log"));
+            let log = directory.path().join(format!("m{number}.log"));
             let child = spawn(path, &command, &log)?;
             let client_url = client_urls[number].clone();
             running.push(Member { command, path: path.to_owned(), log, client_url, child });
         }
         let mut cluster =
-            Self { members: running, tls: tls.then_some((cert, tls_urls)), _folder: folder };
+            Self { members: running, tls: tls.then_some((cert, tls_urls)), _directory: directory };
         cluster.ready().await?;
         Ok(cluster)
     }
@@ -190,7 +191,7 @@ impl Cluster {
         self.members.iter().filter_map(|member| member.child.id()).collect()
     }
 
-    /// Kills the first member as a power cut would end it for the program, starts it again, and
+    /// Kills the first member with SIGKILL, starts it again, and
     /// returns the seconds until it answers a linearizable read.
     pub(crate) async fn kill_and_recover(&mut self) -> anyhow::Result<f64> {
         let member = &mut self.members[0];
@@ -216,15 +217,18 @@ impl Cluster {
         let mut writes = FuturesUnordered::new();
         let mut turn = 0;
         let seconds = loop {
-            anyhow::ensure!(started.elapsed() < READY, "no write succeeds without the leader");
-            if writes.len() < TRIES_WAITING {
+            anyhow::ensure!(
+                started.elapsed() < READY_TIMEOUT,
+                "no write succeeds without the leader"
+            );
+            if writes.len() < WRITES_IN_FLIGHT_MAX {
                 let (probe, member) = (probe.clone(), turn % members);
                 writes.push(async move { probe.put(member).await.is_ok() });
                 turn += 1;
             }
             tokio::select! {
                 Some(true) = writes.next() => break started.elapsed().as_secs_f64(),
-                () = tokio::time::sleep(TRY) => {}
+                () = tokio::time::sleep(RETRY_INTERVAL) => {}
             }
         };
         let member = &mut self.members[leader];
@@ -236,7 +240,7 @@ impl Cluster {
     async fn leader(&self) -> anyhow::Result<usize> {
         let probe = Probe::new(self.endpoints())?;
         for member in 0..self.members.len() {
-            if probe.leads(member).await? {
+            if probe.is_leader(member).await? {
                 return Ok(member);
             }
         }
@@ -273,8 +277,8 @@ impl Drop for Cluster {
         }
         let began = clock::now();
         for member in &mut self.members {
-            while matches!(member.child.try_wait(), Ok(None)) && began.elapsed() < STOP {
-                std::thread::sleep(ASK);
+            while matches!(member.child.try_wait(), Ok(None)) && began.elapsed() < STOP_TIMEOUT {
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -302,10 +306,12 @@ fn free_urls(count: usize) -> anyhow::Result<Vec<String>> {
 
 async fn until_ready(url: &str) -> anyhow::Result<()> {
     let probe = Probe::new(vec![url.to_owned()])?;
-    let asking = async {
+    let polling = async {
         while probe.read(0).await.is_err() {
-            tokio::time::sleep(ASK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(READY, asking).await.with_context(|| format!("{url} does not serve"))
+    tokio::time::timeout(READY_TIMEOUT, polling)
+        .await
+        .with_context(|| format!("{url} does not serve"))
 }

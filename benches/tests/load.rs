@@ -25,9 +25,9 @@ async fn measured(bench: &Bench) -> load::Report {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_load_runs_and_is_accounted_for() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let config = Config {
-        data_dir: folder.path().join("data"),
+        data_dir: directory.path().join("data"),
         listen_client_urls: vec!["http://127.0.0.1:0".into()],
         listen_peer_urls: vec!["http://127.0.0.1:0".into()],
         ..Config::default()

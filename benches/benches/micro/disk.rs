@@ -1,7 +1,6 @@
-//! What the log and the state on disk cost: appends with their sync, writes, reads, snapshots.
+//! Benchmarks of the WAL and the backend: synced appends, writes, reads and snapshots.
 //!
-//! Owns: the benches of the disk crate. Must not know: what the data means. A newcomer's trap: the
-//! folder is where the machine keeps temporary files; on tmpfs a sync costs next to nothing.
+//! The data is in the temporary directory. On tmpfs a sync costs next to nothing.
 
 use std::hint::black_box;
 use std::ops::ControlFlow;
@@ -21,8 +20,8 @@ const ENTRY_BYTES: usize = 300;
 const ROWS: u64 = 20_000;
 
 fn wal(criterion: &mut Criterion) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let wal = Wal::open(Arc::new(RealVfs), folder.path(), WalOptions::default()).expect("a log");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let wal = Wal::open(Arc::new(RealVfs), directory.path(), WalOptions::default()).expect("a log");
     let data = Bytes::from(vec![b'x'; ENTRY_BYTES]);
     let mut index = 0;
     let mut group = criterion.benchmark_group("log");
@@ -53,8 +52,8 @@ fn row(at: u64) -> Vec<u8> {
 }
 
 fn state(criterion: &mut Criterion) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let (home, state) = StateHome::open(folder.path()).expect("an empty state");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (home, state) = StateHome::open(directory.path()).expect("an empty state");
     let value = Bytes::from(vec![b'x'; ENTRY_BYTES]);
     let mut batch = StateBatch::default();
     for at in 0..ROWS {

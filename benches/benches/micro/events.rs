@@ -1,7 +1,6 @@
-//! What an event costs between the apply loop and the streams: the hub, and encoding.
+//! Benchmarks of an event's path from the apply loop to the watch streams: the hub, and encoding.
 //!
-//! Owns: both benches. Must not know: sockets. A newcomer's trap: the hub only wakes streams; each
-//! then picks up by itself, here one after the other on one thread.
+//! The hub only wakes streams. Each then fetches its events, here sequentially on one thread.
 
 use std::hint::black_box;
 use std::sync::Arc;

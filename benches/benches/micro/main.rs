@@ -1,8 +1,7 @@
-//! Criterion benches of the store's parts, each alone. `make microbench` measures; a plain
-//! `cargo test` runs each once.
+//! Criterion benchmarks of the store's parts. `make microbench` measures; `cargo test` runs each
+//! once.
 //!
-//! Owns: which parts. Must not know: members, clusters. A newcomer's trap: what a request costs is
-//! far more than the sum of these; `kijabi bench` measures that.
+//! A request costs far more than the sum of these; `kijabi bench` measures that.
 
 mod disk;
 mod events;

@@ -1,7 +1,6 @@
-//! What a put, a range, a transaction, a compaction and a lease cost the machine alone.
+//! Benchmarks of the state machine, in memory: puts, ranges, transactions, compaction and leases.
 //!
-//! Owns: the state machine's benches. Must not know: logs, disks, networks; the state is in memory.
-//! A newcomer's trap: the index is what a count measures, which reads no value.
+//! A count reads no value, so it measures the index.
 
 use std::hint::black_box;
 use std::sync::Arc;

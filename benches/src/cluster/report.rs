@@ -28,7 +28,7 @@ pub(crate) struct Report {
     /// Of the kinds of calls for one object, and of those for lists: the highest 99th percentile, as the
     /// upper bound of its bucket. Kubernetes' objectives are 1 s and 30 s.
     pub(crate) slowest_p99_s: Option<[f64; 2]>,
-    /// Written by anybody to the block device of the data directory while the cluster was idle.
+    /// Written by any process to the block device of the data directory while the cluster was idle.
     pub(crate) idle_device_bytes_per_s: f64,
 }
 

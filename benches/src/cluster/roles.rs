@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal};
 use serde_json::json;
 
 use super::{Options, POLL, RUN_LABEL, connect, observe};
-use crate::load::server::{cpu_s, status_kib};
+use crate::load::usage::{cpu_s, status_kib};
 
 pub(super) const CLUSTER_CIDR: &str = "10.128.0.0/9";
 /// The most that etcd recommends, as in Kubernetes' own scale tests.

@@ -1,7 +1,4 @@
-//! The command line of `kijabi bench`.
-//!
-//! Owns: names, defaults and help. Must not know: how a load is made. A newcomer's trap: flags
-//! that all loads share may stand before or after the load's name.
+//! The flags of the single loads. Shared flags may come before or after the load's name.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,6 +1,4 @@
-//! Sockets to the endpoints, with TLS or without.
-//!
-//! Owns: addresses, certificates, connecting. Must not know: HTTP.
+//! Opens TCP or TLS connections to the endpoints.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +20,7 @@ pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
-/// Where a server is.
+/// A server's address.
 #[derive(Clone, Debug)]
 pub(super) struct Endpoint {
     /// Host and port.
@@ -52,7 +50,7 @@ impl Endpoint {
     }
 }
 
-/// Connects to endpoints. Cloning shares.
+/// Connects to endpoints. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Dialer {
     endpoints: Arc<[Endpoint]>,
@@ -76,12 +74,12 @@ impl Dialer {
         Ok(Self { endpoints: endpoints.into(), tls, timeout: store.dial_timeout(), token: None })
     }
 
-    /// What is spoken on a new socket to `endpoint`.
+    /// The HTTP/2 state for a new socket to `endpoint`.
     pub(super) fn connection(&self, endpoint: &Endpoint) -> Connection {
         Connection::new(&endpoint.authority, endpoint.tls).with_token(self.token.clone())
     }
 
-    /// The endpoint of a connection: they take turns.
+    /// The endpoint of a connection, round-robin.
     pub(super) fn endpoint(&self, connection: usize) -> &Endpoint {
         &self.endpoints[connection % self.endpoints.len()]
     }

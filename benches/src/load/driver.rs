@@ -1,8 +1,6 @@
-//! A run: connections on threads, the phases, and what comes out.
+//! Spreads the connections over threads, and takes them through the phases of a run.
 //!
-//! Owns: the order of phases and who is on which thread. Must not know: what an operation does. A
-//! newcomer's trap: each thread has a runtime of its own and its share of the connections, so that
-//! nothing of an operation goes from one thread to another.
+//! Each thread has its own runtime and connections, so that no operation crosses threads.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,18 +15,18 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::args::Common;
-use super::lane::{Lane, MANY, Phase, Role, Schedule, Shared, Slot};
 use super::latency::Percentiles;
 use super::maintenance::{self, Chore};
 use super::progress;
-use super::server::{Meters, Usage};
 use super::session::Session;
+use super::usage::{Meters, Usage};
+use super::worker::{Counters, MANY_CONNECTIONS, Phase, Role, Schedule, Slot, Worker};
 use super::workload::{Client, Load};
 
-/// How long connections and watches may take to stand.
-const STAND: Duration = Duration::from_secs(180);
-/// How long operations that are under way at the end may take.
-const DRAIN: Duration = Duration::from_secs(30);
+/// How long connections and watches may take to be established.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long operations that are in flight at the end may take.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What was measured.
 #[derive(Clone, Debug)]
@@ -39,25 +37,25 @@ pub(super) struct Outcome {
     pub(super) elapsed: Duration,
     pub(super) latency: Percentiles,
     pub(super) usage: Usage,
-    pub(super) chores: Vec<Chore>,
+    pub(super) maintenance: Vec<Chore>,
 }
 
-/// Connections with their clients on threads.
-pub(super) struct Crew {
+/// The workers and their threads.
+pub(super) struct WorkerPool {
     phase: watch::Sender<Phase>,
     threads: Vec<JoinHandle<()>>,
-    lanes: usize,
+    workers: usize,
 }
 
-impl Crew {
-    /// Connects; watchers begin to watch. Clients take turns on the connections.
+impl WorkerPool {
+    /// Connects and opens the watches. Clients are assigned to connections round-robin.
     pub(super) fn start(
         session: &Session,
         clients: Vec<(Role, Box<dyn Client>)>,
         conns: usize,
         threads: usize,
         seed: u64,
-        shared: &Arc<Shared>,
+        counters: &Arc<Counters>,
     ) -> Self {
         let conns = conns.max(1);
         let mut slots: Vec<Vec<Slot>> = (0..conns).map(|_| Vec::new()).collect();
@@ -65,41 +63,42 @@ impl Crew {
         for (number, (role, client)) in clients.into_iter().enumerate() {
             let turn = if role == Role::Measured { &mut measured } else { &mut watchers };
             // Watchers from the other end, so that a single client has a connection to itself.
-            let lane = *turn % conns;
-            let lane = if role == Role::Measured { lane } else { conns - 1 - lane };
+            let worker = *turn % conns;
+            let worker = if role == Role::Measured { worker } else { conns - 1 - worker };
             *turn += 1;
             let rng = SmallRng::seed_from_u64(seed.wrapping_add((number as u64 + 1) << 20));
-            slots[lane].push(Slot::new(client, role, rng));
+            slots[worker].push(Slot::new(client, role, rng));
         }
         let measured = measured.min(conns);
         let (phase, phases) = watch::channel(Phase::Waiting);
-        let mut of_thread: Vec<Vec<Lane>> = (0..threads.max(1)).map(|_| Vec::new()).collect();
-        let mut lanes = 0;
+        let mut of_thread: Vec<Vec<Worker>> = (0..threads.max(1)).map(|_| Vec::new()).collect();
+        let mut workers = 0;
         for (number, slots) in slots.into_iter().enumerate() {
-            // A connection without anybody is part of the load that was asked for, but takes no
+            // A connection without clients is part of the load that was asked for, but takes no
             // turn in the open loop.
             let turns = (number as u64, measured.max(1) as u64);
-            let many = conns > MANY;
+            let many = conns > MANY_CONNECTIONS;
             let dialer = session.dialer.clone();
-            let lane = Lane::new(number, turns, many, dialer, slots, shared.clone());
-            of_thread[number % threads.max(1)].push(lane);
-            lanes += 1;
+            let worker = Worker::new(number, turns, many, dialer, slots, counters.clone());
+            of_thread[number % threads.max(1)].push(worker);
+            workers += 1;
         }
-        let threads = of_thread.into_iter().map(|lanes| thread(lanes, phases.clone())).collect();
-        Self { phase, threads, lanes }
+        let threads =
+            of_thread.into_iter().map(|workers| thread(workers, phases.clone())).collect();
+        Self { phase, threads, workers }
     }
 
-    /// All lanes go on to this.
+    /// Moves all workers to this phase.
     pub(super) fn enter(&self, phase: Phase) {
         self.phase.send_replace(phase);
     }
 
-    /// Its connections. Those without clients to measure are quiet as soon as load is made.
-    pub(super) fn lanes(&self) -> usize {
-        self.lanes
+    /// The number of workers. One without measured clients is drained as soon as the load starts.
+    pub(super) fn workers(&self) -> usize {
+        self.workers
     }
 
-    /// Ends all of it.
+    /// Stops the workers and joins their threads.
     pub(super) async fn end(self) {
         self.enter(Phase::Ended);
         for thread in self.threads {
@@ -108,97 +107,104 @@ impl Crew {
     }
 }
 
-fn thread(lanes: Vec<Lane>, phases: watch::Receiver<Phase>) -> JoinHandle<()> {
+fn thread(workers: Vec<Worker>, phases: watch::Receiver<Phase>) -> JoinHandle<()> {
     tasks::blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime of one thread needs no more than a few files");
         runtime.block_on(async move {
-            let running: Vec<_> = lanes
+            let running: Vec<_> = workers
                 .into_iter()
-                .map(|lane| tasks::spawn("connection", lane.run(phases.clone())))
+                .map(|worker| tasks::spawn("connection", worker.run(phases.clone())))
                 .collect();
-            for lane in running {
-                let _ = lane.await;
+            for worker in running {
+                let _ = worker.await;
             }
         });
     })
 }
 
-/// Runs a load: warms up, measures, and waits for what is under way.
+/// Runs a load: warms up, measures, and waits for what is in flight.
 pub(super) async fn run(
     common: &Common,
     session: &Session,
     load: &Arc<dyn Load>,
     meters: &Meters,
-    shown: bool,
+    show_progress: bool,
 ) -> anyhow::Result<Outcome> {
-    let shared = Arc::new(Shared::new());
+    let counters = Arc::new(Counters::new());
     let mut clients = load.watchers();
     for number in 0..common.clients {
         clients.extend(load.client(number).map(|client| (Role::Measured, client)));
     }
-    let crew = Crew::start(session, clients, common.conns, common.threads(), common.seed, &shared);
-    stand(&crew, &shared, load).await?;
+    let pool =
+        WorkerPool::start(session, clients, common.conns, common.threads(), common.seed, &counters);
+    wait_until_ready(&pool, &counters, load).await?;
     let started = clock::now();
     let measure_from = started + common.warm_up;
     let until = measure_from + common.duration;
     let interval = common.rate.map(|rate| 1.0 / rate.max(f64::MIN_POSITIVE));
-    crew.enter(Phase::Running(Schedule { started, measure_from, until: Some(until), interval }));
+    pool.enter(Phase::Running(Schedule { started, measure_from, until: Some(until), interval }));
     tokio::time::sleep_until(measure_from).await;
     let ended = Shutdown::new();
-    if shown {
-        progress::show(common.duration, shared.clone(), ended.clone());
+    if show_progress {
+        progress::show(common.duration, counters.clone(), ended.clone());
     }
-    load.measuring();
+    load.on_measurement_start();
     let before = meters.read().await;
-    let chores = common.maintenance.then(|| {
-        let chores = maintenance::all(session.clone(), common.duration);
-        tasks::spawn("maintenance", chores)
+    let maintenance = common.maintenance.then(|| {
+        let maintenance = maintenance::all(session.clone(), common.duration);
+        tasks::spawn("maintenance", maintenance)
     });
     tokio::time::sleep_until(until).await;
-    load.over();
+    load.on_deadline();
     let usage = meters.read().await.since(&before);
-    let operations = shared.done.load(Ordering::Relaxed);
+    let operations = counters.done.load(Ordering::Relaxed);
     ended.trigger();
-    let quiet = async {
-        while shared.quiet.load(Ordering::Relaxed) < crew.lanes() {
-            let _ = tokio::time::timeout(Duration::from_millis(50), shared.news.notified()).await;
+    let drained = async {
+        while counters.drained.load(Ordering::Relaxed) < pool.workers() {
+            let _ =
+                tokio::time::timeout(Duration::from_millis(50), counters.changed.notified()).await;
         }
     };
-    let _ = tokio::time::timeout(DRAIN, quiet).await;
-    let chores = match chores {
-        Some(chores) => chores.await??,
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+    let maintenance = match maintenance {
+        Some(maintenance) => maintenance.await??,
         None => Vec::new(),
     };
-    load.ended().await;
-    crew.end().await;
-    let first_error = shared.first_error.lock().clone();
-    // In the open loop what was due in time counts, also if its answer came later.
+    load.drain().await;
+    pool.end().await;
+    let first_error = counters.first_error.lock().clone();
+    // In the open loop what was due in time counts, also if its response came later.
     let operations =
-        if interval.is_some() { shared.done.load(Ordering::Relaxed) } else { operations };
+        if interval.is_some() { counters.done.load(Ordering::Relaxed) } else { operations };
     Ok(Outcome {
         operations,
-        errors: shared.errors.load(Ordering::Relaxed),
+        errors: counters.errors.load(Ordering::Relaxed),
         first_error,
         elapsed: common.duration,
-        latency: shared.latencies.percentiles(),
+        latency: counters.latencies.percentiles(),
         usage,
-        chores,
+        maintenance,
     })
 }
 
-/// Waits until all connections and watches stand.
-async fn stand(crew: &Crew, shared: &Shared, load: &Arc<dyn Load>) -> anyhow::Result<()> {
-    let standing = async {
-        while shared.connected.load(Ordering::Relaxed) < crew.lanes || !load.ready() {
-            if let Some(why) = shared.first_error.lock().clone() {
-                return Err(anyhow!(why));
+/// Waits until all connections and watches are established.
+async fn wait_until_ready(
+    pool: &WorkerPool,
+    counters: &Counters,
+    load: &Arc<dyn Load>,
+) -> anyhow::Result<()> {
+    let ready = async {
+        while counters.connected.load(Ordering::Relaxed) < pool.workers || !load.ready() {
+            if let Some(reason) = counters.first_error.lock().clone() {
+                return Err(anyhow!(reason));
             }
-            let _ = tokio::time::timeout(Duration::from_millis(20), shared.news.notified()).await;
+            let _ =
+                tokio::time::timeout(Duration::from_millis(20), counters.changed.notified()).await;
         }
         Ok(())
     };
-    tokio::time::timeout(STAND, standing)
+    tokio::time::timeout(SETUP_TIMEOUT, ready)
         .await
         .unwrap_or_else(|_| Err(anyhow!("connections and watches do not stand in time")))
 }

@@ -1,8 +1,7 @@
-//! Latencies of many clients at once.
+//! Latency histograms and percentiles.
 //!
-//! Owns: recording without one lock for all, and the percentiles. Must not know: of what. A
-//! newcomer's trap: a histogram a client would be gigabytes with thousands of clients, so clients
-//! share a few.
+//! Clients share a few shards: one lock would be contended, and a histogram for each of thousands
+//! of clients would take gigabytes.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 const SHARDS: usize = 16;
-/// Longest latency that is told apart, in microseconds; longer ones count as this.
+/// The highest trackable latency, in microseconds; longer ones count as this.
 const MICROS_MAX: u64 = 120_000_000;
 
 /// Where latencies are recorded.
@@ -48,13 +47,13 @@ impl Latencies {
         Self { shards: (0..SHARDS).map(|_| shard()).collect() }
     }
 
-    /// Records one latency; those of different `client`s are seldom in each other's way.
+    /// Records one latency; different `client`s rarely contend for a shard.
     pub(crate) fn record(&self, client: usize, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1);
         self.shards[client % SHARDS].lock().saturating_record(micros);
     }
 
-    /// All of them so far.
+    /// The merged histogram.
     pub(super) fn all(&self) -> Histogram<u64> {
         let mut all: Histogram<u64> = Histogram::new_with_max(MICROS_MAX, 3).expect("valid bounds");
         for shard in &self.shards {
@@ -63,7 +62,7 @@ impl Latencies {
         all
     }
 
-    /// The percentiles of all of them.
+    /// The percentiles over all shards.
     pub(crate) fn percentiles(&self) -> Percentiles {
         let all = self.all();
         if all.is_empty() {

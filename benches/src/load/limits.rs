@@ -1,18 +1,15 @@
-//! Bounds of a run.
-//!
-//! Owns: how many files this process may have open. Must not know: what for. A newcomer's trap:
-//! the soft limit is often 1,024 although the hard one allows far more.
+//! Raises the soft limit of open files, which is often 1,024 although the hard limit is far higher.
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Files beside connections: a timer each, and what any process has.
-const FILES_EACH: u64 = 2;
-const FILES_BESIDE: u64 = 128;
+/// File descriptors: a socket and a timer for each connection, and a reserve for the process.
+const FILES_PER_CONNECTION: u64 = 2;
+const FILES_RESERVED: u64 = 128;
 
 /// Allows as many files as so many connections need.
 pub(crate) fn raise(conns: usize) -> anyhow::Result<()> {
-    let wanted = conns as u64 * FILES_EACH + FILES_BESIDE;
+    let wanted = conns as u64 * FILES_PER_CONNECTION + FILES_RESERVED;
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= wanted) {
         return Ok(());

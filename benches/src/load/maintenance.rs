@@ -1,8 +1,6 @@
-//! What an operator does to a store while it serves: compact, defragment, take a snapshot.
+//! Runs a compaction, a defragmentation and a snapshot during a load.
 //!
-//! Owns: doing all three, spread over a run. Must not know: the load that is made meanwhile. A
-//! newcomer's trap: the pause that matters is the longest that a request of the load saw, not how
-//! long these took.
+//! What matters is the load's maximum latency, not how long these take.
 
 use std::time::Duration;
 
@@ -13,7 +11,7 @@ use kijabi_proto::etcdserverpb as pb;
 use super::session::Session;
 use super::wire::Method;
 
-/// One of them, and how long it took.
+/// A maintenance operation and its duration.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Chore {
     /// What was done.
@@ -26,15 +24,15 @@ pub struct Chore {
 
 /// All three, the first after a fifth of `duration`, the others a fifth after each other.
 pub(super) async fn all(session: Session, duration: Duration) -> anyhow::Result<Vec<Chore>> {
-    let mut chores = Vec::new();
+    let mut maintenance = Vec::new();
     for name in ["compact", "defragment", "snapshot"] {
         tokio::time::sleep(duration / 5).await;
         let started = clock::now();
         let bytes = one(&session, name).await.with_context(|| format!("cannot {name}"))?;
         let seconds = started.elapsed().as_secs_f64();
-        chores.push(Chore { name: name.into(), seconds, bytes });
+        maintenance.push(Chore { name: name.into(), seconds, bytes });
     }
-    Ok(chores)
+    Ok(maintenance)
 }
 
 async fn one(session: &Session, name: &str) -> anyhow::Result<u64> {
@@ -42,8 +40,8 @@ async fn one(session: &Session, name: &str) -> anyhow::Result<u64> {
     match name {
         "compact" => {
             let read = pb::RangeRequest { key: b"0"[..].into(), ..Default::default() };
-            let answer: pb::RangeResponse = session.call(0, Method::Range, &read).await?;
-            let revision = answer.header.map_or(0, |header| header.revision);
+            let response: pb::RangeResponse = session.call(0, Method::Range, &read).await?;
+            let revision = response.header.map_or(0, |header| header.revision);
             let compact = pb::CompactionRequest { revision, physical: true };
             let _: pb::CompactionResponse = session.call(0, Method::Compact, &compact).await?;
         }

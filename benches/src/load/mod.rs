@@ -1,13 +1,10 @@
-//! One load on one endpoint: options, connections, the run, the report.
+//! Runs a single load: connect, prepare, warm up, measure, report.
 //!
-//! Owns: the order of a run: connect, prepare, warm up, measure, report. Must not know: what one
-//! operation does. A newcomer's trap: the warm-up is the same load, only not recorded; operations
-//! that began in it are not recorded either.
+//! The warm-up is the same load, unrecorded. Operations that began in it are not recorded either.
 
 pub mod args;
 mod dial;
 mod driver;
-mod lane;
 pub(crate) mod latency;
 pub(crate) mod limits;
 pub(crate) mod maintenance;
@@ -16,10 +13,11 @@ pub(crate) mod probe;
 mod progress;
 pub mod report;
 pub(crate) mod scenario;
-pub(crate) mod server;
 mod session;
-pub(crate) mod unused;
+pub(crate) mod unused_flags;
+pub(crate) mod usage;
 mod wire;
+mod worker;
 mod workload;
 
 use std::io::{IsTerminal as _, Write as _};
@@ -40,7 +38,7 @@ pub async fn run(bench: Bench) -> anyhow::Result<()> {
 
 /// The same with the login and the timeouts of `store`.
 pub(crate) async fn run_as(bench: Bench, store: &StoreFlags) -> anyhow::Result<()> {
-    unused::warn(bench.workload.name(), |flag| unused::applies(&bench.workload, flag));
+    unused_flags::warn(bench.workload.name(), |flag| unused_flags::applies(&bench.workload, flag));
     if let Workload::Compare(compare) = bench.workload {
         return crate::interrupt::or_signal(crate::suite::compare::run(&compare)).await;
     }
@@ -76,11 +74,11 @@ pub(crate) async fn measure_under(
     let workload = workload::of(&bench.workload, common, prefix);
     let workload = workload.context("this is no single load")?;
     let pids = if common.server_pid.is_empty() {
-        server::local_pids(&common.endpoints)
+        usage::local_pids(&common.endpoints)
     } else {
         common.server_pid.clone()
     };
-    let meters = server::Meters::new(pids, common.endpoints.clone());
+    let meters = usage::Meters::new(pids, common.endpoints.clone());
     let before = meters.read().await;
     workload.prepare(&session).await.context("preparing the load")?;
     meters.settle().await;

@@ -1,7 +1,6 @@
-//! Waiting for a moment to the microsecond.
+//! A timerfd timer with microsecond resolution.
 //!
-//! Owns: a timer of the kernel. Must not know: what is due. A newcomer's trap: the runtime's own
-//! timers tick in milliseconds, which would add half of one to each latency of an open loop.
+//! Tokio's timers tick in milliseconds, which would add half of one to each open-loop latency.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -19,7 +18,7 @@ use tokio::io::unix::AsyncFd;
 #[derive(Debug)]
 pub(super) struct Pacer {
     timer: AsyncFd<OwnedFd>,
-    /// What it is set to, so that waiting again for the same moment costs nothing.
+    /// The armed deadline, so that waiting for it again needs no system call.
     set: Option<Instant>,
 }
 
@@ -32,7 +31,7 @@ impl Pacer {
         Ok(Self { timer, set: None })
     }
 
-    /// Waits until `due`. May be dropped before.
+    /// Waits until `due`. Cancel safe.
     pub(super) async fn until(&mut self, due: Instant) -> io::Result<()> {
         if self.set != Some(due) {
             let left = due.saturating_duration_since(clock::now());

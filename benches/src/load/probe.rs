@@ -1,8 +1,7 @@
-//! Single questions to servers that are being killed and started.
+//! Readiness, leadership and write probes for members that are being killed and restarted.
 //!
-//! Owns: asking whether one serves, leads, or takes a write. Must not know: processes. A
-//! newcomer's trap: a write that was proposed to a leader that is gone may be lost without an
-//! answer, so whoever waits for the first one that succeeds must keep sending new ones.
+//! A proposal to a dead leader may be lost without a response, so a caller that waits for the first
+//! successful write must keep sending new ones.
 
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_store_flags::StoreFlags;
@@ -11,7 +10,7 @@ use super::args::{Bench, Common};
 use super::session::Session;
 use super::wire::Method;
 
-/// The way to the members of a cluster.
+/// A client for probing a cluster's members.
 #[derive(Clone)]
 pub(crate) struct Probe(Session);
 
@@ -35,9 +34,9 @@ impl Probe {
     pub(crate) async fn delete_under(&self, member: usize, prefix: &str) -> anyhow::Result<i64> {
         let (key, range_end) = super::workload::range_under(prefix);
         let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-        let answer: pb::DeleteRangeResponse =
+        let response: pb::DeleteRangeResponse =
             self.0.call(member, Method::DeleteRange, &delete).await?;
-        Ok(answer.deleted)
+        Ok(response.deleted)
     }
 
     /// A linearizable read on this member.
@@ -53,7 +52,7 @@ impl Probe {
     }
 
     /// Whether this member leads.
-    pub(crate) async fn leads(&self, member: usize) -> anyhow::Result<bool> {
+    pub(crate) async fn is_leader(&self, member: usize) -> anyhow::Result<bool> {
         let status = self.status(member).await?;
         Ok(status.header.is_some_and(|header| header.member_id == status.leader))
     }

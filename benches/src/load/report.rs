@@ -1,7 +1,6 @@
-//! What a run comes to, as a table and as JSON.
+//! The result of a single load, as a table and as JSON.
 //!
-//! Owns: the derived figures. Must not know: how they were measured. A newcomer's trap: CPU an
-//! operation is the figure that a noisy machine changes least.
+//! CPU time per operation is the figure that a noisy machine affects least.
 
 use std::fmt::Write as _;
 
@@ -9,7 +8,7 @@ use super::args::Bench;
 use super::driver::Outcome;
 pub use super::latency::Percentiles;
 pub use super::maintenance::Chore;
-pub use super::server::Usage;
+pub use super::usage::Usage;
 
 /// The share of its threads' time from which on a load generator counts as the limit.
 pub(crate) const GENERATOR_BUSY: f64 = 0.9;
@@ -95,7 +94,7 @@ impl Report {
             client_busy: usage.client_cpu_s / seconds / common.threads() as f64,
             others_cores: usage.others_cpu_s / seconds,
             usage,
-            maintenance: outcome.chores,
+            maintenance: outcome.maintenance,
             extra,
         }
     }

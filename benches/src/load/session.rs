@@ -1,7 +1,6 @@
-//! What is asked beside the load: single calls, and clients that have a fixed amount to do.
+//! Unmeasured requests: single calls, and clients with a fixed amount of work.
 //!
-//! Owns: both. Must not know: loads. A newcomer's trap: each call has a connection of its own, so
-//! nothing of it is in a measured one's way.
+//! Each call opens its own connection, so that it does not delay measured requests.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,17 +13,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::args::Common;
 use super::dial::Dialer;
-use super::driver::Crew;
-use super::lane::{Phase, Role, Schedule, Shared};
+use super::driver::WorkerPool;
 use super::wire::{Event, Messages, Method};
+use super::worker::{Counters, Phase, Role, Schedule};
 use super::workload::Client;
 
 /// How long a single call may take.
-const CALL: Duration = Duration::from_secs(300);
+const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Connections of clients with a fixed amount to do.
 const CONNECTIONS: usize = 8;
 
-/// The way to the servers. Cloning shares.
+/// A client for unmeasured requests. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Session {
     pub(super) dialer: Dialer,
@@ -36,7 +35,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(common: &Common, store: &StoreFlags) -> anyhow::Result<Self> {
         let (dialer, call_timeout) =
-            (Dialer::new(common, store)?, store.command_timeout.unwrap_or(CALL));
+            (Dialer::new(common, store)?, store.command_timeout.unwrap_or(CALL_TIMEOUT));
         Ok(Self { dialer, threads: common.threads(), seed: common.seed, call_timeout })
     }
 
@@ -54,7 +53,7 @@ impl Session {
         Ok(session)
     }
 
-    /// One call on the endpoint of this number; the last message of its answer.
+    /// One call on the endpoint of this number; the last message of its response.
     pub(super) async fn call<A: prost::Message + Default>(
         &self,
         endpoint: usize,
@@ -69,7 +68,7 @@ impl Session {
         A::decode(&last[..]).context("an answer that cannot be read")
     }
 
-    /// One call, each message of its answer handed on.
+    /// One call, with a callback for each response message.
     pub(super) async fn stream(
         &self,
         endpoint: usize,
@@ -89,7 +88,7 @@ impl Session {
             socket.write_all(connection.pending()).await?;
             connection.wrote(connection.pending().len());
             if let Some(result) = ended {
-                return Result::map_err(result, |why: String| anyhow!(why));
+                return Result::map_err(result, |reason: String| anyhow!(reason));
             }
             let read = socket.read(&mut buffer).await?;
             anyhow::ensure!(read > 0, "the server closed the connection");
@@ -97,29 +96,31 @@ impl Session {
                 Event::Message(message) => each(message),
                 Event::Ended(result) => ended = Some(result),
             };
-            connection.receive(&buffer[..read], &mut sink).map_err(|why| anyhow!(why))?;
+            connection.receive(&buffer[..read], &mut sink).map_err(|reason| anyhow!(reason))?;
         }
     }
 
     /// Runs clients until none has anything more to do.
     pub(super) async fn finish(&self, clients: Vec<Box<dyn Client>>) -> anyhow::Result<()> {
-        let shared = Arc::new(Shared::new());
+        let counters = Arc::new(Counters::new());
         let clients = clients.into_iter().map(|client| (Role::Measured, client)).collect();
-        let crew = Crew::start(self, clients, CONNECTIONS, self.threads, self.seed, &shared);
+        let pool =
+            WorkerPool::start(self, clients, CONNECTIONS, self.threads, self.seed, &counters);
         let failure = || {
-            let first = shared.first_error.lock().clone();
+            let first = counters.first_error.lock().clone();
             first.map_or(Ok(()), |first| Err(anyhow!(first)))
         };
         let now = clock::now();
         let schedule = Schedule { started: now, measure_from: now, until: None, interval: None };
-        crew.enter(Phase::Running(schedule));
-        let lanes = crew.lanes();
-        let finished = || shared.quiet.load(Ordering::Relaxed) == lanes;
+        pool.enter(Phase::Running(schedule));
+        let workers = pool.workers();
+        let finished = || counters.drained.load(Ordering::Relaxed) == workers;
         while !finished() && failure().is_ok() {
-            // The news may come between the look and the wait.
-            let _ = tokio::time::timeout(Duration::from_millis(100), shared.news.notified()).await;
+            // The notification may come between the check and the wait.
+            let _ =
+                tokio::time::timeout(Duration::from_millis(100), counters.changed.notified()).await;
         }
-        crew.end().await;
+        pool.end().await;
         failure()
     }
 }

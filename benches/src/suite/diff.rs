@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 use super::results::{FORMAT, Figure, Results, number, range};
-use crate::load::{Common, unused};
+use crate::load::{Common, unused_flags};
 use crate::stats::median;
 
 /// Fewer rounds do not show the noise.
@@ -50,7 +50,7 @@ struct Row<'a> {
 
 impl Diff {
     pub(crate) fn run(&self, common: &Common) -> anyhow::Result<()> {
-        unused::warn("diff", |flag| flag == "json");
+        unused_flags::warn("diff", |flag| flag == "json");
         let (before, after) = (read(&self.before)?, read(&self.after)?);
         let rows = compare(&before, &after);
         anyhow::ensure!(

@@ -31,8 +31,8 @@ pub(crate) use self::diff::Diff;
 use self::results::{Results, Sample, Side};
 use self::summary::Summary;
 use crate::load::args::duration;
-use crate::load::server::other_programs_cpu_s;
-use crate::load::{Common, unused};
+use crate::load::usage::other_programs_cpu_s;
+use crate::load::{Common, unused_flags};
 use crate::servers::version_of;
 
 /// The share of the machine that other programs and the kernel may use without a warning.
@@ -144,7 +144,7 @@ pub(crate) async fn run(
     common: &Common,
     store: &StoreFlags,
 ) -> anyhow::Result<()> {
-    let is_remote = unused::is_given("endpoints");
+    let is_remote = unused_flags::is_given("endpoints");
     warn_of_unused_flags(options, is_remote);
     if let Some(peers) = &options.peers {
         anyhow::ensure!(peers.is_dir(), "--peers: {} is not a directory", peers.display());
@@ -165,7 +165,7 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     let has = |section| !is_remote && options.sections.contains(&section);
     let has_store = is_remote || has(Section::Store);
     let has_cluster = has(Section::Cluster) || has(Section::Growth);
-    unused::warn("suite", |flag| match flag {
+    unused_flags::warn("suite", |flag| match flag {
         "json" | "quiet" => true,
         "val-size" | "threads" => has_store,
         "seed" => has_store || has(Section::Loads),
@@ -188,7 +188,7 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         ("kubernetes-rounds", has(Section::Cluster)),
         ("each", has_store || has(Section::Loads) || has(Section::Ingress) || has(Section::Dns)),
     ] {
-        if !applies && unused::is_given(flag) {
+        if !applies && unused_flags::is_given(flag) {
             eprintln!("warning: --{flag} has no effect on this run of `bench suite`");
         }
     }

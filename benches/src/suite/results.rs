@@ -5,7 +5,7 @@ use std::{fmt, fs};
 
 use serde::{Deserialize, Serialize};
 
-use crate::load::{server, unused};
+use crate::load::{unused_flags, usage};
 use crate::stats::median;
 
 pub(super) const FORMAT: u32 = 1;
@@ -117,7 +117,7 @@ impl Results {
         Self {
             format: FORMAT,
             date: now.0.to_string(),
-            command: format!("kijabi {}", unused::public_arguments().join(" ")),
+            command: format!("kijabi {}", unused_flags::public_arguments().join(" ")),
             machine: machine(),
             versions: BTreeMap::new(),
             problems: Vec::new(),
@@ -220,7 +220,7 @@ fn machine() -> String {
         "{}, {} cores, {:.0} GiB, Linux {}",
         model.map_or(std::env::consts::ARCH, |it| it.1.trim()),
         std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-        server::field("/proc/meminfo", "MemTotal:") as f64 / f64::from(1 << 20),
+        usage::field("/proc/meminfo", "MemTotal:") as f64 / f64::from(1 << 20),
         read("/proc/sys/kernel/osrelease").trim(),
     )
 }

@@ -11,7 +11,7 @@ use kijabi_store_flags::StoreFlags;
 use super::Run;
 use super::results::{Metric, REMOTE, Sample, Side};
 use crate::load::probe::Probe;
-use crate::load::server::{cpu_s, ended_children_cpu_s, status_kib};
+use crate::load::usage::{cpu_s, ended_children_cpu_s, status_kib};
 use crate::load::{self, Bench, Common, Report};
 use crate::servers::{Cluster, Program, Settings};
 

@@ -16,7 +16,7 @@ use super::roles::Roles;
 use super::{POLL, connect};
 use crate::load::latency::{Latencies, Percentiles};
 use crate::load::report::GENERATOR_BUSY;
-use crate::load::server::{cpu_s, group_cpu_s};
+use crate::load::usage::{cpu_s, group_cpu_s};
 
 const CLIENTS: usize = 64;
 /// How long a server may take to start, and then to answer.

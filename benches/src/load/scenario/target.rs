@@ -19,7 +19,7 @@ use crate::load::Common;
 use crate::load::dial::Dialer;
 use crate::load::latency::Latencies;
 use crate::load::report::GENERATOR_BUSY;
-use crate::load::server::{Meters, cpu_s, status_kib};
+use crate::load::usage::{Meters, cpu_s, status_kib};
 use crate::load::wire::Method;
 
 /// The resolution of CPU time in `/proc`.

@@ -1,19 +1,17 @@
-//! One HTTP/2 connection with the calls on it: bytes in, bytes out, no sockets.
+//! A sans-I/O HTTP/2 client connection: streams, flow control and gRPC message framing.
 //!
-//! Owns: streams, flow control, gRPC's framing of messages. Must not know: what messages say, nor
-//! the socket. A newcomer's trap: a message is handed on as a slice of what was read whenever it
-//! is whole there; only one that is spread over frames is copied.
+//! A message is passed on as a slice of the input; only one that spans frames is copied.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::frame::{self, Head};
+use super::frame::{self, FrameHeader};
 use super::hpack::{Decoder, Encoder, Status};
 
-/// Bytes a server may send ahead on a stream, and on the whole connection.
+/// The receive windows of a stream and of the connection.
 const STREAM_WINDOW: u32 = 16 << 20;
 const CONNECTION_WINDOW: u32 = 256 << 20;
-/// What both sides begin with.
+/// HTTP/2's initial window.
 const WINDOW_DEFAULT: u32 = 65_535;
 const FRAME_BYTES: usize = 16_384;
 /// Bytes in front of a message: whether it is compressed, and its length.
@@ -22,24 +20,24 @@ pub(super) const PREFIX_BYTES: usize = 5;
 /// What happens to a call.
 #[derive(Debug)]
 pub(in crate::load) enum Event<'a> {
-    /// A message of the answer.
+    /// A message of the response.
     Message(&'a [u8]),
-    /// It is over; an error says why.
+    /// The call has ended with this status.
     Ended(Result<(), String>),
 }
 
-/// Who is told: the slot a call was opened for, and what happened.
+/// A callback for events, with the slot that the call was opened for.
 pub(in crate::load) type Sink<'a> = &'a mut dyn FnMut(usize, Event<'_>);
 
 #[derive(Debug)]
 struct Stream {
     slot: usize,
-    /// The begin of a message whose end is yet to come.
+    /// An incomplete message.
     partial: Vec<u8>,
-    /// What flow control holds back, and from where on.
+    /// Data that flow control blocks, and the offset of its first unsent byte.
     unsent: Vec<u8>,
     unsent_from: usize,
-    /// No more requests follow, and whether the other side knows it.
+    /// Whether the last request is queued, and whether END_STREAM was sent.
     last: bool,
     closed: bool,
     window: i64,
@@ -54,8 +52,8 @@ pub(in crate::load) struct Connection {
     input: Vec<u8>,
     encoder: Encoder,
     decoder: Decoder,
-    /// A block of headers that goes on in the next frame.
-    headers: Option<(Head, Vec<u8>)>,
+    /// A header block that awaits a CONTINUATION frame.
+    headers: Option<(FrameHeader, Vec<u8>)>,
     streams: BTreeMap<u32, Stream>,
     next_stream: u32,
     window: i64,
@@ -106,11 +104,11 @@ impl Connection {
     ) -> u32 {
         let id = self.next_stream;
         self.next_stream += 2;
-        let head_at = self.out.len();
-        frame::put_head(&mut self.out, 0, frame::HEADERS, frame::END_HEADERS, id);
+        let header_at = self.out.len();
+        frame::put_header(&mut self.out, 0, frame::HEADERS, frame::END_HEADERS, id);
         self.encoder.request(path, &mut self.out);
-        let length = (self.out.len() - head_at - frame::HEAD_BYTES) as u32;
-        self.out[head_at..head_at + 3].copy_from_slice(&length.to_be_bytes()[1..]);
+        let length = (self.out.len() - header_at - frame::HEADER_BYTES) as u32;
+        self.out[header_at..header_at + 3].copy_from_slice(&length.to_be_bytes()[1..]);
         let stream = Stream {
             slot,
             partial: Vec::new(),
@@ -135,7 +133,7 @@ impl Connection {
             && message.len() <= self.frame_bytes;
         if direct {
             let flags = if last { frame::END_STREAM } else { 0 };
-            frame::put_head(&mut self.out, message.len(), frame::DATA, flags, id);
+            frame::put_header(&mut self.out, message.len(), frame::DATA, flags, id);
             self.out.extend_from_slice(message);
             self.window -= length;
             stream.window -= length;
@@ -177,7 +175,7 @@ impl Connection {
                 }
                 let all = part == left;
                 let flags = if all && stream.last { frame::END_STREAM } else { 0 };
-                frame::put_head(&mut self.out, part, frame::DATA, flags, id);
+                frame::put_header(&mut self.out, part, frame::DATA, flags, id);
                 let from = stream.unsent_from;
                 self.out.extend_from_slice(&stream.unsent[from..from + part]);
                 stream.unsent_from += part;
@@ -199,7 +197,7 @@ impl Connection {
         &self.out[self.written..]
     }
 
-    /// So much of it has been written.
+    /// Marks this many pending bytes as written.
     pub(in crate::load) fn wrote(&mut self, bytes: usize) {
         self.written += bytes;
         if self.written == self.out.len() {
@@ -226,48 +224,53 @@ impl Connection {
     /// All whole frames in `bytes`; returns how many bytes they are.
     fn frames(&mut self, bytes: &[u8], sink: Sink<'_>) -> Result<usize, String> {
         let mut at = 0;
-        while let Some(head) = Head::read(&bytes[at..]) {
-            let from = at + frame::HEAD_BYTES;
-            let Some(payload) = bytes.get(from..from + head.length) else { break };
-            self.frame(&head, payload, sink)?;
-            at = from + head.length;
+        while let Some(header) = FrameHeader::read(&bytes[at..]) {
+            let from = at + frame::HEADER_BYTES;
+            let Some(payload) = bytes.get(from..from + header.length) else { break };
+            self.frame(&header, payload, sink)?;
+            at = from + header.length;
         }
         Ok(at)
     }
 
-    fn frame(&mut self, head: &Head, payload: &[u8], sink: Sink<'_>) -> Result<(), String> {
-        let short = || format!("a frame of kind {} that is too short", head.kind);
-        match head.kind {
+    fn frame(
+        &mut self,
+        header: &FrameHeader,
+        payload: &[u8],
+        sink: Sink<'_>,
+    ) -> Result<(), String> {
+        let short = || format!("a frame of kind {} that is too short", header.kind);
+        match header.kind {
             frame::DATA => {
-                let data = frame::content(head, payload).ok_or_else(short)?;
-                self.data(head, payload.len() as u32, data, sink);
+                let data = frame::content(header, payload).ok_or_else(short)?;
+                self.data(header, payload.len() as u32, data, sink);
             }
             frame::HEADERS => {
-                let block = frame::content(head, payload).ok_or_else(short)?;
-                if head.flags & frame::END_HEADERS == 0 {
-                    self.headers = Some((*head, block.to_vec()));
+                let block = frame::content(header, payload).ok_or_else(short)?;
+                if header.flags & frame::END_HEADERS == 0 {
+                    self.headers = Some((*header, block.to_vec()));
                 } else {
-                    self.status(head, block, sink)?;
+                    self.status(header, block, sink)?;
                 }
             }
             frame::CONTINUATION => {
                 let (first, mut block) = self.headers.take().ok_or("headers without a begin")?;
                 block.extend_from_slice(payload);
-                if head.flags & frame::END_HEADERS == 0 {
+                if header.flags & frame::END_HEADERS == 0 {
                     self.headers = Some((first, block));
                 } else {
                     self.status(&first, &block, sink)?;
                 }
             }
             frame::RST_STREAM => {
-                if let Some(stream) = self.streams.remove(&head.stream) {
+                if let Some(stream) = self.streams.remove(&header.stream) {
                     let code = payload.last().copied().unwrap_or_default();
                     sink(stream.slot, Event::Ended(Err(format!("the server reset it: {code}"))));
                 }
             }
-            frame::SETTINGS if head.flags & frame::ACK == 0 => self.settings(payload),
-            frame::PING if head.flags & frame::ACK == 0 => {
-                frame::put_head(&mut self.out, payload.len(), frame::PING, frame::ACK, 0);
+            frame::SETTINGS if header.flags & frame::ACK == 0 => self.settings(payload),
+            frame::PING if header.flags & frame::ACK == 0 => {
+                frame::put_header(&mut self.out, payload.len(), frame::PING, frame::ACK, 0);
                 self.out.extend_from_slice(payload);
             }
             frame::GOAWAY => {
@@ -277,9 +280,9 @@ impl Connection {
             frame::WINDOW_UPDATE => {
                 let more: &[u8; 4] = payload.first_chunk().ok_or_else(short)?;
                 let more = i64::from(u32::from_be_bytes(*more) & 0x7fff_ffff);
-                if head.stream == 0 {
+                if header.stream == 0 {
                     self.window += more;
-                } else if let Some(stream) = self.streams.get_mut(&head.stream) {
+                } else if let Some(stream) = self.streams.get_mut(&header.stream) {
                     stream.window += more;
                 }
                 self.send_blocked();
@@ -305,17 +308,17 @@ impl Connection {
                 _ => {}
             }
         }
-        frame::put_head(&mut self.out, 0, frame::SETTINGS, frame::ACK, 0);
+        frame::put_header(&mut self.out, 0, frame::SETTINGS, frame::ACK, 0);
         self.send_blocked();
     }
 
-    fn data(&mut self, head: &Head, length: u32, data: &[u8], sink: Sink<'_>) {
+    fn data(&mut self, header: &FrameHeader, length: u32, data: &[u8], sink: Sink<'_>) {
         self.received += length;
         if self.received > CONNECTION_WINDOW / 2 {
             frame::put_window_update(&mut self.out, 0, self.received);
             self.received = 0;
         }
-        let Some(stream) = self.streams.get_mut(&head.stream) else { return };
+        let Some(stream) = self.streams.get_mut(&header.stream) else { return };
         let slot = stream.slot;
         if stream.partial.is_empty() {
             let rest = messages(data, slot, sink);
@@ -326,42 +329,42 @@ impl Connection {
             let taken = stream.partial.len() - rest;
             stream.partial.drain(..taken);
         }
-        if head.flags & frame::END_STREAM != 0 {
-            self.streams.remove(&head.stream);
+        if header.flags & frame::END_STREAM != 0 {
+            self.streams.remove(&header.stream);
             sink(slot, Event::Ended(Err("an answer without a status".into())));
             return;
         }
         stream.received += length;
         if stream.received > STREAM_WINDOW / 2 {
-            frame::put_window_update(&mut self.out, head.stream, stream.received);
+            frame::put_window_update(&mut self.out, header.stream, stream.received);
             stream.received = 0;
         }
     }
 
-    fn status(&mut self, head: &Head, block: &[u8], sink: Sink<'_>) -> Result<(), String> {
-        // Also for calls that are gone: the table follows every block.
+    fn status(&mut self, header: &FrameHeader, block: &[u8], sink: Sink<'_>) -> Result<(), String> {
+        // Also for closed streams: every block updates the dynamic table.
         let status = self.decoder.read(block)?;
-        if head.flags & frame::END_STREAM == 0 {
+        if header.flags & frame::END_STREAM == 0 {
             return Ok(());
         }
-        if let Some(stream) = self.streams.remove(&head.stream) {
+        if let Some(stream) = self.streams.remove(&header.stream) {
             if !stream.closed {
-                frame::put_reset(&mut self.out, head.stream);
+                frame::put_reset(&mut self.out, header.stream);
             }
-            sink(stream.slot, Event::Ended(judged(status)));
+            sink(stream.slot, Event::Ended(call_result(status)));
         }
         Ok(())
     }
 
     /// Tells all calls that the connection is lost.
-    pub(in crate::load) fn fail(&mut self, why: &str, sink: Sink<'_>) {
+    pub(in crate::load) fn fail(&mut self, reason: &str, sink: Sink<'_>) {
         for stream in std::mem::take(&mut self.streams).into_values() {
-            sink(stream.slot, Event::Ended(Err(why.to_owned())));
+            sink(stream.slot, Event::Ended(Err(reason.to_owned())));
         }
     }
 }
 
-/// Hands on all whole messages; returns what is left.
+/// Delivers all complete messages and returns the rest.
 fn messages<'a>(mut data: &'a [u8], slot: usize, sink: Sink<'_>) -> &'a [u8] {
     while let Some(prefix) = data.first_chunk::<PREFIX_BYTES>() {
         let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
@@ -372,7 +375,7 @@ fn messages<'a>(mut data: &'a [u8], slot: usize, sink: Sink<'_>) -> &'a [u8] {
     data
 }
 
-fn judged(status: Status) -> Result<(), String> {
+fn call_result(status: Status) -> Result<(), String> {
     match status {
         Status { http: Some(http), .. } => Err(format!("HTTP status {http}")),
         Status { grpc: Some(0), .. } => Ok(()),
@@ -395,18 +398,18 @@ mod tests {
         bytes
     }
 
-    fn answer(stream: u32, message: &[u8]) -> Vec<u8> {
+    fn response(stream: u32, message: &[u8]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        frame::put_head(&mut bytes, 1, frame::HEADERS, frame::END_HEADERS, stream);
+        frame::put_header(&mut bytes, 1, frame::HEADERS, frame::END_HEADERS, stream);
         bytes.push(0x88);
         let data = framed(message);
-        frame::put_head(&mut bytes, data.len(), frame::DATA, 0, stream);
+        frame::put_header(&mut bytes, data.len(), frame::DATA, 0, stream);
         bytes.extend_from_slice(&data);
         let mut trailers = vec![0x00, 11];
         trailers.extend_from_slice(b"grpc-status");
         trailers.extend_from_slice(b"\x010");
         let flags = frame::END_HEADERS | frame::END_STREAM;
-        frame::put_head(&mut bytes, trailers.len(), frame::HEADERS, flags, stream);
+        frame::put_header(&mut bytes, trailers.len(), frame::HEADERS, flags, stream);
         bytes.extend_from_slice(&trailers);
         bytes
     }
@@ -417,7 +420,7 @@ mod tests {
             let mut connection = Connection::new("h", false);
             let id = connection.open(7, "/a/b", &framed(b"ask"), true);
             let mut seen = Vec::new();
-            for part in answer(id, b"told").chunks(cut) {
+            for part in response(id, b"told").chunks(cut) {
                 let mut sink = |slot, event: Event<'_>| seen.push(format!("{slot} {event:?}"));
                 connection.receive(part, &mut sink).unwrap();
             }
@@ -453,7 +456,7 @@ mod tests {
         let expected = ["Ended(Err(\"the server reset it: 8\"))", "Ended(Err(\"cut\"))"];
         assert_eq!(told, expected);
         let mut away = Vec::new();
-        frame::put_head(&mut away, 8, frame::GOAWAY, 0, 0);
+        frame::put_header(&mut away, 8, frame::GOAWAY, 0, 0);
         away.extend_from_slice(&[0; 8]);
         assert!(connection.receive(&away, &mut |_, _| ()).is_err());
     }

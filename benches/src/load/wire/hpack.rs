@@ -1,8 +1,7 @@
-//! Header compression (RFC 7541), as much as a gRPC client needs.
+//! HPACK (RFC 7541) for a gRPC client: encodes request headers and decodes a call's status.
 //!
-//! Owns: the headers of requests, and of answers the status of the call. Must not know: frames. A
-//! newcomer's trap: both tables live as long as the connection, so that from the second request on
-//! each header is one byte; real clients' requests are as short.
+//! The dynamic tables last as long as the connection, so from the second request on each header is
+//! one byte, as with real clients.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -89,7 +88,7 @@ pub(super) struct Encoder {
     scheme: u8,
     authority: String,
     pub(super) token: Option<Arc<str>>,
-    /// What the other side has in its table, oldest first; far less than it may hold.
+    /// The server's dynamic table, oldest first; far less than it may hold.
     sent: Vec<(&'static str, String)>,
 }
 
@@ -146,7 +145,7 @@ fn integer(value: usize, out: &mut Vec<u8>) {
     out.push(rest as u8);
 }
 
-/// What an answer's headers or trailers say.
+/// What a response's headers or trailers say.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Status {
     /// `:status`, unless it is 200.
@@ -163,7 +162,7 @@ struct Entry {
     value: String,
 }
 
-/// Reads the headers of answers.
+/// Reads the headers of responses.
 #[derive(Debug)]
 pub(super) struct Decoder {
     /// Newest first.

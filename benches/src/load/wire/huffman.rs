@@ -1,7 +1,6 @@
-//! The Huffman code of HPACK (RFC 7541, appendix B), decoding only.
+//! Decodes HPACK's Huffman code (RFC 7541, appendix B).
 //!
-//! Owns: the code. Must not know: headers. A newcomer's trap: the code is canonical, so the
-//! lengths alone define it; codes of one length count up in the order of their symbols.
+//! The code is canonical, so the lengths define it: codes of one length count up in symbol order.
 
 use std::sync::LazyLock;
 

@@ -1,8 +1,6 @@
-//! A gRPC client for load: what a request costs here is taken from the server's share of the
-//! machine, so it does no more than the wire asks for.
+//! A minimal gRPC client, because its CPU time is taken from a server on the same machine.
 //!
-//! Owns: HTTP/2 and gRPC from the client's side. Must not know: loads. A newcomer's trap: no task,
-//! channel or allocation per request; whoever drives a [`Connection`] is called back with a slice.
+//! There is no task, channel or allocation per request: a [`Connection`] calls back with a slice.
 
 mod connection;
 mod frame;
@@ -15,7 +13,7 @@ pub(super) use scan::{Field, fields};
 
 use connection::PREFIX_BYTES;
 
-/// What can be called.
+/// The gRPC methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Method {
     Put,
@@ -81,7 +79,7 @@ impl Method {
 pub(super) struct Messages<'a>(&'a mut Vec<u8>);
 
 impl<'a> Messages<'a> {
-    /// Into `buffer`, from its begin.
+    /// Clears `buffer` and writes into it.
     pub(super) fn new(buffer: &'a mut Vec<u8>) -> Self {
         buffer.clear();
         Self(buffer)

@@ -1,7 +1,6 @@
-//! The fields of a protobuf message, without building it.
+//! Iterates over the fields of a protobuf message without decoding it.
 //!
-//! Owns: their bytes. Must not know: which message it is. A newcomer's trap: this is for the few
-//! fields a watcher looks at a hundred thousand times a second; everything else is decoded as usual.
+//! Only for the few fields that a watcher reads a hundred thousand times a second.
 
 /// The value of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

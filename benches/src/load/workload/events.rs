@@ -1,8 +1,6 @@
-//! What a watcher's stream brings.
+//! Parses watch responses cheaply.
 //!
-//! Owns: reading watch answers with as little work as can be. Must not know: which load it is. A
-//! newcomer's trap: an event may come without a value (a delete), and an answer without events
-//! (created, progress).
+//! A delete event has no value, and creation and progress responses have no events.
 
 use crate::load::wire::{Field, fields};
 
@@ -16,31 +14,38 @@ const KV: u32 = 2;
 /// KeyValue: value = 5.
 const VALUE: u32 = 5;
 
-/// What an answer is, beside its events.
+/// A summary of a watch response.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct ResponseSummary {
     pub(super) created: bool,
     pub(super) events: u64,
 }
 
-/// Reads an answer; `value` gets the value of each event.
-pub(super) fn read(answer: &[u8], mut value: impl FnMut(&[u8])) -> Result<Seen, String> {
-    let mut seen = Seen::default();
+/// Reads a response; `value` gets the value of each event.
+pub(super) fn read(
+    response: &[u8],
+    mut value: impl FnMut(&[u8]),
+) -> Result<ResponseSummary, String> {
+    let mut summary = ResponseSummary::default();
     let mut canceled = false;
     let mut reason = &b"no reason given"[..];
-    for field in fields(answer) {
+    for field in fields(response) {
         match field {
-            (CREATED, Field::Number(1)) => seen.created = true,
+            (CREATED, Field::Number(1)) => summary.created = true,
             (CANCELED, Field::Number(1)) => canceled = true,
             (REASON, Field::Bytes(text)) => reason = text,
             (EVENTS, Field::Bytes(event)) => {
-                seen.events += 1;
+                summary.events += 1;
                 value(bytes_of(bytes_of(event, KV), VALUE));
             }
             _ => {}
         }
     }
-    if canceled { Err(format!("canceled: {}", String::from_utf8_lossy(reason))) } else { Ok(seen) }
+    if canceled {
+        Err(format!("canceled: {}", String::from_utf8_lossy(reason)))
+    } else {
+        Ok(summary)
+    }
 }
 
 fn bytes_of(message: &[u8], name: u32) -> &[u8] {
@@ -72,10 +77,11 @@ mod tests {
             prev_kv: Some(kv(b"before")),
             ..Default::default()
         };
-        let answer = WatchResponse { events: vec![event(b"1"), event(b"")], ..Default::default() };
+        let response =
+            WatchResponse { events: vec![event(b"1"), event(b"")], ..Default::default() };
         let mut values = Vec::new();
-        let seen = read(&answer.encode_to_vec(), |value| values.push(value.to_vec())).unwrap();
-        assert_eq!(seen, Seen { created: false, events: 2 });
+        let summary = read(&response.encode_to_vec(), |value| values.push(value.to_vec())).unwrap();
+        assert_eq!(summary, ResponseSummary { created: false, events: 2 });
         assert_eq!(values, [b"1".to_vec(), Vec::new()]);
         let created = WatchResponse { created: true, ..Default::default() };
         assert!(read(&created.encode_to_vec(), |_| ()).unwrap().created);

@@ -1,7 +1,4 @@
-//! Watches that nothing happens to: what they cost in memory.
-//!
-//! Owns: opening them. Must not know: how a server keeps them. A newcomer's trap: with as many
-//! connections as streams each stream has its own, so its buffers count as well.
+//! Measures the memory of idle watches. With a connection for each stream, its buffers count too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,11 +9,11 @@ use rand::rngs::SmallRng;
 use super::watch::create;
 use super::{Client, Load, Step, events};
 use crate::load::args::WatchArgs;
-use crate::load::lane::Role;
 use crate::load::latency::Percentiles;
 use crate::load::report::Extra;
-use crate::load::server::Usage;
+use crate::load::usage::Usage;
 use crate::load::wire::{Messages, Method};
+use crate::load::worker::Role;
 
 /// The load.
 pub(super) struct Idle {

@@ -1,9 +1,7 @@
-//! Keys and values of a size.
+//! Generates keys and values, and fills a key space.
 //!
-//! Owns: how number `n` becomes a key, and filling a key space. Must not know: when requests are
-//! sent. A newcomer's trap: keys are as wide as asked for by zeros in front, so their order is that
-//! of their numbers; values are slices of one random text, because making them would cost as much
-//! as sending them.
+//! Keys are zero-padded, so they sort by number. Values are slices of one random buffer, because
+//! generating them would cost as much as sending them.
 
 use std::sync::Arc;
 
@@ -22,7 +20,7 @@ use crate::load::wire::{Messages, Method};
 const FILL_BATCH: u64 = 128;
 /// Bytes of values of one such transaction; a request may have 1.5 MiB.
 const FILL_BYTES: usize = 1 << 20;
-/// Transactions under way at the same time when the key space is filled.
+/// Transactions in flight at the same time when the key space is filled.
 const FILL_CLIENTS: u64 = 32;
 /// Bytes that values are taken from, beside the longest value.
 const POOL_BYTES: usize = 256 << 10;

@@ -1,8 +1,7 @@
-//! The load of API servers: objects that are updated, and a list and a watch of each resource.
+//! The load of API servers: updates under `/registry`, and a list and a watch of each resource.
 //!
-//! Owns: keys under `/registry`, objects' sizes, the watches. Must not know: when requests are
-//! sent. A newcomer's trap: an API server's watch always asks for previous values and progress,
-//! and its updates are transactions on the revision it knows.
+//! As in Kubernetes, watches ask for `prev_kv` and progress notifications, and an update is a
+//! transaction on the last known revision.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +21,12 @@ use rand::rngs::SmallRng;
 use super::write::{swap, swapped};
 use super::{Client, Keys, Load, Step, events};
 use crate::load::args::{Common, KubernetesArgs};
-use crate::load::lane::Role;
 use crate::load::latency::Percentiles;
 use crate::load::report::Extra;
-use crate::load::server::Usage;
 use crate::load::session::Session;
+use crate::load::usage::Usage;
 use crate::load::wire::{Messages, Method};
+use crate::load::worker::Role;
 
 /// Per cent of requests that update; of the others one in ten is a page of a list.
 const UPDATES: u32 = 90;
@@ -41,7 +40,7 @@ pub(super) struct Cluster {
     keys: Keys,
     objects: usize,
     clients: usize,
-    seen: Arc<Seen>,
+    stats: Arc<WatchStats>,
     /// The revision each resource was listed at.
     listed: Mutex<Vec<i64>>,
     /// The revisions of the objects of each client.
@@ -49,7 +48,7 @@ pub(super) struct Cluster {
 }
 
 #[derive(Default)]
-struct Seen {
+struct WatchStats {
     created: AtomicUsize,
     events: AtomicU64,
     measuring: AtomicBool,
@@ -67,7 +66,7 @@ impl Cluster {
             args,
             objects: (common.keys / clients as u64).max(1) as usize,
             clients,
-            seen: Arc::default(),
+            stats: Arc::default(),
             listed: Mutex::default(),
             made: Arc::default(),
         }
@@ -98,9 +97,11 @@ impl Cluster {
                 revision,
                 ..Default::default()
             };
-            let answer: pb::RangeResponse = session.call(resource, Method::Range, &page).await?;
-            revision = answer.header.map_or(0, |header| header.revision).max(revision);
-            let Some(last) = answer.kvs.last().filter(|_| answer.more) else { return Ok(revision) };
+            let response: pb::RangeResponse = session.call(resource, Method::Range, &page).await?;
+            revision = response.header.map_or(0, |header| header.revision).max(revision);
+            let Some(last) = response.kvs.last().filter(|_| response.more) else {
+                return Ok(revision);
+            };
             key = [&last.key[..], &[0]].concat().into();
         }
     }
@@ -131,33 +132,33 @@ impl Load for Cluster {
     fn watchers(&self) -> Vec<(Role, Box<dyn Client>)> {
         let listed = self.listed.lock().clone();
         let watcher = |(resource, revision)| -> (Role, Box<dyn Client>) {
-            let seen = self.seen.clone();
-            (Role::Watcher, Box::new(Watcher { resource, revision, opened: false, seen }))
+            let stats = self.stats.clone();
+            (Role::Watcher, Box::new(Watcher { resource, revision, opened: false, stats }))
         };
         listed.into_iter().enumerate().map(watcher).collect()
     }
 
     fn ready(&self) -> bool {
-        self.seen.created.load(Ordering::Relaxed) >= self.args.resources
+        self.stats.created.load(Ordering::Relaxed) >= self.args.resources
     }
 
     fn client(&self, number: usize) -> Option<Box<dyn Client>> {
         Some(Box::new(self.api_server(number)))
     }
 
-    fn measuring(&self) {
-        *self.seen.began.lock() = Some(clock::now());
-        self.seen.measuring.store(true, Ordering::Relaxed);
+    fn on_measurement_start(&self) {
+        *self.stats.began.lock() = Some(clock::now());
+        self.stats.measuring.store(true, Ordering::Relaxed);
     }
 
-    fn over(&self) {
-        self.seen.measuring.store(false, Ordering::Relaxed);
-        *self.seen.ended.lock() = Some(clock::now());
+    fn on_deadline(&self) {
+        self.stats.measuring.store(false, Ordering::Relaxed);
+        *self.stats.ended.lock() = Some(clock::now());
     }
 
     fn extra(&self, _before: &Usage, _after: &Usage) -> Option<Extra> {
-        let count = self.seen.events.load(Ordering::Relaxed);
-        let time = self.seen.began.lock().zip(*self.seen.ended.lock());
+        let count = self.stats.events.load(Ordering::Relaxed);
+        let time = self.stats.began.lock().zip(*self.stats.ended.lock());
         let elapsed = time.map_or(Duration::ZERO, |(began, ended)| ended - began).as_secs_f64();
         Some(Extra {
             name: "events delivered".into(),
@@ -173,7 +174,7 @@ struct Watcher {
     resource: usize,
     revision: i64,
     opened: bool,
-    seen: Arc<Seen>,
+    stats: Arc<WatchStats>,
 }
 
 impl Client for Watcher {
@@ -196,12 +197,12 @@ impl Client for Watcher {
     }
 
     fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
-        let answer = events::read(bytes, |_| ())?;
-        if answer.created {
-            self.seen.created.fetch_add(1, Ordering::Relaxed);
+        let response = events::read(bytes, |_| ())?;
+        if response.created {
+            self.stats.created.fetch_add(1, Ordering::Relaxed);
         }
-        if self.seen.measuring.load(Ordering::Relaxed) {
-            self.seen.events.fetch_add(answer.events, Ordering::Relaxed);
+        if self.stats.measuring.load(Ordering::Relaxed) {
+            self.stats.events.fetch_add(response.events, Ordering::Relaxed);
         }
         Ok(Step::More)
     }
@@ -213,7 +214,7 @@ struct ApiServer {
     prefix: String,
     revisions: Vec<i64>,
     sizes: (usize, usize),
-    /// The object whose update is under way.
+    /// The object whose update is in flight.
     current: Option<usize>,
 }
 

@@ -1,7 +1,5 @@
-//! Leases: granted, or kept alive.
-//!
-//! Owns: both loads. Must not know: when they are sent. A newcomer's trap: each client keeps one
-//! lease alive on a stream of its own, as client libraries do.
+//! Lease grants and keep-alives. Each client renews one lease on its own stream, as a client
+//! library with one session does.
 
 use kijabi_common::clock::Instant;
 use kijabi_proto::etcdserverpb as pb;
@@ -37,16 +35,16 @@ pub(super) struct KeepAlive;
 
 impl Load for KeepAlive {
     fn client(&self, _number: usize) -> Option<Box<dyn Client>> {
-        Some(Box::new(Keeper { id: 0 }))
+        Some(Box::new(Renewer { id: 0 }))
     }
 }
 
 /// Its first operation is the grant.
-struct Keeper {
+struct Renewer {
     id: i64,
 }
 
-impl Client for Keeper {
+impl Client for Renewer {
     fn request(&mut self, _rng: &mut SmallRng, messages: &mut Messages<'_>) -> Option<Method> {
         if self.id == 0 {
             messages.push(&pb::LeaseGrantRequest { ttl: TTL, id: 0 });

@@ -1,10 +1,8 @@
-//! The loads: what one operation of a client does.
+//! The single loads: the requests that their clients send.
 //!
-//! Owns: requests and the keys and values in them. Must not know: when they are sent. A newcomer's
-//! trap: everything random comes from the seeded generator that is passed in, so that two servers
-//! get the same load.
+//! All randomness comes from the seeded generator, so that two servers get the same load.
 
-mod behind;
+mod catch_up;
 mod events;
 mod idle;
 mod keys;
@@ -21,11 +19,11 @@ use kijabi_common::clock::Instant;
 use rand::rngs::SmallRng;
 
 use super::args::{Common, Workload};
-use super::lane::Role;
 use super::report::Extra;
-use super::server::Usage;
 use super::session::Session;
+use super::usage::Usage;
 use super::wire::{Messages, Method};
+use super::worker::Role;
 
 use keys::Keys;
 pub(super) use keys::range_under;
@@ -37,12 +35,12 @@ pub(super) trait Load: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// Those that only listen.
+    /// The clients that only watch.
     fn watchers(&self) -> Vec<(Role, Box<dyn Client>)> {
         Vec::new()
     }
 
-    /// Whether they all do.
+    /// Whether all watches have been created.
     fn ready(&self) -> bool {
         true
     }
@@ -50,14 +48,14 @@ pub(super) trait Load: Send + Sync {
     /// One client; none if the load needs none.
     fn client(&self, number: usize) -> Option<Box<dyn Client>>;
 
-    /// The warm-up is over.
-    fn measuring(&self) {}
+    /// Called at the end of the warm-up.
+    fn on_measurement_start(&self) {}
 
-    /// The time is over.
-    fn over(&self) {}
+    /// Called at the end of the measurement.
+    fn on_deadline(&self) {}
 
-    /// All operations are; what is still to come may be waited for.
-    fn ended(&self) -> BoxFuture<'_, ()> {
+    /// Called after the last operation; may wait for outstanding events.
+    fn drain(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
@@ -81,13 +79,13 @@ pub(super) trait Client: Send {
     /// Writes the next request; none if there is nothing more to do.
     fn request(&mut self, rng: &mut SmallRng, messages: &mut Messages<'_>) -> Option<Method>;
 
-    /// Takes a message of the answer.
+    /// Takes a message of the response.
     fn message(&mut self, _bytes: &[u8], _now: Instant) -> Result<Step, String> {
         Ok(Step::More)
     }
 }
 
-/// The load of a name; none for what is made of several.
+/// The implementation of a single load; `None` for composite commands.
 pub(super) fn of(workload: &Workload, common: &Common, prefix: &str) -> Option<Arc<dyn Load>> {
     let keys = Keys::new(common, prefix);
     let load: Arc<dyn Load> = match workload {
@@ -99,7 +97,7 @@ pub(super) fn of(workload: &Workload, common: &Common, prefix: &str) -> Option<A
             Arc::new(watch::Fanout::new(keys, args.clone()))
         }
         Workload::WatchIdle(args) => Arc::new(idle::Idle::new(args.clone())),
-        Workload::WatchBehind(args) => Arc::new(behind::Behind::new(keys, args.clone())),
+        Workload::WatchBehind(args) => Arc::new(catch_up::Behind::new(keys, args.clone())),
         Workload::LeaseGrant => Arc::new(lease::Grant),
         Workload::LeaseKeepAlive => Arc::new(lease::KeepAlive),
         Workload::Kubernetes(args) => Arc::new(kubernetes::Cluster::new(args.clone(), common)),

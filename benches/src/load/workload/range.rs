@@ -1,7 +1,6 @@
-//! Reads, and reads mixed with puts.
+//! Reads, alone or mixed with puts.
 //!
-//! Owns: both loads. Must not know: when they are sent. A newcomer's trap: the key space is filled
-//! first, which for many keys takes longer than the run.
+//! The key space is filled first, which for many keys takes longer than the run.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -101,7 +100,7 @@ impl Client for Reader {
     }
 }
 
-/// Reads of one key and puts, so many in a hundred of the first.
+/// Reads of one key and puts, with a given percentage of reads.
 pub(super) struct Mixed {
     keys: Keys,
     reads: u32,

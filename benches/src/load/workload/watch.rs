@@ -1,8 +1,6 @@
-//! Watchers that all get every event, while clients put.
+//! Watch fan-out: every watcher gets every put.
 //!
-//! Owns: the watchers and how late their events come. Must not know: when puts are sent. A
-//! newcomer's trap: a value begins with the time it was sent at, so the clock is this process's
-//! own and servers on other machines need none.
+//! A value begins with its send time, so event latency needs only this process's clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -18,26 +16,26 @@ use rand::rngs::SmallRng;
 
 use super::{Client, Keys, Load, Step, events};
 use crate::load::args::WatchArgs;
-use crate::load::lane::Role;
 use crate::load::latency::Latencies;
 use crate::load::report::Extra;
-use crate::load::server::Usage;
+use crate::load::usage::Usage;
 use crate::load::wire::{Messages, Method};
+use crate::load::worker::Role;
 
 /// Bytes of the time in front of a value.
 const TIME_BYTES: usize = 8;
 /// How long the last events may take to arrive.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The load.
 pub(super) struct Fanout {
     keys: Keys,
     args: WatchArgs,
-    seen: Arc<Seen>,
+    stats: Arc<WatchStats>,
 }
 
-/// What the watchers have seen.
-struct Seen {
+/// The watchers' counters.
+struct WatchStats {
     origin: Instant,
     range: (Bytes, Bytes),
     /// Puts that were sent while it was measured.
@@ -53,7 +51,7 @@ struct Seen {
 
 impl Fanout {
     pub(super) fn new(keys: Keys, args: WatchArgs) -> Self {
-        let seen = Seen {
+        let stats = WatchStats {
             origin: clock::now(),
             range: keys.all(),
             sent: AtomicU64::new(0),
@@ -64,7 +62,7 @@ impl Fanout {
             events_in_time: AtomicU64::new(0),
             latencies: Latencies::new(),
         };
-        Self { keys, args, seen: Arc::new(seen) }
+        Self { keys, args, stats: Arc::new(stats) }
     }
 }
 
@@ -85,7 +83,7 @@ struct Watcher {
     watches: usize,
     prev_kv: bool,
     opened: bool,
-    seen: Arc<Seen>,
+    stats: Arc<WatchStats>,
 }
 
 impl Client for Watcher {
@@ -93,7 +91,7 @@ impl Client for Watcher {
         if std::mem::replace(&mut self.opened, true) {
             return None;
         }
-        let (key, range_end) = &self.seen.range;
+        let (key, range_end) = &self.stats.range;
         for _ in 0..self.watches {
             messages.push(&create(key.clone(), range_end.clone(), self.prev_kv, 0));
         }
@@ -101,26 +99,26 @@ impl Client for Watcher {
     }
 
     fn message(&mut self, bytes: &[u8], now: Instant) -> Result<Step, String> {
-        let seen = &self.seen;
-        let now = now.duration_since(seen.origin).as_nanos() as u64;
-        let from = seen.measured_from.load(Ordering::Relaxed);
+        let stats = &self.stats;
+        let now = now.duration_since(stats.origin).as_nanos() as u64;
+        let from = stats.measured_from.load(Ordering::Relaxed);
         let mut counted = 0;
-        let answer = events::read(bytes, |value| {
+        let response = events::read(bytes, |value| {
             let Some(time) = value.first_chunk::<TIME_BYTES>() else { return };
             let sent = u64::from_be_bytes(*time);
             if sent >= from {
                 counted += 1;
                 let late = Duration::from_nanos(now.saturating_sub(sent));
-                seen.latencies.record(self.stream, late);
+                stats.latencies.record(self.stream, late);
             }
         })?;
-        if answer.created {
-            seen.created.fetch_add(1, Ordering::Relaxed);
+        if response.created {
+            stats.created.fetch_add(1, Ordering::Relaxed);
         }
         if counted > 0 {
-            seen.events.fetch_add(counted, Ordering::Relaxed);
-            if now <= seen.until.load(Ordering::Relaxed) {
-                seen.events_in_time.fetch_add(counted, Ordering::Relaxed);
+            stats.events.fetch_add(counted, Ordering::Relaxed);
+            if now <= stats.until.load(Ordering::Relaxed) {
+                stats.events_in_time.fetch_add(counted, Ordering::Relaxed);
             }
         }
         Ok(Step::More)
@@ -133,51 +131,51 @@ impl Load for Fanout {
         let streams = self.args.watchers.div_ceil(per_stream);
         let watcher = |stream: usize| -> (Role, Box<dyn Client>) {
             let watches = per_stream.min(self.args.watchers - stream * per_stream);
-            let (prev_kv, seen) = (self.args.prev_kv, self.seen.clone());
-            let watcher = Watcher { stream, watches, prev_kv, opened: false, seen };
+            let (prev_kv, stats) = (self.args.prev_kv, self.stats.clone());
+            let watcher = Watcher { stream, watches, prev_kv, opened: false, stats };
             (Role::Watcher, Box::new(watcher))
         };
         (0..streams).map(watcher).collect()
     }
 
     fn ready(&self) -> bool {
-        self.seen.created.load(Ordering::Relaxed) >= self.args.watchers
+        self.stats.created.load(Ordering::Relaxed) >= self.args.watchers
     }
 
     fn client(&self, _number: usize) -> Option<Box<dyn Client>> {
-        Some(Box::new(Writer { keys: self.keys.clone(), seen: self.seen.clone() }))
+        Some(Box::new(Writer { keys: self.keys.clone(), stats: self.stats.clone() }))
     }
 
-    fn measuring(&self) {
-        let now = self.seen.origin.elapsed().as_nanos() as u64;
-        self.seen.measured_from.store(now, Ordering::Relaxed);
+    fn on_measurement_start(&self) {
+        let now = self.stats.origin.elapsed().as_nanos() as u64;
+        self.stats.measured_from.store(now, Ordering::Relaxed);
     }
 
-    fn over(&self) {
-        let now = self.seen.origin.elapsed().as_nanos() as u64;
-        self.seen.until.store(now, Ordering::Relaxed);
+    fn on_deadline(&self) {
+        let now = self.stats.origin.elapsed().as_nanos() as u64;
+        self.stats.until.store(now, Ordering::Relaxed);
     }
 
-    fn ended(&self) -> BoxFuture<'_, ()> {
-        let all = self.seen.sent.load(Ordering::Relaxed) * self.args.watchers as u64;
+    fn drain(&self) -> BoxFuture<'_, ()> {
+        let all = self.stats.sent.load(Ordering::Relaxed) * self.args.watchers as u64;
         let arriving = async move {
-            while self.seen.events.load(Ordering::Relaxed) < all {
-                tokio::time::sleep(DRAIN / 100).await;
+            while self.stats.events.load(Ordering::Relaxed) < all {
+                tokio::time::sleep(DRAIN_TIMEOUT / 100).await;
             }
         };
-        tokio::time::timeout(DRAIN, arriving).map(drop).boxed()
+        tokio::time::timeout(DRAIN_TIMEOUT, arriving).map(drop).boxed()
     }
 
     fn extra(&self, _before: &Usage, _after: &Usage) -> Option<Extra> {
-        let from = self.seen.measured_from.load(Ordering::Relaxed);
-        let until = self.seen.until.load(Ordering::Relaxed);
+        let from = self.stats.measured_from.load(Ordering::Relaxed);
+        let until = self.stats.until.load(Ordering::Relaxed);
         let seconds = Duration::from_nanos(until.saturating_sub(from)).as_secs_f64();
-        let events = self.seen.events_in_time.load(Ordering::Relaxed);
+        let events = self.stats.events_in_time.load(Ordering::Relaxed);
         Some(Extra {
             name: "events delivered".into(),
             count: events,
             per_second: events as f64 / seconds.max(f64::MIN_POSITIVE),
-            latency: self.seen.latencies.percentiles(),
+            latency: self.stats.latencies.percentiles(),
             bytes_each: None,
         })
     }
@@ -185,7 +183,7 @@ impl Load for Fanout {
 
 struct Writer {
     keys: Keys,
-    seen: Arc<Seen>,
+    stats: Arc<WatchStats>,
 }
 
 impl Client for Writer {
@@ -194,9 +192,9 @@ impl Client for Writer {
         if value.len() < TIME_BYTES {
             value.resize(TIME_BYTES, 0);
         }
-        let sent = self.seen.origin.elapsed().as_nanos() as u64;
-        if sent >= self.seen.measured_from.load(Ordering::Relaxed) {
-            self.seen.sent.fetch_add(1, Ordering::Relaxed);
+        let sent = self.stats.origin.elapsed().as_nanos() as u64;
+        if sent >= self.stats.measured_from.load(Ordering::Relaxed) {
+            self.stats.sent.fetch_add(1, Ordering::Relaxed);
         }
         value[..TIME_BYTES].copy_from_slice(&sent.to_be_bytes());
         let key = self.keys.random(rng);

@@ -1,7 +1,6 @@
-//! Writes: puts, and Kubernetes' compare-and-put.
+//! Puts, and Kubernetes' compare-and-put.
 //!
-//! Owns: both loads. Must not know: when they are sent. A newcomer's trap: each client of the
-//! second has keys of its own, so that a compare that fails is an error and not a lost race.
+//! In the latter each client has its own keys, so a failed comparison is an error, not contention.
 
 use bytes::Bytes;
 use kijabi_common::clock::Instant;
@@ -35,7 +34,7 @@ impl Client for Putter {
     }
 }
 
-/// Kubernetes' update: put if nobody else has changed the object.
+/// Kubernetes' update: put if no other client has changed the object.
 pub(super) struct CompareAndPut {
     keys: Keys,
     clients: u64,
@@ -64,7 +63,7 @@ struct Updater {
     first: u64,
     /// The last revision of each own key, as far as it is known.
     revisions: Vec<i64>,
-    /// The key under way.
+    /// The key in flight.
     current: usize,
 }
 
@@ -82,7 +81,7 @@ impl Client for Updater {
     }
 }
 
-/// Puts `value` if the key is still as of `known`, else reads it.
+/// Puts `value` if the key is still at revision `known`, else reads it.
 pub(super) fn swap(key: Bytes, value: Bytes, known: i64) -> pb::TxnRequest {
     let op = |request| pb::RequestOp { request: Some(request) };
     let compare = pb::Compare {
@@ -101,13 +100,13 @@ pub(super) fn swap(key: Bytes, value: Bytes, known: i64) -> pb::TxnRequest {
     }
 }
 
-/// The revision the key is of now, which somebody else wrote if the compare failed.
-pub(super) fn swapped(answer: &[u8]) -> Result<i64, String> {
-    let answer = pb::TxnResponse::decode(answer).map_err(|error| error.to_string())?;
-    if answer.succeeded {
-        return Ok(answer.header.map_or(0, |header| header.revision));
+/// The key's current revision, which another client wrote if the compare failed.
+pub(super) fn swapped(response: &[u8]) -> Result<i64, String> {
+    let response = pb::TxnResponse::decode(response).map_err(|error| error.to_string())?;
+    if response.succeeded {
+        return Ok(response.header.map_or(0, |header| header.revision));
     }
-    let found = answer.responses.into_iter().find_map(|one| match one.response {
+    let found = response.responses.into_iter().find_map(|one| match one.response {
         Some(pb::response_op::Response::ResponseRange(range)) => range.kvs.into_iter().next(),
         _ => None,
     });

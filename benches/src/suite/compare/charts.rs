@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use super::Compare;
 use super::figure::Value;
 use super::growth::{self, Points, SERIES};
-use super::report::{Findings, PROGRAMS, Setup};
+use super::report::{Measurements, PROGRAMS, Setup};
 use crate::chart;
 use crate::stats::median;
 
@@ -16,7 +16,7 @@ const LATENCIES: [&str; 3] =
 /// Draws the charts of a setup there is something for; returns their names.
 pub(super) fn draw(
     args: &Compare,
-    findings: &Findings,
+    measurements: &Measurements,
     setup: Setup,
 ) -> anyhow::Result<Vec<String>> {
     let mut names = Vec::new();
@@ -27,7 +27,7 @@ pub(super) fn draw(
         text.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
     };
     for series in &SERIES {
-        let lines = PROGRAMS.map(|program| growth::points(findings, setup, series, program));
+        let lines = PROGRAMS.map(|program| growth::points(measurements, setup, series, program));
         let title = format!("{} ({})", series.title, series.figure.unit());
         let name = file(series.name, series.figure.unit());
         if lines.iter().all(|line| line.len() > 1) {
@@ -36,7 +36,7 @@ pub(super) fn draw(
         }
     }
     for load in LATENCIES {
-        let lines = PROGRAMS.map(|program| percentiles(findings, setup, load, program));
+        let lines = PROGRAMS.map(|program| percentiles(measurements, setup, load, program));
         if lines.iter().all(|line| !line.is_empty()) {
             let name = file("latency", load);
             let title = format!("latency: {load} (ms)");
@@ -47,10 +47,15 @@ pub(super) fn draw(
     Ok(names)
 }
 
-/// How slow the slowest of so many are.
-fn percentiles(findings: &Findings, setup: Setup, load: &str, program: &'static str) -> Points {
+/// Tail latency: for each N, the latency that one request in N exceeds.
+fn percentiles(
+    measurements: &Measurements,
+    setup: Setup,
+    load: &str,
+    program: &'static str,
+) -> Points {
     let mut of_rounds: [Vec<f64>; 4] = Default::default();
-    for value in findings.values(setup, load, program) {
+    for value in measurements.values(setup, load, program) {
         let Value::Report(report) = value else { continue };
         let latency = &report.latency;
         let all = [latency.p50, latency.p90, latency.p99, latency.p999];

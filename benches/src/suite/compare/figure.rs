@@ -16,7 +16,7 @@ impl Value {
                 let memory = format!("{:.0} MB", report.usage.rss_bytes as f64 / 1e6);
                 let events = match report.extra.as_ref().map(|extra| (extra.bytes_each, extra)) {
                     None => String::new(),
-                    // Nothing was asked: there is nothing else to tell.
+                    // An idle load has no operations to report.
                     Some((Some(bytes), _)) => {
                         return format!("{memory}, {:.1} KB each", bytes / 1e3);
                     }

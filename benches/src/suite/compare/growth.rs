@@ -1,10 +1,9 @@
-//! How cost grows: a line through the points of a series, and what its slope says.
+//! Fits a power law to a series, to show how cost scales.
 //!
-//! Owns: the series, the fit, the words. Must not know: how points were measured. A newcomer's
-//! trap: both axes are logarithmic, so the slope is the exponent; 0 is flat, 1 is in proportion.
+//! On log-log axes the slope is the exponent: 0 is constant, 1 is linear.
 
 use super::figure::Figure;
-use super::report::{Findings, Setup, section};
+use super::report::{Measurements, Setup, section};
 use crate::stats::median;
 
 /// Points of a program.
@@ -60,19 +59,19 @@ const OF_MEMBERS: &str = "put, 1000 clients";
 
 /// The medians of a program.
 pub(super) fn points(
-    findings: &Findings,
+    measurements: &Measurements,
     setup: Setup,
     series: &Series,
     program: &'static str,
 ) -> Points {
     let value = |setup, id: &str| {
-        median(findings.values(setup, id, program).filter_map(|it| series.figure.of(it)))
+        median(measurements.values(setup, id, program).filter_map(|it| series.figure.of(it)))
     };
     if series.name == MEMBERS {
         let of = |members: usize| Some((members as f64, value((setup.0, members), OF_MEMBERS)?));
         return if setup.1 == 1 { [1, 3, 5].into_iter().filter_map(of).collect() } else { vec![] };
     }
-    let of_setup = findings.loads.iter().filter(|(other, _)| *other == setup);
+    let of_setup = measurements.loads.iter().filter(|(other, _)| *other == setup);
     let of_series = of_setup.filter_map(|(_, load)| match load.point {
         Some((name, x)) if name == series.name => Some((x, load)),
         _ => None,
@@ -113,7 +112,7 @@ pub(super) fn words(exponent: f64) -> String {
     format!("{shape} (n^{exponent:.2})")
 }
 
-/// The setups a series is drawn for: each that has points.
+/// The label of a series' setup.
 pub(super) fn heading(setup: Setup, series: &Series) -> String {
     if series.name == MEMBERS { setup.0.name().into() } else { section(setup) }
 }

@@ -1,8 +1,6 @@
-//! Which loads are compared.
+//! The loads of `bench compare`, each as a command line so that it can also be run alone.
 //!
-//! Owns: the rows of the table. Must not know: how a load is made; it is named
-//! by its command line, so that each row can be run alone. A newcomer's trap: loads of one group
-//! share a server and its data, in order; groups start both servers anew, one after the other.
+//! The loads of a group share a store and its data, in order. Each group starts new servers.
 
 use anyhow::Context as _;
 

@@ -13,7 +13,7 @@ use anyhow::Context as _;
 
 use self::figure::{Figure, Value};
 use self::loads::{Group, Load, Measure, PEAK};
-use self::report::{Findings, Record, Setup};
+use self::report::{Measurements, Record, Setup};
 use super::results::{Sample, Side};
 use super::{Options, Run};
 use crate::compare::{Compare, Storage};
@@ -31,15 +31,15 @@ pub(crate) async fn run(args: &Compare) -> anyhow::Result<()> {
     });
     let options = Options { program, out: args.out.clone(), ..Options::defaults()? };
     let common = Bench::parse(["put"])?.common;
-    let (mut run, mut findings) = (Run::new(&options, &common)?, Findings::default());
+    let (mut run, mut measurements) = (Run::new(&options, &common)?, Measurements::default());
     run.results.versions.insert("etcd".into(), version_of(&args.etcd, "--version").await);
     for &storage in &args.storage {
         for &members in &args.members {
             for group in loads::plan(storage, members, args) {
-                run.sweep(args, (storage, members), &group, &mut findings).await;
+                run.sweep(args, (storage, members), &group, &mut measurements).await;
                 anyhow::ensure!(run.results.problems.is_empty(), run.results.problems.join("; "));
                 // After each group, so that a later failure leaves a report.
-                report::write(args, &run.results, &findings)?;
+                report::write(args, &run.results, &measurements)?;
             }
         }
     }
@@ -54,11 +54,11 @@ impl Run<'_> {
         args: &Compare,
         setup: Setup,
         group: &Group,
-        findings: &mut Findings,
+        measurements: &mut Measurements,
     ) {
         let ((storage, members), mut peak) = (setup, None);
         let rounds = if group.once { 1 } else { args.rounds.max(1) as u32 };
-        findings.loads.extend(group.loads.iter().map(|load| (setup, load.clone())));
+        measurements.loads.extend(group.loads.iter().map(|load| (setup, load.clone())));
         self.in_turns(
             &report::section(setup),
             rounds,
@@ -83,8 +83,8 @@ impl Run<'_> {
                     samples.extend(load.rows.iter().filter_map(|row| {
                         Some(Sample::cost(report::label(load, *row), row.figure.of(&value)?))
                     }));
-                    let round = findings.values(setup, &load.id, program).count();
-                    findings.records.push(Record {
+                    let round = measurements.values(setup, &load.id, program).count();
+                    measurements.records.push(Record {
                         storage,
                         members,
                         load: load.id.clone(),

@@ -1,8 +1,7 @@
-//! The report: the table of ratios, medians and spread, how cost grows, and the charts.
+//! Writes the files of `bench compare`: ratios with their spread, scaling, charts and raw values.
 //!
-//! Owns: what is kept of the rounds and how it is shown. Must not know: how it was measured. A
-//! newcomer's trap: a ratio is taken within one round; ratios of medians of different rounds
-//! would compare different moments of a noisy machine.
+//! A ratio is taken within one round; a ratio of medians would compare different moments of a noisy
+//! machine.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -24,7 +23,7 @@ pub(super) const PROGRAMS: [&str; 2] = ["etcd", "kijabi"];
 
 /// The loads so far, and the whole report of each turn.
 #[derive(Debug, Default)]
-pub(super) struct Findings {
+pub(super) struct Measurements {
     /// In the order in which they were measured.
     pub(super) loads: Vec<(Setup, Load)>,
     pub(super) records: Vec<Record>,
@@ -41,7 +40,7 @@ pub(super) struct Record {
     pub(super) value: Value,
 }
 
-impl Findings {
+impl Measurements {
     /// The values of a program in all rounds.
     pub(super) fn values(
         &self,
@@ -75,7 +74,11 @@ pub(super) fn label(load: &Load, row: Row) -> String {
 }
 
 /// Writes `report.md`, `values.json` and the charts.
-pub(super) fn write(args: &Compare, results: &Results, findings: &Findings) -> anyhow::Result<()> {
+pub(super) fn write(
+    args: &Compare,
+    results: &Results,
+    measurements: &Measurements,
+) -> anyhow::Result<()> {
     let mut text = String::from("# Kijabi's store beside etcd\n\n");
     let _ = writeln!(
         text,
@@ -86,43 +89,43 @@ pub(super) fn write(args: &Compare, results: &Results, findings: &Findings) -> a
         results.versions["etcd"],
         args.rounds,
         results.machine,
-        noise(findings),
+        noise(measurements),
     );
     text.push_str("## Summary\n\n");
-    head(&mut text, "setup | load");
-    for setup in findings.setups() {
-        for load in findings.of(setup) {
+    write_header(&mut text, "setup | load");
+    for setup in measurements.setups() {
+        for load in measurements.of(setup) {
             for row in load.rows.iter().filter(|row| row.is_main) {
                 let _ = write!(text, "| {}, {} ", setup.1, setup.0.name());
                 text.push_str(&table_row(results, setup, load, *row));
             }
         }
     }
-    for setup in findings.setups() {
+    for setup in measurements.setups() {
         let _ = writeln!(text, "\n## {}\n", section(setup));
-        head(&mut text, "load");
-        for load in findings.of(setup) {
+        write_header(&mut text, "load");
+        for load in measurements.of(setup) {
             for row in &load.rows {
                 text.push_str(&table_row(results, setup, load, *row));
             }
         }
         text.push('\n');
-        for name in charts::draw(args, findings, setup)? {
+        for name in charts::draw(args, measurements, setup)? {
             let _ = writeln!(text, "![{name}]({name}.svg)");
         }
     }
-    grown(&mut text, findings);
-    commands(&mut text, findings);
+    write_scaling(&mut text, measurements);
+    commands(&mut text, measurements);
     let path = args.out.join("report.md");
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    let mut records: Vec<_> = findings.records.iter().collect();
+    let mut records: Vec<_> = measurements.records.iter().collect();
     records.sort_by_key(|it| (it.storage, it.members, &it.load, it.program, it.round));
     let text = serde_json::to_value(records)?.to_string();
     let path = args.out.join("values.json");
     fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn head(text: &mut String, first: &str) {
+fn write_header(text: &mut String, first: &str) {
     let first_columns = first.split('|').count();
     let _ = writeln!(
         text,
@@ -137,7 +140,7 @@ fn table_row(results: &Results, setup: Setup, load: &Load, row: Row) -> String {
         return format!("| {label} | - | - | - |  | 0 |\n");
     };
     let [theirs, ours] = [&figure.peer, &figure.ours]
-        .map(|it| median(it.values.iter().copied()).map_or_else(|| "-".into(), shown));
+        .map(|it| median(it.values.iter().copied()).map_or_else(|| "-".into(), formatted));
     let ratios = figure.ratios();
     let (rounds, (low, high)) = (ratios.len(), range(&ratios));
     let ratio = median(ratios)
@@ -146,14 +149,15 @@ fn table_row(results: &Results, setup: Setup, load: &Load, row: Row) -> String {
 }
 
 /// How cost grows, in words.
-fn grown(text: &mut String, findings: &Findings) {
+fn write_scaling(text: &mut String, measurements: &Measurements) {
     text.push_str(
         "\n## How cost grows\n\nThe exponent of the power of n that fits the medians best.\n\n\
          | what | setup | n | etcd | Kijabi |\n|---|---|---|---|---|\n",
     );
-    for setup in findings.setups() {
+    for setup in measurements.setups() {
         for series in &SERIES {
-            let lines = PROGRAMS.map(|program| growth::points(findings, setup, series, program));
+            let lines =
+                PROGRAMS.map(|program| growth::points(measurements, setup, series, program));
             let [Some(theirs), Some(ours)] = [&lines[0], &lines[1]].map(growth::exponent) else {
                 continue;
             };
@@ -173,11 +177,11 @@ fn grown(text: &mut String, findings: &Findings) {
 }
 
 /// How to make each load alone.
-fn commands(text: &mut String, findings: &Findings) {
+fn commands(text: &mut String, measurements: &Measurements) {
     text.push_str("\n## The command of each load\n\n| load | command |\n|---|---|\n");
-    let mut shown = std::collections::BTreeSet::new();
-    for (_, load) in &findings.loads {
-        if shown.insert(&load.id) {
+    let mut formatted = std::collections::BTreeSet::new();
+    for (_, load) in &measurements.loads {
+        if formatted.insert(&load.id) {
             let command = match &load.measure {
                 Measure::Load(line) => format!("`kijabi bench {line}`"),
                 Measure::Recovery | Measure::LeaderLoss => {
@@ -190,9 +194,9 @@ fn commands(text: &mut String, findings: &Findings) {
 }
 
 /// What else the machine did, and where this program may have been the limit.
-fn noise(findings: &Findings) -> String {
+fn noise(measurements: &Measurements) -> String {
     let reports = || {
-        findings.records.iter().filter_map(|Record { load, program, value, .. }| match value {
+        measurements.records.iter().filter_map(|Record { load, program, value, .. }| match value {
             Value::Report(report) => Some((load, program, report)),
             Value::Seconds(_) => None,
         })
@@ -211,7 +215,7 @@ fn noise(findings: &Findings) -> String {
     text
 }
 
-fn shown(value: f64) -> String {
+fn formatted(value: f64) -> String {
     if value >= 100.0 {
         format!("{value:.0}")
     } else if value >= 0.1 {

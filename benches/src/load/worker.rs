@@ -1,9 +1,7 @@
-//! One connection and the clients that share it.
+//! A worker drives one connection and schedules the clients that share it.
 //!
-//! Owns: when each of them sends, and from when its latency counts. Must not know: what it sends.
-//! A newcomer's trap: in the open loop an operation's latency begins at the time it was due, also
-//! if it could only be sent later; otherwise a server that stalls would hide it (coordinated
-//! omission).
+//! In an open loop, latency counts from when an operation was due, even if it was sent later.
+//! Otherwise a server's stall would be hidden (coordinated omission).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,13 +22,13 @@ use super::wire::{Connection, Event, Messages};
 use super::workload::{Client, Step};
 
 /// A client whose requests fail waits this long before the next, and so does a lost connection.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
-/// Bytes read at once, of few connections and of many.
+const ERROR_BACKOFF: Duration = Duration::from_millis(10);
+/// The read buffer's size with few connections and with many.
 const READ_BYTES: usize = 64 << 10;
 const READ_BYTES_OF_MANY: usize = 8 << 10;
-pub(super) const MANY: usize = 256;
+pub(super) const MANY_CONNECTIONS: usize = 256;
 
-/// What the lanes are to do.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Phase {
     /// Connect and open watches.
@@ -41,31 +39,31 @@ pub(super) enum Phase {
     Ended,
 }
 
-/// When load is made.
+/// The times of a run.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     pub(super) started: Instant,
     pub(super) measure_from: Instant,
-    /// Without it until all clients have nothing more to do.
+    /// `None` runs until all clients have finished.
     pub(super) until: Option<Instant>,
     /// Seconds between two operations of the open loop.
     pub(super) interval: Option<f64>,
 }
 
-/// What all lanes share.
+/// The counters of all workers.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct Counters {
     pub(super) done: AtomicU64,
     pub(super) errors: AtomicU64,
     pub(super) first_error: Mutex<Option<String>>,
     pub(super) latencies: Latencies,
-    /// Lanes that are connected, and those whose clients have done all they should.
+    /// Workers that are connected, and those whose clients have finished.
     pub(super) connected: AtomicUsize,
-    pub(super) quiet: AtomicUsize,
-    pub(super) news: tokio::sync::Notify,
+    pub(super) drained: AtomicUsize,
+    pub(super) changed: tokio::sync::Notify,
 }
 
-impl Shared {
+impl Counters {
     pub(super) fn new() -> Self {
         Self {
             done: AtomicU64::new(0),
@@ -73,83 +71,83 @@ impl Shared {
             first_error: Mutex::new(None),
             latencies: Latencies::new(),
             connected: AtomicUsize::new(0),
-            quiet: AtomicUsize::new(0),
-            news: tokio::sync::Notify::new(),
+            drained: AtomicUsize::new(0),
+            changed: tokio::sync::Notify::new(),
         }
     }
 
-    fn failed(&self, why: String) {
+    fn failed(&self, reason: String) {
         self.errors.fetch_add(1, Ordering::Relaxed);
-        self.first_error.lock().get_or_insert(why);
-        self.news.notify_waiters();
+        self.first_error.lock().get_or_insert(reason);
+        self.changed.notify_waiters();
     }
 }
 
-/// What a client of a lane is there for.
+/// The role of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     /// It is measured.
     Measured,
-    /// It only listens, from the begin.
+    /// Watches from the start.
     Watcher,
-    /// It only listens, from when measuring begins.
+    /// Watches from the end of the warm-up.
     LateWatcher,
 }
 
-/// A client and what it is doing.
+/// A client and the state of its request.
 pub(super) struct Slot {
     pub(super) client: Box<dyn Client>,
     pub(super) role: Role,
     pub(super) rng: SmallRng,
-    /// Its call that stays open.
+    /// Its open bidirectional stream.
     stream: Option<u32>,
-    /// When the request under way was due.
+    /// When the request in flight was due.
     due: Option<Instant>,
-    /// What was wrong with the answer so far.
-    wrong: Option<String>,
+    /// A validation error in the response so far.
+    invalid: Option<String>,
 }
 
 impl Slot {
     pub(super) fn new(client: Box<dyn Client>, role: Role, rng: SmallRng) -> Self {
-        Self { client, role, rng, stream: None, due: None, wrong: None }
+        Self { client, role, rng, stream: None, due: None, invalid: None }
     }
 }
 
 /// A connection with its clients.
-pub(super) struct Lane {
+pub(super) struct Worker {
     /// Its number, for the histogram it records to and the endpoint it connects to.
     number: usize,
-    /// Its place among the lanes with measured clients, and how many those are.
+    /// Its index among the workers with measured clients, and how many those are.
     turns: (u64, u64),
     dialer: Dialer,
     slots: Vec<Slot>,
     idle: VecDeque<usize>,
-    resting: VecDeque<(Instant, usize)>,
+    backing_off: VecDeque<(Instant, usize)>,
     late: Vec<usize>,
-    /// Measured requests under way.
-    busy: usize,
+    /// Measured requests in flight.
+    in_flight: usize,
     next_turn: u64,
     schedule: Option<Schedule>,
-    shared: Arc<Shared>,
+    counters: Arc<Counters>,
     read_bytes: usize,
-    is_quiet: bool,
+    is_drained: bool,
     was_connected: bool,
 }
 
-/// What a lane waits for beside its socket.
-enum Next {
+/// When a worker must wake without socket activity.
+enum Wakeup {
     Nothing,
     At(Instant),
 }
 
-impl Lane {
+impl Worker {
     pub(super) fn new(
         number: usize,
         turns: (u64, u64),
         many: bool,
         dialer: Dialer,
         slots: Vec<Slot>,
-        shared: Arc<Shared>,
+        counters: Arc<Counters>,
     ) -> Self {
         Self {
             number,
@@ -157,14 +155,14 @@ impl Lane {
             dialer,
             slots,
             idle: VecDeque::new(),
-            resting: VecDeque::new(),
+            backing_off: VecDeque::new(),
             late: Vec::new(),
-            busy: 0,
+            in_flight: 0,
             next_turn: turns.0,
             schedule: None,
-            shared,
+            counters,
             read_bytes: if many { READ_BYTES_OF_MANY } else { READ_BYTES },
-            is_quiet: false,
+            is_drained: false,
             was_connected: false,
         }
     }
@@ -178,10 +176,10 @@ impl Lane {
         }
         while let Err(error) = self.connection(&mut phase).await {
             if !matches!(*phase.borrow(), Phase::Ended) {
-                self.shared.failed(format!("{error:#}"));
+                self.counters.failed(format!("{error:#}"));
             }
             tokio::select! {
-                () = tokio::time::sleep(PAUSE_AFTER_ERROR) => {}
+                () = tokio::time::sleep(ERROR_BACKOFF) => {}
                 _ = phase.wait_for(|phase| matches!(phase, Phase::Ended)) => return,
             }
         }
@@ -194,8 +192,8 @@ impl Lane {
         let mut connection = self.dialer.connection(&endpoint);
         if !self.was_connected {
             self.was_connected = true;
-            self.shared.connected.fetch_add(1, Ordering::Relaxed);
-            self.shared.news.notify_waiters();
+            self.counters.connected.fetch_add(1, Ordering::Relaxed);
+            self.counters.changed.notify_waiters();
         }
         let mut message = Vec::new();
         self.open_watches(&mut connection, &mut message);
@@ -208,12 +206,12 @@ impl Lane {
                 Phase::Ended => return Ok(()),
             }
             let next = self.send(&mut connection, &mut message);
-            if let (Next::At(_), None) = (&next, &pacer) {
+            if let (Wakeup::At(_), None) = (&next, &pacer) {
                 pacer = Some(Pacer::new().context("a timer")?);
             }
             let wait = async {
                 match (&next, &mut pacer) {
-                    (Next::At(due), Some(pacer)) => pacer.until(*due).await,
+                    (Wakeup::At(due), Some(pacer)) => pacer.until(*due).await,
                     _ => std::future::pending().await,
                 }
             };
@@ -240,10 +238,10 @@ impl Lane {
                     None
                 }
             };
-            if let Some(why) = lost {
+            if let Some(reason) = lost {
                 let now = clock::now();
-                connection.fail(&why, &mut |slot, event| self.event(slot, event, now));
-                anyhow::bail!("{why}");
+                connection.fail(&reason, &mut |slot, event| self.event(slot, event, now));
+                anyhow::bail!("{reason}");
             }
         }
     }
@@ -262,8 +260,8 @@ impl Lane {
     }
 
     /// Sends all that is due.
-    fn send(&mut self, connection: &mut Connection, message: &mut Vec<u8>) -> Next {
-        let Some(schedule) = self.schedule else { return Next::Nothing };
+    fn send(&mut self, connection: &mut Connection, message: &mut Vec<u8>) -> Wakeup {
+        let Some(schedule) = self.schedule else { return Wakeup::Nothing };
         let now = clock::now();
         let mut wake = None;
         let mut wake_at = |due: Instant| {
@@ -278,16 +276,16 @@ impl Lane {
                 wake_at(schedule.measure_from);
             }
         }
-        while let Some((until, at)) = self.resting.front().copied() {
+        while let Some((until, at)) = self.backing_off.front().copied() {
             if until > now {
                 wake_at(until);
                 break;
             }
-            self.resting.pop_front();
+            self.backing_off.pop_front();
             self.idle.push_back(at);
         }
         let mut over = schedule.until.is_some_and(|until| now >= until);
-        // Also those that nothing arrives on any more.
+        // A connection without traffic must also wake at the deadline.
         if let Some(until) = schedule.until.filter(|_| !over) {
             wake_at(until);
         }
@@ -314,13 +312,14 @@ impl Lane {
                 self.request(at, now, connection, message);
             }
         }
-        let finished = schedule.until.is_none() && self.idle.is_empty() && self.resting.is_empty();
-        if (over || finished) && self.busy == 0 && !self.is_quiet {
-            self.is_quiet = true;
-            self.shared.quiet.fetch_add(1, Ordering::Relaxed);
-            self.shared.news.notify_waiters();
+        let finished =
+            schedule.until.is_none() && self.idle.is_empty() && self.backing_off.is_empty();
+        if (over || finished) && self.in_flight == 0 && !self.is_drained {
+            self.is_drained = true;
+            self.counters.drained.fetch_add(1, Ordering::Relaxed);
+            self.counters.changed.notify_waiters();
         }
-        wake.map_or(Next::Nothing, Next::At)
+        wake.map_or(Wakeup::Nothing, Wakeup::At)
     }
 
     fn request(
@@ -344,7 +343,7 @@ impl Lane {
         }
         if slot.role == Role::Measured {
             slot.due = Some(due);
-            self.busy += 1;
+            self.in_flight += 1;
         }
     }
 
@@ -354,29 +353,29 @@ impl Lane {
             Event::Message(bytes) => match slot.client.message(bytes, now) {
                 Ok(Step::More) => {}
                 Ok(Step::Done) => self.finished(at, Ok(()), now),
-                Err(why) => slot.wrong = Some(why),
+                Err(reason) => slot.invalid = Some(reason),
             },
             Event::Ended(result) => {
                 slot.stream = None;
-                let result = match slot.wrong.take() {
-                    Some(why) => Err(why),
+                let result = match slot.invalid.take() {
+                    Some(reason) => Err(reason),
                     None => result,
                 };
                 if slot.role == Role::Measured {
                     self.finished(at, result, now);
                 } else {
-                    let why = result.err().unwrap_or_else(|| "it ended".into());
-                    self.shared.failed(format!("a watch: {why}"));
+                    let reason = result.err().unwrap_or_else(|| "it ended".into());
+                    self.counters.failed(format!("a watch: {reason}"));
                 }
             }
         }
     }
 
-    /// A measured operation is over.
+    /// Records the end of a measured operation.
     fn finished(&mut self, at: usize, result: Result<(), String>, now: Instant) {
         // A stream may also end between two operations.
         let Some(due) = self.slots[at].due.take() else { return };
-        self.busy -= 1;
+        self.in_flight -= 1;
         let recorded = self.schedule.is_some_and(|schedule| {
             let whole =
                 schedule.interval.is_some() || schedule.until.is_none_or(|until| now <= until);
@@ -386,14 +385,14 @@ impl Lane {
             Ok(()) => {
                 self.idle.push_back(at);
                 if recorded {
-                    self.shared.done.fetch_add(1, Ordering::Relaxed);
-                    self.shared.latencies.record(self.number, now - due);
+                    self.counters.done.fetch_add(1, Ordering::Relaxed);
+                    self.counters.latencies.record(self.number, now - due);
                 }
             }
-            Err(why) => {
-                self.resting.push_back((now + PAUSE_AFTER_ERROR, at));
+            Err(reason) => {
+                self.backing_off.push_back((now + ERROR_BACKOFF, at));
                 if recorded {
-                    self.shared.failed(why);
+                    self.counters.failed(reason);
                 }
             }
         }
@@ -416,13 +415,13 @@ mod tests {
     #[test]
     fn a_connection_without_clients_does_not_hold_up_the_end_of_an_open_loop() {
         let dialer = Dialer::new(&Line::parse_from(["bench"]).common, &Default::default()).unwrap();
-        let shared = Arc::new(Shared::new());
-        let mut lane = Lane::new(1, (1, 1), false, dialer, Vec::new(), shared.clone());
+        let counters = Arc::new(Counters::new());
+        let mut worker = Worker::new(1, (1, 1), false, dialer, Vec::new(), counters.clone());
         let until = clock::now();
         let started = until - Duration::from_secs(1);
         let (until, interval) = (Some(until), Some(0.01));
-        lane.schedule = Some(Schedule { started, measure_from: started, until, interval });
-        lane.send(&mut Connection::new("member:2379", false), &mut Vec::new());
-        assert_eq!(shared.quiet.load(Ordering::Relaxed), 1);
+        worker.schedule = Some(Schedule { started, measure_from: started, until, interval });
+        worker.send(&mut Connection::new("member:2379", false), &mut Vec::new());
+        assert_eq!(counters.drained.load(Ordering::Relaxed), 1);
     }
 }

@@ -1,7 +1,6 @@
-//! What the server uses while it is under load, if it runs on this machine.
+//! Resource usage of local servers, from `/proc` and their metrics.
 //!
-//! Owns: reading `/proc` and the servers' own counters. Must not know: the load. A newcomer's
-//! trap: CPU time comes in ticks of 10 ms, so a run of less than a second says nothing.
+//! CPU time comes in ticks of 10 ms, so it is imprecise for runs of less than a second.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,10 +10,10 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 
-/// How often and for how long a server is looked at that should come to rest, and of how many
-/// cores it may still use.
-const SETTLE_LOOKS: usize = 50;
-const SETTLE_EACH: Duration = Duration::from_millis(200);
+/// The number and interval of polls while waiting for servers to become idle, and how many
+/// cores they may still use.
+const SETTLE_POLLS: usize = 50;
+const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 const SETTLE_CORES: f64 = 0.2;
 
 /// Counters of all servers together.
@@ -28,7 +27,7 @@ pub struct Usage {
     pub rss_bytes: u64,
     /// The most they had so far.
     pub rss_peak_bytes: u64,
-    /// Of it, what is not a file's: all of a Go or Rust heap, none of a mapped database.
+    /// Anonymous memory: all of a Go or Rust heap, none of a mapped database.
     pub rss_own_bytes: u64,
     /// Bytes the servers wrote to disk.
     pub written_bytes: u64,
@@ -36,7 +35,7 @@ pub struct Usage {
     /// `etcd_disk_wal_fsync_duration_seconds` and `etcd_disk_backend_commit_duration_seconds` that
     /// each server has under `/metrics`.
     pub fsyncs: u64,
-    /// Seconds of CPU of everybody else on this machine.
+    /// Seconds of CPU of all other processes on this machine.
     pub others_cpu_s: f64,
 }
 
@@ -88,13 +87,13 @@ impl Meters {
     pub(super) async fn settle(&self) {
         let used = || self.pids.iter().map(|pid| cpu_s(*pid)).sum::<f64>();
         let mut before = used();
-        for _ in 0..SETTLE_LOOKS {
+        for _ in 0..SETTLE_POLLS {
             if self.pids.is_empty() {
                 return;
             }
-            tokio::time::sleep(SETTLE_EACH).await;
+            tokio::time::sleep(SETTLE_INTERVAL).await;
             let now = used();
-            if now - before < SETTLE_EACH.as_secs_f64() * SETTLE_CORES {
+            if now - before < SETTLE_INTERVAL.as_secs_f64() * SETTLE_CORES {
                 return;
             }
             before = now;
@@ -105,8 +104,8 @@ impl Meters {
         let endpoint = endpoint.trim_end_matches('/');
         let scheme = if endpoint.contains("://") { "" } else { "http://" };
         let uri = format!("{scheme}{endpoint}/metrics").parse().ok()?;
-        let answer = tokio::time::timeout(Duration::from_secs(2), self.http.get(uri)).await;
-        let body = answer.ok()?.ok()?.into_body().collect().await.ok()?.to_bytes();
+        let response = tokio::time::timeout(Duration::from_secs(2), self.http.get(uri)).await;
+        let body = response.ok()?.ok()?.into_body().collect().await.ok()?.to_bytes();
         let text = String::from_utf8_lossy(&body);
         let mut counted = vec!["etcd_disk_wal_fsync_duration_seconds_count "];
         // Each commit of bbolt syncs, too; other backends write their log first and need not.
