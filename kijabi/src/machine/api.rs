@@ -9,10 +9,10 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
+use kijabi_client::transport::RetryAfter;
 use kijabi_client::transport::tls;
 use kijabi_common::clock;
 use kube::Client;
-use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt as _};
 use kube::config::AuthInfo;
 
@@ -50,8 +50,9 @@ pub(crate) fn plain_client(config: &kube::Config) -> anyhow::Result<Client> {
     let connector =
         hyper_rustls::HttpsConnector::new(tcp, tls::settings(config, identity)?, false, names);
     let pool = kijabi_net::http::client().build::<_, Body>(connector);
-    let retry =
-        config.default_retry.then(|| tower::retry::RetryLayer::new(RetryPolicy::server_retry()));
+    let retry = config
+        .default_retry
+        .then(|| tower::retry::RetryLayer::new(RetryAfter::with_patient_reads()));
     let service = tower::ServiceBuilder::new()
         .layer(config.base_uri_layer())
         .option_layer(retry)

@@ -17,6 +17,8 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use rcgen::{CertificateParams, DnType, KeyPair};
 
+/// Attempts while the API server is busy or its store elects a leader.
+const CREATE_TRIES_MAX: usize = 15;
 /// How long an answer may take.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
@@ -57,10 +59,18 @@ pub(crate) async fn sign(client: &Client, node: &str, purpose: Purpose) -> anyho
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let request = request(node, purpose, &key)?;
     let requests: Api<CertificateSigningRequest> = Api::all(client.clone());
-    let created = requests
-        .create(&PostParams::default(), &request)
-        .await
-        .context("cannot create the CertificateSigningRequest")?;
+    let mut tries = 1..CREATE_TRIES_MAX;
+    let created = loop {
+        match requests.create(&PostParams::default(), &request).await {
+            // The first may have been stored, but a second request for the same key does no harm.
+            Err(kube::Error::Api(status))
+                if matches!(status.code, 429 | 503 | 504) && tries.next().is_some() =>
+            {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            answer => break answer.context("cannot create the CertificateSigningRequest")?,
+        }
+    };
     let name = created.metadata.name.context("the request has no name")?;
     let mut changes = kijabi_client::watch::object_paced(requests, &name);
     let answer = async {

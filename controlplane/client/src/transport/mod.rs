@@ -26,6 +26,7 @@ use tower::util::MapResponse;
 use tower::{BoxError, ServiceBuilder};
 
 use self::calls::Call;
+pub use self::retry::RetryAfter;
 
 /// Requests and watches on one connection. API servers take at least 100.
 const STREAMS_MAX: usize = 90;
@@ -53,7 +54,7 @@ pub fn client(
 ) -> Result<kube::Client, BoxError> {
     let pool =
         Arc::new(Pool { component, connector: connector(config)?, connections: Mutex::default() });
-    let retry = tower::retry::RetryLayer::new(retry::RetryAfter::default());
+    let retry = tower::retry::RetryLayer::new(RetryAfter::default());
     let service = ServiceBuilder::new()
         .map_request(prepare)
         .layer(config.base_uri_layer())

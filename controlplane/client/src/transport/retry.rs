@@ -13,9 +13,19 @@ const RETRIES_MAX: u32 = 10;
 /// An answer that asks for a longer wait goes to the caller.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Default)]
-pub(super) struct RetryAfter {
+/// The policy for tower's retry layer.
+#[derive(Clone, Debug, Default)]
+pub struct RetryAfter {
     retries: u32,
+    has_patient_reads: bool,
+}
+
+impl RetryAfter {
+    /// Also repeats a read after 429, 503 or 504 without the header: for a command that has no loop
+    /// of its own and should outlast a leader election in the store.
+    pub fn with_patient_reads() -> Self {
+        Self { retries: 0, has_patient_reads: true }
+    }
 }
 
 impl<B, E> tower::retry::Policy<Request<Body>, Response<B>, E> for RetryAfter {
@@ -29,7 +39,11 @@ impl<B, E> tower::retry::Policy<Request<Body>, Response<B>, E> for RetryAfter {
         let response = result.as_ref().ok()?;
         let is_safe = matches!(response.status().as_u16(), 429 | 503)
             || response.status().is_server_error() && request.method().is_safe();
-        let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+        let is_passing = matches!(response.status().as_u16(), 429 | 503 | 504);
+        let seconds = match response.headers().get(RETRY_AFTER) {
+            None if self.has_patient_reads && is_passing && request.method().is_safe() => 1,
+            header => header?.to_str().ok()?.parse().ok()?,
+        };
         let wait = Duration::from_secs(seconds);
         self.retries += 1;
         (is_safe && self.retries <= RETRIES_MAX && wait <= WAIT_MAX)
@@ -53,6 +67,19 @@ mod tests {
     use tower::ServiceExt as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn patience_is_only_for_reads() {
+        use tower::retry::Policy as _;
+        for (method, code, is_repeated) in
+            [("GET", 504, true), ("GET", 500, false), ("POST", 503, false), ("POST", 504, false)]
+        {
+            let mut request = Request::builder().method(method).body(Body::empty()).unwrap();
+            let mut answer = Response::builder().status(code).body(());
+            let wait = RetryAfter::with_patient_reads().retry(&mut request, &mut answer);
+            assert_eq!(wait.is_some(), is_repeated, "{method} {code}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_is_repeated_only_if_the_server_asks_and_it_had_no_effect() {

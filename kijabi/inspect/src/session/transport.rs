@@ -9,8 +9,7 @@ use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use jiff::Timestamp;
 use kijabi_client::time;
-use kijabi_client::transport::tls;
-use kube::client::retry::RetryPolicy;
+use kijabi_client::transport::{RetryAfter, tls};
 use kube::client::{Body, ConfigExt as _};
 use kube::config::AuthInfo;
 use tokio::sync::Mutex;
@@ -40,7 +39,7 @@ pub(super) async fn client(mut config: kube::Config) -> anyhow::Result<kube::Cli
     let transport = Arc::new(Transport { config, login });
     let service = ServiceBuilder::new()
         .layer(rest.base_uri_layer())
-        .layer(tower::retry::RetryLayer::new(RetryPolicy::server_retry()))
+        .layer(tower::retry::RetryLayer::new(RetryAfter::default()))
         .option_layer(other_auth)
         .layer(headers)
         .service_fn(move |request| transport.clone().send(request));
