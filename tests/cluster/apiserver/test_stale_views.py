@@ -54,9 +54,28 @@ def test_the_first_discovery_has_all_groups(servers, store, api):
     assert {"custom.example.com", "remote.example.com"} <= {it["name"] for it in groups}
 
 
+def during_admission(servers, api, change, act):
+    """Calls `act` while an object with the label `change` is being created."""
+
+    def answer(_, review):
+        act()
+        return {**review, "response": {"uid": review["request"]["uid"], "allowed": True}}
+
+    url = f"https://127.0.0.1:{servers.https(answer)}"
+    webhook = {
+        "name": "slow.example.com",
+        "sideEffects": "None",
+        "admissionReviewVersions": ["v1"],
+        "clientConfig": {"url": url, "caBundle": servers.ca_bundle},
+        "objectSelector": {"matchLabels": {"change": change}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["v1"], "resources": ["*"], "operations": ["CREATE"]}],
+    }
+    api.validatingwebhookconfigurations.create(named(change, webhooks=[webhook]))
+
+
 @pytest.mark.parametrize("change, code", [("label", 201), ("delete", 403), ("remove", 404), ("replace", 404)])
 def test_an_object_is_stored_only_while_its_namespace_is_active(servers, api, change, code):
-    def during_admission(_, review):
+    def meanwhile():
         api.namespaces.patch(change, {"metadata": {"labels": {"changed": "yes"}}})
         if change != "label":
             going = api.namespaces.delete(change)
@@ -64,19 +83,32 @@ def test_an_object_is_stored_only_while_its_namespace_is_active(servers, api, ch
             api.namespaces.replace(f"{change}/finalize", {**going, "spec": {}})
         if change == "replace":
             api.namespaces.create(named(change))
-        return {**review, "response": {"uid": review["request"]["uid"], "allowed": True}}
 
-    url = f"https://127.0.0.1:{servers.https(during_admission)}"
-    webhook = {
-        "name": "slow.example.com",
-        "sideEffects": "None",
-        "admissionReviewVersions": ["v1"],
-        "clientConfig": {"url": url, "caBundle": servers.ca_bundle},
-        "objectSelector": {"matchLabels": {"change": change}},
-        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"], "operations": ["*"]}],
-    }
-    api.validatingwebhookconfigurations.create(named(change, webhooks=[webhook]))
+    during_admission(servers, api, change, meanwhile)
     api.namespaces.create(named(change))
     secrets = api.within(change).secrets
     answer = api.request("POST", secrets.path(), check=False, json=named("password", {"change": change}))
     assert (answer.status_code, len(secrets.list())) == (code, int(code == 201)), answer.text
+
+
+@pytest.mark.parametrize("change, code", [("edited", 201), ("held", 403), ("gone", 404), ("renewed", 404)])
+def test_a_custom_resource_is_stored_only_while_its_definition_is_active(servers, api, change, code):
+    definition = crds.definition(api, group=f"{change}.example.com", scope="Cluster")
+    [boats], name = crds.install(api, definition), definition["metadata"]["name"]
+    boats.create({"metadata": {"name": "first", "finalizers": ["example.com/hold"] * (change == "held")}})
+
+    def meanwhile():
+        api.customresourcedefinitions.patch(name, {"metadata": {"labels": {"changed": "yes"}}})
+        if change != "edited":
+            api.customresourcedefinitions.delete(name)
+        if change in ("gone", "renewed"):
+            api.customresourcedefinitions.wait_gone(name)
+        if change == "renewed":
+            crds.install(api, definition)
+
+    during_admission(servers, api, change, meanwhile)
+    late = named("late", {"change": change}, apiVersion=boats.api_version, kind="Boat")
+    answer = api.request("POST", boats.path(), check=False, json=late)
+    if change == "gone":
+        crds.install(api, definition)
+    assert (answer.status_code, "late" in boats.names()) == (code, code == 201), answer.text

@@ -11,8 +11,8 @@ use kijabi_meta::objectmeta;
 use serde_json::Value;
 
 use super::change::{self, Stored};
-use super::namespace_guard::NamespaceGuard;
 use super::options::WriteOptions;
+use super::parent_guard::{DEFINITION_TERMINATING, ParentGuard};
 use super::write::Written;
 use super::{Call, Handlers, decode, is_terminating, managed, meta};
 use crate::admission::Operation;
@@ -73,13 +73,12 @@ impl Handlers {
     ) -> Result<Written, ApiError> {
         let given = meta(&object, "name").to_owned();
         if call.kind.custom.as_ref().is_some_and(|custom| custom.is_terminating()) {
-            let why = "create not allowed while custom resource definition is terminating";
-            return Err(ApiError::forbidden(call.resource(), &given, why));
+            return Err(ApiError::forbidden(call.resource(), &given, DEFINITION_TERMINATING));
         }
         let shown = options.for_create();
         let attributes = call.attributes(Operation::Create, &given, None, options.dry_run);
         let attributes = attributes.with_options(&shown);
-        let guard = NamespaceGuard::new(self, call);
+        let guard = ParentGuard::new(self, call);
         self.admission().admit(&attributes, &mut object).await?;
         deduplicate_owners(call, &mut object);
         // Only the store refuses it: after validation, not in a dry run, and only if it is a number.
@@ -133,7 +132,7 @@ impl Handlers {
         shown_options: &Value,
         mut object: Value,
         has_version: bool,
-        guard: &NamespaceGuard<'_>,
+        guard: &ParentGuard<'_>,
     ) -> Result<Written, ApiError> {
         let name = meta(&object, "name").to_owned();
         let name_rule = |name: &str, prefix| call.kind.rules().validate_name(name, prefix);

@@ -20,8 +20,8 @@ mod eviction;
 mod list;
 mod managed;
 mod namespace;
-mod namespace_guard;
 mod options;
+mod parent_guard;
 mod past;
 mod patch;
 mod review;
@@ -71,6 +71,7 @@ struct Inner {
     authorizer: Option<Authorizer>,
     usage: Option<Usage>,
     watches: Arc<kijabi_net::shares::Shares<String>>,
+    definitions: parent_guard::ActiveDefinitions,
 }
 
 /// One request on its way: what it is about and how it wants its answer.
@@ -92,7 +93,15 @@ impl Handlers {
     /// Handlers on a registry, with an admission chain.
     pub fn new(registry: Arc<Registry>, admission: Chain) -> Self {
         let (bearers, authorizer, watches) = (None, None, watch::slots());
-        Self(Arc::new(Inner { registry, admission, bearers, authorizer, usage: None, watches }))
+        Self(Arc::new(Inner {
+            registry,
+            admission,
+            bearers,
+            authorizer,
+            usage: None,
+            watches,
+            definitions: Default::default(),
+        }))
     }
 
     /// The same, with service-account tokens to be had, questions about rights answered, and figures of
@@ -106,7 +115,15 @@ impl Handlers {
     ) -> Self {
         let (bearers, authorizer) = (Some(bearers), Some(authorizer));
         let (usage, watches) = (Some(usage), watch::slots());
-        Self(Arc::new(Inner { registry, admission, bearers, authorizer, usage, watches }))
+        Self(Arc::new(Inner {
+            registry,
+            admission,
+            bearers,
+            authorizer,
+            usage,
+            watches,
+            definitions: Default::default(),
+        }))
     }
 
     fn bearers(&self) -> Option<&Bearers> {

@@ -255,18 +255,20 @@ impl Client {
         self.swap(key, vec![self.is_at(key, expected)], self.put(key, value, lease)?).await
     }
 
-    /// Writes `value` if nothing is there and the last write of `parent` was `expected`; only the
+    /// Writes `value` if nothing is there and each parent is at its revision; only the
     /// latter gives `Changed(None)`. A parent in another store cannot be compared.
     pub(crate) async fn create_below(
         &self,
-        (parent, expected): (&Key, Revision),
+        parents: &[(Key, Revision)],
         key: &Key,
         value: Vec<u8>,
         lease: i64,
     ) -> Result<Cas, StoreError> {
         let mut compare = vec![self.is_at(key, Revision(0))];
-        if std::ptr::eq(self.members_for(&key.bytes()), self.members_for(&parent.bytes())) {
-            compare.push(self.is_at(parent, expected));
+        for (parent, expected) in parents {
+            if std::ptr::eq(self.members_for(&key.bytes()), self.members_for(&parent.bytes())) {
+                compare.push(self.is_at(parent, *expected));
+            }
         }
         self.swap(key, compare, self.put(key, value, lease)?).await
     }
