@@ -23,6 +23,8 @@ use crate::runtime::{Container, Observed, RunState, RuntimeError};
 
 /// Wait before a step of the end that failed is tried again.
 const RETRY: Duration = Duration::from_secs(1);
+/// Attempts to write the last status. One that is always refused must not keep the pod.
+const END_REPORTS_MAX: usize = 120;
 /// Least time a container has to end by itself, however short its grace period is and whatever its
 /// hook used up of it (the kubelet's).
 const GRACE_MIN: Duration = Duration::from_secs(2);
@@ -51,8 +53,11 @@ impl Worker {
         }
         self.probes.stop();
         let update = self.updates.borrow_and_update().clone();
-        self.report_end(&update.pod).await;
+        let unsent = self.report_end(&update.pod).await;
         self.remove_all(&update.pod).await;
+        if let Some(status) = unsent {
+            self.report_again(&update.pod, status).await;
+        }
         self.delete(update).await;
     }
 
@@ -148,19 +153,30 @@ impl Worker {
         self.shared.runtime.observe(&self.uid).await.map_err(|error| error.to_string())
     }
 
-    async fn report_end(&mut self, pod: &Pod) {
+    /// Returns the last status if the API has not confirmed it.
+    async fn report_end(&mut self, pod: &Pod) -> Option<PodStatus> {
         let has_ended = |status: Option<&PodStatus>| {
             let phase = status.and_then(|it| it.phase.as_deref());
             is_terminal(phase)
         };
         if has_ended(pod.status.as_ref()) || has_ended(self.writer.written()) {
-            return;
+            return None;
         }
-        let Ok(observed) = self.observe().await else { return };
+        let observed = self.observe().await.ok()?;
         let mut status = self.status(pod, &observed, &BTreeMap::new(), true);
         status::end(pod, &mut status);
         unready(&mut status);
-        self.send(pod, status).await;
+        (!self.send(pod, status.clone()).await).then_some(status)
+    }
+
+    /// A pod that a finalizer keeps would otherwise stay `Running`, and its Job would wait for ever.
+    async fn report_again(&mut self, pod: &Pod, status: PodStatus) {
+        for _ in 0..END_REPORTS_MAX {
+            if self.updates.borrow().gone || self.send(pod, status.clone()).await {
+                return;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
     }
 
     /// Removes sandboxes, containers, volumes, logs and cgroups of the pod.

@@ -111,6 +111,8 @@ impl Publisher<'_> {
         let is_overwritten = mirror.status.as_ref().is_some_and(is_ready) != is_ready(status);
         if is_overwritten || self.sent.get(&uid) != Some(status) {
             let updated = Pod { status: Some(status.clone()), ..mirror.clone() };
+            // After a lost reply the API may have either status.
+            self.sent.remove(&uid);
             self.api(mirror).replace_status(&name, &PostParams::default(), &updated).await?;
             self.sent.insert(uid, status.clone());
         }

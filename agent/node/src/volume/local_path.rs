@@ -102,7 +102,7 @@ impl LocalPath {
         .await?;
         // Before any pod writes to it.
         if let Some(client) = client {
-            note_created(&Api::all(client.clone()), name).await?;
+            note_created(&Api::all(client.clone()), volume).await?;
         }
         Ok(Some(path))
     }
@@ -173,13 +173,20 @@ impl LocalPath {
             self.take_back(volume).await?;
             let is_noted = annotation(&volume.metadata, DATA) == Some(CREATED);
             if !is_noted && self.own(volume).is_some_and(|path| path.exists()) {
-                note_created(volumes, name).await?;
+                note_created(volumes, volume).await?;
             }
             return Ok(());
         }
         let spec = volume.spec.as_ref();
         let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         if let Some(path) = self.own(volume).filter(|_| policy == Some("Delete")) {
+            // The cache may lack a change to `Retain`, or a new claim.
+            let live = volumes.get_opt(name).await.map_err(|error| error.to_string())?;
+            if live
+                .is_none_or(|it| it.metadata.resource_version != volume.metadata.resource_version)
+            {
+                return Ok(());
+            }
             self.discard(&volumes.clone().into_client(), name, path, measure).await?;
         }
         let mut freed = volume.clone();
@@ -192,8 +199,12 @@ impl LocalPath {
     }
 }
 
-async fn note_created(volumes: &Api<PersistentVolume>, name: &str) -> Result<(), String> {
-    let patch = Patch::Merge(json!({"metadata": {"annotations": {DATA: CREATED}}}));
+async fn note_created(
+    volumes: &Api<PersistentVolume>,
+    volume: &PersistentVolume,
+) -> Result<(), String> {
+    let (name, uid) = (volume.metadata.name.as_deref().unwrap_or_default(), &volume.metadata.uid);
+    let patch = Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {DATA: CREATED}}}));
     let patched = volumes.patch(name, &PatchParams::default(), &patch).await;
     patched.map(drop).map_err(|error| format!("cannot annotate volume {name}: {error}"))
 }

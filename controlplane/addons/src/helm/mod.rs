@@ -16,7 +16,7 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::tasks::Shutdown;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::runtime::watcher;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use self::plan::{Around, Chart};
 use self::reconcile::{Progress, Release};
@@ -105,8 +105,10 @@ impl Controller<'_> {
 
     /// Returns when to look again.
     async fn reconcile(&self, key: &Key) -> Option<Duration> {
-        let mut object = json!(self.charts.get(key)?);
-        (object["apiVersion"], object["kind"]) = ("helm.cattle.io/v1".into(), "HelmChart".into());
+        self.charts.get(key)?;
+        // By a cache that lags, a deleted chart would be installed again, or its successor uninstalled.
+        let path = api::path("helm.cattle.io/v1", "helmcharts", &key.namespace, &key.name);
+        let Ok(Some(object)) = self.api.get(&path).await else { return Some(POLL_IDLE) };
         if !is_ours(&object) && object["metadata"]["deletionTimestamp"].is_null() {
             return None;
         }

@@ -193,7 +193,8 @@ impl Release<'_> {
         if let Some(why) = failure {
             self.api.note(object, EventType::Warning, "Failed", why);
         }
-        let patch = json!({"status": {"jobName": job, "conditions": conditions}});
+        let patch = json!({"metadata": {"uid": object["metadata"]["uid"]},
+            "status": {"jobName": job, "conditions": conditions}});
         self.api.merge(&format!("{}/status", path_of(object)), &patch).await.map(drop)
     }
 }

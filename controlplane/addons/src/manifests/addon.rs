@@ -97,11 +97,12 @@ impl<'a> Addon<'a> {
             .iter()
             .filter(|it| it["metadata"]["uid"] != self.object["metadata"]["uid"]);
         let shared: BTreeSet<String> = others.flat_map(|it| inventory(it).into_keys()).collect();
+        let mut outcome = Ok(());
         for (uid, path) in stale.iter().filter(|(uid, _)| !shared.contains(*uid)) {
             tracing::info!(manifest = %self.file.display(), path, "deleting an object of a manifest");
-            self.api.delete(path, uid, "Background").await?;
+            outcome = outcome.and(self.api.delete(path, uid, "Background").await);
         }
-        Ok(())
+        outcome
     }
 
     /// Notes that the text with this checksum is in force.
