@@ -148,9 +148,6 @@ fn group(
     for pod in pods {
         let Some(address) = service::address_of(pod, family) else { continue };
         let ports = ports_for(service, pod);
-        if ports.is_empty() && !service::ports_of(service).is_empty() {
-            continue;
-        }
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let endpoint = endpoint(service, pod, address, zone_of(node_of(pod)));
         groups.entry(ports).or_default().insert(uid, endpoint);

@@ -83,7 +83,7 @@ pub(super) fn start(context: &Context) {
     let to = queue.clone();
     pods.subscribe(move |change| {
         let pod = change.latest();
-        if change.new.is_some() && !crate::pods::is_over(pod) {
+        if change.new.is_some() && !crate::pods::is_over(pod) && !is_shut_down(pod) {
             return;
         }
         for claim in claims_of(pod) {
@@ -91,6 +91,7 @@ pub(super) fn start(context: &Context) {
             to.add(Key::new(namespace, name));
         }
     });
+    caches.resync::<PersistentVolumeClaim>(&queue);
     let client = context.account("pvc-protection-controller").client;
     let controller = ClaimProtection { client, claims, pods };
     worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);
@@ -127,7 +128,19 @@ pub(super) fn start(context: &Context) {
 fn uses(pod: &PodView, claim: &PersistentVolumeClaim) -> bool {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    !node_of(pod).is_empty() && volumes.any(|volume| volume.claim_name(name) == claim.metadata.name)
+    // A pod that is deleted in the foreground waits for its own claims to go.
+    let is_done_with_own = is_shut_down(pod);
+    !node_of(pod).is_empty()
+        && volumes.any(|volume| {
+            volume.claim_name(name) == claim.metadata.name
+                && !(is_done_with_own && volume.ephemeral.is_some())
+        })
+}
+
+/// Whether only finalizers keep the pod.
+fn is_shut_down(pod: &PodView) -> bool {
+    pod.metadata.deletion_timestamp.is_some()
+        && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
 impl Reconcile for ClaimProtection {

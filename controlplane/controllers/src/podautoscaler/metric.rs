@@ -124,7 +124,13 @@ pub(super) fn ask(
         let name = external_name(&source.metric.name, source.metric.selector.as_ref());
         (replicas, name, MetricStatus { external: Some(status), ..typed(spec) })
     });
-    let summary = format!("failed to get {} external metric value", source.metric.name);
+    let name = &source.metric.name;
+    let context = match (&source.target.average_value, &source.target.value) {
+        (Some(_), _) => format!(": failed to get {name} external metric"),
+        (None, Some(_)) => format!(": failed to get external metric {name}"),
+        (None, None) => String::new(),
+    };
+    let summary = format!("failed to get {name} external metric value{context}");
     found.map_err(|why| failed("FailedGetExternalMetric", &summary, why))
 }
 
@@ -258,15 +264,14 @@ fn external(
     });
     let status = |current| ExternalMetricStatus { metric: source.metric.clone(), current };
     if let Some(average) = &source.target.average_value {
-        let found = found.map_err(|why| format!("failed to get {name} external metric: {why}"))?;
+        let found = found?;
         let found = for_share(status_replicas, present.tolerances, found, milli(average));
         let average_value = Some(quantity(found.milli, ""));
         let current = MetricValueStatus { average_value, ..MetricValueStatus::default() };
         return Ok((found.replicas, status(current)));
     }
     if let Some(value) = &source.target.value {
-        let found = found.and_then(|total| for_total(present, total, milli(value)));
-        let found = found.map_err(|why| format!("failed to get external metric {name}: {why}"))?;
+        let found = found.and_then(|total| for_total(present, total, milli(value)))?;
         let value = Some(quantity(found.milli, ""));
         let current = MetricValueStatus { value, ..MetricValueStatus::default() };
         return Ok((found.replicas, status(current)));
