@@ -159,6 +159,11 @@ impl<'a> Inputs<'a> {
     pub(crate) fn resync<K: Watched>(&self, queue: &Arc<WorkQueue<Key>>) {
         let (cache, queue) = (self.of::<K>(), queue.clone());
         let queue_all = move || cache.all().iter().for_each(|object| queue.add(Key::of(&**object)));
+        self.on_resync(queue_all);
+    }
+
+    /// The same for a controller whose keys are not those of one kind.
+    pub(crate) fn on_resync(&self, queue_all: impl Fn() + Send + 'static) {
         self.resyncs.borrow_mut().push(Box::new(queue_all));
     }
 

@@ -20,6 +20,8 @@ pub(crate) const SLOW_START: usize = 1;
 pub(crate) const REQUESTS_IN_FLIGHT: usize = 32;
 /// A key whose writes are not in the cache is looked at again after this time, or at their event.
 pub(crate) const CACHE_POLL: Duration = Duration::from_secs(1);
+/// The same for a key whose namespace was said to be terminating.
+pub(crate) const NAMESPACE_POLL: Duration = Duration::from_secs(10);
 /// A pass that computes for less than this may be repeated at once.
 pub(crate) const CHEAP_PASS: Duration = Duration::from_micros(500);
 /// After a more expensive pass, the key rests for this multiple of the time it took.

@@ -4,7 +4,7 @@
 //! or a webhook that refuses them all is asked once and not five hundred times. Must not know: how many
 //! pods there should be, and the owner's kind.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +31,16 @@ pub(crate) struct PodControl {
     pub(crate) writes: OwnWrites<PodView>,
     pub(crate) events: Recorder,
     pub(crate) wording: Wording,
-    /// The uid and the recent creations of each owner.
-    pub(crate) owners: Mutex<BTreeMap<Key, (Option<String>, Churn)>>,
+    pub(crate) owners: Mutex<BTreeMap<Key, Creations>>,
+}
+
+/// What is remembered of one owner's creations.
+#[derive(Default)]
+pub(crate) struct Creations {
+    uid: Option<String>,
+    churn: Churn,
+    /// The names of pods whose creation has an unknown outcome.
+    in_doubt: BTreeSet<String>,
 }
 
 /// How events speak of pods.
@@ -104,14 +112,22 @@ impl PodControl {
     ) -> Option<Duration> {
         let (key, meta) = (Key::of(owner), owner.meta());
         let mut owners = self.owners.lock();
-        let (uid, churn) = owners.entry(key).or_default();
-        if *uid != meta.uid {
-            (*uid, *churn) = (meta.uid.clone(), Churn::default());
+        let known = owners.entry(key).or_default();
+        if known.uid != meta.uid {
+            *known = Creations { uid: meta.uid.clone(), ..Creations::default() };
         }
-        let delay = churn.delay(meta.generation, replicas, kijabi_common::clock::now())?;
+        let delay = known.churn.delay(meta.generation, replicas, kijabi_common::clock::now())?;
         let message = "Pods keep failing or being removed; replacing them more slowly";
         self.events.note(owner, EventType::Warning, "ReplacementThrottled", "", message.to_owned());
         Some(delay)
+    }
+
+    /// The names of pods that may still be stored for `owner`, besides those that were `seen`.
+    pub(crate) fn in_doubt(&self, owner: &Key, is_seen: impl Fn(&str) -> bool) -> BTreeSet<String> {
+        let mut owners = self.owners.lock();
+        let Some(known) = owners.get_mut(owner) else { return BTreeSet::new() };
+        known.in_doubt.retain(|name| !is_seen(name));
+        known.in_doubt.clone()
     }
 
     /// Forgets an owner that is gone.
@@ -152,15 +168,21 @@ impl PodControl {
         self.writes.record(&Key::of(owner), answer.as_ref());
         match answer {
             Ok(made) => {
-                if let Some((_, churn)) = self.owners.lock().get_mut(&Key::of(owner)) {
-                    churn.created();
-                }
                 let name = made.name.unwrap_or_default();
+                if let Some(known) = self.owners.lock().get_mut(&Key::of(owner)) {
+                    known.churn.created();
+                    known.in_doubt.remove(&name);
+                }
                 let message = self.wording.created(owner_name, &name);
                 self.events.note(owner, EventType::Normal, "SuccessfulCreate", "", message);
                 Ok(())
             }
             Err(error) => {
+                if kijabi_client::outcome::is_unknown(&error)
+                    && let Some(known) = self.owners.lock().get_mut(&Key::of(owner))
+                {
+                    known.in_doubt.extend(pod.metadata.name.clone());
+                }
                 let text = message_of(&error);
                 if !is_namespace_going(&error) {
                     let name = pod.metadata.name.as_deref().unwrap_or_default();

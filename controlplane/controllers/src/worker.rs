@@ -141,9 +141,10 @@ async fn work<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
                 }
             }
             Err(Error::CacheBehind) => queue.add_after(key, limits::CACHE_POLL),
-            // Nothing can be created there any more, and the object itself is about to go.
+            // The object is about to go, unless the server meant an earlier namespace of that name.
             Err(Error::Api(error)) if crate::pod_control::is_namespace_going(&error) => {
                 queue.forget(&key);
+                queue.add_after(key, limits::NAMESPACE_POLL);
             }
             Err(error) => {
                 metrics::retried(name);
@@ -164,9 +165,10 @@ async fn longest_poll<T>(future: impl Future<Output = T>) -> (T, Duration) {
     let mut future = std::pin::pin!(future);
     let mut longest = Duration::ZERO;
     let output = std::future::poll_fn(|context| {
-        let start = thread_time();
+        let (start, began) = (thread_time(), clock::now());
         let polled = future.as_mut().poll(context);
-        longest = longest.max(thread_time().saturating_sub(start));
+        // The bound matters under a simulated clock, where computing takes no time.
+        longest = longest.max(thread_time().saturating_sub(start).min(began.elapsed()));
         polled
     })
     .await;

@@ -35,11 +35,22 @@ impl<'a> PodApi<'a> {
     /// An error means that the pod is not bound, so its room on the node can be given to others.
     pub(crate) async fn bind(&self, binding: &Binding) -> kube::Result<()> {
         let body = serde_json::to_vec(binding).map_err(Error::SerdeError)?;
-        let request =
-            self.requests.create_subresource("binding", self.name, &PostParams::default(), body);
-        match self.send(request).await {
+        let post = || {
+            let params = PostParams::default();
+            self.send(self.requests.create_subresource("binding", self.name, &params, body.clone()))
+        };
+        match post().await {
             Err(error) if outcome::is_unknown(&error) => {
-                let live = Box::pin(outcome::read_back(|| self.get())).await;
+                // Once a repetition is stored, it does not matter when the first request arrives.
+                let repeat = || async {
+                    drop(post().await);
+                    self.get().await
+                };
+                let is_settled = |pod: &Pod| {
+                    pod.metadata.uid != binding.metadata.uid
+                        || pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some())
+                };
+                let live = Box::pin(outcome::read_back(repeat, is_settled)).await;
                 let same = live.filter(|pod| pod.metadata.uid == binding.metadata.uid);
                 let node = same.and_then(|pod| pod.spec?.node_name);
                 if node == binding.target.name { Ok(()) } else { Err(error) }

@@ -88,7 +88,7 @@ pub(crate) fn start(context: &Context) {
         drivers: caches.of::<CSIDriver>(),
         attachments,
         events: context.recorder("attachdetach-controller"),
-        writes: context.own_writes(),
+        writes: context.own_writes().exclusive(),
         deleted,
         unused: Mutex::default(),
     };
@@ -102,9 +102,9 @@ impl Reconcile for AttachDetach {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let uses = self.uses(&key.name);
-        // The exclusive volumes that may have an attachment which the cache lacks.
+        // The volumes whose attachments the cache may not show rightly.
         let mut unsettled = BTreeSet::new();
-        for Use { volume, .. } in uses.iter().filter(|it| plan::is_exclusive(&it.volume)) {
+        for Use { volume, .. } in &uses {
             if self.writes.check(&Key::of(&**volume)).await? != Visibility::Current {
                 unsettled.insert(Key::of(&**volume));
             }
@@ -131,7 +131,7 @@ impl Reconcile for AttachDetach {
         let known = node.clone().or_else(|| self.deleted.lock().get(key).cloned());
         let detach = self.detachable(&key.name, known.as_deref(), &steps.detach);
         if let Some(node) = &node {
-            self.update_status(node, &uses, &attached, &detach).await?;
+            self.update_status(node, &uses, &attached, &detach, &unsettled).await?;
         } else if !detach.is_empty()
             && Api::<Node>::all(self.client.clone()).get_opt(&key.name).await?.is_some()
         {
@@ -173,7 +173,11 @@ impl AttachDetach {
         let api: Api<VolumeAttachment> = Api::all(self.client.clone());
         let same = Preconditions { uid: attachment.uid(), resource_version: None };
         let params = DeleteParams::default().preconditions(same);
-        ignore_not_found(api.delete(&attachment.name_any(), &params).await)
+        let (name, uid) = (attachment.name_any(), attachment.uid().unwrap_or_default());
+        let answer = api.delete(&name, &params).await;
+        let volume = attachment.spec.source.persistent_volume_name.clone().unwrap_or_default();
+        self.writes.deleted(&Key::new("", volume), &name, &uid, answer.as_ref().err());
+        ignore_not_found(answer)
     }
 
     /// The names of those `unused` attachments that can be deleted safely now.
@@ -202,18 +206,23 @@ impl AttachDetach {
         uses: &[Use],
         attached: &[Arc<VolumeAttachment>],
         detach: &[String],
+        unsettled: &BTreeSet<Key>,
     ) -> Result<(), Error> {
         let staying = attached.iter().filter(|it| {
             it.status.as_ref().is_some_and(|status| status.attached)
                 && it.metadata.deletion_timestamp.is_none()
                 && !detach.contains(&it.name_any())
         });
-        let wanted: Vec<_> = staying
-            .filter_map(|it| it.spec.source.persistent_volume_name.as_deref())
-            .filter_map(|name| plan::status_entry(&*self.volumes.get(&Key::new("", name))?))
-            .collect();
         let before =
             node.status.as_ref().and_then(|it| it.volumes_attached.as_deref()).unwrap_or_default();
+        // An attachment that may have been deleted must not be offered for mounting again.
+        let entry = |volume: Key| {
+            let entry = plan::status_entry(&*self.volumes.get(&volume)?)?;
+            (before.contains(&entry) || !unsettled.contains(&volume)).then_some(entry)
+        };
+        let wanted: Vec<_> = staying
+            .filter_map(|it| entry(Key::new("", it.spec.source.persistent_volume_name.clone()?)))
+            .collect();
         if wanted == before && detach.is_empty() {
             return Ok(());
         }

@@ -42,6 +42,7 @@ pub(crate) fn start(context: &Context) {
             all.indexed("claim", &claim).iter().for_each(|pod| to.add(Key::of(&**pod)));
         }
     });
+    caches.resync::<PodView>(&queue);
     let events = context.recorder("ephemeral_volume");
     let controller = EphemeralVolumes { client: context.client.clone(), pods, claims, events };
     worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);
@@ -53,15 +54,16 @@ impl Reconcile for EphemeralVolumes {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(pod) = self.pods.get(key) else { return Ok(None) };
+        let mut outcome = Ok(());
         for volume in own_volumes(&pod) {
             if let Err(why) = self.make(&pod, volume).await {
                 let message = format!("ephemeral volume {}: {why}", volume.name);
                 let kind = EventType::Warning;
                 self.events.note(&*pod, kind, "FailedBinding", "", message.clone());
-                return Err(Error::NotYet(message));
+                outcome = Err(Error::NotYet(message));
             }
         }
-        Ok(None)
+        outcome.map(|()| None)
     }
 }
 

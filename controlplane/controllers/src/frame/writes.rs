@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_client::cache::version_of;
-use kijabi_client::limits::LIST_PAGE_OBJECTS;
-use kijabi_client::outcome::{self, READ_BACK_AFTER};
+use kijabi_client::outcome::{self, LATE_WRITE_MAX, READ_BACK_AFTER};
 use kijabi_client::{Cache, Key};
 use kijabi_common::clock::{self, Instant};
-use kube::api::{Api, ApiResource, DynamicObject, ListParams, ObjectMeta};
+use kube::api::{ApiResource, ObjectMeta};
 use kube::{Client, Resource};
 use parking_lot::Mutex;
 
@@ -29,6 +28,7 @@ pub(crate) struct OwnWrites<K> {
     client: Client,
     cache: Arc<Cache<K>>,
     pending: Mutex<BTreeMap<Key, Pending>>,
+    read_back_after: Duration,
 }
 
 /// What the cache shows of a key's writes.
@@ -59,8 +59,8 @@ struct Live {
 }
 
 impl Pending {
-    fn is_due(&self, now: Instant) -> bool {
-        now >= self.since + if self.is_unknown { READ_BACK_AFTER } else { VERIFY_AFTER }
+    fn is_due(&self, now: Instant, read_back_after: Duration) -> bool {
+        now >= self.since + if self.is_unknown { read_back_after } else { VERIFY_AFTER }
     }
 
     /// Whatever was written and still exists is no newer than the newest live object.
@@ -74,7 +74,13 @@ impl Pending {
 impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
     /// `cache` holds all objects of the kind, and `client` may list them.
     pub(crate) fn new(client: Client, cache: Arc<Cache<K>>) -> Self {
-        Self { client, cache, pending: Mutex::default() }
+        Self { client, cache, pending: Mutex::default(), read_back_after: READ_BACK_AFTER }
+    }
+
+    /// For writes that hand out something exclusive: an unknown outcome is settled only when the write
+    /// is no longer expected.
+    pub(crate) fn exclusive(self) -> Self {
+        Self { read_back_after: LATE_WRITE_MAX, ..self }
     }
 
     /// Records the answer to a create or an unconditional update, and passes it on.
@@ -120,14 +126,19 @@ impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
     /// For a pass that can do part of its work in any case. Call this before reading the cache.
     pub(crate) async fn check(&self, key: &Key) -> kube::Result<Visibility> {
         let (visibility, now) = (self.visibility(key), clock::now());
-        if !self.pending.lock().get(key).is_some_and(|pending| pending.is_due(now)) {
+        if !self
+            .pending
+            .lock()
+            .get(key)
+            .is_some_and(|pending| pending.is_due(now, self.read_back_after))
+        {
             return Ok(visibility);
         }
         let resource = ApiResource::erase::<K>(&());
         let live = Box::pin(list(self.client.clone(), &resource, &key.namespace)).await?;
         // An outage leaves many keys in doubt, and one list serves all of a namespace.
         for (other, pending) in &mut *self.pending.lock() {
-            if other.namespace == key.namespace && pending.is_due(now) {
+            if other.namespace == key.namespace && pending.is_due(now, self.read_back_after) {
                 pending.settle(&live);
             }
         }
@@ -179,22 +190,13 @@ fn staying_uid(meta: &ObjectMeta) -> Option<&String> {
 }
 
 async fn list(client: Client, resource: &ApiResource, namespace: &str) -> kube::Result<Live> {
-    let api: Api<DynamicObject> = match namespace {
-        "" => Api::all_with(client, resource),
-        namespace => Api::namespaced_with(client, namespace, resource),
+    let mut live = Live::default();
+    let mut note = |meta: ObjectMeta| {
+        live.newest = live.newest.max(version_of(&meta));
+        live.staying.extend(staying_uid(&meta).cloned());
     };
-    let (mut live, mut params) = (Live::default(), ListParams::default().limit(LIST_PAGE_OBJECTS));
-    loop {
-        let page = api.list_metadata(&params).await?;
-        for object in &page.items {
-            live.newest = live.newest.max(version_of(&object.metadata));
-            live.staying.extend(staying_uid(&object.metadata).cloned());
-        }
-        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
-        if params.continue_token.is_none() {
-            return Ok(live);
-        }
-    }
+    super::live::each_metadata(client, resource, namespace, &mut note).await?;
+    Ok(live)
 }
 
 #[cfg(test)]
@@ -266,6 +268,15 @@ mod tests {
             let first = after(Duration::ZERO, &writes).await;
             assert_eq!([first, after(READ_BACK_AFTER, &writes).await], expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_exclusive_write_stays_in_doubt_while_it_may_arrive() {
+        let (writes, key) = writes(&[object("old", 1)]);
+        let writes = writes.exclusive();
+        writes.record(&key, Err(&failure(504)));
+        assert_eq!(after(LATE_WRITE_MAX / 2, &writes).await, Unknown);
+        assert_eq!(after(LATE_WRITE_MAX / 2, &writes).await, Current);
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use kube::api::ApiResource;
 use parking_lot::{Mutex, RwLock};
 
 use super::graph::Identity;
@@ -23,7 +24,7 @@ pub(crate) struct Census {
 #[derive(Default)]
 struct Numbers {
     /// The kinds that have listed, by group and plural.
-    listed: BTreeMap<(String, String), String>,
+    listed: BTreeMap<(String, String), ApiResource>,
     /// By group, kind and namespace.
     counts: BTreeMap<(String, String, String), usize>,
 }
@@ -41,9 +42,15 @@ impl Census {
     /// How many objects of a resource there are in a namespace, if that is known.
     pub(crate) fn count(&self, group: &str, plural: &str, namespace: &str) -> Option<usize> {
         let numbers = self.numbers.lock();
-        let kind = numbers.listed.get(&(group.to_owned(), plural.to_owned()))?;
+        let ApiResource { kind, .. } =
+            numbers.listed.get(&(group.to_owned(), plural.to_owned()))?;
         let place = (group.to_owned(), kind.clone(), namespace.to_owned());
         Some(numbers.counts.get(&place).copied().unwrap_or(0))
+    }
+
+    /// A resource, if it has listed.
+    pub(crate) fn resource(&self, group: &str, plural: &str) -> Option<ApiResource> {
+        self.numbers.lock().listed.get(&(group.to_owned(), plural.to_owned())).cloned()
     }
 
     /// There is one object more.
@@ -73,7 +80,7 @@ impl Census {
     /// All objects of the kind have been told once.
     pub(super) fn listed(&self, kind: &ServedKind) {
         let place = (kind.resource.group.clone(), kind.resource.plural.clone());
-        let known = self.numbers.lock().listed.insert(place, kind.resource.kind.clone());
+        let known = self.numbers.lock().listed.insert(place, kind.resource.clone());
         if known.is_none() {
             self.tell("");
         }

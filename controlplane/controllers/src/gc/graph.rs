@@ -26,6 +26,18 @@ pub(crate) struct Identity {
     pub(crate) uid: Uid,
 }
 
+impl Identity {
+    pub(crate) fn of(resource: &kube::api::ApiResource, meta: &ObjectMeta) -> Option<Self> {
+        Some(Self {
+            api_version: resource.api_version.clone(),
+            kind: resource.kind.clone(),
+            namespace: meta.namespace.clone(),
+            name: meta.name.clone()?,
+            uid: meta.uid.clone()?,
+        })
+    }
+}
+
 /// A piece of work.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Work {
@@ -88,6 +100,13 @@ impl Graph {
     pub(crate) fn dependents(&self, uid: &str) -> impl Iterator<Item = &Node> + use<'_> {
         let uids = self.dependents.get(uid).into_iter().flatten();
         uids.filter_map(|dependent| self.nodes.get(dependent))
+    }
+
+    /// The objects of a namespace, or without one, that wait for their dependents to be orphaned.
+    pub(crate) fn orphaning_in(&self, namespace: Option<&str>) -> Vec<Uid> {
+        let waiting =
+            self.nodes.values().filter(|it| it.deleting && it.orphan).map(|it| &it.identity);
+        waiting.filter(|it| it.namespace.as_deref() == namespace).map(|it| it.uid.clone()).collect()
     }
 
     /// Whether the deletion of this owner was seen.

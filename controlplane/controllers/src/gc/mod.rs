@@ -10,6 +10,7 @@ mod plan;
 #[cfg(test)]
 mod plan_tests;
 mod reconcile;
+mod scan;
 mod watch;
 
 use std::sync::Arc;
@@ -53,7 +54,8 @@ pub(crate) fn start(context: &Context, census: Arc<Census>) {
         census,
     });
     watch::start(shared.clone(), context.caches.of(), context.term.clone());
-    let controller = Arc::new(Collector { shared, absent: Mutex::default() });
+    let controller =
+        Arc::new(Collector { shared, absent: Mutex::default(), scans: Default::default() });
     // It reads no caches, but its own graph.
     worker::spawn(context, context.inputs(), controller, queue, WORKERS);
 }

@@ -27,6 +27,7 @@ use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 pub(super) struct Collector {
     pub(super) shared: Arc<Shared>,
     pub(super) absent: Mutex<Absent>,
+    pub(super) scans: super::scan::Scans,
 }
 
 /// How many owners known to be gone are remembered.
@@ -158,8 +159,13 @@ impl Collector {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(owner) = found else { return Ok(()) };
         let Some(meta) = self.read(&owner.identity).await? else { return Ok(()) };
+        if !self.shared.graph.lock().is_complete {
+            return Ok(());
+        }
+        let live = self.scans.dependents(&self.shared, &meta).await?.ok_or(Error::CacheBehind)?;
         let planned = orphaning(&meta, &self.shared.graph.lock());
         let Some((dependents, release)) = planned else { return Ok(()) };
+        let dependents: BTreeSet<_> = dependents.into_iter().chain(live).collect();
         let requests = stream::iter(dependents).map(|dependent| async move {
             let Some(meta) = self.read(&dependent).await? else { return Ok(()) };
             self.send(&dependent, &meta, detach(&meta, uid)).await

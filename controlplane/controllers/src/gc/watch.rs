@@ -181,13 +181,7 @@ impl Shared {
             self.add(work);
             return Some(uid);
         }
-        let identity = Identity {
-            api_version: resource.api_version.clone(),
-            kind: resource.kind.clone(),
-            namespace: meta.namespace.clone(),
-            name: meta.name.clone()?,
-            uid: uid.clone(),
-        };
+        let identity = Identity::of(resource, meta)?;
         let (work, new) = {
             let mut graph = self.graph.lock();
             let new = graph.get(&uid).is_none().then(|| identity.clone());

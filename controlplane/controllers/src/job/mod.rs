@@ -9,6 +9,7 @@ mod count;
 mod extremes;
 mod failure;
 mod indexes;
+mod names;
 mod orphans;
 mod plan;
 mod pod;

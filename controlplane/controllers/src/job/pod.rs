@@ -20,7 +20,7 @@ const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// The longest name before what the API adds to it.
-const PREFIX_MAX: usize = 58;
+pub(super) const PREFIX_MAX: usize = 58;
 
 /// The place of a pod in an indexed job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! Owns: the order: the status first, then finalizers, then pods. Must not know: when a Job is over. The
 //! status is written with the version that was read, so a cache that is behind counts nothing twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,6 +51,8 @@ impl Reconcile for Jobs {
         // A Job runs through many pods by design, and has a backoff of its own.
         let pause = self.control.pause(&*job, usize::MAX).await?;
         let client = &self.control.client;
+        // Before the pods are read: one that arrives in between must stay in doubt.
+        let in_doubt = self.control.in_doubt(key, |name| self.has_pod(&job, name));
         let pods = claim_pods(client, &*job, &self.pods, |_| true).await?;
         let known = self.backoffs.lock().remove(key).filter(|(uid, _)| *uid == job.metadata.uid);
         let (_, mut backoff) = known.unwrap_or_default();
@@ -63,7 +65,7 @@ impl Reconcile for Jobs {
             self.control.events.note(&*job, kind, reason, "", message);
         }
         release(client, &steps.release, false).await?;
-        self.carry_out(&job, steps.action).await?;
+        self.carry_out(&job, steps.action, in_doubt).await?;
         Ok(steps.look_again.into_iter().chain(pause).min())
     }
 }
@@ -71,7 +73,16 @@ impl Reconcile for Jobs {
 // === impl Jobs ===
 
 impl Jobs {
-    async fn carry_out(&self, job: &Job, action: Action) -> Result<(), Error> {
+    fn has_pod(&self, job: &Job, name: &str) -> bool {
+        self.pods.get(&Key::new(Key::of(job).namespace, name)).is_some()
+    }
+
+    async fn carry_out(
+        &self,
+        job: &Job,
+        action: Action,
+        in_doubt: BTreeSet<String>,
+    ) -> Result<(), Error> {
         let outcome = match action {
             Action::Nothing => Ok(()),
             Action::Create(places) => {
@@ -79,11 +90,17 @@ impl Jobs {
                     latest.metadata.uid == job.metadata.uid
                         && latest.metadata.deletion_timestamp.is_none()
                 };
+                let in_doubt = Mutex::new(in_doubt);
                 let pod = |number: usize| {
-                    self.cache
-                        .get(&Key::of(job))
-                        .filter(is_wanted)
-                        .map(|_| new_pod(job, places[number]))
+                    self.cache.get(&Key::of(job)).filter(is_wanted)?;
+                    let mut pod = new_pod(job, places[number]);
+                    let (prefix, is_taken) =
+                        (pod.metadata.generate_name.as_deref()?, |name: &str| {
+                            self.has_pod(job, name)
+                        });
+                    pod.metadata.name =
+                        Some(super::names::next(prefix, &mut in_doubt.lock(), is_taken));
+                    Some(pod)
                 };
                 self.control.create_while(job, places.len(), pod).await
             }

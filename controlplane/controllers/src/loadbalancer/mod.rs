@@ -121,6 +121,7 @@ pub(crate) fn start(context: &Context) {
             look();
         }
     });
+    caches.on_resync(wake(&queue));
     let controller = Arc::new(LoadBalancers {
         client: context.client.clone(),
         term: context.term.clone(),
@@ -133,7 +134,7 @@ pub(crate) fn start(context: &Context) {
         ingresses,
         classes,
         pools: Mutex::default(),
-        writes: context.own_writes(),
+        writes: context.own_writes().exclusive(),
         events: context.recorder("load-balancer"),
     });
     worker::spawn(context, caches, controller, queue, 1);
@@ -188,19 +189,26 @@ impl Reconcile for LoadBalancers {
         let is_on_nodes = view.pools.is_empty() && on_nodes::is_enabled(&view.nodes);
         let uses_pools = is_in_charge && !is_on_nodes && pools.is_some();
         let is_marked = |it: &&Arc<Service>| CONDITIONS.iter().any(|own| has_condition(it, own.0));
+        let mut outcome = Ok(());
         for service in view.services.iter().filter(is_marked) {
             if !(is_in_charge && (is_on_nodes || uses_pools) && plan::is_ours(service)) {
-                self.show(service, &[], &[]).await?;
+                outcome = outcome.and(self.show(service, &[], &[]).await);
             }
         }
         if uses_pools {
             for (service, share) in plan(&view) {
-                self.give(&service, &share).await?;
+                let given = self.give(&service, &share).await;
+                // The plan may give to another Service what this one has failed to give up.
+                if shown(&service).iter().all(|it| share.addresses.contains(it)) {
+                    outcome = outcome.and(given);
+                } else {
+                    given?;
+                }
             }
         } else if is_in_charge && is_on_nodes {
             self.give_nodes(&view).await?;
         }
-        Ok(None)
+        outcome.map(|()| None)
     }
 }
 
@@ -274,6 +282,7 @@ impl LoadBalancers {
     async fn give_nodes(&self, view: &View) -> Result<(), Error> {
         let is_kept = view.services.iter().any(|it| on_nodes::keeps_ingress_port(view, it));
         let ingress_is_open = self.has_ingress() && !is_kept;
+        let mut outcome = Ok(());
         for (service, addresses) in on_nodes::plan(view, ingress_is_open) {
             self.warn(&service, addresses.as_ref().err().map(String::as_str));
             let mut holding = Vec::from_iter(addresses.is_ok().then_some(CONDITION));
@@ -284,10 +293,14 @@ impl LoadBalancers {
                 holding.push(BEFORE_INGRESS);
             }
             // The status comes first: without its annotation, a pool's address looks like a cloud's.
-            self.show(&service, &Vec::from_iter(addresses.unwrap_or_default()), &holding).await?;
-            self.annotate(&service, &Share::default()).await?;
+            let addresses = Vec::from_iter(addresses.unwrap_or_default());
+            let given = match self.show(&service, &addresses, &holding).await {
+                Ok(()) => self.annotate(&service, &Share::default()).await,
+                failed => failed,
+            };
+            outcome = outcome.and(given);
         }
-        Ok(())
+        outcome
     }
 
     fn warn(&self, service: &Service, problem: Option<&str>) {

@@ -6,14 +6,17 @@
 
 mod plan;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Namespace;
 use kijabi_client::time::now;
-use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_client::{Cache, Key, WorkQueue, outcome};
+use kijabi_common::clock::{self, Instant};
 use kube::Client;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, ObjectMeta, PostParams};
+use parking_lot::Mutex;
 
 use self::plan::{Deletion, Findings, NamespaceWrite, Remaining};
 use crate::discovery::{ServedKind, ServedKinds};
@@ -28,6 +31,8 @@ const KINDS_AT_ONCE: usize = 8;
 struct Namespaces {
     client: Client,
     cache: Arc<Cache<Namespace>>,
+    /// Until when each namespace stays, because a deletion in it may still arrive.
+    held: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// Starts the controller.
@@ -40,8 +45,11 @@ pub(crate) fn start(context: &Context) {
             to.add(Key::of(change.latest().as_ref()));
         }
     });
-    let controller =
-        Arc::new(Namespaces { client: context.client.clone(), cache: caches.of::<Namespace>() });
+    let controller = Arc::new(Namespaces {
+        client: context.client.clone(),
+        cache: caches.of::<Namespace>(),
+        held: Mutex::default(),
+    });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
@@ -67,6 +75,10 @@ impl Reconcile for Namespaces {
             next = plan::next_write(&written, &findings, now());
         }
         let Some(NamespaceWrite::Finalize(finalized)) = next else { return Ok(Some(AGAIN)) };
+        self.held.lock().retain(|_, until| clock::now() < *until);
+        if self.held.lock().contains_key(&key.name) {
+            return Ok(Some(AGAIN));
+        }
         ignore_not_found(
             api.replace_subresource("finalize", &key.name, &params, &finalized).await,
         )?;
@@ -115,12 +127,19 @@ impl Namespaces {
         let mut left = list(&api).await?;
         let (deletions, params) = (plan::deletions(kind, &left), DeleteParams::background());
         for deletion in &deletions {
-            match deletion {
+            let answer = match deletion {
                 Deletion::Collection => {
-                    ignore_not_found(api.delete_collection(&params, &all).await)?;
+                    ignore_not_found(api.delete_collection(&params, &all).await)
                 }
-                Deletion::Object(name) => ignore_not_found(api.delete(name, &params).await)?,
+                Deletion::Object(name) => ignore_not_found(api.delete(name, &params).await),
+            };
+            // It names no uid, so it must not arrive in the next namespace of this name.
+            if answer.as_ref().is_err_and(outcome::is_unknown) {
+                self.held
+                    .lock()
+                    .insert(namespace.to_owned(), clock::now() + outcome::LATE_WRITE_MAX);
             }
+            answer?;
         }
         if !deletions.is_empty() {
             left = list(&api).await?;

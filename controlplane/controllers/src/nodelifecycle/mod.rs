@@ -38,6 +38,10 @@ struct NodeLifecycle {
     queue: Arc<WorkQueue<Key>>,
     nodes: Arc<Cache<Node>>,
     leases: Arc<Cache<Lease>>,
+    /// With the manager's rights.
+    lease_api: Api<Lease>,
+    /// The Leases that were last read live, by node.
+    read: Mutex<BTreeMap<String, Arc<Lease>>>,
     pods: Arc<Cache<PodView>>,
     heard: Mutex<BTreeMap<String, Heard>>,
     zones: Arc<Mutex<Zones>>,
@@ -63,6 +67,8 @@ pub(crate) fn start(context: &Context, grace: Duration) {
         nodes: caches.of::<Node>(),
         leases: caches.of::<Lease>(),
         pods: caches.of::<PodView>(),
+        lease_api: Api::namespaced(context.identities.manager.clone(), "kube-node-lease"),
+        read: Mutex::default(),
         heard: Mutex::default(),
         zones,
         grace,
@@ -77,16 +83,25 @@ impl Reconcile for NodeLifecycle {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(node) = self.nodes.get(key) else {
+            self.read.lock().remove(&key.name);
             if self.heard.lock().remove(&key.name).is_some() {
                 self.note(&key.name, None, "RemovingNode", "Removing Node {} from Controller");
             }
             return Ok(None);
         };
-        let heard = self.listen(&node);
-        let silence = clock::now() - heard;
-        let evicts = plan::is_unhealthy(&node) && self.zones.lock().admit(&node, clock::now());
         // Also after a failure, whose backoff grows longer than this.
         self.queue.add_after(key.clone(), PERIOD);
+        let mut silence = self.listen(&node).elapsed();
+        // It may be the watch that is silent.
+        if silence > self.grace && crate::nodes::is_ready(&node) {
+            let named =
+                kube::api::ListParams::default().fields(&format!("metadata.name={}", key.name));
+            if let Some(lease) = self.lease_api.list(&named).await?.items.pop() {
+                self.read.lock().insert(key.name.clone(), Arc::new(lease));
+            }
+            silence = self.listen(&node).elapsed();
+        }
+        let evicts = plan::is_unhealthy(&node) && self.zones.lock().admit(&node, clock::now());
         let mut outcome = Ok(());
         for step in plan::plan(&node, silence, self.grace, !evicts, now()) {
             match step {
@@ -103,7 +118,9 @@ impl NodeLifecycle {
     /// Takes note of what the node says now; since when it has said nothing new.
     fn listen(&self, node: &Node) -> clock::Instant {
         let name = node.metadata.name.clone().unwrap_or_default();
-        let lease = self.leases.get(&Key::new("kube-node-lease", name.clone()));
+        let cached = self.leases.get(&Key::new("kube-node-lease", name.clone()));
+        let both = cached.into_iter().chain(self.read.lock().get(&name).cloned());
+        let lease = both.max_by_key(|it| kijabi_client::cache::version_of(&it.metadata));
         let mut heard = self.heard.lock();
         let known = heard.get(&name);
         if known.is_none() {

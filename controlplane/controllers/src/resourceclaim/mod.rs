@@ -82,6 +82,10 @@ pub(crate) fn start(context: &Context) {
         to.add(Work::Claim(key));
     });
     templates.subscribe(move |change| enqueue_users(&Key::of(&**change.latest())));
+    let (to, all) = (queue.clone(), claims.clone());
+    caches.on_resync(move || {
+        all.all().iter().for_each(|claim| to.add(Work::Claim(Key::of(&**claim))));
+    });
     let (client, events) = (context.client.clone(), context.recorder("resource_claim"));
     let controller = ResourceClaims { client, pods, claims, templates, events };
     worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);

@@ -16,7 +16,7 @@ use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::clock::{self, Instant};
-use kijabi_model::quota::{Charge, Quota, Sort};
+use kijabi_model::quota::{Amounts, Charge, Quota, Sort};
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
 use parking_lot::Mutex;
@@ -24,14 +24,17 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::plan::Charges;
+use crate::frame::live;
 use crate::gc::Census;
-use crate::worker::{Error, Reconcile, code_of};
+use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, worker};
 
 /// Namespaces looked at side by side (`--concurrent-resource-quota-syncs`).
 const WORKERS: usize = 5;
 /// Changes within this time are counted together.
 const GATHER: Duration = Duration::from_millis(100);
+/// The wait after a cache and a live list have disagreed.
+const RECOUNT: Duration = Duration::from_secs(5);
 /// How often all is counted anew though nothing has changed (`--resource-quota-sync-period`).
 const PERIOD: Duration = Duration::from_secs(5 * 60);
 
@@ -126,21 +129,19 @@ impl Reconcile for Controller {
             |quota: &Arc<ResourceQuota>| (quota.clone(), Quota::of(&value_of(quota.as_ref())));
         let quotas: Vec<_> = quotas.iter().map(read).collect();
         let charges = self.charges_in(namespace, &quotas).await?;
-        let mut again = PERIOD;
+        let mut outcome = Ok(PERIOD);
         for (object, quota) in &quotas {
-            let objects = |group: &str, plural: &str| self.census.count(group, plural, namespace);
-            let counted = plan::count(quota, &charges, objects, now());
-            let key = Key::of(object.as_ref());
-            let since = self.changed.lock().get(&key).copied();
-            let quiet = since.map_or(PERIOD, |since| clock::now().duration_since(since));
-            let step = plan::plan(quota, &counted, quiet);
-            again = again.min(step.again.unwrap_or(PERIOD));
-            if let Some(status) = step.status {
-                self.write(object, status).await?;
-            }
+            let next = self.update(object, quota, &charges).await;
+            outcome = outcome.and_then(|again| Ok(again.min(next?)));
         }
-        Ok(Some(again))
+        outcome.map(Some)
     }
+}
+
+fn charge_of(pod: &PodView) -> Arc<Charge> {
+    let status = json!({"phase": crate::pods::phase_of(pod)});
+    let pod = json!({"metadata": pod.metadata, "spec": pod.spec, "status": status});
+    Arc::new(Charge::of("", "pods", &pod, now()))
 }
 
 fn value_of(object: &impl Serialize) -> Value {
@@ -148,6 +149,83 @@ fn value_of(object: &impl Serialize) -> Value {
 }
 
 impl Controller {
+    /// Returns when to look again.
+    async fn update(
+        &self,
+        object: &ResourceQuota,
+        quota: &Quota,
+        charges: &Charges,
+    ) -> Result<Duration, Error> {
+        let key = Key::of(object);
+        let objects = |group: &str, plural: &str| self.census.count(group, plural, &key.namespace);
+        let mut counted = plan::count(quota, charges, objects, now());
+        let quiet = self.changed.lock().get(&key).map_or(PERIOD, Instant::elapsed);
+        // A cache may lack what was charged, so only a live count makes room.
+        let (freed, mut again) = (plan::freed(quota, &counted, quiet), PERIOD);
+        if !freed.is_empty() {
+            let live = self.count_live(&key.namespace, quota, &freed, charges.clone()).await?;
+            for name in freed {
+                let cached = counted.remove(&name);
+                if cached.as_ref() != live.get(&name) {
+                    again = RECOUNT;
+                }
+                counted.extend(live.get(&name).map(|amount| (name, *amount)));
+            }
+        }
+        let step = plan::plan(quota, &counted, quiet);
+        if let Some(status) = step.status {
+            self.write(object, status).await?;
+        }
+        Ok(again.min(step.again.unwrap_or(PERIOD)))
+    }
+
+    /// Counts `names` without the caches. The claims in `charges` come from live lists already.
+    async fn count_live(
+        &self,
+        namespace: &str,
+        quota: &Quota,
+        names: &[String],
+        mut charges: Charges,
+    ) -> kube::Result<Amounts> {
+        let is_asked = |sort: Sort| names.iter().any(|name| sort.counts(name));
+        if is_asked(Sort::Pod) {
+            let (api, mut all) = (Api::namespaced(self.client.clone(), namespace), Vec::new());
+            live::each(api, |pod: PodView| all.push(charge_of(&pod))).await?;
+            charges.insert(Sort::Pod, all);
+        }
+        if is_asked(Sort::Service) {
+            let (api, mut all) = (Api::namespaced(self.client.clone(), namespace), Vec::new());
+            let charge =
+                |it: Service| all.push(Arc::new(Charge::of("", "services", &value_of(&it), now())));
+            live::each(api, charge).await?;
+            charges.insert(Sort::Service, all);
+        }
+        let mut counts = BTreeMap::new();
+        for name in names {
+            let (group, plural) = plan::resource_of(name);
+            if !charges.keys().any(|sort| sort.counts(name))
+                && let Some(resource) = self.census.resource(group, plural)
+            {
+                let mut count = 0;
+                let listed =
+                    live::each_metadata(self.client.clone(), &resource, namespace, &mut |_| {
+                        count += 1;
+                    })
+                    .await;
+                // A kind that cannot be listed keeps its usage, and does not hold up the others.
+                if ignore_not_found(listed).is_ok() {
+                    counts.insert(format!("{plural}.{group}"), count);
+                }
+            }
+        }
+        Ok(plan::count(
+            quota,
+            &charges,
+            |group, plural| counts.get(&format!("{plural}.{group}")).copied(),
+            now(),
+        ))
+    }
+
     async fn charges_in(
         &self,
         namespace: &str,
@@ -202,11 +280,7 @@ impl Controller {
             let same =
                 |(seen, _): &(String, _)| *seen == version && meta.deletion_timestamp.is_none();
             let charge = known.remove(&uid).filter(same).map(|(_, charge)| charge);
-            let charge = charge.unwrap_or_else(|| {
-                let status = json!({"phase": crate::pods::phase_of(&pod)});
-                let pod = json!({"metadata": meta, "spec": pod.spec, "status": status});
-                Arc::new(Charge::of("", "pods", &pod, now()))
-            });
+            let charge = charge.unwrap_or_else(|| charge_of(&pod));
             fresh.insert(uid, (version, charge));
         }
         let charges = fresh.values().map(|(_, charge)| charge.clone()).collect();

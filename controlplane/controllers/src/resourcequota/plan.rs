@@ -48,8 +48,7 @@ pub(super) fn count(
     }
     for name in quota.wanted.keys().filter(|name| !counted.contains_key(*name)).collect::<Vec<_>>()
     {
-        let resource = name.strip_prefix("count/").unwrap_or(name);
-        let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+        let (group, plural) = resource_of(name);
         if Sort::of(group, plural).counts(name)
             && let Some(count) = objects(group, plural)
         {
@@ -61,6 +60,20 @@ pub(super) fn count(
     }
     counted.retain(|name, _| quota.wanted.contains_key(name));
     counted
+}
+
+/// The group and plural whose objects a name counts, if it is such a name.
+pub(super) fn resource_of(name: &str) -> (&str, &str) {
+    let resource = name.strip_prefix("count/").unwrap_or(name);
+    resource.split_once('.').map_or(("", resource), |(plural, group)| (group, plural))
+}
+
+/// The names for which the plan would make room: their usage would fall, or be set for the first time.
+pub(super) fn freed(quota: &Quota, counted: &Amounts, quiet: Duration) -> Vec<String> {
+    let falls = |name: &String| {
+        quota.used.get(name).is_none_or(|charged| counted[name] < *charged && quiet >= QUIET)
+    };
+    counted.keys().filter(|name| falls(name)).cloned().collect()
 }
 
 /// `counted` has an amount for each limited name that is known, `quiet` is how long the quota has been
@@ -123,6 +136,10 @@ mod tests {
             ("2", LONG, Some("2"), None),
         ] {
             let step = plan(&quota, &amounts(&used(counted)), quiet);
+            assert_eq!(
+                freed(&quota, &amounts(&used(counted)), quiet) == ["pods"],
+                wanted == Some("2")
+            );
             let status = wanted.map(|pods| json!({"hard": hard, "used": used(pods)}));
             assert_eq!(step, StatusUpdate { status, again }, "{counted} {quiet:?}");
         }

@@ -58,7 +58,7 @@ impl Reconcile for RootCa {
             }
         };
         match written {
-            Err(error) if !matches!(code_of(&error), 403 | 404 | 409) => Err(error.into()),
+            Err(error) if code_of(&error) != 409 => Err(error.into()),
             // Changed meanwhile: the watch will bring us back.
             _ => Ok(None),
         }

@@ -53,8 +53,7 @@ impl Reconcile for ServiceAccounts {
         };
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &key.name);
         match api.create(&PostParams::default(), &account).await {
-            // There already, or the namespace began to go.
-            Err(error) if !matches!(code_of(&error), 403 | 404 | 409) => Err(error.into()),
+            Err(error) if code_of(&error) != 409 => Err(error.into()),
             _ => Ok(None),
         }
     }

@@ -95,6 +95,14 @@ impl Reconcile for TaintEviction {
             Fate::Stays => Ok(None),
             Fate::StaysFor(wait) => Ok(Some(wait)),
             Fate::Goes => {
+                // The taint may have been removed since.
+                let live = Api::<Node>::all(self.client.clone()).get_opt(node_of(&pod)).await?;
+                let taints = live.as_ref().map_or(taints, no_execute);
+                if taints.is_empty()
+                    || !matches!(plan::plan(&pod, &taints, seen, now()), Fate::Goes)
+                {
+                    return Err(Error::CacheBehind);
+                }
                 self.evict(key, &pod).await?;
                 Ok(None)
             }

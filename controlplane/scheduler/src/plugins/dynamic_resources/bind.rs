@@ -121,7 +121,9 @@ async fn write(
                 let is_written = |live: &ResourceClaim| {
                     live.metadata.uid == seen.metadata.uid && is_reserved_for(live, &pod.uid)
                 };
-                let live = Box::pin(outcome::read_back(|| api.get(&key.name))).await;
+                let has_changed =
+                    |live: &ResourceClaim| live.resource_version() != claim.resource_version();
+                let live = Box::pin(outcome::read_back(|| api.get(&key.name), has_changed)).await;
                 return live.filter(is_written).ok_or_else(|| message_of(&error));
             }
             outcome => return outcome.map_err(|error| message_of(&error)),
