@@ -57,6 +57,17 @@ KNOWN = [
         "^$",
         "labels={app:app} finalizer=pvc-protection",
     ),
+    # The controller names a Job's pods.
+    ("job-pods-refused", "Event/app Warning FailedCreate", '"app-"', '"app-*"'),
+    # There pods stay ready on a node that itself reports a problem.
+    ("node-becomes-*", "Pod/a.Ready", "True", "False"),
+    # There the condition denies the pods that the deletion waits for.
+    (
+        "namespace-pods-first",
+        "Namespace/NS.NamespaceContentRemaining",
+        "False .*",
+        "True SomeResourcesRemain Some resources are remaining: pods. has 1 resource instances",
+    ),
     # A claim is kept for a pod that is wanted again.
     ("statefulset-claims-scaled-back-in-time", "PersistentVolumeClaim/*", " of=Pod/app-1", ""),
     ("statefulset-claims-policy-changed", "Event/app Normal SuccessfulUpdate", ".+", ""),

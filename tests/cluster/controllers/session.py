@@ -11,7 +11,9 @@ from pathlib import Path
 from harness import Api, ApiError
 from harness.servers import Servers
 
+from . import objects
 from .corpus import SCENARIOS
+from .corpus.autoscalers import serve_metrics
 from .known import differences
 from .play import NODE, Play, add_node
 from .view import Namespace, View
@@ -31,7 +33,10 @@ QUIET, STEADY = 3, 0.4
 @contextlib.contextmanager
 def kijabi() -> Iterator["Session"]:
     with Servers() as servers:
-        api = servers.apiserver()
+        api = servers.apiserver(
+            f"--proxy-client-cert-file={servers.cert}", f"--proxy-client-key-file={servers.key}"
+        )
+        serve_metrics(servers, api)
         own = [f"--kubeconfig={api.kubeconfig}", f"--root-ca-file={api.ca}", *MANAGER_FLAGS]
         servers.spawn("kijabi", "--log=error", "controller-manager", *own)
         yield Session(api)
@@ -42,7 +47,7 @@ class Session:
         self.api, self.changed = api, threading.Condition()
         self.namespaces: dict[str, Namespace] = {}
         add_node(api, NODE)
-        for resource in WATCHED:
+        for resource in WATCHED + objects.RESOURCES:
             path = api.within(None).resource(resource).path()
             threading.Thread(target=self._follow, args=[path], daemon=True).start()
 
@@ -58,7 +63,8 @@ class Session:
                     meta = change["object"]["metadata"]
                     query["resourceVersion"] = meta["resourceVersion"]
                     with self.changed:
-                        if seen := self.namespaces.get(meta["namespace"]):
+                        seen = self.namespaces.get(objects.home(change["object"]))
+                        if seen and (isinstance(seen, objects.Objects) or path.split("/")[-1] in WATCHED):
                             seen.take(change["type"], change["object"])
                             self.changed.notify_all()
 
@@ -76,7 +82,8 @@ class Session:
                     return view
 
     def _play(self, name: str, look: Callable[[Namespace, str, float], None]) -> None:
-        seen = self.namespaces[f"ns-{name}"] = Namespace(f"ns-{name}")
+        kind = objects.Objects if name in objects.NAMES else Namespace
+        seen = self.namespaces[f"ns-{name}"] = kind(f"ns-{name}")
         self.api.namespaces.create({"metadata": {"name": seen.name}})
         api = self.api.within(seen.name)
         api.serviceaccounts.wait("default")

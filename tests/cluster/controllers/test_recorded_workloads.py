@@ -11,6 +11,8 @@ from controllers import session
 from controllers.corpus import SCENARIOS
 
 SAMPLE = """
+autoscaler-not-down-without-a-metric namespace-deleted-held-content attachment-moves-exclusive volume-protected
+volume-ephemeral-foreground collector-chain-orphan quota-of-pods node-tainted-for-no-time slice-named-ports
 deployment-rollout-rounded deployment-slow-pods-recreate deployment-proportional-up deployment-paused
 deployment-rollback-in-a-rollout deployment-history-limit deployment-hash-collision deployment-long-name-of-253
 deployment-set-refused replicaset-ranking replicaset-ended-pod-relabelled

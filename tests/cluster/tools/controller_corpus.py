@@ -15,6 +15,7 @@ from pathlib import Path
 
 from controllers import session
 from controllers.corpus import SCENARIOS
+from controllers.corpus.autoscalers import serve_metrics
 from harness import ApiError
 from harness.servers import Servers
 
@@ -27,6 +28,7 @@ def real_controllers(programs: Path) -> Iterator[session.Session]:
     with Servers() as servers:
         store = servers.store(program=[programs / "etcd"])
         api = servers.kube_apiserver(programs / "kube-apiserver", GATES, store=store)
+        serve_metrics(servers, api)
         flags = [f"--kubeconfig={api.kubeconfig}", "--leader-elect=false", GATES, *session.MANAGER_FLAGS]
         flags += ["--kube-api-qps=1000", "--kube-api-burst=1000"]
         flags += [f"--flex-volume-plugin-dir={servers.directory}/plugins"]
