@@ -15,6 +15,8 @@ if [ -z "${KIJABI_BINARY:-}" ]; then
 fi
 scripts/simulate.sh "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + 1000))"
 scripts/cluster-tests.sh tool plant_bugs
+scripts/simulate.sh control "$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + 1000))"
+scripts/cluster-tests.sh tool plant_bugs --control
 # What operators do to members: add, remove, replace, roll a disk back, force a new cluster.
 KIJABI_MEMBERSHIP_SEEDS="$KIJABI_PROVE_SEED..$((KIJABI_PROVE_SEED + KIJABI_PROVE_RUNS))" \
     cargo test -p kijabi-server --test it --locked -- membership_sequences

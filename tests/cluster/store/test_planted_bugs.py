@@ -1,8 +1,11 @@
 """The search for the planted bugs is part of `make prove`."""
 
-from tools.plant_bugs import BUGS, planted
+import pytest
+
+from tools.plant_bugs import BUGS, CONTROL_BUGS, planted
 
 
-def test_each_bug_still_fits_the_source():
-    source = "".join(planted().values())
-    assert len(BUGS) >= 12 and all(f'it == "{name}"' in source for name in BUGS)
+@pytest.mark.parametrize("bugs, least", [(BUGS, 12), (CONTROL_BUGS, 6)], ids=["store", "control"])
+def test_each_bug_still_fits_the_source(bugs, least):
+    source = "".join(planted(bugs).values())
+    assert len(bugs) >= least and all(f'it == "{name}"' in source for name in bugs)

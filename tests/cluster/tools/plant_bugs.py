@@ -1,4 +1,4 @@
-"""Puts the bugs of tests/simulation/bugs.toml into a copy of the store, and lets the simulation look for each."""
+"""Puts the bugs of a simulation's bugs.toml into a copy of the source, and lets the simulation look for each."""
 
 import argparse
 import os
@@ -12,13 +12,15 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[3]
-BUGS: dict[str, dict[str, Any]] = tomllib.loads((ROOT / "tests/simulation/bugs.toml").read_text())
+Bugs = dict[str, dict[str, Any]]
+CONTROL_BUGS: Bugs = tomllib.loads((ROOT / "tests/control-simulation/bugs.toml").read_text())
+BUGS: Bugs = tomllib.loads((ROOT / "tests/simulation/bugs.toml").read_text())
 
 
-def planted() -> dict[str, str]:
+def planted(bugs: Bugs = BUGS) -> dict[str, str]:
     """The text of each file that has a bug. KIJABI_BUG switches one on."""
     files: dict[str, str] = {}
-    for name, bug in BUGS.items():
+    for name, bug in bugs.items():
         text = files.get(bug["file"]) or (ROOT / bug["file"]).read_text()
         switch = f'std::env::var_os("KIJABI_BUG").is_some_and(|it| it == "{name}")'
         for change in filter(None, (bug, bug.get("also"))):
@@ -30,20 +32,20 @@ def planted() -> dict[str, str]:
     return files
 
 
-def build(directory: Path) -> Path:
+def build(directory: Path, control: bool) -> Path:
     """With a target directory of its own, so that no other build can pick up a bug."""
     source, target = directory / "source", directory / "target"
     shutil.copytree(ROOT, source, symlinks=True, ignore=shutil.ignore_patterns(".git", "target"))
-    for name, text in planted().items():
+    for name, text in planted(CONTROL_BUGS if control else BUGS).items():
         (source / name).write_text(text)
     environment = os.environ | {"CARGO_TARGET_DIR": str(target)}
-    subprocess.run([source / "scripts/simulate.sh", "0"], env=environment, check=True)
-    return target / "quick/kijabi-simulation"
+    subprocess.run([source / "scripts/simulate.sh", *["control"] * control, "0"], env=environment, check=True)
+    return target / "quick" / ("kijabi-control-simulation" if control else "kijabi-simulation")
 
 
 def search(program: Path, name: str, seeds: str) -> str | None:
     """The first seed that fails with the bug, and its rule. It must pass without the bug."""
-    options = [f"--schedule={ROOT / BUGS[name]['schedule']}"] if "schedule" in BUGS[name] else []
+    options = [f"--schedule={ROOT / BUGS[name]['schedule']}"] if "schedule" in BUGS.get(name, {}) else []
 
     def simulate(seeds: str, bug: str) -> subprocess.CompletedProcess[str]:
         command = [str(program), seeds, "--fail-fast", *options]
@@ -57,16 +59,18 @@ def search(program: Path, name: str, seeds: str) -> str | None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("bugs", nargs="*", default=list(BUGS), help="default: all")
+    parser.add_argument("bugs", nargs="*", help="default: all")
     parser.add_argument("--seeds", default="0..1000", help="default: %(default)s")
     parser.add_argument("--program", type=Path, help="a simulation that was built with the bugs")
+    parser.add_argument("--control", action="store_true", help="the control plane's instead of the store's")
     arguments = parser.parse_args()
-    if unknown := set(arguments.bugs) - set(BUGS):
+    bugs = CONTROL_BUGS if arguments.control else BUGS
+    if unknown := set(arguments.bugs) - set(bugs):
         parser.error(f"no such bug: {', '.join(sorted(unknown))}")
     missed = False
     with tempfile.TemporaryDirectory(prefix="kijabi-bugs-", dir="/var/tmp") as directory:
-        program = arguments.program or build(Path(directory))
-        for name in arguments.bugs:
+        program = arguments.program or build(Path(directory), arguments.control)
+        for name in arguments.bugs or bugs:
             found = search(program, name, arguments.seeds)
             print(f"{name}: {found or 'NOT FOUND'}", flush=True)
             missed |= not found

@@ -1,0 +1,26 @@
+//! A few seeds; `scripts/simulate.sh control` runs any number.
+
+use std::process::Command;
+
+/// What a run printed. All its seeds must pass.
+fn simulate(arguments: &[&str]) -> String {
+    let program = env!("CARGO_BIN_EXE_kijabi-control-simulation");
+    let output = Command::new(program).args(arguments).output().expect("the simulation starts");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{text}");
+    text
+}
+
+#[test]
+fn drawn_seeds_keep_the_rules() {
+    let text = simulate(&["6..10"]);
+    assert!(text.contains("4 passed"), "{text}");
+}
+
+#[test]
+fn a_seed_replays_to_the_same_trace() {
+    let first = simulate(&["0", "--seconds=15"]);
+    let again = simulate(&["0", "--seconds=15", "--log"]);
+    let verdict = first.strip_prefix("seed 0: ").unwrap();
+    assert!(again.ends_with(verdict), "{first} but {:?}", again.lines().nth_back(1));
+}

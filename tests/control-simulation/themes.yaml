@@ -1,0 +1,322 @@
+# What users do. A seed plays one or two themes, each in a namespace of its name, which is deleted now and then.
+#
+# resources  the requests and watches that faults strike: the controllers', unless a role is named
+# fixtures   objects that are created whenever they are missing
+# actions    drawn with equal weight:
+#   manage   creates the object under one of its `names`, with an owner of each kind in `owners`. If it
+#            exists, it gets one of the merge patches in `edits`, or is deleted and perhaps created again
+#   edit     patches any object of a kind
+#   delete   deletes any object of one of these kinds
+#   evict    evicts so many pods at once
+#
+# $NS is the namespace, $I the number of the name, and $R is drawn from 0, 1 and 2.
+
+- name: deployments
+  resources: [pods, pods, node/pods, replicasets, replicasets, deployments, replicationcontrollers, horizontalpodautoscalers]
+  actions:
+    - &deployment
+      manage:
+        apiVersion: apps/v1
+        kind: Deployment
+        metadata: &app {namespace: $NS, name: app}
+        spec: &workload
+          replicas: 2
+          selector: &selector {matchLabels: {app: app}}
+          template: &template
+            metadata: {labels: {app: app}}
+            spec: &pod
+              automountServiceAccountToken: false
+              tolerations: [{operator: Exists, effect: NoExecute, tolerationSeconds: 5}]
+              containers: [{name: main, image: v0}]
+      edits:
+        - &scale {spec: {replicas: $R}}
+        - &image {spec: {template: {spec: {containers: [{name: main, image: v$R}]}}}}
+        - {spec: {revisionHistoryLimit: 0, strategy: {type: Recreate, rollingUpdate: null}}}
+    - *deployment
+    - manage:
+        apiVersion: v1
+        kind: ReplicationController
+        metadata: {namespace: $NS, name: old}
+        spec: {template: {metadata: {labels: {app: old}}, spec: *pod}}
+      edits: [*scale]
+    - manage:
+        apiVersion: autoscaling/v2
+        kind: HorizontalPodAutoscaler
+        metadata: *app
+        spec: {minReplicas: 2, maxReplicas: 3, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: app}}
+    - delete: [Pod, ReplicaSet]
+
+- name: jobs
+  resources: [pods, pods, pods, node/pods, jobs, cronjobs]
+  fixtures:
+    - apiVersion: batch/v1
+      kind: CronJob
+      metadata: *app
+      spec:
+        schedule: "* * * * *"
+        successfulJobsHistoryLimit: 0
+        jobTemplate:
+          spec: &job
+            completions: 1
+            backoffLimit: 1
+            template: {spec: {<<: *pod, restartPolicy: Never, containers: [{name: main, image: v0, command: ["true"]}]}}
+  actions:
+    - manage: {apiVersion: batch/v1, kind: Job, metadata: {namespace: $NS, name: once-$I}, spec: *job}
+      names: 4
+    - manage:
+        apiVersion: batch/v1
+        kind: Job
+        metadata: {namespace: $NS, name: indexed}
+        spec: {<<: *job, completions: 3, parallelism: 2, completionMode: Indexed, ttlSecondsAfterFinished: 10}
+      edits: [{spec: {suspend: true}}, {spec: {suspend: false}}]
+    - manage:
+        apiVersion: batch/v1
+        kind: Job
+        metadata: {namespace: $NS, name: failing}
+        spec:
+          <<: *job
+          template: {spec: {<<: *pod, restartPolicy: Never, containers: [{name: main, image: v0, command: ["false"]}]}}
+      edits: [{spec: {activeDeadlineSeconds: 20}}]
+    - delete: [Pod, Pod, CronJob]
+
+- name: sets
+  resources: [pods, pods, node/pods, statefulsets, daemonsets, controllerrevisions, persistentvolumeclaims]
+  actions:
+    - manage: {apiVersion: apps/v1, kind: StatefulSet, metadata: *app, spec: *workload}
+      edits: [*scale, *image]
+    - manage:
+        apiVersion: apps/v1
+        kind: StatefulSet
+        metadata: {namespace: $NS, name: db}
+        spec:
+          podManagementPolicy: Parallel
+          selector: {matchLabels: {app: db}}
+          template: {metadata: {labels: {app: db}}, spec: *pod}
+          persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
+          volumeClaimTemplates:
+            - metadata: {name: data}
+              spec: &claim {storageClassName: $NS, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+      edits: [*scale]
+    - manage:
+        apiVersion: apps/v1
+        kind: DaemonSet
+        metadata: {namespace: $NS, name: daemon}
+        spec: {selector: {matchLabels: {app: daemon}}, template: {metadata: {labels: {app: daemon}}, spec: *pod}}
+      edits: [*image]
+    - delete: [Pod, Pod, Pod, ControllerRevision]
+
+- name: services
+  resources: [services, services, endpointslices, endpointslices, endpoints, pods]
+  fixtures:
+    - &replicaset {apiVersion: apps/v1, kind: ReplicaSet, metadata: *app, spec: *workload}
+    - apiVersion: apiextensions.k8s.io/v1
+      kind: CustomResourceDefinition
+      metadata: {name: l2advertisements.metallb.io}
+      spec: &definition
+        group: metallb.io
+        names: {kind: L2Advertisement, plural: l2advertisements}
+        scope: Namespaced
+        versions:
+          - name: v1beta1
+            served: true
+            storage: true
+            schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+    - apiVersion: apiextensions.k8s.io/v1
+      kind: CustomResourceDefinition
+      metadata: {name: ipaddresspools.metallb.io}
+      spec: {<<: *definition, names: {kind: IPAddressPool, plural: ipaddresspools}}
+    - apiVersion: metallb.io/v1beta1
+      kind: IPAddressPool
+      metadata: {namespace: default, name: pool}
+      spec: {addresses: [192.0.2.1-192.0.2.4]}
+  actions:
+    - &service
+      manage:
+        apiVersion: v1
+        kind: Service
+        metadata: &numbered {namespace: $NS, name: it-$I}
+        spec: {type: LoadBalancer, selector: {app: app}, ports: [{port: 80}]}
+      names: 4
+      edits:
+        - {spec: {type: ClusterIP}}
+        - {spec: {type: LoadBalancer}}
+        - {spec: {selector: {app: other}}}
+        - {spec: {selector: null}}
+        - &hold {metadata: {finalizers: [example.com/hold]}}
+    - *service
+    - delete: [Pod, EndpointSlice, Endpoints]
+
+- name: volumes
+  resources: [persistentvolumes, persistentvolumeclaims, pods, scheduler/persistentvolumes, scheduler/pods]
+  fixtures:
+    - apiVersion: storage.k8s.io/v1
+      kind: StorageClass
+      metadata: {name: class-0}
+      provisioner: kubernetes.io/no-provisioner
+      volumeBindingMode: WaitForFirstConsumer
+  actions:
+    - manage:
+        apiVersion: v1
+        kind: PersistentVolume
+        metadata: {name: disk-$I}
+        spec: &volume
+          storageClassName: class-$R
+          accessModes: [ReadWriteOnce]
+          capacity: {storage: 1Gi}
+          csi: {driver: example.com, volumeHandle: disk-$I}
+      names: 12
+    - manage: {apiVersion: v1, kind: PersistentVolumeClaim, metadata: *numbered, spec: {<<: *claim, storageClassName: class-$R}}
+      names: 3
+    - manage:
+        apiVersion: v1
+        kind: Pod
+        metadata: *numbered
+        spec: {<<: *pod, volumes: [{name: data, persistentVolumeClaim: {claimName: it-$R}}]}
+      names: 3
+    - manage:
+        apiVersion: v1
+        kind: Pod
+        metadata: {namespace: $NS, name: ephemeral}
+        spec:
+          <<: *pod
+          volumes: [{name: data, ephemeral: {volumeClaimTemplate: {spec: {<<: *claim, storageClassName: class-$R}}}}]
+
+- name: attachments
+  resources: [volumeattachments, volumeattachments, nodes, pods]
+  fixtures:
+    - apiVersion: v1
+      kind: PersistentVolume
+      metadata: {name: shared}
+      spec: {<<: *volume, storageClassName: $NS, csi: {driver: example.com, volumeHandle: shared}}
+    - {apiVersion: v1, kind: PersistentVolumeClaim, metadata: *app, spec: *claim}
+    # A mount that lasts.
+    - apiVersion: v1
+      kind: PersistentVolume
+      metadata: {name: steady}
+      spec: {<<: *volume, storageClassName: $NS, csi: {driver: example.com, volumeHandle: steady}}
+    - {apiVersion: v1, kind: PersistentVolumeClaim, metadata: &steady {namespace: $NS, name: steady}, spec: *claim}
+    - apiVersion: v1
+      kind: Pod
+      metadata: *steady
+      spec: {<<: *pod, nodeName: node$R-0, volumes: [{name: data, persistentVolumeClaim: {claimName: steady}}]}
+  actions:
+    - &mount
+      manage:
+        apiVersion: v1
+        kind: Pod
+        metadata: *numbered
+        spec: {<<: *pod, nodeName: node$R-0, volumes: [{name: data, persistentVolumeClaim: {claimName: app}}]}
+      names: 3
+    - *mount
+    - *mount
+    - *mount
+    - *mount
+    - delete: [Node]
+
+- name: owners
+  resources: [secrets, secrets, podtemplates, configmaps, boats, customresourcedefinitions]
+  fixtures:
+    - apiVersion: apiextensions.k8s.io/v1
+      kind: CustomResourceDefinition
+      metadata: {name: boats.owners.example.com}
+      spec: {<<: *definition, group: owners.example.com, names: {kind: Boat, plural: boats}}
+  actions:
+    - &map {manage: {apiVersion: v1, kind: ConfigMap, metadata: *numbered}, names: 2}
+    - {manage: {apiVersion: owners.example.com/v1beta1, kind: Boat, metadata: *numbered}, names: 3}
+    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 20, owners: [ConfigMap, Boat], edits: [*hold]}
+    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 20, owners: [ConfigMap]}
+    - {manage: {apiVersion: v1, kind: PodTemplate, metadata: *numbered, template: *template}, names: 9, owners: [Secret]}
+    - delete: [ConfigMap, Boat, CustomResourceDefinition]
+
+- name: tenants
+  resources: [namespaces, serviceaccounts, configmaps, secrets, clusterroles]
+  actions:
+    - *map
+    - *map
+    - manage:
+        apiVersion: v1
+        kind: Secret
+        metadata: {namespace: $NS, name: token, annotations: {kubernetes.io/service-account.name: default}}
+        type: kubernetes.io/service-account-token
+    - manage:
+        apiVersion: rbac.authorization.k8s.io/v1
+        kind: ClusterRole
+        metadata: {name: whole}
+        aggregationRule: {clusterRoleSelectors: [*selector]}
+    - manage:
+        apiVersion: rbac.authorization.k8s.io/v1
+        kind: ClusterRole
+        metadata: {name: part, labels: {app: app}}
+        rules: [{apiGroups: [example.com], resources: [kind$R], verbs: [get]}]
+    - delete: [Namespace, Namespace, ServiceAccount, ConfigMap]
+
+- name: quotas
+  resources: [pods, secrets, services, resourcequotas]
+  fixtures:
+    - {apiVersion: v1, kind: ResourceQuota, metadata: *app, spec: {hard: {pods: "3", services: "1", count/secrets: "2"}}}
+  actions:
+    - {manage: *replicaset, edits: [*scale]}
+    - {manage: {apiVersion: v1, kind: Pod, metadata: *numbered, spec: *pod}, names: 5}
+    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 5}
+    - {manage: {apiVersion: v1, kind: Service, metadata: *numbered, spec: {ports: [{port: 80}]}}, names: 3}
+
+- name: budgets
+  resources: [pods, node/pods, poddisruptionbudgets]
+  fixtures:
+    - {apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: *app, spec: {minAvailable: 2, selector: *selector}}
+    - {<<: *replicaset, spec: {<<: *workload, replicas: 3}}
+  actions: [evict: 1, evict: 2]
+
+- name: scheduling
+  resources: [scheduler/pods, scheduler/pods, scheduler/nodes, node/pods]
+  fixtures:
+    - {apiVersion: scheduling.k8s.io/v1, kind: PriorityClass, metadata: {name: high}, value: 10}
+  actions:
+    - &large
+      manage:
+        apiVersion: v1
+        kind: Pod
+        metadata: *numbered
+        spec: &heavy {<<: *pod, containers: [{name: main, image: v0, resources: {requests: {cpu: "20"}}}]}
+      names: 9
+    - *large
+    - manage: {apiVersion: v1, kind: Pod, metadata: *app, spec: {<<: *heavy, priorityClassName: high}}
+
+- name: devices
+  resources: [scheduler/resourceclaims, scheduler/resourceclaims, scheduler/pods, resourceclaims, pods]
+  fixtures:
+    - {apiVersion: resource.k8s.io/v1, kind: DeviceClass, metadata: {name: gpu}, spec: {}}
+    - apiVersion: resource.k8s.io/v1
+      kind: ResourceSlice
+      metadata: {name: gpus}
+      spec: {driver: example.com, allNodes: true, pool: {name: all, resourceSliceCount: 1}, devices: [name: a, name: b]}
+    - apiVersion: resource.k8s.io/v1
+      kind: ResourceClaimTemplate
+      metadata: *app
+      spec: {spec: &gpu {devices: {requests: [{name: gpu, exactly: {deviceClassName: gpu}}]}}}
+  actions:
+    - manage: {apiVersion: resource.k8s.io/v1, kind: ResourceClaim, metadata: *app, spec: *gpu}
+    - manage:
+        apiVersion: v1
+        kind: Pod
+        metadata: {namespace: $NS, name: sharing-$I}
+        spec: {<<: *pod, resourceClaims: [{name: gpu, resourceClaimName: app}]}
+      names: 2
+    - manage:
+        apiVersion: v1
+        kind: Pod
+        metadata: *numbered
+        spec: {<<: *pod, resourceClaims: [{name: gpu, resourceClaimTemplateName: app}]}
+      names: 6
+
+- name: nodes
+  resources: [nodes, nodes, leases, pods, node/nodes, node/leases, scheduler/nodes]
+  fixtures: [*replicaset]
+  actions:
+    - edit: Node
+      edits:
+        - {spec: {unschedulable: true}}
+        - {spec: {unschedulable: true, taints: [{key: example.com/drain, effect: NoExecute}]}}
+        - &uncordon {spec: {unschedulable: null, taints: null}}
+        - *uncordon
+    - delete: [Node, Pod]
