@@ -332,5 +332,9 @@ mod tests {
         assert_eq!(error.unwrap_err().to_string(), "state read failed: input/output error");
         assert!(machine.apply(0, 2, 1, &Batch::default()).is_err());
         assert_eq!(machine.applied_index(), 1);
+        // The index alone would answer this, with a part of the failed entry.
+        let count = pb::RangeRequest { key: "k".into(), count_only: true, ..Default::default() };
+        assert!(matches!(machine.range(&count), Err(Error::State(_))));
+        assert!(matches!(machine.txn_read(&pb::TxnRequest::default()), Err(Error::State(_))));
     }
 }

@@ -44,7 +44,7 @@ pub struct Machine {
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
     pub(crate) digests: Digests,
-    /// Why this machine applies nothing any more: its memory may be ahead of its state.
+    /// Why this machine applies, compacts and reads nothing any more: its memory may be ahead of its state.
     pub(crate) broken: Option<StateError>,
 }
 
@@ -61,6 +61,15 @@ impl Machine {
         let digests = Digests::open(&*state, applied_index)?;
         let mvcc = Mvcc::open(state, |key, lease| leases.attach(key, LeaseId(lease)))?;
         Ok(Self { mvcc, leases, cluster, auth, applied_index, applied_term, digests, broken: None })
+    }
+
+    /// Tells it, under the same lock, that the state batch of its last change could not be written.
+    pub fn write_failed(&mut self, error: &StateError) {
+        self.broken.get_or_insert_with(|| error.clone());
+    }
+
+    fn check_usable(&self) -> Result<(), StateError> {
+        self.broken.clone().map_or(Ok(()), Err)
     }
 
     /// The index of the last applied log entry; 0 for none.
@@ -125,6 +134,7 @@ impl Machine {
 
     /// Plans a range read at the machine's current revision or the one asked for.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<RangePlan, Error> {
+        self.check_usable()?;
         self.mvcc.plan_read(&self.leases, request, self.revision(), 1)
     }
 
@@ -135,6 +145,7 @@ impl Machine {
 
     /// Decides a transaction that holds no writes (see [`crate::is_read_only`]).
     pub fn txn_read(&self, request: &pb::TxnRequest) -> Result<TxnPlan, Error> {
+        self.check_usable()?;
         TxnPlan::of(&self.mvcc, &self.leases, request)
     }
 
@@ -189,12 +200,14 @@ impl Machine {
     /// Begins the compaction that is due, if none is under way: what it will remove is there until
     /// the first step.
     pub fn begin_compaction(&mut self) -> Option<CompactionBegun> {
+        self.check_usable().ok()?;
         self.mvcc.begin_compaction()
     }
 
     /// Runs one step of the scheduled compaction, which removes at most `rows_max` rows; `None` if
     /// none is due. Write its state under the same lock, pause, and call again until `done`.
     pub fn compact_step(&mut self, rows_max: usize) -> Option<CompactStep> {
+        self.check_usable().ok()?;
         self.mvcc.compact_step(rows_max.max(1))
     }
 
@@ -234,6 +247,7 @@ impl Machine {
         now_ms: u64,
         request: &pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, Error> {
+        self.check_usable()?;
         self.leases.time_to_live(now_ms, request)
     }
 

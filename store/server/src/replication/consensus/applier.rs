@@ -167,7 +167,7 @@ impl Applier {
         let begun = clock::now();
         let mut machine = self.0.machine.write();
         let Some(step) = machine.compact_step(rows_max) else { return Ok(None) };
-        self.state().write(&step.state)?;
+        self.state().write(&step.state).inspect_err(|error| machine.write_failed(error))?;
         let took = begun.elapsed();
         self.0.hooks.compacted(step.state.ops.len(), took);
         Ok(Some((step.done, took)))
@@ -295,7 +295,8 @@ impl Applier {
                 applied.state.put(Table::Meta, RAFT_MEMBERSHIP, encode(membership)?);
             }
             let writing = clock::now();
-            inner.state.read().write(&applied.state).map_err(io::Error::other)?;
+            let written = inner.state.read().write(&applied.state);
+            written.inspect_err(|error| machine.write_failed(error)).map_err(io::Error::other)?;
             inner.hooks.committed(writing.elapsed());
             (applied, machine.revision())
         };
