@@ -110,10 +110,13 @@ pub(crate) async fn check_quorum(node: Node) {
 }
 
 /// Who is to lead after this member, which does: the other voter that has answered within `limit`
-/// and has the longest log. One that is down may have as long a log as any.
+/// and has the longest log. One that is down may have as long a log as any, and the last leader may
+/// have stopped a moment ago, so a recent answer counts for more.
 pub(crate) fn successor(seen: &Roster, own: u64, limit: Duration) -> Option<u64> {
     let others = seen.voters.iter().copied().filter(|id| *id != own);
-    others.max_by_key(|id| (seen.answers(*id, limit), seen.matched.get(id).copied()))
+    others.max_by_key(|id| {
+        (seen.answers(*id, limit), seen.answers(*id, limit / 4), seen.matched.get(id).copied())
+    })
 }
 
 #[cfg(test)]
@@ -131,6 +134,8 @@ mod tests {
         let ago = |seconds| Duration::from_secs(seconds);
         seen.answered = BTreeMap::from([(2, ago(0)), (3, ago(0)), (4, ago(5)), (5, ago(0))]);
         assert_eq!(successor(&seen, 1, limit), Some(2), "4 is down, 5 only learns");
+        seen.answered.insert(4, limit / 2);
+        assert_eq!(successor(&seen, 1, limit), Some(2), "4 has just stopped");
         seen.answered.clear();
         assert_eq!(successor(&seen, 1, limit), Some(4), "nobody has answered yet");
         seen.voters = BTreeSet::from([1]);
