@@ -11,6 +11,9 @@ use super::plan::{KEYS, Plan};
 /// Room for the record that each write leaves.
 const RECORDS_BYTES: u64 = 192 << 10;
 
+/// Bytes a second. On a slower link, a ping waits too long behind a full window of entries.
+const LINK_RATE_MIN: u64 = 48 << 10;
+
 /// The plan, and the flags of all members.
 pub fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<String>) {
     let value_bytes: u64 = [20, 3000, 6000, 12_000, 24_000][random.random_range(0..5)];
@@ -136,7 +139,7 @@ fn scarcity(random: &mut StdRng, order: &[usize], plan: &Plan) -> Vec<Op> {
         let left = random.random_range(0..4 * plan.segment_bytes);
         return vec![Fill(member, Some(left)), Write(80), Fill(member, None)];
     }
-    let slow = Throttle(member, Some(4000 + plan.value_bytes as u64));
+    let slow = Throttle(member, Some(LINK_RATE_MIN));
     let lag = if random.random() { off(random, member) } else { Lead(order[1]) };
     vec![lag, slow, Write(100), Start(member), Check, Throttle(member, None)]
 }

@@ -353,7 +353,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let last_index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let transfer = self.network.retention.begin(self.target, last_index);
         // Raft tries a member that is down ten times a second: the snapshot is not opened for that.
-        let greeted = call(ANSWER_TIMEOUT, self.link.bulk.greet(pb::GreetRequest {})).await;
+        let greeted = call(ANSWER_TIMEOUT, self.link.control.greet(pb::GreetRequest {})).await;
         greeted.map_err(|status| self.failed(&status))?;
         let meta = encode(&snapshot.meta)
             .map_err(|error| self.failed(&Status::internal(error.to_string())))?;
@@ -363,10 +363,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let (parts, stalled) = snapshot::watch_progress(parts, SNAPSHOT_IDLE_MAX);
         let started = kijabi_base::clock::now();
         let _under_way = self.network.metrics.peers.sending_snapshot(self.target);
-        let mut cancel = std::pin::pin!(cancel);
+        let (mut cancel, mut bulk) = (std::pin::pin!(cancel), (self.link.bulk)());
         let answer = tokio::select! {
             closed = &mut cancel => return Err(closed.into()),
-            answer = self.link.bulk.snapshot(parts) => answer.map(tonic::Response::into_inner),
+            answer = bulk.snapshot(parts) => answer.map(tonic::Response::into_inner),
             () = stalled => Err(Status::deadline_exceeded("the transfer makes no progress")),
         };
         self.network.metrics.peers.snapshot_sent(self.target, started.elapsed(), answer.is_ok());

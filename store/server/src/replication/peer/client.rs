@@ -35,6 +35,9 @@ use crate::limits::PEER_MESSAGE_BYTES_MAX;
 use crate::replication::types::{LogId, Vote};
 use crate::tls::words;
 
+/// A ping may take this many times as long behind a snapshot, which fills every buffer on its way.
+const BULK_SILENCE_FACTOR: u32 = 10;
+
 /// A client for one connection.
 pub(crate) type Client = PeerClient<InterceptedService<Channel, Named>>;
 
@@ -49,8 +52,8 @@ pub(crate) struct Link {
     tunnels: TunnelClient<InterceptedService<Channel, Named>>,
     /// For entries.
     pub(crate) log: Client,
-    /// For snapshots.
-    pub(crate) bulk: Client,
+    /// Makes the connection for one snapshot. It notices a lost peer late, so it is not used again.
+    pub(crate) bulk: Arc<dyn Fn() -> Client + Send + Sync>,
     /// On the first connection: batches, if that member leads.
     pub(crate) batches: Forwarder,
     /// On the first connection: renewals of leases, if that member leads.
@@ -97,6 +100,12 @@ impl tonic::service::Interceptor for Named {
         metadata.insert(TARGET, self.target.clone());
         Ok(versioned(request))
     }
+}
+
+fn client(channel: Channel, named: Named) -> Client {
+    PeerClient::with_interceptor(channel, named)
+        .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }
 
 /// Adds the version of the peer protocol.
@@ -185,24 +194,24 @@ impl Peers {
         let raft = || Some(self.0.crew.clone());
         let dial =
             |crew| connect::channel(Arc::clone(urls), Arc::clone(&counting), self.0.patience, crew);
-        let client = |channel| {
-            PeerClient::with_interceptor(channel, named.clone())
-                .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        };
         let channel = dial(raft());
         let membership = MembershipClient::new(channel.clone());
         let tunnels = TunnelClient::with_interceptor(channel.clone(), named.clone());
         let renewals = Renewals::new(channel.clone(), named.clone());
-        let control = client(channel);
+        let control = client(channel, named.clone());
+        let log = client(dial(raft()), named.clone());
+        let silence = self.0.patience.silence * BULK_SILENCE_FACTOR;
+        let (urls, patience) = (Arc::clone(urls), Patience { silence, ..self.0.patience });
+        let bulk =
+            move || connect::channel(Arc::clone(&urls), Arc::clone(&counting), patience, None);
         Link {
             renewals,
             batches: Forwarder::new(control.clone(), self.0.crew.clone()),
             control,
             membership,
             tunnels,
-            log: client(dial(raft())),
-            bulk: client(dial(None)),
+            log,
+            bulk: Arc::new(move || client(bulk(), named.clone())),
         }
     }
 }
