@@ -97,6 +97,7 @@ impl Upstream {
             if links.iter().any(|link| link.url == url) {
                 continue;
             }
+            tracing::info!(url, "added an endpoint");
             let link = Arc::new(Link::new(url, shared.shutdown.child()));
             links.push(Arc::clone(&link));
             let (connector, pings) = (Arc::clone(&shared.connector), shared.pings);
