@@ -123,7 +123,8 @@ class Store:
             self.start([member], "--initial-cluster-state=existing")
         if self.program == KIJABI:
             kill(member)
-            os.truncate(max(member.directory.glob("member/snap/state-*/*.sst"), key=os.path.getsize), 4096)
+            for manifest in member.directory.glob("member/snap/state-*/MANIFEST-*"):
+                manifest.write_text("damaged")
             with self.timed("repair"):
                 self.start([member])
             shutil.rmtree(member.directory / "member.damaged.1")

@@ -178,3 +178,26 @@ fn move_into(dir: &Path, paths: impl Iterator<Item = PathBuf>) -> io::Result<()>
     }
     if dir.exists() { RealVfs.sync_dir(dir) } else { Ok(()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_copy_goes_at_the_next_repair_unless_its_own_has_not_ended() {
+        let (directory, floor) = (tempfile::tempdir().unwrap(), Floor { term: 1, last: (1, 1) });
+        let files = Files::new(directory.path(), None);
+        let repair = |state_bytes| {
+            fs::create_dir_all(files.state()).unwrap();
+            fs::write(files.member.join("identity"), "").unwrap();
+            fs::File::create(files.state().join("table")).unwrap().set_len(state_bytes).unwrap();
+            files.begin_repair(floor).unwrap();
+            files.resume_repair().unwrap();
+            files.copies().unwrap()
+        };
+        assert_eq!(repair(OLD_COPY_BYTES_MAX + 1), [1]);
+        assert_eq!(repair(1), [1, 2]);
+        files.end_repair().unwrap();
+        assert_eq!(repair(1), [2, 3]);
+    }
+}
