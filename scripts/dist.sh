@@ -29,7 +29,7 @@ kijabi() { "${emulator[@]}" "$program" "$@"; }
 build() {
     scripts/install.sh build
     source scripts/env.sh
-    local libraries crates flags profile=${KIJABI_PROFILE:-release}
+    local libraries crates flags profile=${KIJABI_PROFILE:-dist}
     if [ ${#emulator[@]} -gt 0 ]; then
         [ -d "$(rustc --print sysroot)/lib/rustlib/$triple" ] || rustup target add "$triple"
         ROCKSDB_LIB_DIR+="-$arch"
