@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     /// A digest of the [`Origin`]: the only part that members of earlier versions can tell.
+    /// 0 if it is known not to come from a takeover.
     pub(crate) origin: Option<u64>,
     /// Drawn by the member that was elected at a takeover, or after a restore of several members.
     pub(crate) founding: Option<u64>,
@@ -20,7 +21,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// That of a cluster which began empty, or with a random cluster id.
+    /// That of a first member, before its first start.
     pub(crate) const FIRST: Self = Self { origin: None, founding: None, forced: Some(0) };
 
     pub(crate) fn found(origin: Option<Origin>) -> Self {
@@ -44,9 +45,18 @@ impl History {
         Self { origin: self.origin.or(origin.map(Origin::digest)), ..self }
     }
 
+    /// For a first member without an [`Origin`]. etcd's restore derives the same ids as an empty start.
+    pub(crate) fn or_not_taken_over(self) -> Self {
+        Self { origin: self.origin.or(Some(0)), ..self }
+    }
+
+    pub(crate) fn is_taken_over(self) -> bool {
+        self.origin.is_some_and(|digest| digest != 0)
+    }
+
     /// Whether it is known to have begun with a takeover or a restore.
     pub(crate) fn is_refounded(self) -> bool {
-        self.origin.is_some() || self.founding.is_some()
+        self.is_taken_over() || self.founding.is_some()
     }
 
     /// Whether the two are known to differ, so that they must exchange no entries.
@@ -132,6 +142,7 @@ mod tests {
             (unknown.or_origin(Some(origin(9))), false, false),
             (unknown.or_origin(Some(origin(8))), true, true),
             (History::found(Some(origin(9))), true, true),
+            (History::FIRST.or_not_taken_over(), true, true),
             (own.force(), true, false),
         ] {
             assert_eq!((own.conflicts(other), own.is_unrelated(other)), (conflicts, is_unrelated));

@@ -167,6 +167,21 @@ def test_the_way_back_with_all_writes_three_times(servers):
         assert all(it.keys() == written for it in members)
 
 
+def test_a_cluster_that_began_empty_is_another_history_than_its_return_from_etcd(servers):
+    away, *rest = members = cluster(servers, 3)
+    start(NEWER, *members)
+    get_ahead(away, members)
+    kill(*members)
+    for member in rest:
+        shutil.rmtree(member.directory)
+    written = taken_over(rest)
+    away.start(NEWER)
+    said = last_words(away)
+    assert REFUSED in said
+    rejoin(away, said)
+    assert all(it.keys() == written for it in members)
+
+
 def test_a_second_restore_of_one_snapshot_is_another_history(servers):
     away, *rest = members = cluster(servers, 3)
     written, saved = restored(members), servers.directory / "saved"

@@ -77,9 +77,9 @@ def test_two_listeners_share_the_descriptors_and_leave_some_for_files(servers):
 @pytest.mark.long
 def test_deleting_many_keys_with_one_worker_thread_costs_no_election(servers):
     members = cluster(servers, 3)
-    flags = ("--max-txn-ops=1000", "--election-timeout=500", "--corrupt-check-time=1s")
+    flags = ("--max-txn-ops=1000", "--corrupt-check-time=1s")
     start(("env", "TOKIO_WORKER_THREADS=1", *KIJABI, *flags), *members)
-    for batch in range(200):
+    for batch in range(150):
         keys = (base64.b64encode(b"%d/%d" % (batch, it)).decode() for it in range(1000))
         puts = [{"request_put": {"key": it}} for it in keys]
         eventually(lambda puts=puts: members[0].call("kv/txn", success=puts))

@@ -41,7 +41,7 @@ pub(crate) async fn establish(
     } else {
         let identity = identity::of_first_member(config);
         refuse_if_known(config, identity, remote).await?;
-        identity
+        Identity { history: identity.history.or_not_taken_over(), ..identity }
     };
     identity::save(dir, identity)?;
     Ok(identity)

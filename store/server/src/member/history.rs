@@ -39,6 +39,9 @@ pub(super) async fn settle(config: &Config) -> Result<(), Cause> {
         return founded.map_err(|why| Cause::History(why.to_string()));
     }
     let mut history = identity.history.or_origin(Origin::load(&files.data));
+    if !identity.joined && !history.is_refounded() {
+        history = history.or_not_taken_over();
+    }
     // One that an earlier version has joined to the cluster was not told the id.
     if history.is_refounded() || (identity.joined && history == History::default()) {
         let (own, dial) = (history, opened::dial(config, connect::local_address(config))?);
@@ -63,9 +66,6 @@ pub(super) async fn settle(config: &Config) -> Result<(), Cause> {
 /// Stops a member that started before the majority did, or was cut off from it.
 pub(super) async fn watch(store: Store, dial: Dial, fatal: Fatal) {
     let (own, config) = (store.node().identity.history, store.config());
-    if !own.is_refounded() {
-        return;
-    }
     loop {
         tokio::time::sleep(INTERVAL).await;
         if store.standing().leader == 0

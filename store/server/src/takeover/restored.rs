@@ -65,6 +65,7 @@ pub(super) fn translate(own: &Log, answer: &mut Answer) {
         Answer::Report(Report::Waiting { log, .. }) if log.lineage == own.lineage => {}
         Answer::Report(Report::Running(it)) if it.has_started(own.member_id).is_some() => {
             let Log { lineage, last, .. } = *own;
+            it.history_id.origin = None;
             it.origin = Some(Origin { lineage, last, cluster_id: lineage.cluster_id });
         }
         _ => *answer = Answer::Silent("what runs there was not restored from the same data".into()),

@@ -24,7 +24,7 @@ impl LegacySenders {
         let own = node.identity.history;
         // A connection to the sender has passed the fence. `kijabi status` asks `Gone` in the name
         // of any member, and changes nothing.
-        if own.origin.is_none()
+        if !own.is_taken_over()
             || node.route.activity().since(sender).is_some()
             || path.ends_with("/Gone")
         {
