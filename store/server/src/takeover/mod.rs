@@ -93,13 +93,18 @@ async fn open(config: &Config, may_run: bool) -> Result<EtcdMember, BoxError> {
 }
 
 async fn take_over(config: &Config) -> Result<(), BoxError> {
-    let etcd = open(config, false).await?;
     // A port that is taken, or a certificate that cannot be read, is to change nothing.
-    let ports = Ports::bind(config).await?.without_members();
-    ports.answering_probes(config, None, Box::pin(elect_and_convert(config, etcd))).await
+    match Ports::bind(config).await.map(Ports::without_members) {
+        Ok(ports) => {
+            ports.answering_probes(config, None, Box::pin(elect_and_convert(config))).await
+        }
+        // That etcd still runs is the better explanation.
+        Err(error) => open(config, false).await.and(Err(error.into())),
+    }
 }
 
-async fn elect_and_convert(config: &Config, etcd: EtcdMember) -> Result<(), BoxError> {
+async fn elect_and_convert(config: &Config) -> Result<(), BoxError> {
+    let etcd = open(config, false).await?;
     let lock = DataDir::open(&config.data_dir)?;
     let (term, index) = etcd.log.last;
     let members = etcd.log.members.len();
