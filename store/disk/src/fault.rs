@@ -12,6 +12,18 @@ use rustix::io::Errno;
 
 use crate::wal::WalError;
 
+/// What devices, and file systems that check their data, answer to a read that they cannot serve.
+const DEVICE_ERRORS: [Errno; 8] = [
+    Errno::IO,
+    Errno::UCLEAN,
+    Errno::BADMSG,
+    Errno::ILSEQ,
+    Errno::NODATA,
+    Errno::REMOTEIO,
+    Errno::TIMEDOUT,
+    Errno::STALE,
+];
+
 /// What a failure says about the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -61,8 +73,14 @@ impl Fault {
     pub(crate) fn of_rocksdb(error: rocksdb::Error) -> Self {
         use rocksdb::ErrorKind::{Corruption, InvalidArgument};
         let (status, text) = (error.kind(), error.into_string());
+        let is_named = |errno: &Errno| {
+            errno
+                .to_string()
+                .split_once(" (os error")
+                .is_some_and(|(words, _)| text.contains(words))
+        };
         // It calls a table corrupt that it could not read while opening.
-        let kind = if text.contains("Input/output error") {
+        let kind = if DEVICE_ERRORS.iter().any(is_named) {
             Kind::Io
         } else if status == Corruption
             || text.contains("No such file or directory")
@@ -80,7 +98,7 @@ fn io_kind(error: &io::Error) -> Kind {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     match error.kind() {
         InvalidData | NotFound | UnexpectedEof => Kind::Corrupt,
-        _ if Errno::from_io_error(error) == Some(Errno::IO) => Kind::Io,
+        _ if Errno::from_io_error(error).is_some_and(|it| DEVICE_ERRORS.contains(&it)) => Kind::Io,
         _ => Kind::Other,
     }
 }
@@ -131,6 +149,7 @@ mod tests {
     fn the_systems_error_decides_and_not_the_words_of_a_path() {
         for (errno, kind) in [
             (Errno::IO, Kind::Io),
+            (Errno::UCLEAN, Kind::Io),
             (Errno::NOENT, Kind::Corrupt),
             (Errno::NOSPC, Kind::Other),
             (Errno::MFILE, Kind::Other),
