@@ -20,7 +20,7 @@ pub(super) fn export(data_dir: &Path, wal_dir: Option<&Path>, to: &Path) -> anyh
         .map_err(|next| anyhow!("{error}; nor can the readable part be exported: {next}"))?;
     let Some(salvaged) = salvaged else { return Err(error.into()) };
     eprintln!(
-        "WARNING: this export is incomplete and has no history, because the member is damaged: {error}"
+        "WARNING: this export may be incomplete and has no history, because the member is damaged: {error}"
     );
     for key in &salvaged.lost_keys {
         eprintln!("lost key: {}", key.escape_ascii());
@@ -31,12 +31,16 @@ pub(super) fn export(data_dir: &Path, wal_dir: Option<&Path>, to: &Path) -> anyh
             "lost revisions: {first} to {last}; a key that they changed may be missing, older, or not deleted"
         );
     }
-    let revision = salvaged.state_revision;
-    match &salvaged.log_error {
-        Some(why) => eprintln!("lost revisions: all after {revision}: {why}"),
-        None => eprintln!(
-            "writes after revision {revision} were replayed; one that depended on lost data may have another outcome"
-        ),
+    for (key, end) in &salvaged.uncertain {
+        let to = if end.is_empty() { "" } else { " to " };
+        eprintln!(
+            "uncertain key, written on a condition that lost data decided: {}{to}{}",
+            key.escape_ascii(),
+            end.escape_ascii()
+        );
+    }
+    if let Some(why) = &salvaged.log_error {
+        eprintln!("lost revisions: any after {}: {why}", salvaged.last_revision);
     }
     Ok(salvaged.saved)
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::{LogEntry, LogId};
 
 pub(crate) const FRAME_HEADER_BYTES: usize = 16;
-const ALIGNMENT: usize = 8;
+pub(super) const ALIGNMENT: usize = 8;
 const MAGIC: &[u8; 8] = b"KIJABIWL";
 const FORMAT_VERSION: u32 = 1;
 
@@ -65,6 +65,11 @@ pub(crate) fn frame_bytes(payload: usize) -> usize {
 /// The salt of a segment's checksums.
 pub(crate) fn salt(sequence: u64, nonce: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&sequence.to_le_bytes()), &nonce.to_le_bytes())
+}
+
+/// The nonce in a segment's header, which may be damaged elsewhere.
+pub(super) fn unverified_nonce(file: &[u8]) -> Option<u64> {
+    u64_at(file, FRAME_HEADER_BYTES + 20)
 }
 
 /// Appends a frame to `out`. Everything before the file offset `durable_to` is durable already.

@@ -13,9 +13,11 @@ mod mark;
 mod memory;
 mod queue;
 mod recover;
+mod remains;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod verify;
 mod writer;
 
 use std::ops::Range;
@@ -33,6 +35,7 @@ use frame::{ENTRY_PREFIX_BYTES, Record};
 pub use inspect::Inspection;
 use memory::Found;
 use queue::{Inner, Shared};
+pub use remains::remains;
 use writer::{Job, Writer};
 
 use crate::fault::Fault;

@@ -108,6 +108,12 @@ pub(super) fn is_full(error: &std::io::Error) -> bool {
     matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 
+/// The largest size that a segment can reach.
+pub(super) fn bytes_max(options: &WalOptions) -> u64 {
+    options.segment_bytes
+        + (options.frame_bytes_max + limits::LOG_WRITE_BATCH_BYTES_MAX + FIRST_WRITE_BYTES) as u64
+}
+
 /// Reads a segment, into `room` if that is there. `Ok(None)` = its creation was interrupted and
 /// nothing was ever in it.
 pub(crate) fn scan(
@@ -121,9 +127,7 @@ pub(crate) fn scan(
     let failed = |error| WalError::io(&path, error);
     let file = vfs.open(&path, false).map_err(failed)?;
     let size = file.size().map_err(failed)?;
-    let bytes_max = options.segment_bytes
-        + (options.frame_bytes_max + limits::LOG_WRITE_BATCH_BYTES_MAX) as u64
-        + FIRST_WRITE_BYTES as u64;
+    let bytes_max = bytes_max(options);
     if size > bytes_max {
         let what = format!("{size} bytes are more than a segment ever has");
         return Err(WalError::corrupt(path, bytes_max, what));

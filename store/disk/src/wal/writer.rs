@@ -235,16 +235,26 @@ impl Writer {
         Arc::clone(&self.segments.last().expect("there is always one").0)
     }
 
+    /// The segments that a purge up to `discarded` leaves; the last with its durable length.
+    pub(super) fn durable_segments(
+        &self,
+        discarded: Option<u64>,
+    ) -> Vec<(Arc<Segment>, Option<u64>)> {
+        let sealed =
+            &self.segments[discarded.map_or(0, |it| self.removable(it))..self.segments.len() - 1];
+        let sealed = sealed.iter().map(|(segment, _)| (Arc::clone(segment), None));
+        sealed.chain([(self.current(), Some(self.durable))]).collect()
+    }
+
+    /// How many of the oldest segments hold nothing after `purged`. The last one is written to.
+    fn removable(&self, purged: u64) -> usize {
+        let sealed = self.segments[..self.segments.len() - 1].iter();
+        sealed.take_while(|(_, greatest)| greatest.is_none_or(|index| index <= purged)).count()
+    }
+
     /// Removes segments whose entries are all purged, oldest first. The purge itself is durable.
     fn remove_purged(&mut self) {
-        let Some(purged) = self.written.purged else { return };
-        let removable = self
-            .segments
-            .iter()
-            .take_while(|(_, greatest)| greatest.is_none_or(|index| index <= purged.index))
-            .count();
-        // The last segment is the one written to.
-        let removable = removable.min(self.segments.len() - 1);
+        let removable = self.written.purged.map_or(0, |purged| self.removable(purged.index));
         for (segment, _) in self.segments.drain(..removable) {
             if let Err(error) = self.shared.vfs.remove(&segment.path) {
                 tracing::warn!(path = %segment.path.display(), %error, "cannot remove a segment");

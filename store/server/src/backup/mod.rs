@@ -21,6 +21,7 @@ mod snapshot_file;
 mod status;
 mod survey;
 pub(crate) mod takeover;
+mod uncertain;
 
 use std::io;
 use std::path::{Path, PathBuf};

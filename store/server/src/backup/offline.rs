@@ -82,11 +82,7 @@ pub(super) fn applier(state: &Arc<State>, home: StateHome) -> Result<Applier, Ba
 }
 
 /// Applies what the log holds beyond the state.
-pub(super) fn catch_up(
-    applier: &Applier,
-    wal_dir: &Path,
-    member_id: u64,
-) -> Result<(), BackupError> {
+fn catch_up(applier: &Applier, wal_dir: &Path, member_id: u64) -> Result<(), BackupError> {
     let wal = Wal::open(Arc::new(RealVfs), wal_dir, WalOptions::default())?;
     let caught_up = applier.catch_up(&wal, member_id);
     wal.close();

@@ -17,7 +17,7 @@ use kijabi_disk::fault::Kind;
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
-use kijabi_disk::wal::WalOptions;
+use kijabi_disk::wal::{self, WalOptions};
 use kijabi_machine::state::{StateBatch, StateError, StateView as _, Table, Wanted};
 use kijabi_machine::{Caller, Machine, Row, Settings, record_of_head};
 use kijabi_proto::command::command::Request;
@@ -26,6 +26,7 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::mvccpb::KeyValue;
 use prost::Message as _;
 
+use super::uncertain::Uncertain;
 use super::{BackupError, Saved, offline};
 use crate::condition::IO_ERROR_TIMEOUTS;
 use crate::config::Config;
@@ -44,9 +45,11 @@ pub struct Salvaged {
     pub lost_keys: Vec<Bytes>,
     /// Revisions whose changes may be missing. The names of their keys were lost with them.
     pub lost_revisions: Vec<RangeInclusive<i64>>,
-    /// The revision of the state. Later writes come from the log.
-    pub state_revision: i64,
-    /// Why the log cannot be read, if so: all later writes are missing then.
+    /// Keys, with the ends of their ranges, that were written on a condition which lost data decided.
+    pub uncertain: Vec<(Bytes, Bytes)>,
+    /// The revision after the last entry that could be replayed.
+    pub last_revision: i64,
+    /// What is wrong with the log, if anything: writes after that revision may be missing then.
     pub log_error: Option<String>,
 }
 
@@ -64,11 +67,10 @@ pub fn salvage(
         return Ok(None);
     };
     outlast_io_errors(&files);
-    // A log that was cut is left to `--force-new-cluster`, which keeps the rest of it.
-    let log_error = match files.check(WalOptions::default()) {
-        Ok(checked) if files.check_end(&checked).is_ok() => None,
+    let log_error = match files.check(WalOptions::default()).and_then(|it| files.check_end(&it)) {
+        Ok(()) => None,
         Err(FilesError::Damaged(fault)) => Some(fault.to_string()),
-        _ => return Ok(None),
+        Err(FilesError::Unusable(_)) => return Ok(None),
     };
     let damaged = StateHome::read(&files.state()).map_err(StateError::from)?;
     let verified = damaged.verify(&mut |_| ControlFlow::Continue(()));
@@ -81,19 +83,23 @@ pub fn salvage(
     let mut copy = Rescue { from: &damaged, to: Arc::new(state), marker: [0; 32] };
     kijabi_base::rng::fill(&mut copy.marker);
     [Table::Meta, Table::Lease, Table::Cluster].into_iter().try_for_each(|it| copy.table(it))?;
-    let state_revision = copy.machine()?.revision();
-    let lost_revisions = copy.keys(state_revision)?;
+    let lost_revisions = copy.keys(copy.machine()?.revision())?;
+    let (lost, may_differ) = (copy.lost_keys()?, !lost_revisions.is_empty());
+    let mut uncertain = Uncertain { lost, may_differ, ranges: BTreeSet::new() };
     let applier = offline::applier(&copy.to, home)?;
-    if log_error.is_none() {
-        offline::catch_up(&applier, &files.wal, identity.member_id)?;
+    let stored = || applier.stored(identity.member_id).map_err(BackupError::io(data_dir));
+    for entry in wal::remains(&files.wal, stored()?.applied.map_or(0, |index| index + 1)) {
+        uncertain.replays(&applier.replay(entry).map_err(BackupError::io(&files.wal))?);
     }
-    if !applier.stored(identity.member_id).map_err(BackupError::io(data_dir))?.is_only_voter {
+    if !stored()?.is_only_voter {
         return Ok(None);
     }
+    let (last_revision, uncertain) =
+        (applier.read(Machine::revision), Vec::from_iter(uncertain.ranges));
     drop(applier);
     let lost_keys = copy.remove_markers()?;
     let saved = offline::save(&copy.to, to)?;
-    Ok(Some(Salvaged { saved, lost_keys, lost_revisions, state_revision, log_error }))
+    Ok(Some(Salvaged { saved, lost_keys, lost_revisions, uncertain, last_revision, log_error }))
 }
 
 /// An I/O error counts as a loss only if it lasts as long as a running member would wait.
@@ -214,8 +220,8 @@ impl Rescue<'_> {
         Ok(())
     }
 
-    /// Deletes the keys whose current value is lost, and returns them. Compacts all history away.
-    fn remove_markers(&self) -> Result<Vec<Bytes>, StateError> {
+    /// The keys whose current value is lost.
+    fn lost_keys(&self) -> Result<BTreeSet<Bytes>, StateError> {
         let mut lost = BTreeSet::new();
         self.to.scan(Table::Key, &[], None, &mut |_, record| {
             if let Ok(KeyValue { key, value, .. }) = KeyValue::decode(record) {
@@ -223,7 +229,12 @@ impl Rescue<'_> {
             }
             ControlFlow::Continue(())
         })?;
-        let mut machine = self.machine()?;
+        Ok(lost)
+    }
+
+    /// Deletes those keys, and returns them. Compacts all history away.
+    fn remove_markers(&self) -> Result<Vec<Bytes>, StateError> {
+        let (lost, mut machine) = (self.lost_keys()?, self.machine()?);
         for key in lost.iter().cloned() {
             let delete = pb::DeleteRangeRequest { key, ..Default::default() };
             self.apply(&mut machine, Request::DeleteRange(delete))?;

@@ -115,7 +115,7 @@ impl Scrub {
             return unconfirmed;
         }
         // No snapshot can replace an entry that is not applied.
-        if let Err(fault) = self.log_from(self.store.applied_index() + 1, Duration::ZERO).await {
+        if let Err(fault) = self.unapplied_entries().await {
             return judge(fault);
         }
         // A checkpoint flushes, and a flush that meets a read error stops RocksDB's writes. So the
@@ -149,13 +149,14 @@ impl Scrub {
     }
 
     async fn log(&self, pause: Duration) -> Result<(), Fault> {
-        let discarded = self.retention.discarded();
-        self.log_from(if discarded == 0 { 0 } else { discarded + 1 }, pause).await
+        let (wal, discarded) =
+            (self.wal.clone(), Some(self.retention.discarded()).filter(|it| *it > 0));
+        self.read(pause, move |pace| Ok(wal.verify(discarded, pace)?)).await
     }
 
-    async fn log_from(&self, mut next: u64, pause: Duration) -> Result<(), Fault> {
-        let wal = self.wal.clone();
-        self.read(pause, move |pace| {
+    async fn unapplied_entries(&self) -> Result<(), Fault> {
+        let (wal, mut next) = (self.wal.clone(), self.store.applied_index() + 1);
+        self.read(Duration::ZERO, move |pace| {
             let end = wal.last().map_or(0, |id| id.index + 1);
             while let Some(last) = wal.read(next..end, PIECE_BYTES)?.last()
                 && pace(PIECE_BYTES).is_continue()

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use crate::config::Config;
 use crate::identity::{self, Identity};
 use crate::replication::consensus::{Applier, LogStore, Peer};
-use crate::replication::types::{Entry, LogId, Vote, decode, to_disk};
+use crate::replication::types::{Entry, LogId, Vote, decode, to_disk, to_disk_id};
 
 /// Appends a membership of this member alone, newer than everything there is. Raft then elects it,
 /// and commits all that stands before. The identity, which is kept in `dir`, gets a new history.
@@ -34,6 +34,10 @@ pub(crate) async fn begin_anew(
     let last = log.get_log_state().await?.last_log_id.max(applier.last_applied()?);
     // Without data it begins a cluster anyway.
     let Some(last) = last else { return Ok(()) };
+    if !wal.has(to_disk_id(&last)) {
+        // The log was cut off before the state's last entry.
+        wal.purge(to_disk_id(&last)).map_err(io::Error::other)?;
+    }
     let vote = wal.vote().map(|vote| decode::<Vote>(&vote)).transpose()?;
     let term = last.leader_id.term.max(vote.map_or(0, |vote| vote.leader_id.term)) + 1;
     log.save_vote(&Vote::new(term, member_id)).await?;

@@ -130,3 +130,22 @@ async fn small_values_are_lost_with_their_block_whose_revisions_are_named() {
     let kept = salvaged.saved.status.total_key;
     assert!((50 - named.len()..=48).contains(&kept), "{kept} keys");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_ends_before_the_state_allows_an_export_and_a_forced_start() {
+    for length in [0, 20_000] {
+        let mut cluster = Cluster::start_with(1, |config| config.wal_file_bytes = 1 << 20).await;
+        let mut client = cluster.client(0).await;
+        for number in 0..10 {
+            client.put(format!("k{number}"), noise(6_000), None).await.unwrap();
+        }
+        cluster.stop(0).await;
+        let log = std::fs::File::options().write(true).open(file(&cluster.configs[0], ".wal"));
+        log.unwrap().set_len(length).unwrap();
+        assert_eq!(salvage(&cluster).unwrap().saved.status.total_key, 10);
+        cluster.configs[0].force_new_cluster = true;
+        cluster.restart(0).await;
+        assert_eq!(keys(&cluster, 0).await, Some(10));
+        cluster.shutdown().await;
+    }
+}

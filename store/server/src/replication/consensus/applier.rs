@@ -15,10 +15,10 @@ use kijabi_base::{check, clock};
 use kijabi_disk::fault::{Fault, Kind};
 use kijabi_disk::snapshot::{Checkpoint, StateHome};
 use kijabi_disk::state::State;
-use kijabi_disk::wal::Wal;
+use kijabi_disk::wal::{LogEntry, Wal};
 use kijabi_machine::state::{StateBatch, StateError, StateOp, StateView as _, Table};
 use kijabi_machine::{CompactionBegun, Machine, Outcome, Settings};
-use kijabi_proto::command::MemberAttributes;
+use kijabi_proto::command::{Batch, MemberAttributes};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
 use parking_lot::{Mutex, RwLock};
@@ -33,7 +33,7 @@ use crate::machine_lock::MachineLock;
 use crate::replication::apply_hooks::ApplyHooks;
 use crate::replication::types::{
     Answer, Entry, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig, decode, encode,
-    to_disk_id,
+    from_disk, to_disk_id,
 };
 
 /// A snapshot as Raft passes it on: a folder with the state as it was.
@@ -114,6 +114,12 @@ impl Applier {
         let next = stored.applied.map_or(0, |applied| applied + 1);
         let upto = decided(wal, next, stored.is_only_voter, member_id)?;
         read_log(wal, next..upto + 1, |entry| self.apply_work(&Work::of(entry)?))
+    }
+
+    /// Applies the next entry without Raft, and returns its commands.
+    pub(crate) fn replay(&self, entry: LogEntry) -> io::Result<Batch> {
+        let work = Work::of(from_disk(entry)?)?;
+        self.apply_work(&work).map(|()| work.batch)
     }
 
     /// What the state says of the log and of the voters.

@@ -1,0 +1,108 @@
+//! Reads the files of an open log as its next start will: by name, whole, and past the cache.
+
+use std::ops::ControlFlow;
+
+use bytes::{Bytes, BytesMut};
+
+use super::frame::{self, FRAME_HEADER_BYTES, Record};
+use super::segment::{FIRST_WRITE_BYTES, Segment};
+use super::{Wal, WalError};
+
+/// Read at once, unless a frame is larger.
+const PIECE_BYTES: usize = 1 << 20;
+
+type Progress<'a> = &'a mut dyn FnMut(usize) -> ControlFlow<()>;
+
+impl Wal {
+    /// Verifies the durable part of the segments that a purge up to `discarded` would leave. Tells
+    /// `progress` the bytes that it reads.
+    pub fn verify(&self, discarded: Option<u64>, progress: Progress<'_>) -> Result<(), WalError> {
+        let list = || self.0.writer.lock().durable_segments(discarded);
+        for (segment, end) in list() {
+            match self.verify_segment(&segment, end, progress) {
+                Ok(ControlFlow::Break(())) => break,
+                Err(error) if list().iter().any(|it| it.0.sequence == segment.sequence) => {
+                    return Err(error);
+                }
+                // Sound, or purged meanwhile.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Without an `end`, the segment is sealed.
+    fn verify_segment(
+        &self,
+        segment: &Segment,
+        end: Option<u64>,
+        progress: Progress<'_>,
+    ) -> Result<ControlFlow<()>, WalError> {
+        let (path, salt, most) =
+            (&segment.path, Some(segment.salt), self.0.shared.options.frame_bytes_max);
+        let failed = |error| WalError::io(path, error);
+        let file = self.0.shared.vfs.open(path, false).map_err(failed)?;
+        let size = file.size().map_err(failed)?.min(end.unwrap_or(u64::MAX));
+        let read = |at: u64, length: usize| -> Result<Bytes, WalError> {
+            let mut bytes = BytesMut::zeroed(length.min(size.saturating_sub(at) as usize));
+            file.read_at(at, &mut bytes).map_err(failed)?;
+            Ok(bytes.freeze())
+        };
+        let head = read(0, FIRST_WRITE_BYTES)?;
+        frame::decode(&head, 0, None, most)
+            .and_then(|header| frame::decode(&head, header.bytes, salt, most))
+            .ok_or_else(|| WalError::corrupt(path, 0, "the beginning of the segment is damaged"))?;
+        let (mut at, mut length) = (FIRST_WRITE_BYTES as u64, PIECE_BYTES);
+        while end.is_none_or(|end| at < end) {
+            let (piece, mut intact) = (read(at, length)?, 0);
+            while let Some(frame) = frame::decode(&piece, intact, salt, most) {
+                if frame.record == Record::Seal {
+                    return Ok(progress(intact));
+                }
+                intact += frame.bytes;
+            }
+            if intact == 0 && (piece.len() < length || length > FRAME_HEADER_BYTES + most) {
+                return Err(WalError::corrupt(path, at, "a broken frame that was durable"));
+            }
+            (at, length) = (at + intact as u64, if intact == 0 { 2 * length } else { PIECE_BYTES });
+            if progress(intact).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::super::tests::{append, entry, options};
+    use super::super::{Inspection, segment};
+    use super::*;
+    use crate::vfs::RealVfs;
+
+    #[test]
+    fn it_finds_what_would_stop_the_next_start_also_in_purged_and_cached_entries() {
+        let directory = tempfile::tempdir().unwrap();
+        let wal = Wal::open(Arc::new(RealVfs), directory.path(), options()).unwrap();
+        append(&wal, vec![entry(1, 0, "purged"), entry(1, 1, "cached")]).unwrap();
+        wal.purge(entry(1, 0, "").id).unwrap();
+        let discarded = wal.rotate().unwrap();
+        append(&wal, vec![entry(1, 2, "last")]).unwrap();
+        let is_sound =
+            |discarded| wal.verify(discarded, &mut |_| ControlFlow::Continue(())).is_ok();
+        assert!(is_sound(None));
+        let path = directory.path().join(segment::file_name(1));
+        let whole = std::fs::read(&path).unwrap();
+        for at in 0..2 * FIRST_WRITE_BYTES {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 1;
+            std::fs::write(&path, bytes).unwrap();
+            let starts = Inspection::of(Arc::new(RealVfs), directory.path(), options()).is_ok();
+            assert_eq!(is_sound(None), starts, "byte {at}");
+        }
+        std::fs::remove_file(&path).unwrap();
+        assert!(!is_sound(None) && is_sound(Some(discarded)));
+    }
+}
