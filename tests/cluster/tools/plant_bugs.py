@@ -21,14 +21,13 @@ def planted(bugs: Bugs = BUGS) -> dict[str, str]:
     """The text of each file that has a bug. KIJABI_BUG switches one on."""
     files: dict[str, str] = {}
     for name, bug in bugs.items():
-        text = files.get(bug["file"]) or (ROOT / bug["file"]).read_text()
         switch = f'std::env::var_os("KIJABI_BUG").is_some_and(|it| it == "{name}")'
-        for change in filter(None, (bug, bug.get("also"))):
-            after = change["after"]
+        for change in (bug, *bug.get("also", [])):
+            file, after = change["file"], change["after"]
+            text = files.get(file) or (ROOT / file).read_text()
             if text.count(after) != 1:
-                raise LookupError(f"{name}: {after!r} must occur once in {bug['file']}")
-            text = text.replace(after, f"{after} {change['insert'].replace('BUG', switch)}")
-        files[bug["file"]] = text
+                raise LookupError(f"{name}: {after!r} must occur once in {file}")
+            files[file] = text.replace(after, f"{after} {change['insert'].replace('BUG', switch)}")
     return files
 
 
