@@ -8,7 +8,7 @@ use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::mvccpb::KeyValue;
 use rand::Rng as _;
 
-use super::plan::KEYS;
+use crate::scenario::plan::KEYS;
 
 /// The writes of one history, by their numbers.
 #[derive(Clone, Default)]

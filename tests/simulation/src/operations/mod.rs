@@ -3,10 +3,8 @@
 //! A restore drops acknowledged writes on purpose, so these seeds have their own clients and rules.
 //! What they demand follows from the steps alone, never from what a member says of itself.
 
-mod draw;
 mod ledger;
 mod operator;
-mod plan;
 mod rules;
 mod session;
 
@@ -17,15 +15,13 @@ use kijabi_faults::Members as _;
 use kijabi_faults::oracle::Conditions;
 use rand::rngs::StdRng;
 
-pub use self::draw::draw;
 use self::ledger::Ledger;
-use self::plan::Op;
-pub use self::plan::Plan;
 use self::session::{Attempt, Session};
 use crate::cluster::{Cluster, strike};
 use crate::kernel::with;
 use crate::log;
 use crate::scenario::StorageFault;
+use crate::scenario::plan::{Op, Plan};
 use crate::verdict::fail;
 
 /// For anything that a cluster owes, without progress.

@@ -1,5 +1,8 @@
 //! A schedule with what only the simulation can do: faults in the files of running members.
 
+pub mod plan;
+mod procedures;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -8,7 +11,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 
-use crate::operations::{self, Plan};
+use self::plan::Plan;
 
 /// Long enough for the scrub to find damage, in milliseconds.
 const SCRUB_MS: u64 = 8000;
@@ -69,7 +72,7 @@ impl Scenario {
         let mut random = kijabi_faults::generator(seed, 12);
         if seed % 5 == 2 {
             let members = members.max(3);
-            let (plan, flags) = operations::draw(&mut random, members, span.as_secs().div_ceil(20));
+            let (plan, flags) = procedures::draw(&mut random, members, span.as_secs().div_ceil(20));
             let snapshot_count = snapshot_count.filter(|_| random.random());
             return Self {
                 members,
