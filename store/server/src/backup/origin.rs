@@ -54,6 +54,11 @@ impl Origin {
         serde_json::from_slice(&small::load(&data_dir.join(PLACE).join(FILE)).ok()??).ok()
     }
 
+    /// Whether there is no such file, rather than one that cannot be read.
+    pub(crate) fn is_absent(data_dir: &Path) -> bool {
+        matches!(data_dir.join(PLACE).join(FILE).try_exists(), Ok(false))
+    }
+
     pub(super) fn save(&self, member_dir: &Path) -> io::Result<()> {
         small::save(&member_dir.join(FILE), &serde_json::to_vec(self)?)
     }

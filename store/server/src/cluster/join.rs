@@ -40,8 +40,10 @@ pub(crate) async fn establish(
         join(config, remote).await?
     } else {
         let identity = identity::of_first_member(config);
-        refuse_if_known(config, identity, remote).await?;
-        Identity { history: identity.history.or_not_taken_over(), ..identity }
+        // The others may have taken over from etcd before this founder's first start.
+        let running = refuse_if_known(config, identity, remote).await?;
+        let theirs = remote.history(&running, identity.member_id).await.map_err(wrong)?;
+        Identity { history: theirs.or(identity.history).or_not_taken_over(), ..identity }
     };
     identity::save(dir, identity)?;
     Ok(identity)
@@ -89,28 +91,30 @@ async fn validate(config: &Config, existing: &MembersResponse) -> Result<u64, Id
 }
 
 /// Refuses to begin a cluster anew whose other members know this one: its data is gone, and with
-/// the votes it gave lost, it could vote a second time.
+/// the votes it gave lost, it could vote a second time. Returns the URLs at which the cluster runs.
 async fn refuse_if_known(
     config: &Config,
     identity: Identity,
     remote: &Remote,
-) -> Result<(), IdentityError> {
+) -> Result<Vec<String>, IdentityError> {
     let urls = others(&config.initial_members(), &config.name);
     let asked = urls.iter().map(|url| {
         let url = std::slice::from_ref(url);
         async move { remote.members(url, identity.member_id, BOOTSTRAP_TIMEOUT).await }
     });
     let answers = join_all(asked).await;
-    let mut known = answers.into_iter().flatten().filter(|a| a.cluster_id == identity.cluster_id);
+    let answers = urls.into_iter().zip(answers).filter_map(|(url, it)| Some((url, it.ok()?)));
+    let (running, known): (Vec<_>, Vec<_>) =
+        answers.filter(|(_, it)| it.cluster_id == identity.cluster_id).unzip();
     let id = identity.member_id;
     let is_known = |answer: MembersResponse| {
         let started = |member: &pb::Member| member.id == id && !member.client_ur_ls.is_empty();
         answer.removed || answer.members.iter().any(started)
     };
-    if known.any(is_known) {
+    if known.into_iter().any(is_known) {
         return Err(wrong(format!("member {id:x} has already been bootstrapped")));
     }
-    Ok(())
+    Ok(running)
 }
 
 fn wrong(what: String) -> IdentityError {

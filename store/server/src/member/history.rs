@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kijabi_base::tasks;
 use kijabi_disk::lock::DataDir;
 
 use super::cause::Cause;
@@ -25,6 +26,8 @@ use crate::takeover::{self, how_to_rejoin};
 
 /// Between two rounds of questions of a member without a leader.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The same for a member without an id.
+const LEARN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Completes the id in the member's identity. A directory that is refused stays as it was.
 pub(super) async fn settle(config: &Config) -> Result<(), Cause> {
@@ -39,7 +42,7 @@ pub(super) async fn settle(config: &Config) -> Result<(), Cause> {
         return founded.map_err(|why| Cause::History(why.to_string()));
     }
     let mut history = identity.history.or_origin(Origin::load(&files.data));
-    if !identity.joined && !history.is_refounded() {
+    if !identity.joined && !history.is_refounded() && Origin::is_absent(&files.data) {
         history = history.or_not_taken_over();
     }
     // One that an earlier version has joined to the cluster was not told the id.
@@ -66,6 +69,9 @@ pub(super) async fn settle(config: &Config) -> Result<(), Cause> {
 /// Stops a member that started before the majority did, or was cut off from it.
 pub(super) async fn watch(store: Store, dial: Dial, fatal: Fatal) {
     let (own, config) = (store.node().identity.history, store.config());
+    if own == History::default() {
+        return learn(&store, &dial).await;
+    }
     loop {
         tokio::time::sleep(INTERVAL).await;
         if store.standing().leader == 0
@@ -73,6 +79,27 @@ pub(super) async fn watch(store: Store, dial: Dial, fatal: Fatal) {
         {
             return fatal.stop(refusal(config, own, theirs));
         }
+    }
+}
+
+/// A member that was upgraded before those who know the id saves it for its next start. By then a
+/// majority's word would not show that they share its log.
+async fn learn(store: &Store, dial: &Dial) {
+    let (identity, config) = (store.node().identity, store.config());
+    let history = loop {
+        tokio::time::sleep(LEARN_INTERVAL).await;
+        if store.standing().leader != 0
+            && let Some(theirs) = majority(config, dial, |_| true).await
+            && theirs != History::default()
+        {
+            break theirs;
+        }
+    };
+    let directory = Files::of(config).member;
+    let saving =
+        tasks::blocking(move || identity::save(&directory, Identity { history, ..identity }));
+    if let Ok(Err(error)) = saving.await {
+        tracing::warn!(%error, "cannot save the id of this member's history");
     }
 }
 
