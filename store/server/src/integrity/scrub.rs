@@ -11,9 +11,11 @@ use std::time::Duration;
 use kijabi_base::clock::{self, Instant};
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::fault::{Fault, Kind};
+use kijabi_disk::space;
 use kijabi_disk::wal::Wal;
 
 use crate::condition::{Condition, Finding, IO_ERROR_TIMEOUTS};
+use crate::files::Files;
 use crate::replication::consensus::{Applier, Retention};
 use crate::store::Store;
 
@@ -117,6 +119,14 @@ impl Scrub {
         // No snapshot can replace an entry that is not applied.
         if let Err(fault) = self.unapplied_entries().await {
             return judge(fault);
+        }
+        // A new segment that cannot be written would stop the member, for good if it is the only one.
+        let directory = Files::of(self.store.config()).wal;
+        if let Err(damaged) = &log
+            && space::available(&directory)
+                .is_some_and(|free| free < self.store.config().wal_file_bytes / 4)
+        {
+            return damaged.clone();
         }
         // A checkpoint flushes, and a flush that meets a read error stops RocksDB's writes. So the
         // state is read as it is first.
