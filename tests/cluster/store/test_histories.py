@@ -182,6 +182,29 @@ def test_a_cluster_that_began_empty_is_another_history_than_its_return_from_etcd
     assert all(it.keys() == written for it in members)
 
 
+def test_a_founder_that_first_starts_after_the_takeover_joins(servers):
+    late, *rest = cluster(servers, 3)
+    written = taken_over(rest)
+    start(NEWER, late)
+    assert late.keys() == written and history(late) == history(rest[0])
+
+
+def test_a_log_whose_disk_was_missing_at_one_start_is_refused_at_its_return(servers):
+    member, *_ = members = cluster(servers, 3)
+    member.extra = [f"--wal-dir={member.directory}.wal"]
+    start(NEWER, *members)
+    written = write(member, "first", 20)
+    kill(member)
+    without = f"--wal-dir={member.directory}.unmounted"
+    member.start(NEWER, without)
+    written |= write(member, "second")
+    kill(member)
+    member.start(NEWER)
+    assert "is not the one that this member last used" in last_words(member)
+    member.start(NEWER, without)
+    assert member.keys() == written
+
+
 def test_a_second_restore_of_one_snapshot_is_another_history(servers):
     away, *rest = members = cluster(servers, 3)
     written, saved = restored(members), servers.directory / "saved"

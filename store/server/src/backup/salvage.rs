@@ -66,6 +66,10 @@ pub fn salvage(
     else {
         return Ok(None);
     };
+    if !files.has_log() {
+        // More likely than a loss: `--wal-dir` is not given, or not mounted.
+        return Ok(None);
+    }
     outlast_io_errors(&files);
     let log_error = match files.check(WalOptions::default()).and_then(|it| files.check_end(&it)) {
         Ok(()) => None,

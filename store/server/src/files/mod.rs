@@ -1,5 +1,6 @@
 //! Where a member's files are, and whether they fit together. Checks change nothing.
 
+mod log_id;
 mod record;
 
 use std::io;
@@ -82,6 +83,13 @@ impl Files {
         self.member.join("snap")
     }
 
+    /// Whether the log may be on another disk than the state.
+    fn is_log_apart(&self) -> bool {
+        let device =
+            |dir: &Path| dir.metadata().ok().as_ref().map(std::os::unix::fs::MetadataExt::dev);
+        !self.wal.starts_with(&self.member) || device(&self.wal) != device(&self.data)
+    }
+
     /// Says where the log's last sync ended.
     pub(crate) fn mark(&self) -> PathBuf {
         self.member.join("synced")
@@ -95,6 +103,7 @@ impl Files {
 
     /// Reads the log, and checks that it goes on where the state ends.
     pub(crate) fn check(&self, options: WalOptions) -> Result<Checked, FilesError> {
+        self.check_log_id()?;
         let (manifest, applied) = self.applied()?;
         let log = Inspection::of(Arc::new(RealVfs), &self.wal, options)?;
         if let Some(purged) = log.purged().filter(|purged| applied < Some(*purged)) {
@@ -182,6 +191,11 @@ impl Files {
 
     /// Opens the log for writing.
     pub(crate) fn open_log(&self, Checked { log, applied }: Checked) -> Result<Wal, FilesError> {
+        match self.save_log_id() {
+            // The disk may be full until this log is purged.
+            Err(error) if self.has_log() => tracing::warn!(%error, "cannot save the raft log's id"),
+            saved => saved?,
+        }
         let wal = log.open(Some(&self.mark()))?;
         Reach::in_directory(&self.member).forget()?;
         // A crash may come after a snapshot is adopted, and before the removal of the entries that

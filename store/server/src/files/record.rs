@@ -145,11 +145,7 @@ impl Files {
     fn copy(&self, number: u64) -> (PathBuf, PathBuf) {
         let name = format!("{ASIDE}{number}");
         let copy = self.data.join(&name);
-        let device =
-            |dir: &Path| fs::metadata(dir).ok().as_ref().map(std::os::unix::fs::MetadataExt::dev);
-        let is_apart =
-            !self.wal.starts_with(&self.member) || device(&self.wal) != device(&self.data);
-        let log = if is_apart { self.wal.join(name) } else { copy.join("wal") };
+        let log = if self.is_log_apart() { self.wal.join(name) } else { copy.join("wal") };
         (copy, log)
     }
 
