@@ -16,7 +16,9 @@ mod txn;
 
 use std::sync::Arc;
 
-use kijabi_base::limits::{RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_WHOLE_BYTES_MAX};
+use kijabi_base::limits::{
+    RANGE_INLINE_BYTES_MAX, RANGE_INLINE_ROWS_MAX, RANGE_MEMORY_BYTES_MAX, RANGE_WHOLE_BYTES_MAX,
+};
 use kijabi_machine::state::StateReader;
 use kijabi_machine::{Caller, Error as MachineError, Machine, RangePlan};
 use kijabi_proto::etcdserverpb::{
@@ -230,7 +232,11 @@ impl Reader {
             let success = ops.map(|op| RequestOp { request: Some(op) }).collect();
             machine.txn_read(&TxnRequest { success, ..Default::default() })?.into_ranges()
         };
-        let (bytes, state) = (plans.iter().map(RangePlan::bytes).sum(), machine.state());
+        let (bytes, state) = (plans.iter().map(RangePlan::bytes).sum::<u64>(), machine.state());
+        // The gateway and the proxy hold an answer whole, so repeating a range must not multiply it.
+        if bytes > machine.live_bytes() + RANGE_MEMORY_BYTES_MAX {
+            return Err(MachineError::AnswerTooLarge.into());
+        }
         if !matches!(read.layout, Layout::Keys(Form::Chunks(_)))
             && bytes <= RANGE_WHOLE_BYTES_MAX
             && let Some(memory) = self.turns.whole.try_take(bytes)

@@ -169,7 +169,7 @@ async fn large_and_streamed_answers_are_the_same_as_whole_ones() {
     }
 }
 
-/// A transaction whose plan could never be held is refused before its rows are listed.
+/// A transaction that reads the store many times over is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_reads_too_much_is_refused() {
     let mut world = World::new();
@@ -179,9 +179,9 @@ async fn a_transaction_that_reads_too_much_is_refused() {
     };
     let txn = |ops: Vec<pb::RequestOp>| pb::TxnRequest { success: ops, ..Default::default() };
     let all = requests()[0].clone();
-    let answer = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 128])).await;
-    assert_eq!(answer.unwrap().get_ref().responses.len(), 128);
-    let refused = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 4000])).await;
+    let answer = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 2])).await;
+    assert_eq!(answer.unwrap().get_ref().responses.len(), 2);
+    let refused = world.reader.txn(&Caller::Member, &txn(vec![range(all.clone()); 100])).await;
     let refused = refused.err();
     assert!(matches!(refused, Some(Error::Machine(MachineError::AnswerTooLarge))), "{refused:?}");
     let counts = RangeRequest { count_only: true, ..all };
