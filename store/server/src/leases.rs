@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kijabi_base::limits::{
-    LEASE_RENEW_BATCH_MAX, LEASE_RENEW_BATCHES_IN_FLIGHT_MAX, LEASE_RENEWALS_WAITING_MAX,
-    LEASE_REVOKE_BATCH_MAX,
+    LEASE_RENEW_BATCHES_IN_FLIGHT_MAX, LEASE_RENEWALS_WAITING_MAX, LEASE_REVOKE_BATCH_MAX,
 };
 use kijabi_base::tasks;
 use kijabi_machine::{Error as MachineError, LeaseId, Outcome};
@@ -34,6 +33,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const PROMOTION_POLL: Duration = Duration::from_millis(20);
 /// Between two tries to ask the leader, etcd's.
 const LEADER_POLL: Duration = Duration::from_millis(50);
+/// Renewals in one entry of the log.
+const ENTRY_RENEWALS_MAX: usize = 4_096;
 
 /// The queue's two ends.
 pub(crate) fn queue() -> (mpsc::Sender<Renewal>, mpsc::Receiver<Renewal>) {
@@ -47,7 +48,7 @@ pub(crate) async fn renew(mut queue: mpsc::Receiver<Renewal>, store: Store) {
     let mut drained: Vec<Renewal> = Vec::new();
     loop {
         let Ok(place) = Arc::clone(&in_flight).acquire_owned().await else { return };
-        if queue.recv_many(&mut drained, LEASE_RENEW_BATCH_MAX).await == 0 {
+        if queue.recv_many(&mut drained, ENTRY_RENEWALS_MAX).await == 0 {
             return;
         }
         let mut by_id: BTreeMap<LeaseId, Vec<oneshot::Sender<_>>> = BTreeMap::new();
@@ -243,7 +244,9 @@ async fn queue_living(store: &Store, ids: &[i64], queued: &mut [Queued]) -> Resu
     });
     for (at, lives) in living.await?.into_iter().enumerate() {
         if lives && queued[at].is_none() {
-            queued[at] = Some(store.queue_renewal(LeaseId(ids[at])).await?);
+            // Without yielding, which would spread the batch over several entries.
+            let queuing = tokio::task::unconstrained(store.queue_renewal(LeaseId(ids[at])));
+            queued[at] = Some(queuing.await?);
         }
     }
     Ok(())

@@ -4,7 +4,7 @@
 use std::pin::pin;
 
 use futures::StreamExt as _;
-use kijabi_base::limits::{LEASE_RENEW_BATCH_MAX, LEASE_RENEW_BATCHES_IN_FLIGHT_MAX};
+use kijabi_base::limits::LEASE_RENEW_BATCH_MAX;
 use kijabi_base::tasks;
 use kijabi_machine::LeaseId;
 use kijabi_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -19,6 +19,9 @@ use crate::refusal::reword;
 use crate::store::Store;
 
 const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+/// Batches in progress. clientv3 repeats a renewal every 500 ms until it is answered, so a backlog
+/// that is not cleared within that time grows by itself.
+const BATCHES_MAX: usize = 16;
 
 /// The responses to a batch up to its first request that was refused, and that refusal.
 type Answered = (Vec<LeaseKeepAliveResponse>, Result<(), Status>);
@@ -35,7 +38,7 @@ pub(super) async fn keep_alive(
         let work = answer(store.clone(), credentials.clone(), requests);
         tasks::spawn("lease renewals", until_stopped(store.shutdown().clone(), work))
     });
-    let mut batches = pin!(batches.buffered(LEASE_RENEW_BATCHES_IN_FLIGHT_MAX));
+    let mut batches = pin!(batches.buffered(BATCHES_MAX));
     while let Some(answered) = batches.next().await {
         let (responses, end) = answered.map_err(|_lost| Error::Stopped)??;
         for response in responses {
