@@ -84,13 +84,13 @@ impl Passwords {
     }
 
     /// Hashes a new password.
-    pub(crate) async fn hash(&self, password: String) -> Result<Bytes, Error> {
+    pub(crate) async fn hash(&self, password: String, connection: u64) -> Result<Bytes, Error> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
         }
         let (cost, mut salt) = (self.cost, [0; 16]);
         rng::fill(&mut salt);
-        let hashed = self.run(Origin::default(), move || {
+        let hashed = self.run(Origin { connection, bytes: 0 }, move || {
             let parts = bcrypt::hash_with_salt(password, cost, salt);
             // Go's form, so that a member of etcd can read it.
             parts.map(|parts| Bytes::from(parts.format_for_version(bcrypt::Version::TwoA)))
@@ -194,7 +194,7 @@ mod tests {
     #[tokio::test]
     async fn a_password_is_known_by_its_hash() {
         let passwords = Passwords::new(4);
-        let hash = passwords.hash("pw".into()).await.unwrap();
+        let hash = passwords.hash("pw".into(), 0).await.unwrap();
         assert!(hash.starts_with(b"$2a$04$") && hash.len() == 60, "{hash:?}");
         let check = |password: &str, hash: Option<Bytes>| {
             passwords.check(password.to_owned(), hash, Origin::default())
@@ -228,7 +228,7 @@ mod tests {
     #[tokio::test]
     async fn only_equal_logins_share_a_check() {
         let passwords = Passwords::new(4);
-        let hash = passwords.hash("pw".into()).await.unwrap();
+        let hash = passwords.hash("pw".into(), 0).await.unwrap();
         let kinds =
             [("pw", Some(hash.clone()), true), ("no", Some(hash), false), ("pw", None, false)];
         let logins = kinds.iter().cycle().take(6 * PASSWORD_CHECKS_OF_CONNECTION_MAX).map(
@@ -245,11 +245,11 @@ mod tests {
     #[tokio::test]
     async fn lengths_are_gos() {
         let passwords = Passwords::new(4);
-        assert!(passwords.hash(String::new()).await.is_ok());
-        assert!(passwords.hash("x".repeat(72)).await.is_ok());
-        let long = passwords.hash("x".repeat(73)).await;
+        assert!(passwords.hash(String::new(), 0).await.is_ok());
+        assert!(passwords.hash("x".repeat(72), 0).await.is_ok());
+        let long = passwords.hash("x".repeat(73), 0).await;
         assert!(matches!(long, Err(Error::PasswordTooLong)));
-        let hash = passwords.hash("pw".into()).await.unwrap();
+        let hash = passwords.hash("pw".into(), 0).await.unwrap();
         let huge = passwords.check("x".repeat(1_000_000), Some(hash), Origin::default()).await;
         assert!(!huge.unwrap());
     }

@@ -78,8 +78,8 @@ impl AuthService {
         Ok((Some(self.store.header(revision)), found))
     }
 
-    async fn hash(&self, password: String) -> Result<Bytes, Error> {
-        self.store.access().passwords().hash(password).await
+    async fn hash(&self, password: String, connection: u64) -> Result<Bytes, Error> {
+        self.store.access().passwords().hash(password, connection).await
     }
 
     /// Checks a password; returns the auth revision at which it was right.
@@ -193,7 +193,7 @@ service! {
         ) -> Result<Response<pb::AuthenticateResponse>, Status> {
             admit(&self.store, request.metadata(), Learner::Refuses)?;
             self.store.read_barrier().await?;
-            let connection = request.extensions().get::<Connection>().map_or(0, |it| it.number);
+            let connection = Connection::number_of(&request);
             let pb::AuthenticateRequest { name, password } = request.into_inner();
             let origin = Origin { connection, bytes: name.len() + password.len() };
             Ok(Response::new(self.log_in(&name, &password, origin).await?))
@@ -204,10 +204,11 @@ service! {
             request: Request<pb::AuthUserAddRequest>,
         ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
             let caller = self.change(&request, Rpc::UserAdd).await?;
+            let connection = Connection::number_of(&request);
             let pb::AuthUserAddRequest { name, password, options, .. } = request.into_inner();
             let no_password = options.is_some_and(|options| options.no_password);
             let password_hash =
-                if no_password { Bytes::new() } else { self.hash(password).await? };
+                if no_password { Bytes::new() } else { self.hash(password, connection).await? };
             let user = AuthUserCreate { name, password_hash, no_password };
             let header = self.propose(&caller, Change::UserCreate(user)).await?;
             Ok(Response::new(pb::AuthUserAddResponse { header }))
@@ -218,13 +219,14 @@ service! {
             request: Request<pb::AuthUserChangePasswordRequest>,
         ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
             let caller = self.change(&request, Rpc::UserChangePassword).await?;
+            let connection = Connection::number_of(&request);
             let request = request.into_inner();
             let password_hash = if request.password.is_empty() {
                 // A client may have hashed it; without either, nobody can log in any more.
                 let hash = STANDARD.decode(&request.hashed_password);
                 hash.map_err(|_| Error::from(AuthError::NoPasswordUser))?.into()
             } else {
-                self.hash(request.password).await?
+                self.hash(request.password, connection).await?
             };
             let user = AuthUserPassword { name: request.name, password_hash };
             let header = self.propose(&caller, Change::UserPassword(user)).await?;

@@ -40,6 +40,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    fn number_of<T>(request: &tonic::Request<T>) -> u64 {
+        request.extensions().get::<Self>().map_or(0, |it| it.number)
+    }
+
     pub(crate) fn next(remote: Option<SocketAddr>) -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
         Self { number: LAST.fetch_add(1, Ordering::Relaxed) + 1, remote }

@@ -76,7 +76,7 @@ impl Watch for WatchService {
     ) -> Result<Response<Self::WatchStream>, Status> {
         admit(&self.store, request.metadata(), Learner::Refuses)?;
         let terms = self.terms(request.metadata(), Credentials::of(&self.store, &request));
-        let connection = request.extensions().get::<Connection>().map_or(0, |it| it.number);
+        let connection = Connection::number_of(&request);
         let source = Source { connection, ..self.source.clone() };
         let requests = request.into_inner().map_err(|status| reword(WATCH, status));
         let responses = open(source, terms, requests);
