@@ -48,6 +48,7 @@ pub mod status;
 mod store;
 pub mod takeover;
 mod tls;
+mod view;
 mod watch;
 mod watchdog;
 

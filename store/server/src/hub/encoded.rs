@@ -6,13 +6,15 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
-use kijabi_machine::state::{StateError, StateReader, is_large as is_large_record};
+use kijabi_machine::state::{StateError, is_large as is_large_record};
 use kijabi_machine::{RevisionEvents, Row};
 use kijabi_proto::mvccpb::Event;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, int32, message};
+
+use crate::view::Snapshot;
 
 /// An event whose values have more bytes is encoded for each watch: that is mostly copying them,
 /// which has to be done anyway, and they are not held twice.
@@ -37,7 +39,7 @@ pub(crate) struct Encoded {
 /// Previous values that are too large to hold together. Each is read when it is sent.
 #[derive(Debug)]
 pub(crate) struct Unread {
-    pub(crate) state: Weak<dyn StateReader>,
+    pub(crate) state: Arc<Snapshot>,
     /// The row and the bytes of its record, by the event's number.
     pub(crate) rows: BTreeMap<usize, (Row, u64)>,
 }
@@ -71,6 +73,10 @@ impl Encoded {
     /// Events without previous values, and where those are.
     pub(crate) fn with_unread(events: RevisionEvents, unread: Option<Unread>) -> Self {
         Self { unread: unread.map(Box::new), ..Self::new(Arc::new(events)) }
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        self.unread.is_some()
     }
 
     fn unread(&self, number: usize, with_previous: bool) -> Option<(&Unread, Row, u64)> {
@@ -156,12 +162,8 @@ impl Part {
         if let Some((unread, row, bytes)) =
             self.revision.unread(self.number as usize, self.with_previous)
         {
-            let gone = || StateError("a previous value was removed before it was sent".into());
-            let record = unread
-                .state
-                .upgrade()
-                .ok_or_else(gone)?
-                .get_record(&row.key(), is_large_record(bytes))?;
+            let gone = || StateError("a previous value is missing".into());
+            let record = unread.state.view().get_record(&row.key(), is_large_record(bytes))?;
             let record = record.filter(|record| record.len() as u64 == bytes).ok_or_else(gone)?;
             encode_key(PREVIOUS_TAG, WireType::LengthDelimited, wire);
             encode_varint(bytes, wire);

@@ -77,6 +77,8 @@ pub(crate) struct StreamId {
 struct Watching {
     /// The last pass in which they were told.
     told: u64,
+    /// The last revision that changed one of the keys.
+    changed: i64,
     streams: BTreeMap<StreamId, Arc<Stream>>,
 }
 
@@ -225,6 +227,11 @@ impl Interest {
         });
     }
 
+    /// The last revision that was told for keys that a stream has added.
+    pub(crate) fn last_change(&mut self, wanted: Wanted) -> i64 {
+        self.watching.entry(wanted).changed
+    }
+
     /// Changes told from here on come after those told before.
     pub(crate) fn begin_pass(&mut self) {
         self.pass += 1;
@@ -254,6 +261,7 @@ fn remove<K: std::hash::Hash + Eq, V>(
 
 impl Watching {
     fn tell(&mut self, pass: u64, revision: i64, asleep: &mut Vec<Arc<Stream>>) {
+        self.changed = revision;
         if self.told != pass {
             self.told = pass;
             asleep.extend(self.streams.values().filter(|stream| stream.tell(revision)).cloned());

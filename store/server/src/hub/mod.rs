@@ -50,6 +50,8 @@ pub(crate) struct Hub {
 struct Streams {
     /// The last revision that the streams were told of.
     told: i64,
+    /// The last revision that they were told of without its keys.
+    unseen: i64,
     interest: Interest,
     registered: BTreeMap<StreamId, Registered>,
     next_number: u64,
@@ -89,6 +91,7 @@ impl Hub {
         let ring = Ring { published: revision, ..Ring::default() };
         let streams = Streams {
             told: revision,
+            unseen: revision,
             interest: Interest::default(),
             registered: BTreeMap::new(),
             next_number: 0,
@@ -136,7 +139,7 @@ impl Hub {
             ring.bytes = 0;
             ring.published = ring.published.max(revision);
         }
-        streams.tell_all();
+        streams.tell_all(revision);
         streams.told = streams.told.max(revision);
         self.wake(&mut streams);
     }
@@ -257,13 +260,14 @@ impl Streams {
                 }
             }
             // So late that the ring has lost it.
-            None => self.tell_all(),
+            None => self.tell_all(published),
         }
         self.told = published;
     }
 
     /// Tells every stream that it may have missed something.
-    fn tell_all(&mut self) {
+    fn tell_all(&mut self, upto: i64) {
+        self.unseen = self.unseen.max(upto);
         let missed = self.told + 1;
         let all = self.registered.values().map(|registered| &registered.stream);
         self.interest.asleep.extend(all.filter(|stream| stream.tell(missed)).cloned());
@@ -305,6 +309,13 @@ impl Registration {
                 streams.interest.remove(&wanted, self.id);
             }
         }
+    }
+
+    /// Whether keys that it covers may have changed at `revision` or later, since it covers them.
+    pub(crate) fn may_have_changed(&self, range: KeyRange<'_>, revision: i64) -> bool {
+        let mut streams = self.hub.streams.lock();
+        streams.unseen >= revision
+            || Wanted::of(range).is_some_and(|it| streams.interest.last_change(it) >= revision)
     }
 
     /// Ready while there is something to pick up.

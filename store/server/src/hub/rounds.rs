@@ -51,7 +51,8 @@ impl Rounds {
 
     pub(crate) fn keep(&mut self, subject: Subject, from: i64, round: Arc<Round>) {
         let bytes = round.revisions.iter().map(|revision| ring::bytes(revision)).sum();
-        if bytes > BYTES_MAX {
+        // Unread values keep the state open.
+        if bytes > BYTES_MAX || round.revisions.iter().any(|it| it.has_unread()) {
             return;
         }
         self.bytes += bytes;

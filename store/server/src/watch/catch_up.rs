@@ -21,6 +21,7 @@ use crate::hub::Hub;
 use crate::hub::encoded::{Encoded, Unread};
 use crate::hub::rounds::Round;
 use crate::machine_lock::MachineLock;
+use crate::view::Snapshot;
 
 /// Changes that are no more revisions apart are read in one scan.
 const GAP_MAX: i64 = 16;
@@ -75,11 +76,16 @@ fn read(machine: &MachineLock, wanted: &Wanted) -> Result<Round, StateError> {
         Some(changed) => read_changed(&*state, coverage, changed, (from, *to))?,
         None => scan(&*state, coverage, (from, *to), WATCH_CATCH_UP_BYTES_MAX)?,
     };
-    let plan = machine.read().plan_previous(if *previous { &revisions } else { &[] });
+    let (plan, snapshot) = {
+        let machine = machine.read();
+        let plan = machine.plan_previous(if *previous { &revisions } else { &[] });
+        let is_large = plan.bytes() > WATCH_PREVIOUS_BYTES_MAX as u64;
+        (plan, is_large.then(|| Arc::new(Snapshot::of(machine.state()))))
+    };
     let mut unread = Vec::new();
-    if plan.bytes() > WATCH_PREVIOUS_BYTES_MAX as u64 {
+    if let Some(snapshot) = snapshot {
         unread.extend((0..revisions.len()).map(|at| Unread {
-            state: Arc::downgrade(&state),
+            state: Arc::clone(&snapshot),
             rows: plan.rows(at).map(|(event, row, bytes)| (event, (row, bytes))).collect(),
         }));
     }

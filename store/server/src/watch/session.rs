@@ -235,7 +235,9 @@ impl Session {
         if let Some(lost_from) = pickup.lost_from {
             for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| !watcher.behind) {
                 watcher.next = watcher.next.max(lost_from);
-                watcher.behind = watcher.next <= pickup.upto;
+                // One that has missed nothing must not be lost to a compaction.
+                watcher.behind = watcher.next <= pickup.upto
+                    && self.registration.may_have_changed(watcher.range(), watcher.next);
                 watcher.live_from = pickup.upto + 1;
                 self.behind.extend(watcher.behind.then_some(*id));
             }

@@ -104,7 +104,7 @@ async fn writes_may_read_more_than_a_command_can_hold() {
         .with_limit(1)
         .with_sort(SortTarget::Create, SortOrder::Ascend);
     let txn = Txn::new().and_then([TxnOp::put("k", "", None), TxnOp::get("k", Some(oldest))]);
-    let answer = client.txn(txn).await.unwrap();
+    let answer = client.txn(txn.or_else([TxnOp::put("k", "", None)])).await.unwrap();
     let TxnOpResponse::Get(oldest) = &answer.op_responses()[1] else { panic!("not a range") };
     assert_eq!((oldest.kvs()[0].key(), oldest.count(), oldest.more()), (&b"k49"[..], 51, true));
     let all = DeleteOptions::new().with_prefix().with_prev_key();

@@ -5,13 +5,15 @@
 // Differs from etcd: a read between two writes to its keys has no revision, so it stays in the
 // command, where it may be refused as too large.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use kijabi_machine::KeyRange;
 use kijabi_proto::etcdserverpb::request_op::Request;
 use kijabi_proto::etcdserverpb::response_op::Response;
 use kijabi_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, ResponseOp, TxnRequest,
-    TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp,
+    TxnRequest, TxnResponse,
 };
 
 use super::Read;
@@ -45,6 +47,8 @@ struct Writes {
     /// How many come before the present operation.
     passed: usize,
     compared: usize,
+    /// Those of the branches that do not run if the present operation does.
+    excluded: Vec<Range<usize>>,
 }
 
 impl Deferred {
@@ -127,11 +131,20 @@ impl Writes {
     }
 
     fn take_all(&mut self, request: &mut TxnRequest) -> Deferred {
-        Deferred([&mut request.success, &mut request.failure].map(|ops| {
-            ops.iter_mut()
-                .map(|op| op.request.as_mut().map_or(Taken::Nothing, |op| self.take(op)))
-                .collect()
-        }))
+        let middle = self.passed + count_writes(&request.success);
+        let (success, failure) =
+            (self.passed..middle, middle..middle + count_writes(&request.failure));
+        Deferred([(&mut request.success, failure), (&mut request.failure, success)].map(
+            |(ops, other)| {
+                self.excluded.push(other);
+                let taken = ops
+                    .iter_mut()
+                    .map(|op| op.request.as_mut().map_or(Taken::Nothing, |op| self.take(op)))
+                    .collect();
+                self.excluded.pop();
+                taken
+            },
+        ))
     }
 
     fn take(&mut self, op: &mut Request) -> Taken {
@@ -162,14 +175,24 @@ impl Writes {
     }
 
     /// Whether these writes are known to touch no key of `range`.
-    fn miss(&mut self, writes: std::ops::Range<usize>, range: &RangeRequest) -> bool {
+    fn miss(&mut self, writes: Range<usize>, range: &RangeRequest) -> bool {
         self.compared += writes.len();
         let read = KeyRange::of(&range.key, &range.range_end);
         let touches = |(key, end): &(Bytes, Bytes)| {
             read.contains(key) || KeyRange::of(key, end).contains(&range.key)
         };
-        self.compared <= COMPARISONS_MAX && !self.all[writes].iter().any(touches)
+        let may_run = |at: &usize| !self.excluded.iter().any(|branch| branch.contains(at));
+        self.compared <= COMPARISONS_MAX && !writes.filter(may_run).any(|at| touches(&self.all[at]))
     }
+}
+
+fn count_writes(ops: &[RequestOp]) -> usize {
+    let counts = ops.iter().map(|op| match &op.request {
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => 1,
+        Some(Request::RequestTxn(it)) => count_writes(&it.success) + count_writes(&it.failure),
+        Some(Request::RequestRange(_)) | None => 0,
+    });
+    counts.sum()
 }
 
 fn range_of(delete: &DeleteRangeRequest) -> RangeRequest {

@@ -34,13 +34,14 @@ pub(crate) use body::{complete, streamed};
 pub(super) use deferred::Deferred;
 use large::{Cursor, Form};
 use layout::{Layout, Part};
+use send::buffer_bytes;
 pub(super) use send::room;
-use send::{Snapshot, buffer_bytes};
 pub(super) use turns::Pool;
-use turns::Turns;
+use turns::{LIGHT_BYTES_MAX, Turns};
 
 use crate::error::Error;
 use crate::machine_lock::MachineLock;
+use crate::view::Snapshot;
 
 /// From so many rows on an answer is made of the records as they are stored.
 const ROWS_DECODED_MAX: usize = 8;
@@ -186,6 +187,10 @@ impl Reader {
         let rows: usize =
             read.ranges.iter().map(|it| self.machine.read().range_count(it) + 1).sum();
         let (mut reserved, read) = (ROW_BYTES * rows as u64 + buffer_bytes(0), Arc::new(read));
+        // It may be answered whole, and then need not queue behind slow clients.
+        if reserved <= LIGHT_BYTES_MAX {
+            reserved = 0;
+        }
         loop {
             let (mut pool, threads) = self.turns.class(reserved);
             let memory = pool.take(reserved).await?;
@@ -238,7 +243,8 @@ impl Reader {
             return Err(MachineError::AnswerTooLarge.into());
         }
         if !matches!(read.layout, Layout::Keys(Form::Chunks(_)))
-            && bytes <= RANGE_WHOLE_BYTES_MAX
+            && (bytes <= RANGE_WHOLE_BYTES_MAX
+                || plans.iter().map(RangePlan::row_count).sum::<usize>() == 1)
             && let Some(memory) = self.turns.whole.try_take(bytes)
         {
             drop(machine);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kijabi_base::clock;
 use kijabi_base::limits::{RANGE_PIECE_BYTES, RANGE_PIECES_READY_MAX};
-use kijabi_machine::state::{StateReader, StateView};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 use tonic::body::Body;
@@ -15,9 +14,10 @@ use super::layout::Part;
 use super::turns::{Pool, Turns};
 use crate::limits::H2_SEND_BUFFER_BYTES;
 use crate::service::responses::{Responses, Sink};
+use crate::view::Snapshot;
 
 /// How long a client may take nothing while other reads wait for its memory.
-const CONTENDED_STALL_MAX: Duration = Duration::from_secs(10);
+const CONTENDED_STALL_MAX: Duration = Duration::from_secs(30);
 /// The same while none does: its snapshot keeps compacted revisions on the disk.
 const STALL_MAX: Duration = Duration::from_secs(3_600);
 
@@ -34,30 +34,6 @@ struct Ahead {
 impl AsRef<[u8]> for Ahead {
     fn as_ref(&self) -> &[u8] {
         &self.piece
-    }
-}
-
-type View<'a> = Option<Box<dyn StateView + Send + Sync + 'a>>;
-
-self_cell::self_cell! {
-    /// The state as it was at one moment.
-    pub(super) struct Snapshot {
-        owner: Arc<dyn StateReader>,
-        #[covariant]
-        dependent: View,
-    }
-}
-
-impl Snapshot {
-    pub(super) fn of(state: Arc<dyn StateReader>) -> Self {
-        Self::new(state, |state| state.snapshot())
-    }
-
-    pub(super) fn view(&self) -> &dyn StateView {
-        match self.borrow_dependent() {
-            Some(view) => &**view,
-            None => &**self.borrow_owner(),
-        }
     }
 }
 
@@ -85,7 +61,8 @@ pub(super) fn body(
                 Part::Keys(cursor) => cursor,
             };
             loop {
-                let (room, snapshot) = (room(&sink, &pool).await?, Arc::clone(&snapshot));
+                drop(room(&sink, &pool).await?);
+                let snapshot = Arc::clone(&snapshot);
                 let ahead = if std::mem::take(&mut is_first) {
                     0
                 } else {
@@ -99,7 +76,10 @@ pub(super) fn body(
                 };
                 let piece;
                 (piece, cursor) = turns.short.run(read).await?;
-                room.send(piece);
+                // In slices, so that a slow client's progress shows.
+                for slice in piece.chunks(RANGE_PIECE_BYTES) {
+                    room(&sink, &pool).await?.send(piece.slice_ref(slice));
+                }
                 if cursor.is_done() {
                     break;
                 }

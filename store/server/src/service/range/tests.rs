@@ -363,3 +363,34 @@ async fn deferred_reads_give_the_answer_of_the_whole_transaction() {
         assert_eq!(decoded(answer.await.unwrap()).await.unwrap(), expected, "{number}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn whole_answers_do_not_queue_behind_slow_readers() {
+    let mut world = World::new();
+    world.fill(3, 70_000);
+    world.fill(1, 1_100_000);
+    let _taken =
+        [1, u64::MAX].map(|bytes| world.reader.turns.class(bytes).0.try_take(u64::MAX).unwrap());
+    for key in ["k0000", "k0001"] {
+        let request = RangeRequest { key: key.into(), ..Default::default() };
+        let answer = tokio::time::timeout(Duration::from_secs(1), world.unary(&request)).await;
+        assert_eq!(answer.unwrap().kvs.len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_steady_reader_is_not_cut_off_for_those_who_wait() {
+    let mut world = World::new();
+    world.fill(200, 10_000);
+    let mut body = world.stream(&requests()[0], 1 << 20).await;
+    let reading = async {
+        loop {
+            match body.frame().await.unwrap().unwrap().into_data() {
+                Ok(data) => tokio::time::sleep(Duration::from_millis(data.len() as u64 / 10)).await,
+                Err(end) => return end.into_trailers().unwrap(),
+            }
+        }
+    };
+    let (end, _all) = tokio::join!(reading, world.reader.turns.class(1).0.take(u64::MAX));
+    assert_eq!(end["grpc-status"], "0");
+}

@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::error::Error;
 
 /// Memory of a read that counts as light: its buffers and about 30,000 rows.
-const LIGHT_BYTES_MAX: u64 = 1 << 20;
+pub(super) const LIGHT_BYTES_MAX: u64 = 1 << 20;
 /// How many times its size a pool may owe to reads that wait; more are refused at once.
 const BACKLOG_MAX: u64 = 16;
 /// A read of this size, such as that of the largest value, counts only as one of the waiters.

@@ -104,6 +104,7 @@ async fn previous_values_that_are_too_large_to_hold_are_sent_or_the_stream_fails
     }
     let round = slow.catch_up().unwrap().await.unwrap().unwrap();
     slow.finish_round(&round);
+    // A state in memory has no snapshots, so this makes the read fail.
     world.compact(73);
     assert!(std::iter::from_fn(|| slow.next_bytes()).last().unwrap().is_err());
 }
@@ -151,4 +152,19 @@ async fn streams_share_a_reading_only_if_it_has_what_they_want() {
     }
     world.compact(7);
     assert_eq!(read(&world, create("k", "l", 5)).await.compacted, 7);
+}
+
+#[tokio::test]
+async fn a_quiet_watch_outlives_the_compaction_that_ends_its_slow_neighbour() {
+    let (mut world, mut got) = (World::new(), BTreeMap::new());
+    let mut session = watching(&world, create("busy", "", 0));
+    session.handle(&Ok(Caller::Member), request(create("quiet", "", 0)));
+    (2..10).for_each(|_| world.put("busy", "v"));
+    (0..2).for_each(|_| world.source.hub.forget_old());
+    world.compact(9);
+    drain(&mut session, &mut got).await;
+    world.put("busy", "v");
+    world.put("quiet", "v");
+    drain(&mut session, &mut got).await;
+    assert_eq!((revisions(&got[&0]), revisions(&got[&1])), (vec![], vec![11]));
 }
