@@ -15,23 +15,27 @@ const USER: &str = "client";
 const PASSWORD: &str = "benchmark";
 const KEYS: Keys = Keys::new("/private/", 10_000, 256);
 
-async fn log_in(channel: &Channel) -> anyhow::Result<String> {
-    let request = pb::AuthenticateRequest { name: USER.into(), password: PASSWORD.into() };
+async fn log_in(channel: &Channel, name: &str) -> anyhow::Result<String> {
+    let request = pb::AuthenticateRequest { name: name.into(), password: PASSWORD.into() };
     let pb::AuthenticateResponse { token, .. } =
         channel.unary(Method::Authenticate, &request).await?;
     ensure!(!token.is_empty(), "a login returned no token");
     Ok(token)
 }
 
+async fn add_user(channel: &Channel, name: &str) -> anyhow::Result<()> {
+    let user = pb::AuthUserAddRequest {
+        name: name.into(),
+        password: PASSWORD.into(),
+        ..Default::default()
+    };
+    channel.unary(Method::UserAdd, &user).await
+}
+
 async fn enable(channel: &Channel) -> anyhow::Result<()> {
     channel.put(&KEYS.put(0)).await?;
     for name in ["root", USER] {
-        let user = pb::AuthUserAddRequest {
-            name: name.into(),
-            password: PASSWORD.into(),
-            ..Default::default()
-        };
-        channel.unary::<()>(Method::UserAdd, &user).await?;
+        add_user(channel, name).await?;
         channel.unary::<()>(Method::RoleAdd, &pb::AuthRoleAddRequest { name: name.into() }).await?;
         let grant = pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() };
         channel.unary::<()>(Method::UserGrantRole, &grant).await?;
@@ -49,7 +53,7 @@ async fn prepare(target: &Target) -> anyhow::Result<(Dialer, usize)> {
     let channel = target.channel(leader).await?;
     enable(&channel).await?;
     ensure!(channel.revision().await.is_err(), "a read needs no login");
-    dialer.token = Some(log_in(&channel).await?.into());
+    dialer.token = Some(log_in(&channel, USER).await?.into());
     target.settle().await;
     Ok((dialer, leader))
 }
@@ -61,9 +65,16 @@ pub(super) async fn put(target: &Target) -> Measured {
 
 /// Clients log in at one member at once, beside a quiet client that has its token.
 pub(super) async fn logins(target: &Target, clients: usize) -> Measured {
-    let ((dialer, leader), clients) = (prepare(target).await?, target.scaled(clients));
-    let logins =
-        concurrently(clients, async |_| log_in(&target.channel(leader).await?).await.map(drop));
+    // A user for each: Kijabi checks equal logins only once.
+    let (clients, channel) = (target.scaled(clients), target.channel(0).await?);
+    let names: Vec<String> = (0..clients).map(|at| format!("{USER}-{at}")).collect();
+    for name in &names {
+        add_user(&channel, name).await?;
+    }
+    let (dialer, leader) = prepare(target).await?;
+    let logins = concurrently(clients, async |at| {
+        log_in(&target.channel(leader).await?, &names[at]).await.map(drop)
+    });
     let noise = target.measure(async { logins.await.map(|()| clients) });
     let get =
         async |channel: &Channel, _| KEYS.check(&channel.range(&KEYS.get(0)).await?.kvs, 0..1);
