@@ -45,7 +45,7 @@ async fn compare() {
     for case in &cases {
         let (our_answer, their_answer) =
             tokio::join!(ask(&our_client, &case.call), ask(&their_client, &case.call));
-        if our_answer != their_answer {
+        if our_answer != their_answer && !is_other_refusal(&case.call, &our_answer, &their_answer) {
             let name = &case.name;
             let (theirs, ours) = (shorten(&their_answer), shorten(&our_answer));
             differences.push(format!("{name}\n  etcd: {theirs}\n  ours: {ours}"));
@@ -69,9 +69,7 @@ fn shorten(answer: &str) -> String {
 /// Sends a request and writes its answer down, without what may differ.
 async fn ask(client: &Client, call: &Call) -> String {
     match call.clone() {
-        Call::Range(request) => {
-            show(client.kv().range(request).await, |r| same_header(&mut r.header))
-        }
+        Call::Range(request) => show(client.kv().range(request).await, same_range),
         Call::Put(request) => show(client.kv().put(request).await, |r| same_header(&mut r.header)),
         Call::Delete(request) => {
             show(client.kv().delete_range(request).await, |r| same_header(&mut r.header))
@@ -224,7 +222,7 @@ fn same_status(status: &mut pb::StatusResponse) {
         raft_index: u64::from(applied),
         db_size: i64::from(sized),
         is_learner: status.is_learner,
-        errors: status.errors.iter().map(|text| words(text)).collect(),
+        errors: status.errors.iter().map(|text| words(text.trim_end())).collect(),
         ..newer(status)
     };
 }
@@ -254,11 +252,29 @@ fn same_member(member: &mut pb::Member) {
     }
 }
 
+/// 3.7 leaves the lease out of a keys-only range (COMPATIBILITY.md).
+fn same_range(response: &mut pb::RangeResponse) {
+    same_header(&mut response.header);
+    for kv in &mut response.kvs {
+        if kv.value.is_empty() && other_etcd().is_some() {
+            kv.lease = 0;
+        }
+    }
+}
+
+/// Of a put that lacks both its key and its lease, 3.7 names the lease (COMPATIBILITY.md).
+fn is_other_refusal(call: &Call, ours: &str, theirs: &str) -> bool {
+    other_etcd().is_some()
+        && matches!(call, Call::Txn(_))
+        && ours.ends_with("key not found")
+        && theirs.ends_with("requested lease not found")
+}
+
 fn same_txn(response: &mut pb::TxnResponse) {
     same_header(&mut response.header);
     for op in &mut response.responses {
         match &mut op.response {
-            Some(Op::ResponseRange(r)) => same_header(&mut r.header),
+            Some(Op::ResponseRange(r)) => same_range(r),
             Some(Op::ResponsePut(r)) => same_header(&mut r.header),
             Some(Op::ResponseDeleteRange(r)) => same_header(&mut r.header),
             Some(Op::ResponseTxn(r)) => same_txn(r),
