@@ -108,7 +108,10 @@ impl Controller<'_> {
         self.charts.get(key)?;
         // By a cache that lags, a deleted chart would be installed again, or its successor uninstalled.
         let path = api::path("helm.cattle.io/v1", "helmcharts", &key.namespace, &key.name);
-        let Ok(Some(object)) = self.api.get(&path).await else { return Some(POLL_IDLE) };
+        let live = self.api.get(&path).await;
+        let live =
+            live.inspect_err(|error| tracing::warn!(path, %error, "cannot read a HelmChart"));
+        let Ok(Some(object)) = live else { return Some(POLL_IDLE) };
         if !is_ours(&object) && object["metadata"]["deletionTimestamp"].is_null() {
             return None;
         }
