@@ -94,7 +94,7 @@ class Store:
         thread = threading.Thread(target=keep_writing, daemon=True)
         thread.start()
         yield
-        text = f"{self.program[0]}, {what}: {time.monotonic() - times[0]:.1f} s"
+        text = f"{Path(self.program[0]).name}, {what}: {time.monotonic() - times[0]:.1f} s"
         done.set()
         thread.join()
         if writes:

@@ -96,7 +96,7 @@ fn wrong_settings_are_one_line_and_exit_code_2() {
     assert_eq!(conflict.status.code(), Some(2));
     assert!(errors(&conflict).starts_with("conflicting environment variable \"ETCD_NAME\""));
     let version = succeed(&mut store(&["--version"]));
-    assert!(version.starts_with("etcd Version: 3.6."), "{version}");
+    assert!(version.starts_with("etcd Version: 3.7."), "{version}");
     assert!(succeed(&mut store(&["-h"])).contains("--listen-client-urls"));
 }
 
