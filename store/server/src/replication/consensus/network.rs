@@ -137,6 +137,21 @@ impl Network {
     }
 }
 
+fn being_purged() -> Status {
+    Status::aborted("the entries that it lacks are being purged")
+}
+
+async fn unless_cut_off<T>(
+    cut_off: impl Future<Output = ()>,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        result = work => result,
+        () = cut_off => Err(being_purged()),
+    }
+}
+
 impl Connection {
     fn failed(&self, status: &Status) -> RPCError<TypeConfig> {
         self.network.metrics.peers.failed(self.target);
@@ -176,7 +191,7 @@ impl Connection {
         if let Ok(matched) = &answer
             && self.network.retention.blocks_purge(matched.map_or(0, |id| id.index))
         {
-            return Err(self.failed(&Status::aborted("the entries that it lacks are being purged")));
+            return Err(self.failed(&being_purged()));
         }
         Ok(answer)
     }
@@ -219,25 +234,26 @@ impl Connection {
         });
         // The connection would keep the requests' stream after the answers were dropped.
         let (wanted, unwanted) = oneshot::channel::<()>();
-        let answers =
-            match call(ANSWER_TIMEOUT, self.link.log.append(messages.take_until(unwanted))).await {
-                Ok(answers) => answers,
-                Err(status) => {
-                    drop(wanted);
-                    // Raft waits between two requests, but here it was not asked for the first.
-                    tokio::time::sleep(BACKOFF).await;
-                    return Err(self.failed(&status));
-                }
-            };
+        let mut cut_off = Box::pin(self.network.retention.until_cut_off(self.target));
+        let opening = call(ANSWER_TIMEOUT, self.link.log.append(messages.take_until(unwanted)));
+        let answers = match unless_cut_off(&mut cut_off, opening).await {
+            Ok(answers) => answers,
+            Err(status) => {
+                drop(wanted);
+                // Raft waits between two requests, but here it was not asked for the first.
+                tokio::time::sleep(BACKOFF).await;
+                return Err(self.failed(&status));
+            }
+        };
         let this = &*self;
-        let going = Some((answers, window, wanted));
+        let going = Some((answers, window, wanted, cut_off));
         let appended = futures::stream::unfold(going, move |going| async move {
-            let (mut answers, window, wanted) = going?;
-            match window.next_answer(&mut answers).await {
+            let (mut answers, window, wanted, mut cut_off) = going?;
+            match unless_cut_off(&mut cut_off, window.next_answer(&mut answers)).await {
                 Ok(Some(answer)) => {
                     let answer = this.checked(answer).and_then(|answer| this.keeps_up(answer));
                     let going_on = matches!(answer, Ok(Ok(_)));
-                    Some((answer, going_on.then_some((answers, window, wanted))))
+                    Some((answer, going_on.then_some((answers, window, wanted, cut_off))))
                 }
                 Ok(None) => None,
                 Err(status) => Some((Err(this.failed(&status)), None)),

@@ -101,7 +101,14 @@ impl Compactor {
                     return;
                 }
             }
-            self.retention.set_overdue(self.requested.min(self.overdue()).unwrap_or(0));
+            let overdue = self.requested.min(self.overdue());
+            self.retention.set_overdue(overdue.unwrap_or(0));
+            if overdue > seen.purged.map(|id| id.index) {
+                let followers = seen.replication.iter().flatten();
+                let behind = followers.filter(|(_, matched)| matched.map(|id| id.index) < overdue);
+                self.retention.cut_off(behind.map(|(id, _)| *id).collect());
+                interval = INTERVAL_BUSY;
+            }
             if self.is_snapshot_due(&seen) && raft.trigger().snapshot().await.is_err() {
                 return;
             }

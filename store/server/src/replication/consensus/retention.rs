@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 /// How long the receiver of a snapshot has to fetch the entries after it.
 const RELEASE_DELAY: Duration = Duration::from_secs(30);
@@ -25,6 +26,8 @@ struct Inner {
     holds: Mutex<BTreeMap<u64, Hold>>,
     discarded: AtomicU64,
     overdue: AtomicU64,
+    /// The followers that an overdue purge has last waited for.
+    blocking: watch::Sender<Vec<u64>>,
 }
 
 /// What is kept for one member.
@@ -64,6 +67,19 @@ impl Retention {
     /// that an open replication stream has yet to send, however slow it is.
     pub(super) fn blocks_purge(&self, matched: u64) -> bool {
         matched < self.0.overdue.load(Relaxed)
+    }
+
+    /// Ends the streams to these followers. One that is silent would keep the log until they time out.
+    pub(super) fn cut_off(&self, followers: Vec<u64>) {
+        self.0.blocking.send_replace(followers);
+    }
+
+    /// Ends when the follower is next cut off.
+    pub(super) fn until_cut_off(&self, follower: u64) -> impl Future<Output = ()> + use<> {
+        let mut blocking = self.0.blocking.subscribe();
+        async move {
+            while blocking.changed().await.is_ok() && !blocking.borrow().contains(&follower) {}
+        }
     }
 
     pub(super) fn begin(&self, target: u64, index: u64) -> Transfer {
