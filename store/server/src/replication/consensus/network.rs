@@ -6,6 +6,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
@@ -74,6 +75,8 @@ pub(crate) struct Connection {
     link: Link,
     purpose: Purpose,
     waiting: Arc<Waiting>,
+    /// Whether entries to this member have timed out.
+    is_slow: AtomicBool,
     network: Network,
 }
 
@@ -132,6 +135,7 @@ impl Network {
             link,
             purpose,
             waiting: self.awaited.at(target),
+            is_slow: AtomicBool::new(false),
             network: self.clone(),
         }
     }
@@ -249,7 +253,9 @@ impl Connection {
         let going = Some((answers, window, wanted, cut_off));
         let appended = futures::stream::unfold(going, move |going| async move {
             let (mut answers, window, wanted, mut cut_off) = going?;
-            match unless_cut_off(&mut cut_off, window.next_answer(&mut answers)).await {
+            match unless_cut_off(&mut cut_off, window.next_answer(&mut answers, &this.is_slow))
+                .await
+            {
                 Ok(Some(answer)) => {
                     let answer = this.checked(answer).and_then(|answer| this.keeps_up(answer));
                     let going_on = matches!(answer, Ok(Ok(_)));

@@ -31,6 +31,8 @@ type Request = AppendEntriesRequest<TypeConfig>;
 /// How long a follower may take to answer entries that were sent to it: its disk may be slow, but
 /// a connection on which nothing comes back is given up.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// After that has run out once, it is so many times as long: the link may be too slow for a message.
+const SLOW_FACTOR: u32 = 12;
 /// Entries that came so soon after a commit may come so soon after the next one.
 const SOON: Duration = Duration::from_millis(1);
 /// How long a commit that nobody is known to wait for may wait for them if they do not.
@@ -126,11 +128,13 @@ impl Window {
     pub(super) async fn next_answer(
         &self,
         answers: &mut tonic::Streaming<pb::AppendResponse>,
+        is_slow: &AtomicBool,
     ) -> Result<Option<Result<AppendResult<TypeConfig>, Malformed>>, Status> {
         loop {
             // What is sent during this wait has not had its time yet.
             let was_idle = self.is_empty();
-            match tokio::time::timeout(ANSWER_TIMEOUT, answers.message()).await {
+            let factor = if is_slow.load(Ordering::Relaxed) { SLOW_FACTOR } else { 1 };
+            match tokio::time::timeout(ANSWER_TIMEOUT * factor, answers.message()).await {
                 Ok(Ok(Some(answer))) => {
                     let answer = wire::to_appended(answer);
                     let told = match &answer {
@@ -145,6 +149,7 @@ impl Window {
                 Ok(Err(status)) => return Err(status),
                 Err(_elapsed) if was_idle => {}
                 Err(_elapsed) => {
+                    is_slow.store(true, Ordering::Relaxed);
                     return Err(Status::deadline_exceeded("entries are not answered"));
                 }
             }
