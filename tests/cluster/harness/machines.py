@@ -108,8 +108,7 @@ class Machine:
         lazily = "lazy_itable_init=1,lazy_journal_init=1"
         run("mkfs.ext4", "-q", "-N", "20000", "-E", lazily, self.disk, self.DISK_SIZE)
         self._first = None
-        # Called in the process of each command before it starts.
-        self.before_command = None
+        self.command_prefix = []
 
     def __repr__(self):
         return self.name
@@ -229,7 +228,7 @@ class Machine:
     def spawn(self, script):
         """Starts a shell script; standard error is part of its output."""
         pid = self._first.pid
-        enter = ["nsenter", f"--target={pid}", "--net", "--mount", "--uts"]
+        enter = [*self.command_prefix, "nsenter", f"--target={pid}", "--net", "--mount", "--uts"]
         return subprocess.Popen(
             [*enter, f"--pid=/proc/{pid}/ns/pid_for_children", "sh", "-c", script],
             env=self.environment(),
@@ -237,7 +236,6 @@ class Machine:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            preexec_fn=self.before_command,
         )
 
     def attempt(self, script):

@@ -1,33 +1,16 @@
 """What was acknowledged survives a power cut, on the only master and in a local volume."""
 
 import contextlib
-import ctypes
 import itertools
-import platform
-import struct
+import sys
 
 import websocket
 
 from harness import eventually
 from harness.storage import claim, mounting
-from life import checks
+from life import checks, without_syncs
 
-# fsync and fdatasync.
-SYNC_CALLS = {"x86_64": (74, 75), "aarch64": (82, 83)}
 NUMBERS = itertools.count()
-
-
-def skip_syncs():
-    """A seccomp filter by which this process and its children succeed in syncing without doing it."""
-    load_number, jump_if_equal, answer = 0x20, 0x15, 0x06
-    allow, error_zero = 0x7FFF0000, 0x00050000
-    first, second = SYNC_CALLS[platform.machine()]
-    steps = [(load_number, 0, 0, 0), (jump_if_equal, 2, 0, first), (jump_if_equal, 1, 0, second)]
-    steps += [(answer, 0, 0, allow), (answer, 0, 0, error_zero)]
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
-    set_seccomp, filter_mode = 22, 2
-    program = struct.pack("HP", len(steps), ctypes.addressof(code))
-    assert ctypes.CDLL(None).prctl(set_seccomp, ctypes.c_ulong(filter_mode), program) == 0
 
 
 def survivors(cluster, master):
@@ -63,7 +46,7 @@ def test_power_cut(cluster):
     api.persistentvolumeclaims.create(claim("data"))
     api.start(mounting("writer", {"data": "data"}))
     # The test can fail: the next boot does not sync.
-    master.before_command = skip_syncs
+    master.command_prefix = [sys.executable, "-IS", without_syncs.__file__]
     assert survivors(cluster, master) == {"store": True, "volume": True}
     kept = set(cluster.load.kept)
     assert kept and kept <= cluster.load.list(api)[0]
