@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::guard::{Learner, admit};
 use super::range::{Deferred, Read, Reader};
 use super::trace::{self, RequestLog, Step, Trace};
-use super::{mismatch, stamp};
+use super::{Connection, mismatch, stamp};
 use crate::access::Rpc;
 use crate::check;
 use crate::credentials;
@@ -40,6 +40,10 @@ impl KvService {
         let reader = Reader::new(store.machine().clone(), header);
         let log = RequestLog::new(store.config().warning_unary_request);
         Self { store, reader, log }
+    }
+
+    fn reader_for<T>(&self, request: &Request<T>) -> Reader {
+        self.reader.on(Connection::number_of(request))
     }
 
     /// All that comes before a range is read.
@@ -136,7 +140,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let (caller, mut trace) =
             self.admit_range(&request, "/etcdserverpb.KV/Range", Rpc::Range).await?;
-        let read = self.reader.range(&caller, request.get_ref()).await;
+        let read = self.reader_for(&request).range(&caller, request.get_ref()).await;
         self.store.metrics().mvcc.ranged(trace.step(Step::Send), read.is_ok());
         let response = read?;
         let keys = response.get_ref().kvs.len();
@@ -200,10 +204,10 @@ impl Kv for KvService {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let (caller, mut trace) = self.admit_txn(&request).await?;
-        let request = request.into_inner();
+        let (connection, request) = (Connection::number_of(&request), request.into_inner());
         let response = if is_read_only(&request) {
             trace.step(Step::Read);
-            let response = self.reader.txn(&caller, &request).await?;
+            let response = self.reader.on(connection).txn(&caller, &request).await?;
             self.store.metrics().mvcc.answered(response.get_ref());
             response
         } else {
@@ -248,7 +252,7 @@ impl Kv for KvService {
         let (caller, mut trace) =
             self.admit_range(&request, "/etcdserverpb.KV/RangeStream", Rpc::RangeStream).await?;
         let bytes_target = self.store.config().max_request_bytes;
-        let read = self.reader.stream(&caller, request.get_ref(), bytes_target).await;
+        let read = self.reader_for(&request).stream(&caller, request.get_ref(), bytes_target).await;
         self.store.metrics().mvcc.ranged(trace.step(Step::Send), read.is_ok());
         Ok(trace.finish(read?, 0).map(|()| futures::stream::empty()))
     }

@@ -24,7 +24,6 @@ use kijabi_machine::{Caller, Error as MachineError, Machine, RangePlan};
 use kijabi_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, request_op,
 };
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Response;
 use tonic::body::Body;
 
@@ -37,7 +36,7 @@ use layout::{Layout, Part};
 use send::buffer_bytes;
 pub(super) use send::room;
 pub(super) use turns::Pool;
-use turns::{LIGHT_BYTES_MAX, Turns};
+use turns::{LIGHT_BYTES_MAX, Memory, Turns};
 
 use crate::error::Error;
 use crate::machine_lock::MachineLock;
@@ -59,6 +58,7 @@ pub(super) struct Reader {
     machine: Arc<MachineLock>,
     header: HeaderAt,
     turns: Arc<Turns>,
+    connection: u64,
 }
 
 /// Ranges, and the answer that their keys go into.
@@ -83,7 +83,12 @@ enum Planned {
 
 impl Reader {
     pub(super) fn new(machine: Arc<MachineLock>, header: HeaderAt) -> Self {
-        Self { machine, header, turns: Arc::new(Turns::new()) }
+        Self { machine, header, turns: Arc::new(Turns::new()), connection: 0 }
+    }
+
+    /// The same for the reads of one connection, which share its part of the memory.
+    pub(super) fn on(&self, connection: u64) -> Self {
+        Self { connection, ..self.clone() }
     }
 
     /// Reads a range for a caller. What the caller may read is decided together with what there is
@@ -193,7 +198,7 @@ impl Reader {
         }
         loop {
             let (mut pool, threads) = self.turns.class(reserved);
-            let memory = pool.take(reserved).await?;
+            let memory = self.turns.take(reserved, self.connection).await?;
             let (this, caller, shared) = (self.clone(), caller.clone(), Arc::clone(&read));
             let planning = threads.run(move || Ok((this.plan(&caller, &shared)?, memory)));
             let (planned, mut memory) = planning.await?;
@@ -208,14 +213,14 @@ impl Reader {
             if needed > reserved {
                 drop(memory);
                 pool = self.turns.class(needed).0;
-                let Some(more) = pool.try_take(needed) else {
+                let Some(more) = self.turns.try_take(needed, self.connection) else {
                     // The range may grow meanwhile.
                     reserved = needed + needed / 8;
                     continue;
                 };
                 memory = more;
             }
-            drop(memory.split(memory.num_permits().saturating_sub(needed as usize)));
+            memory.shrink_to(needed);
             let (plans, memory) = self.resolve(plans, &snapshot, memory).await?;
             let (parts, turns) = (self.parts(&read.layout, plans)?, Arc::clone(&self.turns));
             let keys = Keys(layout::keys(&parts));
@@ -267,8 +272,8 @@ impl Reader {
         &self,
         mut plans: Vec<RangePlan>,
         snapshot: &Arc<Snapshot>,
-        memory: OwnedSemaphorePermit,
-    ) -> Result<(Vec<RangePlan>, OwnedSemaphorePermit), Error> {
+        memory: Memory,
+    ) -> Result<(Vec<RangePlan>, Memory), Error> {
         if plans.iter().all(|plan| plan.wire_bytes().is_some()) {
             return Ok((plans, memory));
         }

@@ -10,8 +10,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::large::Cursor;
 use super::layout::Part;
-use super::turns::{Pool, Turns};
+use super::turns::{Memory, Pool, Turns};
 use crate::limits::H2_SEND_BUFFER_BYTES;
 use crate::service::responses::{Responses, Sink};
 use crate::view::Snapshot;
@@ -24,11 +25,22 @@ const STALL_MAX: Duration = Duration::from_secs(3_600);
 /// Keys that were written in random order lie all over the backend, so a large piece costs far less
 /// for each. A client gets such pieces once it has taken the first, of this part of the free memory.
 const AHEAD_SHARE: u64 = 4;
+/// A larger piece takes tens of milliseconds to read.
+const SHORT_PIECE_BYTES_MAX: u64 = 2 << 20;
 
 /// A piece whose memory counts until it has been sent.
 struct Ahead {
     piece: Bytes,
-    _memory: Option<OwnedSemaphorePermit>,
+    memory: Option<OwnedSemaphorePermit>,
+}
+
+impl Ahead {
+    /// Whether the next piece may be read while this one is sent: it is short, and leaves the read's
+    /// own buffers to that one.
+    fn allows_overlap(&self) -> bool {
+        let bytes = self.memory.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        (RANGE_PIECE_BYTES..=SHORT_PIECE_BYTES_MAX as usize).contains(&bytes)
+    }
 }
 
 impl AsRef<[u8]> for Ahead {
@@ -48,7 +60,7 @@ pub(super) fn body(
     parts: Vec<Part>,
     snapshot: Arc<Snapshot>,
     turns: Arc<Turns>,
-    (pool, memory): (Pool, OwnedSemaphorePermit),
+    (pool, memory): (Pool, Memory),
 ) -> Body {
     Body::new(Responses::of("range", RANGE_PIECES_READY_MAX, |sink| async move {
         let (_memory, mut is_first) = (memory, true);
@@ -60,33 +72,51 @@ pub(super) fn body(
                 }
                 Part::Keys(cursor) => cursor,
             };
-            loop {
-                drop(room(&sink, &pool).await?);
-                let snapshot = Arc::clone(&snapshot);
-                let ahead = if std::mem::take(&mut is_first) {
-                    0
+            drop(room(&sink, &pool).await?);
+            let mut piece;
+            (piece, cursor) =
+                read(cursor, &snapshot, &turns, std::mem::take(&mut is_first)).await?;
+            while !cursor.is_done() {
+                let next = read(cursor, &snapshot, &turns, false);
+                if piece.allows_overlap() {
+                    ((), (piece, cursor)) = tokio::try_join!(send(piece, &sink, &pool), next)?;
                 } else {
-                    cursor.bytes_ahead(turns.ahead.free_bytes() / AHEAD_SHARE)
-                };
-                let memory = turns.ahead.try_take(ahead);
-                let bytes = memory.as_ref().map_or(0, |_| ahead).max(RANGE_PIECE_BYTES as u64);
-                let read = move || {
-                    let piece = cursor.piece(snapshot.view(), bytes)?;
-                    Ok((Bytes::from_owner(Ahead { piece, _memory: memory }), cursor))
-                };
-                let piece;
-                (piece, cursor) = turns.short.run(read).await?;
-                // In slices, so that a slow client's progress shows.
-                for slice in piece.chunks(RANGE_PIECE_BYTES) {
-                    room(&sink, &pool).await?.send(piece.slice_ref(slice));
-                }
-                if cursor.is_done() {
-                    break;
+                    send(piece, &sink, &pool).await?;
+                    drop(room(&sink, &pool).await?);
+                    (piece, cursor) = next.await?;
                 }
             }
+            send(piece, &sink, &pool).await?;
         }
         Ok(())
     }))
+}
+
+async fn read(
+    mut cursor: Box<Cursor>,
+    snapshot: &Arc<Snapshot>,
+    turns: &Turns,
+    is_first: bool,
+) -> Result<(Ahead, Box<Cursor>), Status> {
+    let share = if is_first { 0 } else { turns.ahead.free_bytes() / AHEAD_SHARE };
+    let ahead = cursor.bytes_ahead(share);
+    let (memory, snapshot) = (turns.ahead.try_take(ahead), Arc::clone(snapshot));
+    let bytes = memory.as_ref().map_or(0, |_| ahead).max(RANGE_PIECE_BYTES as u64);
+    let threads = if bytes > SHORT_PIECE_BYTES_MAX { &turns.bulk } else { &turns.short };
+    let reading = threads.run(move || {
+        let piece = cursor.piece(snapshot.view(), bytes)?;
+        Ok((Ahead { piece, memory }, cursor))
+    });
+    Ok(reading.await?)
+}
+
+/// In slices, so that a slow client's progress shows.
+async fn send(piece: Ahead, sink: &Sink<Bytes>, pool: &Pool) -> Result<(), Status> {
+    let piece = Bytes::from_owner(piece);
+    for slice in piece.chunks(RANGE_PIECE_BYTES) {
+        room(sink, pool).await?.send(piece.slice_ref(slice));
+    }
+    Ok(())
 }
 
 /// Waits until the client takes more, but not for long if others wait for what it holds of `pool`.

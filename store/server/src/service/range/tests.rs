@@ -394,3 +394,19 @@ async fn a_steady_reader_is_not_cut_off_for_those_who_wait() {
     let (end, _all) = tokio::join!(reading, world.reader.turns.class(1).0.take(u64::MAX));
     assert_eq!(end["grpc-status"], "0");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_gets_one_list_at_a_time_past_the_slow_readers_of_others() {
+    let mut world = World::new();
+    world.fill(200, 10_000);
+    let (_taken, request) = (world.reader.turns.class(1).0.try_take(u64::MAX), &requests()[0]);
+    let list = async |connection| {
+        let reader = world.reader.on(connection);
+        tokio::time::timeout(Duration::from_secs(9), reader.range(&Caller::Member, request)).await
+    };
+    let unread = list(1).await.unwrap().unwrap();
+    assert!(list(1).await.is_err(), "its share is taken");
+    assert_eq!(decoded(list(2).await.unwrap().unwrap()).await.unwrap().kvs.len(), 200);
+    let (second, first) = tokio::join!(list(1), decoded(unread));
+    assert!(decoded(second.unwrap().unwrap()).await.unwrap() == first.unwrap());
+}

@@ -4,12 +4,16 @@
 //! large reads have pools of their own, so that a small one does not queue behind a large one.
 // Differs from etcd: it reads whatever it is asked for, however little memory there is.
 
+use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kijabi_base::limits::{
     LARGE_RANGES_MAX, RANGE_MEMORY_BYTES_MAX, RANGE_ROWS_BYTES_MAX, RANGE_WAITERS_MAX,
 };
 use kijabi_base::tasks;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::Error;
@@ -20,10 +24,14 @@ pub(super) const LIGHT_BYTES_MAX: u64 = 1 << 20;
 const BACKLOG_MAX: u64 = 16;
 /// A read of this size, such as that of the largest value, counts only as one of the waiters.
 const ONE_PLACE_BYTES_MAX: u64 = 4 << 20;
+/// How often a read that waits looks whether it may use the reserve.
+const RESERVE_POLL: Duration = Duration::from_millis(250);
 
 pub(super) struct Turns {
     /// For one piece of an answer, or the plan of a light read.
     pub(super) short: Threads,
+    /// For a piece of several megabytes. More than there are cores would only delay the short ones.
+    pub(super) bulk: Threads,
     /// For the plan of a heavy read.
     long: Threads,
     /// For a pass over all records of a range.
@@ -34,11 +42,37 @@ pub(super) struct Turns {
     pub(super) whole: Pool,
     /// Pieces that are larger than their read has reserved. Nobody waits for it.
     pub(super) ahead: Pool,
+    /// For one read of each connection while its pool is taken by slow clients.
+    reserve: Pool,
+    reserve_users: Arc<Mutex<BTreeSet<u64>>>,
+}
+
+/// What a read holds until its last piece is read.
+pub(super) struct Memory {
+    bytes: OwnedSemaphorePermit,
+    /// The connection, if the bytes are of the reserve.
+    user: Option<(u64, Arc<Mutex<BTreeSet<u64>>>)>,
+}
+
+impl Memory {
+    pub(super) fn shrink_to(&mut self, bytes: u64) {
+        drop(self.bytes.split(self.bytes.num_permits().saturating_sub(bytes as usize)));
+    }
+}
+
+impl Drop for Memory {
+    fn drop(&mut self) {
+        if let Some((connection, users)) = &self.user {
+            users.lock().remove(connection);
+        }
+    }
 }
 
 impl Turns {
     pub(super) fn new() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
+            bulk: Threads(Arc::new(Semaphore::new(cores.min(LARGE_RANGES_MAX)))),
             short: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX))),
             long: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX / 2))),
             sorting: Threads(Arc::new(Semaphore::new(LARGE_RANGES_MAX / 2))),
@@ -46,6 +80,37 @@ impl Turns {
             heavy: Pool::new(RANGE_ROWS_BYTES_MAX),
             ahead: Pool::new(RANGE_MEMORY_BYTES_MAX),
             whole: Pool::new(RANGE_MEMORY_BYTES_MAX / 2),
+            reserve: Pool::new(RANGE_MEMORY_BYTES_MAX / 2),
+            reserve_users: Arc::default(),
+        }
+    }
+
+    /// Memory for a read, if there is some now. The member's own reads have connection 0.
+    pub(super) fn try_take(&self, bytes: u64, connection: u64) -> Option<Memory> {
+        if let Some(bytes) = self.class(bytes).0.try_take(bytes) {
+            return Some(Memory { bytes, user: None });
+        }
+        if connection == 0 || bytes > ONE_PLACE_BYTES_MAX {
+            return None;
+        }
+        let bytes = self.reserve.try_take(bytes)?;
+        let is_first = self.reserve_users.lock().insert(connection);
+        is_first
+            .then(|| Memory { bytes, user: Some((connection, Arc::clone(&self.reserve_users))) })
+    }
+
+    pub(super) async fn take(&self, bytes: u64, connection: u64) -> Result<Memory, Error> {
+        if let Some(memory) = self.try_take(bytes, connection) {
+            return Ok(memory);
+        }
+        let mut queued = pin!(self.class(bytes).0.take(bytes));
+        loop {
+            if let Ok(taken) = tokio::time::timeout(RESERVE_POLL, &mut queued).await {
+                return Ok(Memory { bytes: taken?, user: None });
+            }
+            if let Some(memory) = self.try_take(bytes, connection) {
+                return Ok(memory);
+            }
         }
     }
 
