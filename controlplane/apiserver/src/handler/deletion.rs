@@ -212,6 +212,8 @@ fn decide(kind: &Kind, stored: &Stored, options: &DeleteOptions) -> Result<Decis
         mark_as_deleting(&mut object);
     }
     Ok(match marking {
+        // A write would wake the controller that has asked, which would ask again.
+        _ if held && object == *old => Decision::Pending,
         _ if held => Decision::Mark(object),
         Marking::Graceful(period) if period > 0 => Decision::Mark(object),
         Marking::Graceful(_) => Decision::MarkAndRemove(object),
