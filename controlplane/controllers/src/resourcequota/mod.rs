@@ -5,6 +5,7 @@
 //! the state that it has seen.
 
 mod plan;
+mod recent;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
-use kijabi_common::clock::{self, Instant};
+use kijabi_common::clock;
 use kijabi_model::quota::{Amounts, Charge, Quota, Sort};
 use kube::Client;
 use kube::api::{Api, ListParams, PostParams};
@@ -24,9 +25,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::plan::Charges;
+use self::recent::Recent;
 use crate::frame::live;
 use crate::gc::Census;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
 /// Namespaces looked at side by side (`--concurrent-resource-quota-syncs`).
@@ -44,8 +46,7 @@ struct Controller {
     pods: Arc<Cache<PodView>>,
     services: Arc<Cache<Service>>,
     census: Arc<Census>,
-    /// When each quota was last seen to change.
-    changed: Arc<Mutex<BTreeMap<Key, Instant>>>,
+    recent: Arc<Mutex<BTreeMap<Key, Recent>>>,
     /// What pods count for, by uid, with the version that was looked at.
     charges: Mutex<BTreeMap<String, ByUid>>,
 }
@@ -58,19 +59,22 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     let caches = context.inputs();
     let quotas = caches.of::<ResourceQuota>();
     let (pods, services) = (caches.of::<PodView>(), caches.of::<Service>());
-    let changed = Arc::new(Mutex::<BTreeMap<Key, Instant>>::default());
+    let recent = Arc::new(Mutex::<BTreeMap<Key, Recent>>::default());
 
-    let (to, times) = (queue.clone(), changed.clone());
+    let (to, charged) = (queue.clone(), recent.clone());
     quotas.subscribe(move |change| {
         let key = Key::of(change.latest().as_ref());
         match change.old {
             Some(_) => to.add_after(key.namespace.clone(), GATHER),
             None => to.add(key.namespace.clone()),
         }
-        match change.new {
-            Some(_) => drop(times.lock().insert(key, clock::now())),
-            None => drop(times.lock().remove(&key)),
+        let Some(new) = &change.new else { return drop(charged.lock().remove(&key)) };
+        let (used, mut all) = (Quota::of(&value_of(new.as_ref())).used, charged.lock());
+        let recent = all.entry(key).or_default();
+        if change.old.as_ref().is_some_and(|old| old.metadata.uid != new.metadata.uid) {
+            recent.expect_decrease();
         }
+        recent.observe(used, clock::now());
     });
     let limited = |queue: &Arc<WorkQueue<String>>| {
         let (to, quotas) = (queue.clone(), quotas.clone());
@@ -109,7 +113,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
         pods,
         services,
         census: census.clone(),
-        changed,
+        recent,
         charges: Mutex::default(),
     });
     worker::spawn(context, caches, controller, queue, WORKERS);
@@ -159,9 +163,10 @@ impl Controller {
         let key = Key::of(object);
         let objects = |group: &str, plural: &str| self.census.count(group, plural, &key.namespace);
         let mut counted = plan::count(quota, charges, objects, now());
-        let quiet = self.changed.lock().get(&key).map_or(PERIOD, Instant::elapsed);
+        let recent = self.recent.lock().get(&key).map(|it| it.total(clock::now()));
+        let recent = recent.unwrap_or_default();
         // A cache may lack what was charged, so only a live count makes room.
-        let (freed, mut again) = (plan::freed(quota, &counted, quiet), PERIOD);
+        let (freed, mut again) = (plan::freed(quota, &counted, &recent), PERIOD);
         if !freed.is_empty() {
             let live = self.count_live(&key.namespace, quota, &freed, charges.clone()).await?;
             for name in freed {
@@ -172,8 +177,9 @@ impl Controller {
                 counted.extend(live.get(&name).map(|amount| (name, *amount)));
             }
         }
-        let step = plan::plan(quota, &counted, quiet);
+        let step = plan::plan(quota, &counted, &recent);
         if let Some(status) = step.status {
+            self.recent.lock().entry(key).and_modify(Recent::expect_decrease);
             self.write(object, status).await?;
         }
         Ok(again.min(step.again.unwrap_or(PERIOD)))
@@ -207,13 +213,10 @@ impl Controller {
                 && let Some(resource) = self.census.resource(group, plural)
             {
                 let mut count = 0;
-                let listed =
-                    live::each_metadata(self.client.clone(), &resource, namespace, &mut |_| {
-                        count += 1;
-                    })
-                    .await;
-                // A kind that cannot be listed keeps its usage, and does not hold up the others.
-                if ignore_not_found(listed).is_ok() {
+                let mut add = |_| count += 1;
+                let list = live::each_metadata(self.client.clone(), &resource, namespace, &mut add);
+                // A kind that cannot be listed keeps its usage.
+                if live::succeeds_within(live::LIST_MAX, list).await {
                     counts.insert(format!("{plural}.{group}"), count);
                 }
             }

@@ -2,7 +2,7 @@
 //!
 //! Owns: adding up usage, and when the sum is believed. Must not know: the API. A
 //! newcomer's trap: an object is charged a moment before it is stored, so less than what is charged may
-//! only mean that something is on its way; it is believed when the quota has been quiet for a while.
+//! only mean that something is on its way; recent charges stay.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 // Differs from Kubernetes: there, what is seen is believed at once, so that a quota can be overrun by what
 // was charged and is not stored yet.
-/// How long a quota must have been as it is before usage is taken off it.
-pub(super) const QUIET: Duration = Duration::from_secs(1);
+/// How long an object may take from its charge to the store.
+pub(super) const STORE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// What is to be done.
 #[derive(Debug, PartialEq)]
@@ -69,23 +69,21 @@ pub(super) fn resource_of(name: &str) -> (&str, &str) {
 }
 
 /// The names for which the plan would make room: their usage would fall, or be set for the first time.
-pub(super) fn freed(quota: &Quota, counted: &Amounts, quiet: Duration) -> Vec<String> {
-    let falls = |name: &String| {
-        quota.used.get(name).is_none_or(|charged| counted[name] < *charged && quiet >= QUIET)
-    };
+pub(super) fn freed(quota: &Quota, counted: &Amounts, recent: &Amounts) -> Vec<String> {
+    let most = sum(counted, recent);
+    let falls = |name: &String| quota.used.get(name).is_none_or(|charged| most[name] < *charged);
     counted.keys().filter(|name| falls(name)).cloned().collect()
 }
 
-/// `counted` has an amount for each limited name that is known, `quiet` is how long the quota has been
-/// as it is.
-pub(super) fn plan(quota: &Quota, counted: &Amounts, quiet: Duration) -> StatusUpdate {
-    let mut used = Amounts::new();
+/// `counted` has an amount for each limited name that is known, `recent` what may not be stored yet.
+pub(super) fn plan(quota: &Quota, counted: &Amounts, recent: &Amounts) -> StatusUpdate {
+    let (mut used, most) = (Amounts::new(), sum(counted, recent));
     let mut again = None;
     for name in quota.wanted.keys() {
         match (quota.used.get(name), counted.get(name)) {
-            (Some(charged), Some(count)) if count < charged && quiet < QUIET => {
-                again = Some(QUIET.saturating_sub(quiet));
-                used.insert(name.clone(), *charged);
+            (Some(charged), Some(count)) if count < charged && recent.contains_key(name) => {
+                again = Some(STORE_TIME_MAX / 2);
+                used.insert(name.clone(), most[name].min(*charged));
             }
             (_, Some(amount)) | (Some(amount), None) => {
                 used.insert(name.clone(), *amount);
@@ -104,7 +102,9 @@ mod tests {
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(9);
+    fn recent(pods: &str) -> Amounts {
+        if pods == "0" { Amounts::new() } else { amounts(&json!({"pods": pods})) }
+    }
 
     fn quota(status: Value) -> Quota {
         Quota::of(&json!({"metadata": {"name": "q"}, "status": status,
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_new_quota_is_in_force_with_what_is_known() {
-        let step = plan(&quota(json!({})), &amounts(&json!({"pods": "3"})), Duration::ZERO);
+        let step = plan(&quota(json!({})), &amounts(&json!({"pods": "3"})), &recent("3"));
         let hard = json!({"pods": "9", "count/boats.example.com": "2"});
         assert_eq!(
             step,
@@ -129,24 +129,25 @@ mod tests {
         let hard = json!({"pods": "9", "count/boats.example.com": "2"});
         let used = |pods: &str| json!({"pods": pods, "count/boats.example.com": "0"});
         let quota = quota(json!({"hard": hard, "used": used("3")}));
-        for (counted, quiet, wanted, again) in [
-            ("3", Duration::ZERO, None, None),
-            ("4", Duration::ZERO, Some("4"), None),
-            ("2", QUIET / 4, None, Some(QUIET / 4 * 3)),
-            ("2", LONG, Some("2"), None),
+        for (counted, pods, wanted, again) in [
+            ("3", "3", None, None),
+            ("4", "3", Some("4"), None),
+            ("2", "3", None, Some(STORE_TIME_MAX / 2)),
+            ("1", "1", Some("2"), Some(STORE_TIME_MAX / 2)),
+            ("2", "0", Some("2"), None),
         ] {
-            let step = plan(&quota, &amounts(&used(counted)), quiet);
+            let step = plan(&quota, &amounts(&used(counted)), &recent(pods));
             assert_eq!(
-                freed(&quota, &amounts(&used(counted)), quiet) == ["pods"],
+                freed(&quota, &amounts(&used(counted)), &recent(pods)) == ["pods"],
                 wanted == Some("2")
             );
             let status = wanted.map(|pods| json!({"hard": hard, "used": used(pods)}));
-            assert_eq!(step, StatusUpdate { status, again }, "{counted} {quiet:?}");
+            assert_eq!(step, StatusUpdate { status, again }, "{counted} {pods}");
         }
     }
 
-    /// SYNC-1: a new controller has not counted all kinds yet and knows no quiet time. It must not
-    /// free quota before it does.
+    /// SYNC-1: a new controller has not counted all kinds yet and takes all usage for recent. It
+    /// must not free quota then.
     #[test]
     fn with_a_crash_after_each_write_usage_never_falls_below_the_truth() {
         let pod = |phase: &str| {
@@ -159,10 +160,14 @@ mod tests {
         let mut status = json!({"hard": {"pods": "5"}, "used": used("4", "1")});
         let writes = (0..9).map_while(|_| {
             let quota = quota(status.clone());
-            let startup = [(None, Duration::ZERO), (Some(2), Duration::ZERO), (Some(2), LONG)];
-            status = startup.into_iter().find_map(|(boats, quiet)| {
-                plan(&quota, &count(&quota, &charges, |_, _| boats, Timestamp::UNIX_EPOCH), quiet)
-                    .status
+            let startup = [(None, "4"), (Some(2), "4"), (Some(2), "0")];
+            status = startup.into_iter().find_map(|(boats, pods)| {
+                plan(
+                    &quota,
+                    &count(&quota, &charges, |_, _| boats, Timestamp::UNIX_EPOCH),
+                    &recent(pods),
+                )
+                .status
             })?;
             Some(status["used"].clone())
         });
