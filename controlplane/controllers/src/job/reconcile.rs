@@ -64,8 +64,12 @@ impl Reconcile for Jobs {
         for Told(kind, reason, message) in steps.told {
             self.control.events.note(&*job, kind, reason, "", message);
         }
-        release(client, &steps.release, false).await?;
-        self.carry_out(&job, steps.action, in_doubt).await?;
+        let released = release(client, &steps.release, false).await;
+        // Only the deletions at a Job's end rely on it.
+        if released.is_ok() || !matches!(steps.action, Action::End(_)) {
+            self.carry_out(&job, steps.action, in_doubt).await?;
+        }
+        released?;
         Ok(steps.look_again.into_iter().chain(pause).min())
     }
 }

@@ -197,13 +197,8 @@ impl Reconcile for LoadBalancers {
         }
         if uses_pools {
             for (service, share) in plan(&view) {
-                let given = self.give(&service, &share).await;
-                // The plan may give to another Service what this one has failed to give up.
-                if shown(&service).iter().all(|it| share.addresses.contains(it)) {
-                    outcome = outcome.and(given);
-                } else {
-                    given?;
-                }
+                // The plan gives away no address that another Service still shows.
+                outcome = outcome.and(self.give(&service, &share).await);
             }
         } else if is_in_charge && is_on_nodes {
             self.give_nodes(&view).await?;

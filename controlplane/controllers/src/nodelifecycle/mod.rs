@@ -6,17 +6,16 @@
 //! silent. After a restart every node starts with a full grace period.
 
 mod plan;
+mod pods;
 mod zones;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt as _, stream};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use kijabi_client::events::{EventType, Note, Recorder, reference_to};
-use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kijabi_common::clock;
@@ -42,7 +41,8 @@ struct NodeLifecycle {
     lease_api: Api<Lease>,
     /// The Leases that were last read live, by node.
     read: Mutex<BTreeMap<String, Arc<Lease>>>,
-    pods: Arc<Cache<PodView>>,
+    /// The nodes whose pods are to be marked.
+    unhealthy: Arc<WorkQueue<Key>>,
     heard: Mutex<BTreeMap<String, Heard>>,
     zones: Arc<Mutex<Zones>>,
     /// How long a node that has reported may be silent.
@@ -66,7 +66,7 @@ pub(crate) fn start(context: &Context, grace: Duration) {
         queue: queue.clone(),
         nodes: caches.of::<Node>(),
         leases: caches.of::<Lease>(),
-        pods: caches.of::<PodView>(),
+        unhealthy: pods::start(context),
         lease_api: Api::namespaced(context.identities.manager.clone(), "kube-node-lease"),
         read: Mutex::default(),
         heard: Mutex::default(),
@@ -102,15 +102,10 @@ impl Reconcile for NodeLifecycle {
             silence = self.listen(&node).elapsed();
         }
         let evicts = plan::is_unhealthy(&node) && self.zones.lock().admit(&node, clock::now());
-        let mut outcome = Ok(());
         for step in plan::plan(&node, silence, self.grace, !evicts, now()) {
-            match step {
-                // The taints do not depend on it.
-                NodeWrite::MarkPodsNotReady => outcome = self.carry_out(step, &node).await,
-                _ => self.carry_out(step, &node).await?,
-            }
+            self.carry_out(step, &node).await?;
         }
-        outcome.map(|()| None)
+        Ok(None)
     }
 }
 
@@ -161,13 +156,7 @@ impl NodeLifecycle {
                 let message = format!("Node {name} status is now: NodeNotReady");
                 self.events.note(node, EventType::Normal, "NodeNotReady", "", message);
             }
-            NodeWrite::MarkPodsNotReady => {
-                let pods = stream::iter(self.pods.indexed("node", name));
-                let requests = pods.map(|pod| async move { self.mark_not_ready(&pod).await });
-                let outcomes: Vec<_> =
-                    requests.buffer_unordered(limits::REQUESTS_IN_FLIGHT).collect().await;
-                return outcomes.into_iter().collect();
-            }
+            NodeWrite::MarkPodsNotReady => self.unhealthy.add(Key::of(node)),
             NodeWrite::WriteTaints(taints) => {
                 // The whole list, with the version it was read at: taints others set are not lost.
                 let version = node.metadata.resource_version.clone();
@@ -176,22 +165,6 @@ impl NodeLifecycle {
                 api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await?;
             }
         }
-        Ok(())
-    }
-
-    async fn mark_not_ready(&self, pod: &PodView) -> Result<(), Error> {
-        if !crate::pods::is_ready(pod) {
-            return Ok(());
-        }
-        let key = Key::of(pod);
-        let patch = json!({"metadata": {"uid": pod.metadata.uid},
-            "status": {"conditions": [{"type": "Ready", "status": "False",
-            "lastTransitionTime": kijabi_client::time::now_time()}]}});
-        let api: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
-        let params = PatchParams::default();
-        ignore_not_found(api.patch_status(&key.name, &params, &Patch::Strategic(patch)).await)?;
-        let message = "Node is not ready".to_owned();
-        self.events.note(pod, EventType::Warning, "NodeNotReady", "", message);
         Ok(())
     }
 }
