@@ -219,7 +219,8 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown)
     // Subscribed before the watches start, so that no change is missed.
     serviceaccount::start(&context.account("service-account-controller"));
     rootca::start(&context.account("root-ca-cert-publisher"), &options.root_ca_pem);
-    accounttoken::start(&context, &options.root_ca_pem);
+    let census = Arc::new(gc::Census::default());
+    accounttoken::start(&context, &options.root_ca_pem, &census);
     nodeipam::start(&context.account("node-controller"), range);
     nodelifecycle::start(&context.account("node-controller"), options.node_monitor_grace_period);
     tainteviction::start(&context.account("node-controller"));
@@ -254,7 +255,6 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, term: Shutdown)
         csrsigning::start(&context.account("certificate-controller"), signing);
     }
     clusterroleaggregation::start(&context.account("clusterrole-aggregation-controller"));
-    let census = Arc::new(gc::Census::default());
     resourcequota::start(&context.account("resourcequota-controller"), &census);
     gc::start(&context.account("generic-garbage-collector"), census);
     context.caches.watch(&context.client, &term);

@@ -6,6 +6,7 @@ from harness import condition, container, crds, dra, eventually, pod
 from harness.faulty_proxy import FaultyProxy
 from harness.objects import UNSCHEDULED, named
 from harness.servers import Servers
+from harness.webhook import serve
 from harness.workloads import job, name_of, owners, unschedulable, wait_event, wait_status, workload
 
 # On a busy machine the proxy is so slow that the roles lose their Leases.
@@ -187,3 +188,63 @@ def test_dependents_go_with_the_objects_of_a_deleted_definition(api, proxy):
     eventually(lambda: "GET /apis" in proxy.seen)
     api.validatingadmissionpolicybindings.delete(api.namespace)
     api.secrets.wait_gone("part")
+
+
+def test_dependents_go_though_the_watch_of_their_owners_ends_with_the_definition(api, proxy):
+    [cars] = crds.install(api, crds.definition(api, "Car"))
+    eventually(lambda: proxy.seen.count(f"GET /apis/{cars.api_version}/cars") > 1)
+    for name in "part", "later":
+        api.secrets.create(owned(name, cars.create(named(name))))
+    cars.delete("later")
+    api.secrets.wait_gone("later")
+    with proxy.late("cars"):
+        api.customresourcedefinitions.delete(crds.name_of(cars))
+        api.secrets.wait_gone("part")
+
+
+def test_a_busy_quota_frees_room(api):
+    api.resourcequotas.create(named("all", spec={"hard": {"pods": "1", "secrets": "9999"}}))
+    api.resourcequotas.wait("all", lambda it: len(it["status"]["used"]) == 2)
+    api.pods.create(pod("first", **UNSCHEDULED))
+    api.pods.delete("first")
+
+    def next_pod():
+        api.secrets.create({"metadata": {"generateName": "busy-"}})
+        return api.pods.create(pod("second", **UNSCHEDULED))
+
+    eventually(next_pod)
+
+
+def test_a_job_goes_on_though_one_pod_cannot_be_released(api):
+    api.jobs.create(job("two", pod=UNSCHEDULED, completions=2, completionMode="Indexed"))
+    [first] = eventually(api.pods.names)
+    deny(api, "UPDATE", "pods", first)
+    api.pods.patch(f"{first}/status", {"status": {"phase": "Succeeded"}})
+    eventually(lambda: len(api.pods.names()) == 2)
+    assert api.pods.get(first)["metadata"]["finalizers"]
+
+
+def test_a_refused_orphan_does_not_cause_more_lists(api, proxy):
+    api.secrets.create(owned("part", api.configmaps.create(named("owner"))))
+    deny(api, "UPDATE", "secrets", "part")
+    api.configmaps.delete("owner", propagationPolicy="Orphan")
+    eventually(lambda: proxy.seen.count(f"PATCH {api.secrets.path('part')}") > 3)
+    assert proxy.seen.count(f"GET {api.secrets.path()}") == 1
+    api.validatingadmissionpolicybindings.delete(api.namespace)
+    api.configmaps.wait_gone("owner")
+    assert not owners(api.secrets.get("part"))
+
+
+def test_an_aggregated_api_is_not_asked_before_an_orphaning_owner_goes(api, proxy):
+    root, verbs = "/apis/harbour.example.com/v1", ["list", "watch", "delete"]
+    buoys = {"name": "buoys", "kind": "Buoy", "namespaced": True, "verbs": verbs}
+    kinds = {"kind": "APIResourceList", "groupVersion": "harbour.example.com/v1", "resources": [buoys]}
+    spec = {"group": "harbour.example.com", "version": "v1", "groupPriorityMinimum": 9, "versionPriority": 9}
+    with serve(api, "extension", lambda it: (200, kinds) if it.path == root else (404, {})) as config:
+        api.apiservices.create(named("v1.harbour.example.com", spec=spec | config))
+        eventually(lambda: f"GET {root}/buoys" in proxy.seen)
+        api.configmaps.create(named("owner"))
+        api.configmaps.delete("owner", propagationPolicy="Orphan")
+        api.configmaps.wait_gone("owner")
+        api.apiservices.delete("v1.harbour.example.com")
+    assert f"GET {root}/namespaces/{api.namespace}/buoys" not in proxy.seen

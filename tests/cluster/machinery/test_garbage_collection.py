@@ -101,3 +101,19 @@ def test_cycle(api):
         api.pods.patch(name, owned_by(owner, controller=True, blockOwnerDeletion=True), "strategic")
     delete(api, pods[0], "Foreground")
     eventually(lambda: not api.pods.list())
+
+
+def test_a_repeated_deletion_writes_nothing(api):
+    api.configmaps.create({"metadata": {"name": "held", "finalizers": ["example.com/hold"]}})
+    first, second = (api.configmaps.delete("held")["metadata"]["resourceVersion"] for _ in range(2))
+    api.configmaps.patch("held", {"metadata": {"finalizers": None}})
+    assert first == second
+
+
+def test_a_token_goes_with_its_service_account(api):
+    api.serviceaccounts.create(named("robot"))
+    metadata = {"name": "token", "annotations": {"kubernetes.io/service-account.name": "robot"}}
+    api.secrets.create({"metadata": metadata, "type": "kubernetes.io/service-account-token"})
+    api.secrets.wait("token", lambda it: it["data"]["token"])
+    api.serviceaccounts.delete("robot")
+    api.secrets.wait_gone("token")

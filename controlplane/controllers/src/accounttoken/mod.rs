@@ -19,13 +19,14 @@ use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use kube::runtime::watcher;
 
 use self::plan::TokenSecretStep;
+use crate::gc::Census;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
 const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
 /// The longest life that may be asked for: 136 years.
 const LIFE_SECONDS: i64 = 1 << 32;
-/// How soon it is seen that an account is gone.
+/// How soon it is seen that an account is gone, if the watch has missed it.
 const LOOK_AGAIN: Duration = Duration::from_secs(300);
 
 struct AccountToken {
@@ -35,13 +36,17 @@ struct AccountToken {
 }
 
 /// Starts the controller.
-pub(crate) fn start(context: &Context, ca_pem: &str) {
+pub(crate) fn start(context: &Context, ca_pem: &str, census: &Census) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
     let secrets = caches.selected::<Secret>("controllers-accounttokens", |client| {
         (Api::all(client), watcher::Config::default().fields(&format!("type={SECRET_TYPE}")))
     });
     secrets.feed(&queue);
+    let (to, known) = (queue.clone(), secrets.clone());
+    census.on_removal("ServiceAccount", move |namespace| {
+        known.in_namespace(namespace).iter().for_each(|it| to.add(Key::of(&**it)));
+    });
     let (client, ca_pem) = (context.client.clone(), ca_pem.to_owned());
     worker::spawn(context, caches, Arc::new(AccountToken { client, ca_pem, secrets }), queue, 1);
 }

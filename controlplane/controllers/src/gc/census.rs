@@ -19,6 +19,8 @@ type Listener = Box<dyn Fn(&str) + Send + Sync>;
 pub(crate) struct Census {
     numbers: Mutex<Numbers>,
     listeners: RwLock<Vec<Listener>>,
+    /// Each with its kind.
+    removal_listeners: RwLock<Vec<(&'static str, Listener)>>,
 }
 
 #[derive(Default)]
@@ -29,14 +31,19 @@ struct Numbers {
     counts: BTreeMap<(String, String, String), usize>,
 }
 
-fn group_of(api_version: &str) -> &str {
-    api_version.split_once('/').map_or("", |(group, _)| group)
-}
-
 impl Census {
     /// Calls `listener` for each change from now on; it must not wait.
     pub(crate) fn subscribe(&self, listener: impl Fn(&str) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(listener));
+    }
+
+    /// The same, but only when an object of this kind is gone.
+    pub(crate) fn on_removal(
+        &self,
+        kind: &'static str,
+        listener: impl Fn(&str) + Send + Sync + 'static,
+    ) {
+        self.removal_listeners.write().push((kind, Box::new(listener)));
     }
 
     /// How many objects of a resource there are in a namespace, if that is known.
@@ -61,11 +68,14 @@ impl Census {
     /// There is one object less.
     pub(super) fn remove(&self, object: &Identity) {
         self.change(object, |count| count.saturating_sub(1));
+        for (_, listener) in self.removal_listeners.read().iter().filter(|it| it.0 == object.kind) {
+            listener(object.namespace.as_deref().unwrap_or_default());
+        }
     }
 
     fn change(&self, object: &Identity, change: impl FnOnce(usize) -> usize) {
         let Some(namespace) = &object.namespace else { return };
-        let group = group_of(&object.api_version).to_owned();
+        let group = object.group().to_owned();
         let place = (group, object.kind.clone(), namespace.clone());
         {
             let counts = &mut self.numbers.lock().counts;

@@ -27,6 +27,10 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
+    pub(crate) fn group(&self) -> &str {
+        self.api_version.split_once('/').map_or("", |(group, _)| group)
+    }
+
     pub(crate) fn of(resource: &kube::api::ApiResource, meta: &ObjectMeta) -> Option<Self> {
         Some(Self {
             api_version: resource.api_version.clone(),
@@ -107,6 +111,17 @@ impl Graph {
         let waiting =
             self.nodes.values().filter(|it| it.deleting && it.orphan).map(|it| &it.identity);
         waiting.filter(|it| it.namespace.as_deref() == namespace).map(|it| it.uid.clone()).collect()
+    }
+
+    pub(crate) fn is_orphaning(&self, uid: &str) -> bool {
+        self.nodes.get(uid).is_some_and(|it| it.deleting && it.orphan)
+    }
+
+    /// The objects of a kind, in any of its versions.
+    pub(crate) fn of_kind(&self, resource: &kube::api::ApiResource) -> BTreeSet<Uid> {
+        let all = self.nodes.values().map(|it| &it.identity);
+        let own = all.filter(|it| it.kind == resource.kind && it.group() == resource.group);
+        own.map(|it| it.uid.clone()).collect()
     }
 
     /// Whether the deletion of this owner was seen.

@@ -13,6 +13,7 @@ mod reconcile;
 mod scan;
 mod watch;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kijabi_client::WorkQueue;
@@ -36,6 +37,8 @@ struct Shared {
     kinds: RwLock<ServedKinds>,
     /// Told when a CustomResourceDefinition or an APIService changes.
     kinds_changed: Notify,
+    /// The names of deleted definitions whose objects may still be in the graph.
+    undefined: Mutex<BTreeSet<String>>,
     queue: Arc<WorkQueue<graph::Work>>,
     held: Held,
     census: Arc<Census>,
@@ -49,6 +52,7 @@ pub(crate) fn start(context: &Context, census: Arc<Census>) {
         graph: Mutex::default(),
         kinds: RwLock::default(),
         kinds_changed: Notify::new(),
+        undefined: Mutex::default(),
         queue: queue.clone(),
         held: Held::by("garbage-collector"),
         census,

@@ -159,12 +159,10 @@ impl Collector {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(owner) = found else { return Ok(()) };
         let Some(meta) = self.read(&owner.identity).await? else { return Ok(()) };
-        if !self.shared.graph.lock().is_complete {
-            return Ok(());
-        }
-        let live = self.scans.dependents(&self.shared, &meta).await?.ok_or(Error::CacheBehind)?;
         let planned = orphaning(&meta, &self.shared.graph.lock());
         let Some((dependents, release)) = planned else { return Ok(()) };
+        let live = self.scans.dependents(&self.shared, &owner.identity).await?;
+        let live = live.ok_or(Error::CacheBehind)?;
         let dependents: BTreeSet<_> = dependents.into_iter().chain(live).collect();
         let requests = stream::iter(dependents).map(|dependent| async move {
             let Some(meta) = self.read(&dependent).await? else { return Ok(()) };

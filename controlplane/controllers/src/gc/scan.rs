@@ -3,75 +3,128 @@
 //! A dependent that a late watch has not shown yet would keep its reference, and be deleted once the
 //! owner is gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kijabi_client::time::now;
-use kube::api::ObjectMeta;
-use tokio::sync::Mutex;
+use futures::{StreamExt as _, stream};
+use kijabi_common::clock::{self, Instant};
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ObjectMeta};
+use parking_lot::Mutex;
 
-use super::Shared;
 use super::graph::{Identity, Uid};
-use crate::discovery::ServedKind;
+use super::{Shared, WORKERS};
 use crate::frame::live;
-use crate::worker::{Error, ignore_not_found};
+use crate::worker::Error;
 
-const LIST_MAX: Duration = Duration::from_secs(10);
-/// For so many seconds after its deletion an owner waits for a kind that cannot be listed.
-const PATIENCE_SECONDS: i64 = 60;
+/// Lists of one scan at once.
+const LISTS_MAX: usize = 8;
+/// For so long after its first failure, owners wait for a kind that cannot be listed.
+const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The dependents that were found, by owner. One scan serves all owners that wait in a namespace.
+/// Dependents by owner.
+type Found = Mutex<BTreeMap<Uid, Vec<Identity>>>;
+
+/// One scan serves all owners that wait in a namespace.
 #[derive(Default)]
-pub(super) struct Scans(Mutex<BTreeMap<Uid, Vec<Identity>>>);
+pub(super) struct Scans {
+    found: Found,
+    /// The namespaces that are being scanned.
+    running: Mutex<BTreeSet<String>>,
+    /// Since when a kind cannot be listed, by group and plural.
+    failing: Mutex<BTreeMap<(String, String), Instant>>,
+}
 
-impl Scans {
-    /// `None` while another scan runs, so that scans hold only one worker.
-    pub(super) async fn dependents(
-        &self,
-        shared: &Shared,
-        owner: &ObjectMeta,
-    ) -> Result<Option<Vec<Identity>>, Error> {
-        let Ok(mut found) = self.0.try_lock() else { return Ok(None) };
-        let uid = owner.uid.clone().unwrap_or_default();
-        if !found.contains_key(&uid) {
-            found.retain(|uid, _| shared.graph.lock().get(uid).is_some());
-            found.extend(scan(shared, owner).await?);
-        }
-        Ok(found.remove(&uid))
+struct Turn<'a>(&'a Scans, &'a str);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.running.lock().remove(self.1);
     }
 }
 
-async fn scan(shared: &Shared, owner: &ObjectMeta) -> Result<BTreeMap<Uid, Vec<Identity>>, Error> {
-    let waiting = shared.graph.lock().orphaning_in(owner.namespace.as_deref());
-    let mut found: BTreeMap<_, _> =
-        waiting.into_iter().chain(owner.uid.clone()).map(|uid| (uid, Vec::new())).collect();
-    let namespace = owner.namespace.as_deref().unwrap_or_default();
-    let kinds: Vec<_> = shared
-        .kinds
-        .read()
-        .collectable()
-        .filter(|it| it.is_namespaced || namespace.is_empty())
-        .cloned()
-        .collect();
-    for ServedKind { resource, .. } in kinds {
+fn name_of(resource: &ApiResource) -> (String, String) {
+    (resource.group.clone(), resource.plural.clone())
+}
+
+impl Scans {
+    /// `None` while it has to wait for other scans.
+    pub(super) async fn dependents(
+        &self,
+        shared: &Shared,
+        owner: &Identity,
+    ) -> Result<Option<Vec<Identity>>, Error> {
+        let namespace = owner.namespace.as_deref().unwrap_or_default();
+        self.found.lock().retain(|uid, _| shared.graph.lock().is_orphaning(uid));
+        if let Some(known) = self.found.lock().get(&owner.uid) {
+            return Ok(Some(known.clone()));
+        }
+        let Some(_turn) = self.turn(namespace) else { return Ok(None) };
+        let waiting = shared.graph.lock().orphaning_in(owner.namespace.as_deref());
+        let owners = waiting.into_iter().chain([owner.uid.clone()]);
+        let found = Found::new(owners.map(|uid| (uid, Vec::new())).collect());
+        // A retry ends at the kind that has failed before, without the cost of the others.
+        let kinds = local_kinds(shared, namespace).await?.into_iter();
+        let (failing, sound): (Vec<_>, Vec<_>) =
+            kinds.partition(|it| self.failing.lock().contains_key(&name_of(it)));
+        for kinds in [failing, sound] {
+            let lists = stream::iter(kinds).map(|it| self.list(shared, it, namespace, &found));
+            let outcomes: Vec<_> = lists.buffer_unordered(LISTS_MAX).collect().await;
+            outcomes.into_iter().collect::<Result<(), _>>()?;
+        }
+        let mut all = self.found.lock();
+        all.extend(found.into_inner());
+        Ok(all.get(&owner.uid).cloned())
+    }
+
+    /// Half of the workers stay free for deletions.
+    fn turn<'a>(&'a self, namespace: &'a str) -> Option<Turn<'a>> {
+        let mut running = self.running.lock();
+        (running.len() < WORKERS / 2 && running.insert(namespace.to_owned()))
+            .then(|| Turn(self, namespace))
+    }
+
+    async fn list(
+        &self,
+        shared: &Shared,
+        resource: ApiResource,
+        namespace: &str,
+        found: &Found,
+    ) -> Result<(), Error> {
+        let name = name_of(&resource);
+        let is_broken = self.failing.lock().get(&name).is_some_and(|since| {
+            // One that has never listed is broken rather than late.
+            since.elapsed() >= PATIENCE || shared.census.resource(&name.0, &name.1).is_none()
+        });
         let mut note = |meta: ObjectMeta| {
             for reference in meta.owner_references.iter().flatten() {
-                if let Some(dependents) = found.get_mut(&reference.uid) {
+                if let Some(dependents) = found.lock().get_mut(&reference.uid) {
                     dependents.extend(Identity::of(&resource, &meta));
                 }
             }
         };
         let list = live::each_metadata(shared.client.clone(), &resource, namespace, &mut note);
-        let is_listed =
-            tokio::time::timeout(LIST_MAX, list).await.is_ok_and(|it| ignore_not_found(it).is_ok());
-        let since = owner.deletion_timestamp.as_ref().map_or(0, |at| at.0.as_second());
-        // A kind that has never listed is broken rather than late.
-        if !is_listed
-            && now().as_second() < since + PATIENCE_SECONDS
-            && shared.census.resource(&resource.group, &resource.plural).is_some()
-        {
+        if live::succeeds_within(live::LIST_MAX, list).await {
+            self.failing.lock().remove(&name);
+        } else if !is_broken {
+            self.failing.lock().entry(name).or_insert_with(clock::now);
             return Err(Error::NotYet(format!("cannot list {} to orphan them", resource.plural)));
         }
+        Ok(())
     }
-    Ok(found)
+}
+
+/// The kinds that a dependent may be of, but for those of aggregated APIs: their servers must not
+/// hold up everybody, so the watches alone tell of them, as in Kubernetes.
+async fn local_kinds(shared: &Shared, namespace: &str) -> kube::Result<Vec<ApiResource>> {
+    let kind = GroupVersionKind::gvk("apiregistration.k8s.io", "v1", "APIService");
+    let api = Api::all_with(shared.client.clone(), &ApiResource::from_gvk(&kind));
+    let mut aggregated = BTreeSet::new();
+    live::each(api, |it: DynamicObject| {
+        aggregated.extend(it.metadata.name.filter(|_| it.data["spec"]["service"].is_object()));
+    })
+    .await?;
+    let kinds = shared.kinds.read();
+    let in_scope = kinds.collectable().filter(|it| it.is_namespaced || namespace.is_empty());
+    let is_local = |it: &ApiResource| !aggregated.contains(&format!("{}.{}", it.version, it.group));
+    Ok(in_scope.map(|it| it.resource.clone()).filter(is_local).collect())
 }

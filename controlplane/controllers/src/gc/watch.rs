@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_client::Cache;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::watch::Decoded;
@@ -71,6 +72,7 @@ async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shut
             Ok(kinds) => {
                 *shared.kinds.write() = kinds;
                 adjust(&shared, &pods, &turns, &term, &shared.kinds.read(), &mut watches);
+                forget_undefined(&shared).await;
                 complete(&shared, &mut watches).await;
                 if follows_change { DISCOVERY_RETRY } else { DISCOVERY_PERIOD }
             }
@@ -120,6 +122,25 @@ fn adjust(
             });
             Watch { stop, listed: receiver }
         });
+    }
+}
+
+/// A kind's watch may end before it has shown the deletions that preceded its definition's. A kind
+/// that is merely not served keeps its objects.
+async fn forget_undefined(shared: &Shared) {
+    let definitions: Api<CustomResourceDefinition> = Api::all(shared.client.clone());
+    let names = std::mem::take(&mut *shared.undefined.lock());
+    for name in names {
+        let (plural, group) = name.split_once('.').unwrap_or_default();
+        let Some(resource) = shared.census.resource(group, plural) else { continue };
+        // Before the read: what comes later is of a new definition.
+        let left = shared.graph.lock().of_kind(&resource);
+        let is_served = shared.kinds.read().find(&resource.api_version, &resource.kind).is_some();
+        match definitions.get_metadata_opt(&name).await {
+            Ok(None) if !is_served => left.iter().for_each(|uid| shared.remove(uid)),
+            Ok(Some(_)) => {}
+            _ => drop(shared.undefined.lock().insert(name)),
+        }
     }
 }
 
@@ -206,6 +227,9 @@ impl Shared {
         };
         if let Some(gone) = gone {
             self.census.remove(&gone);
+            if gone.kind == "CustomResourceDefinition" && gone.group() == "apiextensions.k8s.io" {
+                self.undefined.lock().insert(gone.name);
+            }
         }
         self.add(work);
     }
@@ -215,7 +239,9 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
     let api: Api<PartialObjectMeta<DynamicObject>> =
         Api::all_with(shared.client.clone(), &kind.resource);
     let mut events = kijabi_client::watch::events("gc", api, watcher::Config::default());
-    let mut known: BTreeSet<String> = BTreeSet::new();
+    // An earlier watch of the kind may have left objects that are gone by now.
+    let earlier = shared.census.resource(&kind.resource.group, &kind.resource.plural);
+    let mut known = earlier.map(|it| shared.graph.lock().of_kind(&it)).unwrap_or_default();
     let mut seen: BTreeSet<String> = BTreeSet::new();
     let is_defining = DEFINING.contains(&kind.resource.plural.as_str());
     while let Some(event) = events.next().await {
