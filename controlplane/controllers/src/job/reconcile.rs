@@ -109,8 +109,11 @@ impl Jobs {
                 self.control.create_while(job, places.len(), pod).await
             }
             Action::Remove(pods) => {
-                release(&self.control.client, &pods, false).await?;
-                self.control.delete(job, pods).await
+                // A pod that has changed may have succeeded, and must be counted then.
+                let (released, outcome) = release_each(&self.control.client, &pods, true).await;
+                let deleted = self.control.delete(job, released).await;
+                outcome?;
+                deleted
             }
             Action::End(pods) => self.control.delete(job, pods).await,
         };
@@ -141,6 +144,15 @@ pub(crate) async fn release(
     pods: &[Arc<PodView>],
     only_as_seen: bool,
 ) -> Result<(), Error> {
+    Ok(release_each(client, pods, only_as_seen).await.1?)
+}
+
+/// The same; returns the pods that were released, and the first failure.
+async fn release_each(
+    client: &Client,
+    pods: &[Arc<PodView>],
+    only_as_seen: bool,
+) -> (Vec<Arc<PodView>>, kube::Result<()>) {
     let one = |pod: Arc<PodView>| async move {
         let Key { namespace, name } = Key::of(&*pod);
         let api: Api<PodView> = Api::namespaced(client.clone(), &namespace);
@@ -151,13 +163,13 @@ pub(crate) async fn release(
         }
         match api.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             // Another pod has that name by now, or it has changed, which wakes us again.
-            Err(error) if crate::worker::code_of(&error) == 409 => Ok(()),
-            outcome => ignore_not_found(outcome),
+            Err(error) if crate::worker::code_of(&error) == 409 => Ok(None),
+            outcome => ignore_not_found(outcome).map(|()| Some(pod)),
         }
     };
     let requests = stream::iter(pods.to_vec()).map(one);
     // A pod that is always refused must not keep the others from being released.
-    let outcomes = requests.buffer_unordered(limits::REQUESTS_IN_FLIGHT);
-    outcomes.fold(Ok(()), |all, one| std::future::ready(Result::and(all, one))).await?;
-    Ok(())
+    let outcomes: Vec<_> = requests.buffer_unordered(limits::REQUESTS_IN_FLIGHT).collect().await;
+    let released = outcomes.iter().flatten().flatten().cloned().collect();
+    (released, outcomes.into_iter().try_for_each(|it| it.map(drop)))
 }
