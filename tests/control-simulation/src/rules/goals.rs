@@ -112,6 +112,11 @@ fn is_in_use(objects: &Objects, it: &Object) -> bool {
 }
 
 fn pod(objects: &Objects, pod: &Object) -> Goal {
+    // The disruption controller clears it after two minutes.
+    want(
+        pod.has_ended() || !pod.is("DisruptionTarget"),
+        "is marked for a deletion that never came",
+    )?;
     let has_claims = pod.claims().next().is_some() || pod["spec"]["resourceClaims"].is_array();
     if !pod.node().is_empty() {
         return want(pod.has_ended() || pod.is("Ready") || has_claims, "is not ready");

@@ -21,6 +21,8 @@ pub(crate) struct Limits {
     slow_until: Duration,
     /// Quotas that were counted while a charged object may have been long on its way to the store.
     inexact: BTreeSet<String>,
+    /// The uids of quotas, with the kind of each object that came while they were not in force yet.
+    uncharged: Vec<(String, &'static str)>,
     /// Where and when pods became unhealthy without an eviction.
     losses: Vec<(String, Duration)>,
 }
@@ -93,8 +95,11 @@ impl Limits {
             {
                 let (used, hard) =
                     (usage(objects, kind, &object.namespace), quota["status"]["hard"].get(name));
+                let place = (quota.uid.clone(), kind);
+                let uncharged = self.uncharged.iter().filter(|it| **it == place).count() as i64;
+                self.uncharged.extend(hard.is_none().then_some(place));
                 ensure!(
-                    hard.is_none_or(|it| used <= number(it)),
+                    hard.is_none_or(|it| used - uncharged <= number(it)),
                     "QUOTA",
                     "{object} is number {used} under {quota}"
                 );
