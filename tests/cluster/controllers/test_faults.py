@@ -252,12 +252,13 @@ def test_an_aggregated_api_is_not_asked_before_an_orphaning_owner_goes(api, prox
 
 def test_a_suspension_keeps_a_success_that_the_watch_has_not_shown(api, proxy):
     api.jobs.create(job("once", pod=UNSCHEDULED))
-    wait_status(api.jobs, "once", active=1)
+    api.jobs.wait("once", lambda it: it["status"]["active"] == 1)
     [name] = api.pods.names()
-    api.pods.patch(f"{name}/status", {"status": {"conditions": [{"type": "Ready", "status": "True"}]}})
-    wait_status(api.jobs, "once", ready=1)
+    running = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+    api.pods.patch(f"{name}/status", {"status": running})
+    api.jobs.wait("once", lambda it: it["status"]["ready"] == 1)
     with proxy.late("pods"):
         api.pods.patch(f"{name}/status", {"status": {"phase": "Succeeded"}})
         api.jobs.patch("once", {"spec": {"suspend": True}})
         eventually(lambda: f"PATCH {api.pods.path(name)}" in proxy.seen)
-    wait_status(api.jobs, "once", succeeded=1)
+    api.jobs.wait("once", lambda it: it["status"]["succeeded"] == 1)
