@@ -241,6 +241,9 @@ impl User {
     async fn edit(&mut self, object: &Object, edits: &[Value]) -> Option<()> {
         let edit = edits.choose(&mut self.random)?;
         let patch = self.fill(edit, 0);
+        if patch["metadata"].get("finalizers").is_some() {
+            self.cluster.world.lock().rules.owners.user_sets_finalizers(object);
+        }
         self.api.send("PATCH", &object.path(), &patch).await.ok().map(drop)
     }
 

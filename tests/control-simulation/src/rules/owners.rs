@@ -41,6 +41,11 @@ impl Owners {
         self.orphans.remove(&object.path());
     }
 
+    /// That may cancel an orphaning deletion.
+    pub(crate) fn user_sets_finalizers(&mut self, object: &Object) {
+        self.orphans.remove(&object.path());
+    }
+
     pub(super) fn check(&mut self, objects: &Objects, change: &Change) {
         let object = change.object();
         check_parents(objects, change);
