@@ -159,10 +159,14 @@ impl Collector {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(owner) = found else { return Ok(()) };
         let Some(meta) = self.read(&owner.identity).await? else { return Ok(()) };
-        let planned = orphaning(&meta, &self.shared.graph.lock());
-        let Some((dependents, release)) = planned else { return Ok(()) };
+        let plan = || orphaning(&meta, &self.shared.graph.lock());
+        if plan().is_none() {
+            return Ok(());
+        }
         let live = self.scans.dependents(&self.shared, &owner.identity).await?;
         let live = live.ok_or(Error::CacheBehind)?;
+        // The watches may have shown more dependents during the scan.
+        let Some((dependents, release)) = plan() else { return Ok(()) };
         let dependents: BTreeSet<_> = dependents.into_iter().chain(live).collect();
         let requests = stream::iter(dependents).map(|dependent| async move {
             let Some(meta) = self.read(&dependent).await? else { return Ok(()) };
