@@ -134,7 +134,9 @@ async fn forget_undefined(shared: &Shared) {
         let (plural, group) = name.split_once('.').unwrap_or_default();
         let Some(resource) = shared.census.resource(group, plural) else { continue };
         // Before the read: what comes later is of a new definition.
-        let left = shared.graph.lock().of_kind(&resource);
+        let mut left = shared.graph.lock().of_kind(&resource);
+        // One that a finalizer holds is still stored if the definition was removed by force.
+        left.retain(|uid| shared.graph.lock().get(uid).is_some_and(|it| !it.deleting));
         let is_served = shared.kinds.read().find(&resource.api_version, &resource.kind).is_some();
         match definitions.get_metadata_opt(&name).await {
             Ok(None) if !is_served => left.iter().for_each(|uid| shared.remove(uid)),
