@@ -86,6 +86,14 @@ impl Limits {
                     self.inexact.insert(object.uid.clone());
                 }
             }
+            if object.kind == "ResourceQuota"
+                && change.makes(|it| it["status"]["used"].get(name).is_some())
+                && number(&object["status"]["used"][name])
+                    >= usage(objects, kind, &object.namespace)
+            {
+                // The first count has missed nothing.
+                self.uncharged.retain(|it| it.0 != object.uid || it.1 != kind);
+            }
             if object.kind != kind || change.old.is_some() {
                 continue;
             }
