@@ -99,19 +99,23 @@ pub(crate) fn discard(data: &Path) -> anyhow::Result<()> {
 }
 
 /// Whether a plugin of this `AdmissionConfiguration` has `staticManifestsDir`, there or at its `path`.
-fn has_static_manifests(file: &Path) -> bool {
-    let read = |file: &Path| -> Value {
-        let text = config_text::read(file).unwrap_or_default();
-        serde_saphyr::from_str(&text).unwrap_or_default()
+fn has_static_manifests(file: &Path) -> anyhow::Result<bool> {
+    let read = |file: &Path| -> anyhow::Result<Value> {
+        let unreadable = || format!("cannot read {}", file.display());
+        let text = config_text::read(file).with_context(unreadable)?;
+        serde_saphyr::from_str::<Value>(&text).ok().with_context(unreadable)
     };
-    let whole = read(file);
-    whole["plugins"].as_array().into_iter().flatten().any(|plugin| {
+    let whole = read(file)?;
+    for plugin in whole["plugins"].as_array().into_iter().flatten() {
         let own = match (&plugin["configuration"], plugin["path"].as_str()) {
-            (Value::Null, Some(path)) => read(&file.with_file_name(path)),
+            (Value::Null, Some(path)) if !path.is_empty() => read(&file.with_file_name(path))?,
             (embedded, _) => embedded.clone(),
         };
-        own["staticManifestsDir"].as_str().is_some_and(|it| !it.is_empty())
-    })
+        if own["staticManifestsDir"].as_str().is_some_and(|it| !it.is_empty()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl Previous {
@@ -200,12 +204,13 @@ impl Previous {
         let plane = Settings::load(&self.data).ok().flatten().and_then(|it| it.control_plane);
         let flags = plane.and_then(|it| SecurityFlags::of(&it.apiserver_args).ok());
         let file = flags.and_then(|it| it.admission_control_config_file);
-        let Some(file) = file.filter(|it| has_static_manifests(it)) else { return Ok(()) };
+        let Some(file) = file else { return Ok(()) };
         let output =
             tokio::process::Command::new(self.program()).arg("program-versions").output().await?;
         let versions: Versions = serde_json::from_slice(&output.stdout)?;
         ensure!(
-            Level::parse(&versions.kubernetes) >= Some(Level::new(37)),
+            Level::parse(&versions.kubernetes) >= Some(Level::new(37))
+                || !has_static_manifests(&file).context("nothing was changed")?,
             "the previous program does not enforce staticManifestsDir, so nothing was changed: \
              create those objects through the API, and remove that setting from {}",
             file.display()
@@ -261,7 +266,18 @@ mod tests {
             ("plugins: [{configuration: {}}] # staticManifestsDir: /a", false),
         ] {
             fs::write(&file, text).unwrap();
-            assert_eq!(has_static_manifests(&file), has, "{text}");
+            assert_eq!(has_static_manifests(&file).unwrap(), has, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_unreadable_configuration_does_not_count_as_one_without_static_manifests() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("admission.yaml");
+        assert!(has_static_manifests(&file).is_err());
+        for text in ["plugins: [{path: missing.yaml}]", "plugins: [{"] {
+            fs::write(&file, text).unwrap();
+            assert!(has_static_manifests(&file).is_err(), "{text}");
         }
     }
 }
