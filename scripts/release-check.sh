@@ -27,7 +27,8 @@ run() {
         cluster) scripts/cluster-tests.sh ;;
         upgrade)
             older=$(scripts/released.sh program "$previous") &&
-                KIJABI_OLDER_BINARY=$older KIJABI_LONG=1 run_tests release/test_upgrade.py life/test_{level,rollback,upgrade}.py
+                KIJABI_OLDER_BINARY=$older KIJABI_LONG=1 run_tests release/test_upgrade.py life/test_{level,rollback,upgrade}.py &&
+                KIJABI_OLDER_BINARY=$older KIJABI_LONG=1 scripts/cluster-tests.sh dra/test_older_node.py store/test_histories.py
             ;;
         rust-api) older=$(scripts/released.sh source "$previous") && scripts/cluster-tests.sh tool rust_api "$older" ;;
         container) run_tests release/test_container.py && KIJABI_VM_SECONDS=3600 scripts/vm-tests.sh -k test_container ;;
