@@ -50,7 +50,8 @@ build() {
     # GNU ld needs the C library again after libstdc++, and glibc's libm needs a small GOT.
     [ "$arch" != arm64 ] || flags+=(-Crelocation-model=static "-Clink-arg=-Wl,-Bstatic,--start-group,-lm,-lc,-lgcc,-lgcc_eh,--end-group")
     # With --target, build scripts and macros are built without these flags.
-    ROCKSDB_LIB_DIR="$libraries" KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" \
+    # The date is fixed: when it changes, cargo rebuilds the crates with C code and all that use them.
+    SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$libraries" KIJABI_COMMIT="$(git rev-parse HEAD || echo unknown)" \
         CARGO_ENCODED_RUSTFLAGS="$(IFS=$'\x1f' && echo "${flags[*]}")" \
         cargo build --profile "$profile" --locked --target "$triple" -p kijabi
     program="$CARGO_TARGET_DIR/$triple/${profile/#dev/debug}/kijabi"
