@@ -117,3 +117,13 @@ def test_servers_are_unpacked_and_no_unit_is_enabled(tmp_path, interrupted):
     variables = [f"HOME={tmp_path}", f"PATH={tmp_path}/bin:{os.environ['PATH']}"]
     said = run("env", *variables, "unshare", "--mount", "sh", "-ec", script, ROOT / "scripts/install.sh")
     assert said.splitlines()[-3:] == ["containerd.service ssh.service", "ssh.service", "unpacked"]
+
+
+def test_the_date_of_the_packages_does_not_reach_cargo(tmp_path):
+    build = 'echo "date: $SOURCE_DATE_EPOCH"; exit 1'
+    write(tmp_path, {"cargo": f'#!/bin/sh\nif [ "$1" = build ]; then {build}; fi\n', "librocksdb.a": "-"})
+    variables = [f"PATH={tmp_path}:{os.environ['PATH']}", "KIJABI_BINARY="]
+    variables += [f"CARGO_TARGET_DIR={tmp_path}", f"KIJABI_ROCKSDB={tmp_path}"]
+    command = ["env", *variables, "SOURCE_DATE_EPOCH=1700000000", ROOT / "scripts/dist.sh", tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert "date: 0" in done.stdout.splitlines(), done
