@@ -45,6 +45,8 @@ def test_a_kept_secret_is_encrypted_and_only_for_its_own_tenant(servers, tmp_pat
     grant(api, "bob", rule("get list", "secrets"))
     grant(api, "alice", rule("get list create", "secrets"))
     alice, bob, sh = api.as_user("alice"), api.as_user("bob"), Shell(api.kubeconfig, tmp_path, "shop")
+    # Among the writes of a server's start, the namespace may be dated as late as it is recorded.
+    eventually(lambda: has(sh("kijabi history namespace/shop"), "namespace/shop created"))
     discard(api, "token", type="bootstrap.kubernetes.io/token")
     discard(api, "db")
     (item,) = eventually(lambda: kept(alice))

@@ -1,6 +1,7 @@
 """docs/store.md pasted, and examples/store run."""
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -70,6 +71,8 @@ def test_first_steps(servers, start):
     copy = [inline(PAGE, "<FILE").replace("FILE", "/bin/sh"), inline(PAGE, ">FILE"), "cmp FILE /bin/sh"]
     save = inline(PAGE, "backup save")
     said = paste(servers, block(start), READY, block("put greeting"), block("curl -s"), *copy, save)
+    # The store prints this from the background, at any point.
+    said = re.sub(r"export ETCDCTL_ENDPOINTS=.*\n", "", said)
     assert "OK\ngreeting\nhello\n127.0.0.1:2379" in said and '"value":"aGVsbG8="' in said
 
 
