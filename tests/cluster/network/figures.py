@@ -125,10 +125,8 @@ def compare_throughput(paths):
         report(name, f"{spread(connections, 'connections/s')}, {spread(packets, 'packets/s')}")
 
 
-def change_latency(api, machine, address, pause, count):
-    """From sending a change of an EndpointSlice to the first connection that obeys it.
-
-    `pause` must be longer than the proxy's minimum interval between two syncs."""
+def change_latency(api, machine, address):
+    """From sending a change of an EndpointSlice to the first connection that obeys it."""
 
     def change(port):
         deadline = time.monotonic() + 120
@@ -139,8 +137,9 @@ def change_latency(api, machine, address, pause, count):
 
     times = []
     with namespace_thread(machine) as there:
-        for port in [CLOSED, REDIS] * (count // 2):
-            time.sleep(pause)
+        for port in [CLOSED, REDIS] * 5:
+            # Longer than either proxy's minimum interval between two syncs.
+            time.sleep(1.1)
             times.append(milliseconds(change, port))
     # The first change may wait behind the new Services.
     return spread(times[1:], "ms")
@@ -232,7 +231,7 @@ def main():
     for count in (10, SERVICES):
         size, numbers = f"{count:,} Services", range(len(api.within(None).services.list()), count)
         report(f"{size}: creating all", f"{milliseconds(add_services, api, numbers) / 1000:.1f} s")
-        report(f"{size}: endpoint change in force", change_latency(api, CLIENT, probe, 0.15, 26))
+        report(f"{size}: endpoint change in force", change_latency(api, CLIENT, probe))
         report(f"{size}: creating one more", creation_latency(api))
         report(f"{size}: cluster DNS", dns_rate(api))
         report(f"{size}: idle agent (no pods, without containerd)", idle_cost())
@@ -241,9 +240,7 @@ def main():
         with kube_proxy(api) if KUBE_PROXY else contextlib.nullcontext() as peer:
             if peer:
                 eventually(lambda: lab.on(peer, f"timeout 1 redis-cli -h {load} ping"), timeout=900)
-                report(
-                    f"{size}, kube-proxy: endpoint change in force", change_latency(api, peer, probe, 1.1, 6)
-                )
+                report(f"{size}, kube-proxy: endpoint change in force", change_latency(api, peer, probe))
                 paths[f"{size}, kube-proxy: through a Service"] = (peer, load)
             compare_throughput(paths)
 
