@@ -61,6 +61,8 @@ export "CARGO_TARGET_${host}_RUNNER=$PWD/scripts/run-test-program.sh"
 # One run shows all failures.
 failed=0
 stage "tests" cargo test --workspace --locked --quiet --no-fail-fast || failed=1
+# Not a part of `cargo test`, because criterion refuses libtest's flags.
+stage "each bench once" cargo test --workspace --locked --quiet --bench micro || failed=1
 [ -n "${KIJABI_GO_MODULES:-}" ] ||
     echo "SKIPPED round_trips of kijabi-model: set KIJABI_GO_MODULES to what scripts/kubernetes.sh --download prints"
 if [ "$scope" = all ]; then

@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import tomllib
 
 import pytest
 
@@ -127,3 +128,15 @@ def test_the_date_of_the_packages_does_not_reach_cargo(tmp_path):
     command = ["env", *variables, "SOURCE_DATE_EPOCH=1700000000", ROOT / "scripts/dist.sh", tmp_path]
     done = subprocess.run(command, capture_output=True, text=True)
     assert "date: 0" in done.stdout.splitlines(), done
+
+
+def test_flags_of_libtest_and_of_criterion_reach_only_their_own_targets():
+    members = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["members"]
+    crates = [crate for member in members for crate in ROOT.glob(member) if (crate / "src/lib.rs").exists()]
+    assert ROOT / "benches" in crates
+    for crate in crates:
+        manifest = tomllib.loads((crate / "Cargo.toml").read_text())
+        assert all(it.get("bench") is False for it in [manifest.get("lib", {}), *manifest.get("bin", [])]), (
+            crate
+        )
+        assert not any(it.get("test") for it in manifest.get("bench", [])), crate
