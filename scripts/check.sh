@@ -6,3 +6,4 @@ scripts/install.sh build check
 source scripts/env.sh
 cargo test --workspace --locked --quiet --no-fail-fast \
     --config "target.'cfg(unix)'.runner = ['$PWD/scripts/run-test-program.sh', '--without-root']"
+cargo test --workspace --locked --quiet --bench micro
