@@ -97,7 +97,9 @@ def test_a_floating_address_is_added_and_one_of_two_stores_is_damaged(cluster):
 
     received, _ = cluster.load.list(cluster.client(second))
     first.stop()
-    damage(first.file("store/member/identity"), "empty")
+    # The second has a copy of the first.
+    for name in ("identity", "peers"):
+        damage(first.file(f"store/member/{name}"), "empty")
     assert "`kijabi reset` and then `kijabi join`" in refusal(first, "store/member/identity")
     cluster.type(second, "kijabi recover --force")
     cluster.load.kept = received
