@@ -153,7 +153,6 @@ def test_the_store_alone(debian):
         assert stop() == ["new", "old"]
 
     assert inline(PAGE, "wal: ") in machine.attempt("etcd --data-dir /root/DIR")[1]
-    typed(machine, "member.kijabi")
-    typed(machine, "mv DIR/member.etcd")
+    machine.paste(example("store.md", "sh", "member.kijabi"))
     start("etcd --data-dir DIR")
     assert stop() == ["old"]
