@@ -186,6 +186,12 @@ def test_a_hung_share_holds_up_only_its_own_pods(node, solo, tmp_path):
         above = [host_path(tmp_path.parent)]
         solo.pods.create(pod("below", mounting(sub_path=f"{tmp_path.name}/data"), volumes=above))
         assert "does not respond" in wait_event(solo, "below", "Failed")["message"]
+        link = node.agent.parent / "link"
+        link.symlink_to(tmp_path)
+        for index in range(20):
+            solo.pods.create(pod(f"linked{index}", mounting(), volumes=[host_path(link / str(index))]))
+        for index in range(20):
+            wait_event(solo, f"linked{index}", "FailedMount")
         solo.start(pod("other", mounting(sub_path="sound"), volumes=above))
         solo.pods.delete("user")
         solo.pods.wait_gone("user")

@@ -191,8 +191,8 @@ def test_absurd_limits_do_not_stop_the_agent(solo):
     ],
 )
 def test_node_pressure_evicts_all_but_critical_pods(node, solo, signal, pressure, resource):
+    solo.start(pod("p"))
     node.restart(evictionHard={signal: "99.999%"})
-    solo.pods.create(pod("p", nodeName=NAME))
     evicted = wait_evicted(solo, "p")
     assert f"The node was low on resource: {resource}." in evicted["status"]["message"]
     assert condition(evicted, "DisruptionTarget")["reason"] == "TerminationByKubelet"
@@ -201,6 +201,11 @@ def test_node_pressure_evicts_all_but_critical_pods(node, solo, signal, pressure
     # This threshold leaves pods no allocatable memory either, so both signals for memory are crossed.
     metrics = metrics.replace("allocatableMemory.", "memory.")
     assert f'kubelet_evictions{{eviction_signal="{signal}"}} 1\n' in metrics
+    solo.pods.create(pod("late", nodeName=NAME))
+    rejected = solo.pods.wait("late", lambda it: it["status"]["reason"] == "Evicted")["status"]
+    assert rejected["message"] == f"Pod was rejected: The node had condition: [{pressure}]. "
+    solo.pods.create(pod("critical", nodeName=NAME, priorityClassName="system-node-critical"))
+    solo.pods.wait("critical", lambda it: it["status"]["containerStatuses"])
 
 
 @pytest.mark.parametrize(
@@ -225,10 +230,11 @@ def test_a_full_disk_removes_unused_images(node, settings):
 
 
 def test_disk_pressure_cancels_pulls(node, solo):
-    node.restart(evictionHard={"nodefs.available": "99.999%"})
     with socket.create_server(("127.0.0.1", 0)) as silent_registry:
         puller = container(image=f"127.0.0.1:{silent_registry.getsockname()[1]}/endless:1")
         # Two, since one may be evicted before its pull begins.
         for name in "ab":
             solo.pods.create(pod(name, puller, nodeName=NAME))
+            solo.pods.wait(name, lambda it: it["status"]["startTime"])
+        node.restart(evictionHard={"nodefs.available": "99.999%"})
         eventually(lambda: any("low on disk space" in event["message"] for event in solo.events.list()))

@@ -156,6 +156,8 @@ def test_the_hosts_own_logs_evict_nobody(host, api):
 
 @pytest.mark.long
 def test_the_data_moves_to_another_disk(host, api):
+    api.start(bound("talker", f"yes $(seq 999) | head -c 1500000; {IDLE}"))
+    hog = api.start(bound("hog"))["metadata"]["uid"]
     api.start(
         bound(
             "p", f"echo run >>/v/runs; [ $(wc -l </v/runs) = 2 ] && exit; {IDLE}", restartPolicy="OnFailure"
@@ -174,6 +176,10 @@ def test_the_data_moves_to_another_disk(host, api):
     api.pods.wait("p", lambda it: it["status"]["phase"] == "Succeeded")
     api.start(bound("new"))
     api.nodes.wait(NAME, lambda it: int(it["status"]["allocatable"]["ephemeral-storage"]) > 1 << 30)
+    # The volumes of older pods are still on the first disk, with the logs.
+    host.run(f"cd /var/lib/kubelet/pods/{hog}/volumes/*/v; fallocate -l 750M file")
+    api.pods.wait("hog", lambda it: it["status"]["reason"] == "Evicted")
+    api.pods.wait("talker", lambda it: container_status(it)["ready"])
 
 
 @pytest.mark.long("KIJABI_OLDER_BINARY")

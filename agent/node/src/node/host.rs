@@ -92,9 +92,8 @@ impl Host {
 
     /// What the Node's conditions say. They outlast a shortage, so that evicted pods do not come back
     /// as soon as there is room. As with the kubelet, a restart ends that.
-    pub(crate) fn recent_pressure(&self, data: &Path) -> Pressure {
+    pub(crate) fn recent_pressure(&self) -> Pressure {
         let (now, period) = (clock::now(), self.settings.eviction_pressure_transition_period);
-        self.pressure(data);
         let last_short = *self.last_short.lock();
         let [memory, disk, pid] =
             last_short.map(|at| at.is_some_and(|at| now.saturating_duration_since(at) <= period));
@@ -167,7 +166,7 @@ mod tests {
         host.settings.eviction_pressure_transition_period = Duration::from_secs(300);
         let ago = |seconds| Some(clock::now() - Duration::from_secs(seconds));
         *host.last_short.lock() = [ago(200), ago(301), None];
-        let Pressure { memory, disk, pid } = host.recent_pressure(Path::new("/"));
+        let Pressure { memory, disk, pid } = host.recent_pressure();
         assert_eq!([memory, disk, pid], [true, false, false]);
     }
 }

@@ -147,8 +147,10 @@ impl Heartbeat {
         let health = health.map(|it| Health { network: network.or(it.network), ..it });
         let images = tokio::time::timeout(IMAGES_WAIT_MAX, self.runtime.images()).await;
         let images = images.ok().and_then(Result::ok);
-        let pressure =
-            self.data.as_deref().map(|data| self.host.recent_pressure(data)).unwrap_or_default();
+        if let Some(data) = &self.data {
+            self.host.pressure(data);
+        }
+        let pressure = self.host.recent_pressure();
         let nodes: Api<Node> = Api::all(self.client.clone());
         // The periodic look is served by the API server's cache, unless that may lack the last write.
         let is_settled = last.is_some_and(|(_, sent)| sent.elapsed() >= NODE_STATUS_EVERY / 2);

@@ -8,7 +8,9 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{confinement, resources, spec};
 use crate::node::host::Host;
+use crate::node::machine::Pressure;
 use crate::pod_spec::all_containers;
+use crate::pod_state::is_critical;
 use crate::runtime::Profile;
 
 /// Kernel parameters a pod may set: those that are its own and harm nobody else (Kubernetes' list).
@@ -105,6 +107,25 @@ pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
         return Some(("SupplementalGroupsPolicyNotSupported", message.to_owned()));
     }
     None
+}
+
+/// Refuses a pod that eviction would end. One that was admitted before the agent restarted stays.
+pub(super) fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Refusal> {
+    let Pressure { memory, disk, pid } = pressure;
+    let mut tolerations = pod.spec.iter().flat_map(|it| it.tolerations.iter().flatten());
+    let tolerates_memory_pressure = resources::qos_class(pod) != "BestEffort"
+        || tolerations.any(|it| {
+            matches!(it.key.as_deref(), None | Some("" | "node.kubernetes.io/memory-pressure"))
+                && matches!(it.effect.as_deref(), None | Some("" | "NoSchedule"))
+                && it.value.as_deref().is_none_or(str::is_empty)
+        });
+    let is_new = pod.status.as_ref().is_none_or(|it| it.start_time.is_none());
+    let is_unwanted = disk || pid || (memory && !tolerates_memory_pressure);
+    (is_new && is_unwanted && !is_critical(pod)).then(|| {
+        let all = [(memory, "MemoryPressure"), (disk, "DiskPressure"), (pid, "PIDPressure")];
+        let names: Vec<_> = all.into_iter().filter_map(|(on, name)| on.then_some(name)).collect();
+        ("Evicted", format!("The node had condition: [{}]. ", names.join(" ")))
+    })
 }
 
 /// Refuses a pod that needs a feature which this node does not declare.

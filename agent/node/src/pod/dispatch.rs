@@ -357,7 +357,8 @@ impl Dispatch {
     /// Why the node does not take a pod.
     fn refusal(&self, pod: &Pod) -> Option<Refusal> {
         let others: Vec<_> = self.active("").collect();
-        admit::unfit(pod, &self.shared.host)
+        admit::under_pressure(pod, self.shared.host.recent_pressure())
+            .or_else(|| admit::unfit(pod, &self.shared.host))
             .or_else(|| self.shared.volumes.as_ref().and_then(|_| admit::missing_features(pod)))
             .or_else(|| admit::refusal(pod, self.used(""), self.capacity()))
             .or_else(|| {
