@@ -32,6 +32,8 @@ pub(crate) struct Backends {
     pub(crate) services: Arc<Cache<Service>>,
     pub(crate) slices: Arc<Cache<EndpointSlice>>,
     known: Arc<Mutex<Known>>,
+    /// If it is not known, any domain may follow `NAME.NAMESPACE.svc`.
+    pub(crate) cluster_domain: Option<Arc<str>>,
 }
 
 /// What has been found since the last change of a Service or a slice.
@@ -113,7 +115,7 @@ impl Backends {
         let (one, other) = (known.clone(), known.clone());
         services.subscribe(move |_| one.lock().forget());
         slices.subscribe(move |_| other.lock().forget());
-        Self { services, slices, known }
+        Self { services, slices, known, cluster_domain: None }
     }
 
     /// The ready endpoints of a target. They are remembered: a search takes longer with each pod.
@@ -144,22 +146,31 @@ impl Backends {
         port: u16,
         asked_by: &str,
     ) -> Result<Option<Target>, Failure> {
-        let labels: Vec<&str> = host.split('.').collect();
-        let ([name, namespace] | [name, namespace, "svc", ..]) = labels.as_slice() else {
-            return Ok(None);
-        };
-        let service = Key::new(*namespace, *name);
+        let short = host.split_once('.').map(|(name, namespace)| Key::new(namespace, name));
+        let short = short.filter(|it| self.services.get(it).is_some());
+        let Some(service) = short.or_else(|| self.service_of_name(host)) else { return Ok(None) };
         let found = self.services.get(&service);
-        if found.is_none() && labels.len() == 2 {
-            return Ok(None);
-        }
         let list = found.as_ref().and_then(|it| it.annotations().get(SHARE_WITH));
-        if *namespace != asked_by && list.is_some_and(|list| !is_shared_with(list, asked_by)) {
+        if service.namespace != asked_by && list.is_some_and(|list| !is_shared_with(list, asked_by))
+        {
             return Err(Failure::AuthService(format!(
                 "{SHARE_WITH} of {service} lacks {asked_by}"
             )));
         }
         Ok(Some(Target { service, port: Port::Number(port.into()) }))
+    }
+
+    /// The Service that `NAME.NAMESPACE.svc[.DOMAIN]` stands for.
+    fn service_of_name(&self, host: &str) -> Option<Key> {
+        let labels: Vec<&str> = host.trim_end_matches('.').splitn(4, '.').collect();
+        let is_ours = |domain| self.cluster_domain.as_deref().is_none_or(|it| it == domain);
+        match labels[..] {
+            [name, namespace, "svc"] | [name, namespace, "svc", "cluster.local"] => {
+                Some(Key::new(namespace, name))
+            }
+            [name, namespace, "svc", domain] if is_ours(domain) => Some(Key::new(namespace, name)),
+            _ => None,
+        }
     }
 
     fn search(&self, first: &Target) -> Result<Endpoints, Failure> {
@@ -188,13 +199,12 @@ impl Backends {
             }
             let number = external_port(&target.port, port).ok_or_else(no_port)?;
             let name = spec.external_name.as_deref().unwrap_or_default();
-            let labels: Vec<&str> = name.split('.').collect();
-            let [service, namespace, "svc", ..] = labels.as_slice() else {
+            let Some(service) = self.service_of_name(name) else {
                 let addresses = vec![format!("{name}:{number}").into()];
                 let speaks_http2 = port.is_some_and(speaks_http2);
                 return Ok(Endpoints { addresses, speaks_http2, is_external: true });
             };
-            target = Target { service: Key::new(*namespace, *service), port: Port::Number(number) };
+            target = Target { service, port: Port::Number(number) };
         }
         Err(Failure::Loop)
     }

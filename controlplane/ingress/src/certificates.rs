@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
-use k8s_openapi::api::networking::v1::Ingress;
+use k8s_openapi::api::networking::v1::{Ingress, IngressSpec};
 use kijabi_client::{Cache, Key};
 use parking_lot::RwLock;
 use rustls::crypto::ring::sign::any_supported_type;
@@ -43,6 +43,8 @@ enum Claim {
 #[derive(Debug)]
 pub(crate) struct Certificates {
     by_host: RwLock<Arc<ByHost>>,
+    /// The hosts of Ingresses with a `tls` section, whether or not a certificate could be read.
+    tls_hosts: RwLock<BTreeSet<String>>,
     read: RwLock<Read>,
     own: Arc<CertifiedKey>,
 }
@@ -60,7 +62,8 @@ impl Certificates {
         let (cert, key) = make().map_err(|error| crate::Error::Certificate(error.to_string()))?;
         let own = certified(cert.as_bytes(), key.as_bytes());
         let own = own.map_err(crate::Error::Certificate)?;
-        Ok(Arc::new(Self { by_host: RwLock::default(), read: RwLock::default(), own }))
+        let (by_host, tls_hosts, read) = Default::default();
+        Ok(Arc::new(Self { by_host, tls_hosts, read, own }))
     }
 
     /// Takes what the Ingresses name from now on. A host gets the certificate with the best [`Claim`],
@@ -73,14 +76,14 @@ impl Certificates {
     ) -> Vec<Problem> {
         let mut problems = Vec::new();
         let (mut claims, mut served, mut read) = (Vec::new(), Vec::new(), Read::new());
-        let mut listed = BTreeMap::new();
+        let (mut listed, mut tls_hosts) = (BTreeMap::new(), BTreeSet::new());
         for ingress in ingresses {
             let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
             let Some(spec) = &ingress.spec else { continue };
-            let rules = spec.rules.iter().flatten();
-            let hosts: BTreeSet<String> = rules
-                .map(|it| it.host.as_deref().unwrap_or_default().to_ascii_lowercase())
-                .collect();
+            let hosts = hosts_of(spec);
+            if spec.tls.as_ref().is_some_and(|it| !it.is_empty()) {
+                tls_hosts.extend(hosts.iter().filter(|it| routes.admits(it, namespace)).cloned());
+            }
             // Of each name only the Ingress's first certificate counts.
             let (mut covered, mut parsed, mut unnamed) = (ByHost::new(), BTreeSet::new(), None);
             for tls in spec.tls.iter().flatten() {
@@ -129,6 +132,7 @@ impl Certificates {
             }
         }
         *self.by_host.write() = Arc::new(by_host);
+        *self.tls_hosts.write() = tls_hosts;
         *self.read.write() = read;
         problems
     }
@@ -155,6 +159,14 @@ impl Certificates {
         found.or_else(|| by_host.get("")).cloned()
     }
 
+    /// Whether a host is meant to be reached by HTTPS, if only with the default certificate.
+    pub(crate) fn expects_tls(&self, host: &str) -> bool {
+        let is_listed = |name: &str| self.tls_hosts.read().contains(name);
+        is_listed(host)
+            || wildcard(host).is_some_and(|it| is_listed(&it))
+            || self.of_host(host).is_some()
+    }
+
     fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
         let host = host.unwrap_or_default().to_ascii_lowercase();
         self.of_host(&host).unwrap_or_else(|| self.own.clone())
@@ -165,6 +177,11 @@ impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.find(hello.server_name()))
     }
+}
+
+fn hosts_of(spec: &IngressSpec) -> BTreeSet<String> {
+    let rules = spec.rules.iter().flatten();
+    rules.map(|it| it.host.as_deref().unwrap_or_default().to_ascii_lowercase()).collect()
 }
 
 fn names_in(certificate: &CertifiedKey) -> Option<Vec<String>> {

@@ -46,9 +46,12 @@ impl ExternalAuth {
         let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
             return Err(Invalid::Form("not an http or https URL"));
         };
-        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
-        path.parse::<PathAndQuery>().map_err(|_| Invalid::Form("the URL's path is malformed"))?;
+        let end = rest.find(['/', '?']).into_iter().chain(rest.find("$request_uri")).min();
+        let (authority, path) = rest.split_at(end.unwrap_or(rest.len()));
+        let path = if path.starts_with(['/', '$']) { path.to_owned() } else { format!("/{path}") };
+        format!("/{path}")
+            .parse::<PathAndQuery>()
+            .map_err(|_| Invalid::Form("the URL's path is malformed"))?;
         let (host, port) = server(authority)
             .ok_or(Invalid::Form("the URL's host must be a name, an address or $host"))?;
         let method = Some(get("auth-method").unwrap_or("GET")).filter(|it| METHODS.contains(it));
@@ -78,7 +81,9 @@ impl ExternalAuth {
         headers.extend(snippet.request);
 
         let parameter = get("auth-signin-redirect-param").unwrap_or("rd");
-        let sign_in = get("auth-signin").map(|it| template(&with_way_back(it, parameter)));
+        // The variables of `auth-snippet` exist, but nginx never sets them in a subrequest.
+        let sign_in = get("auth-signin")
+            .map(|it| Template::parse(&with_way_back(it, parameter), &snippet.aliases));
         let passed = passed(get("auth-response-headers").unwrap_or_default())?;
         let (is_tls, path, sign_in) = (scheme == "https", template(&path)?, sign_in.transpose()?);
         Ok(Self { is_tls, host, port, path, method, headers, passed, sign_in })

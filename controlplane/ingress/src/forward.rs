@@ -37,7 +37,7 @@ use crate::request_line::BodyWasRead;
 use crate::routes::{Found, Routes};
 use crate::site::Rule;
 use crate::snippet::{self, Edit, How};
-use crate::template::{REQUEST_ID, Values};
+use crate::template::{REQUEST_ID, Template, Values};
 use crate::upstream::{Call, Protocol, Upstream};
 
 const NAME: HeaderValue = HeaderValue::from_static("kijabi");
@@ -92,8 +92,17 @@ impl Asked<'_> {
         }
     }
 
-    fn values<'a>(&'a self, uri: &'a str, parts: &'a Parts, answer: &'a HeaderMap) -> Values<'a> {
+    fn values<'a>(
+        &'a self,
+        rule: &'a Rule,
+        uri: &'a str,
+        parts: &'a Parts,
+        answer: &'a HeaderMap,
+    ) -> Values<'a> {
         Values {
+            ingress: &rule.site.key,
+            service: rule.target.as_ref().map_or("", |it| &it.service.name),
+            service_port: rule.target.as_ref().map(|it| &it.port as _),
             scheme: self.from.scheme(),
             host: &self.host.name,
             authority: &self.host.given,
@@ -104,6 +113,17 @@ impl Asked<'_> {
             headers: &parts.headers,
             answer,
         }
+    }
+
+    /// A snippet's edits, where no authentication service is asked.
+    fn expand(
+        &self,
+        rule: &Rule,
+        parts: &Parts,
+        edits: &[Edit<Template>],
+    ) -> Result<Vec<Edit>, Failure> {
+        let (uri, none) = (self.sent_uri(), HeaderMap::new());
+        snippet::expand(edits, &self.values(rule, &uri, parts, &none)).ok_or(Failure::LONG_HEADER)
     }
 
     fn request_uri(&self) -> &str {
@@ -182,6 +202,8 @@ impl Forwarder {
             response.headers_mut().entry(header::STRICT_TRANSPORT_SECURITY).or_insert(HSTS);
         }
         let status = response.status();
+        edits.response.append(&mut edits.cors);
+        edits.response.sort_by_key(|it| it.how);
         snippet::apply(&edits.response, response.headers_mut(), Some(status));
         meter.count(status, cause, began.elapsed());
         response
@@ -199,22 +221,22 @@ impl Forwarder {
             return Err(Failure::Refused(site.key.clone()));
         }
         let rule = found.rule;
-        // Before a password is asked for.
-        if let Some(location) = self.https_location(asked, rule) {
-            return redirect(StatusCode::PERMANENT_REDIRECT, &location);
-        }
-        let cors = rule.site.settings.cors.as_ref();
-        if let Some(allowed) = cors.and_then(|it| it.edits(parts.headers.get(header::ORIGIN))) {
-            edits.response = allowed;
-            // A preflight has no credentials. It never reaches the backend.
-            if parts.method == Method::OPTIONS {
-                let mut response = Response::new(body::full(""));
-                *response.status_mut() = StatusCode::NO_CONTENT;
-                return Ok(response);
-            }
-        }
         headers::join_cookies(&mut parts.headers);
         parts.headers.entry(REQUEST_ID).or_insert_with(headers::request_id);
+        let (settings, origin) = (&rule.site.settings, parts.headers.get(header::ORIGIN));
+        edits.cors = settings.cors.as_ref().and_then(|it| it.edits(origin)).unwrap_or_default();
+        // A preflight has no credentials, and no password is asked for without TLS.
+        let early = if parts.method == Method::OPTIONS && !edits.cors.is_empty() {
+            let mut response = Response::new(body::full(""));
+            *response.status_mut() = StatusCode::NO_CONTENT;
+            Some(Ok(response))
+        } else {
+            self.https_location(asked, rule).map(|it| redirect(StatusCode::PERMANENT_REDIRECT, &it))
+        };
+        if let Some(answer) = early {
+            edits.response = asked.expand(rule, &parts, &settings.snippet.response)?;
+            return answer;
+        }
         if !found.guards.is_empty() || !rule.site.settings.snippet.is_empty() {
             // Boxed, so that plain requests do not carry its state.
             let admitted = Box::pin(self.admit(asked, found, &parts, edits)).await;
@@ -270,7 +292,7 @@ impl Forwarder {
     fn https_location(&self, asked: &Asked<'_>, rule: &Rule) -> Option<String> {
         let (settings, host) = (&rule.site.settings, &asked.host);
         let is_wanted = settings.force_ssl_redirect
-            || (settings.ssl_redirect && self.certificates.of_host(&host.name).is_some());
+            || (settings.ssl_redirect && self.certificates.expects_tls(&host.name));
         if asked.from.is_tls || !is_wanted || rule.pattern.text.starts_with(ACME) {
             return None;
         }

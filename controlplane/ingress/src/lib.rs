@@ -123,13 +123,22 @@ struct Watched {
     wake: Arc<Notify>,
 }
 
-/// Serves Ingresses until `shutdown`.
+/// Serves Ingresses until `shutdown`, in a cluster whose DNS domain is not known.
 pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
+    run_in_domain(options, None, shutdown).await
+}
+
+/// Serves Ingresses until `shutdown`. The cluster's DNS domain tells Services from outside names.
+pub async fn run_in_domain(
+    options: Options,
+    domain: Option<String>,
+    shutdown: Shutdown,
+) -> Result<(), Error> {
     if options.ports == (0, 0) {
         shutdown.wait().await;
         return Ok(());
     }
-    let watched = Watched::new();
+    let watched = Watched::new(domain);
     let certificates = Certificates::new()?;
     let (backends, https) = (watched.backends.clone(), options.ports.1);
     let forwarder = Forwarder::new(backends, certificates.clone(), https, shutdown.clone());
@@ -164,19 +173,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
                 obstacle = listen(&server, options.ports).await.err();
                 open = obstacle.is_none().then_some(stop);
             }
-            let machines = watched.machines();
-            for ingress in &ours {
-                let wanted = if let Some(why) = &obstacle {
-                    let message = format!("not served at {}: {why}", options.address);
-                    problems.push(Problem::new(&Key::of(&**ingress), "PortTaken", message));
-                    status::without(ingress, options.address)
-                } else {
-                    status::addresses(ingress, options.address, &machines)
-                };
-                if let Some(wanted) = wanted {
-                    status::write(&options.client, ingress, &wanted).await;
-                }
-            }
+            problems.extend(write_statuses(&options, &watched, &ours, obstacle.as_deref()).await);
             reporter.report(&compiled, &watched.for_absent_traefik(), problems);
             let is_missing = obstacle.is_some() && !is_taken;
             tokio::select! {
@@ -191,6 +188,29 @@ pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
         () = working => Ok(()),
         () = outcomes::report(&options.client, &served) => Ok(()),
     }
+}
+
+/// Adds this machine's address to each Ingress, or removes it if there is an `obstacle`.
+async fn write_statuses(
+    options: &Options,
+    watched: &Watched,
+    ingresses: &[Arc<Ingress>],
+    obstacle: Option<&str>,
+) -> Vec<Problem> {
+    let (machines, mut problems) = (watched.machines(), Vec::new());
+    for ingress in ingresses {
+        let wanted = if let Some(why) = obstacle {
+            let message = format!("not served at {}: {why}", options.address);
+            problems.push(Problem::new(&Key::of(&**ingress), "PortTaken", message));
+            status::without(ingress, options.address)
+        } else {
+            status::addresses(ingress, options.address, &machines)
+        };
+        if let Some(wanted) = wanted {
+            status::write(&options.client, ingress, &wanted).await;
+        }
+    }
+    problems
 }
 
 /// Whether the controller for load balancers has given a Service one of the ports.
@@ -248,12 +268,14 @@ async fn ensure_class(client: &kube::Client) {
 // === impl Watched ===
 
 impl Watched {
-    fn new() -> Self {
+    fn new(cluster_domain: Option<String>) -> Self {
+        let mut backends = Backends::new();
+        backends.cluster_domain = cluster_domain.map(Arc::from);
         Self {
             classes: Cache::new(&[]),
             ingresses: Cache::new(&[]),
             secrets: Cache::new(&[]),
-            backends: Backends::new(),
+            backends,
             wake: Arc::new(Notify::new()),
         }
     }

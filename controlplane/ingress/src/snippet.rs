@@ -13,6 +13,7 @@ const RESERVED: [&str; 6] =
 pub(crate) struct Snippet {
     pub(crate) request: Vec<Edit<Template>>,
     pub(crate) response: Vec<Edit<Template>>,
+    pub(crate) aliases: Aliases,
 }
 
 /// A change of one header. An empty value is never sent.
@@ -47,7 +48,7 @@ impl Snippet {
             return Err(Invalid::Form("it sets too many headers"));
         }
         snippet.response.sort_by_key(|it| it.how);
-        Ok(snippet)
+        Ok(Self { aliases, ..snippet })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -69,7 +70,9 @@ impl Snippet {
                 "Connection",
                 "upgrade" | "Upgrade" | "$connection_upgrade" | "$http_connection" | "",
             ] => {}
-            ["proxy_set_header", name, value] => self.request.push(edit(How::Set, name, value)?),
+            ["proxy_set_header" | "grpc_set_header", name, value] => {
+                self.request.push(edit(How::Set, name, value)?);
+            }
             ["proxy_hide_header", name] => self.response.push(edit(How::Hide, name, "")?),
             ["add_header", name, value] => self.response.push(edit(How::Add, name, value)?),
             ["add_header", name, value, "always"] => {

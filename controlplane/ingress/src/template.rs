@@ -1,9 +1,12 @@
 //! Texts with nginx's variables. A variable's value is inserted as it is, and never read again.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::IpAddr;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use kijabi_client::Key;
+use kijabi_common::clock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_PARTS_MAX};
@@ -41,12 +44,21 @@ enum Part {
     EscapedUri,
     Method,
     Client,
+    Time,
+    Namespace,
+    Ingress,
+    Service,
+    ServicePort,
+    Cookie(String),
     Header(HeaderName),
     Answer(HeaderName),
 }
 
 /// The request that variables are about.
 pub(crate) struct Values<'a> {
+    pub(crate) ingress: &'a Key,
+    pub(crate) service: &'a str,
+    pub(crate) service_port: Option<&'a (dyn Display + Sync)>,
     pub(crate) scheme: &'a str,
     pub(crate) host: &'a str,
     pub(crate) authority: &'a str,
@@ -103,6 +115,19 @@ impl Template {
                 }
                 Part::Method => text.extend(values.method.as_str().bytes()),
                 Part::Client => text.extend(values.client.to_string().bytes()),
+                Part::Time => {
+                    let now = clock::wall_ms();
+                    text.extend(format!("{}.{:03}", now / 1_000, now % 1_000).bytes());
+                }
+                Part::Namespace => text.extend(values.ingress.namespace.bytes()),
+                Part::Ingress => text.extend(values.ingress.name.bytes()),
+                Part::Service => text.extend(values.service.bytes()),
+                Part::ServicePort => {
+                    text.extend(
+                        values.service_port.iter().flat_map(|it| it.to_string().into_bytes()),
+                    );
+                }
+                Part::Cookie(name) => text.extend(cookie(values.headers, name).unwrap_or_default()),
                 Part::Header(name) => text.extend(joined(values.headers, name)),
                 Part::Answer(name) => text.extend(joined(values.answer, name)),
             }
@@ -114,7 +139,17 @@ impl Template {
     }
 }
 
+fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
+    headers.get(header::COOKIE)?.as_bytes().split(|it| *it == b';').find_map(|pair| {
+        let mut halves = pair.splitn(2, |it| *it == b'=').map(<[u8]>::trim_ascii);
+        halves.next().filter(|it| it.eq_ignore_ascii_case(name.as_bytes())).and(halves.next())
+    })
+}
+
 fn variable(name: &str) -> Option<Part> {
+    if let Some(cookie) = name.strip_prefix("cookie_") {
+        return Some(Part::Cookie(cookie.to_owned()));
+    }
     Some(match name {
         "scheme" | "pass_access_scheme" => Part::Scheme,
         "host" | "server_name" => Part::Host,
@@ -125,6 +160,11 @@ fn variable(name: &str) -> Option<Part> {
         "request_method" => Part::Method,
         // A client's own X-Forwarded-For is not believed.
         "remote_addr" | "proxy_add_x_forwarded_for" => Part::Client,
+        "msec" => Part::Time,
+        "namespace" => Part::Namespace,
+        "ingress_name" => Part::Ingress,
+        "service_name" => Part::Service,
+        "service_port" => Part::ServicePort,
         "req_id" | "request_id" => Part::Header(REQUEST_ID),
         _ => Part::Header(name.strip_prefix("http_")?.replace('_', "-").parse().ok()?),
     })

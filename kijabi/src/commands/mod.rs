@@ -156,7 +156,7 @@ async fn ingress(
     let client = component::client_of_file(&args.kubeconfig, None).await?;
     let ports = (args.ports.0, args.ports.1);
     let options = kijabi_ingress::Options { client, address: args.address, ports };
-    Assembly::alone(shutdown, |it| it.start_ingress(options)).await
+    Assembly::alone(shutdown, |it| it.start_ingress(options, None)).await
 }
 
 async fn bench_dns(

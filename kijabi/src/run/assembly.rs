@@ -167,8 +167,10 @@ impl Assembly {
         self.start(CONTROLLERS, options, kijabi_controllers::run_garbage_collection);
     }
 
-    pub(crate) fn start_ingress(&self, options: kijabi_ingress::Options) {
-        self.start(INGRESS, options, kijabi_ingress::run);
+    pub(crate) fn start_ingress(&self, options: kijabi_ingress::Options, domain: Option<String>) {
+        self.start(INGRESS, (options, domain), |(options, domain), stop| {
+            kijabi_ingress::run_in_domain(options, domain, stop)
+        });
     }
 
     /// The installers of manifests and HelmCharts.

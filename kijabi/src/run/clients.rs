@@ -25,6 +25,7 @@ pub(crate) struct ControlPlaneClients<'a> {
     pub(crate) identity: String,
     pub(crate) paces: Paces,
     pub(crate) cluster_cidr: String,
+    pub(crate) cluster_domain: &'a str,
     pub(crate) node_monitor_grace_period: Duration,
     /// Where scheduler and controllers serve their metrics, if anywhere.
     pub(crate) metrics_address: Option<IpAddr>,
@@ -90,7 +91,7 @@ impl ControlPlaneClients<'_> {
             address: self.ingress_address,
             ports: (self.ingress_ports.0, self.ingress_ports.1),
         };
-        roles.start_ingress(options);
+        roles.start_ingress(options, Some(self.cluster_domain.to_owned()));
         Ok(())
     }
 }

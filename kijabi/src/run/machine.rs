@@ -278,6 +278,7 @@ async fn start_control_plane_clients(
         identity: holder.clone(),
         paces: paces.clone(),
         cluster_cidr: settings.cluster.pod_network_cidr.clone(),
+        cluster_domain: &settings.cluster.service_dns_domain,
         node_monitor_grace_period: grace_period(settings)?,
         metrics_address: Some(settings.node_ip),
         ingress_address: settings.node_ip,

@@ -123,6 +123,7 @@ async fn start_clients(
         identity: node_name.to_owned(),
         paces: super::failover::Paces::default(),
         cluster_cidr: args.cluster_cidr.clone(),
+        cluster_domain: crate::cli::machine::SERVICE_DNS_DOMAIN,
         node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,
         // Simulated clusters run side by side, and would contend for the ports.
         metrics_address: (args.hollow == 0).then_some(address),

@@ -67,6 +67,7 @@ async fn serve(args: &DemoMaster, roles: &Assembly) -> anyhow::Result<()> {
         identity: args.name.clone(),
         paces: Default::default(),
         cluster_cidr: POD_RANGE.to_owned(),
+        cluster_domain: crate::cli::machine::SERVICE_DNS_DOMAIN,
         node_monitor_grace_period: kijabi_controllers::NODE_MONITOR_GRACE_PERIOD,
         metrics_address: None,
         ingress_address: Ipv4Addr::LOCALHOST.into(),

@@ -194,6 +194,7 @@ def test_a_service_that_is_dead_silent_or_on_this_machine_denies(cluster):
     cases = {f"{it}:{cluster.port}": "leads to this machine" for it in hosts}
     cases |= {"deaf.default.svc": "within 1 s", "dead.default.svc": "refused", "no.default.svc": "not exist"}
     cases |= {"private.sso.svc": "lacks default", "named.default.svc": "no endpoints"}
+    cases |= {"web.sso.svc.corp.example": "its name"}
     for number, (host, why) in enumerate(cases.items()):
         route(cluster, f"n{number}", {"auth-url": f"http://{host}/auth", "proxy-read-timeout": "1"})
         eventually(lambda: why in ask(f"n{number}", "/", ANN).text, host)
@@ -242,6 +243,31 @@ def test_snippets_set_headers(cluster):
         assert re.fullmatch("[0-9a-f]{32}", seen["x-request-id"])[0] == answer.headers["Always"]
         assert "accept-encoding" not in seen and seen["x-original-forwarded-for"] == "192.0.2.9"
     assert received("set", "/", {"X-Request-ID": "mine"})["x-request-id"] == "mine"
+
+
+def test_the_snippets_of_linkerd_and_vouch(cluster):
+    target = "l5d-dst-override $service_name.$namespace.svc.cluster.local:$service_port;"
+    snippet = f"proxy_set_header {target} grpc_set_header {target} proxy_set_header A $ingress_name=$cookie_b;"
+    route(cluster, "mesh", {"configuration-snippet": snippet + "proxy_set_header Start t=${msec};"})
+    seen = received("mesh", "/", {"Cookie": "ab=1; B=2=3; b=4"})
+    assert (seen["l5d-dst-override"], seen["a"]) == ("web.default.svc.cluster.local:80", "mesh=2=3")
+    assert re.fullmatch(r"t=\d{10}\.\d{3}", seen["start"])
+    notes = {"auth-url": "http://web.sso$request_uri", "auth-signin": "https://in.example/?rd=1&error=$err"}
+    route(cluster, "vouch", notes | {"auth-snippet": "auth_request_set $err $upstream_http_x_vouch_err;"})
+    assert ask("vouch", "/auth?a").headers["Location"] == "https://in.example/?rd=1&error="
+    assert Backend.asked["line"] == "GET /auth?a"
+
+
+def test_a_tls_section_is_enough_for_the_redirect_which_has_the_snippets_headers(cluster):
+    snippet = "more_set_headers 'Mine: $host' 'Access-Control-Max-Age: 1';"
+    notes = {"ssl-redirect": "true", "enable-cors": "true", "configuration-snippet": snippet}
+    cases = {"bare": [{"hosts": ["bare.example"]}], "lost": [{"secretName": "none"}], "clear": []}
+    for name, tls in cases.items():
+        route(cluster, name, notes, tls=tls)
+        for method, status in {"GET": 308 if tls else 200, "OPTIONS": 204}.items():
+            answer = ask(name, method=method)
+            assert (answer.status, answer.headers["Mine"]) == (status, f"{name}.example")
+            assert answer.headers.get_all("Access-Control-Max-Age") == ["1728000"]
 
 
 def test_cors_headers_go_to_allowed_origins_and_a_preflight_needs_no_login(cluster):

@@ -16,6 +16,8 @@ use crate::template::Values;
 pub(super) struct Edits {
     pub(super) request: Vec<Edit>,
     pub(super) response: Vec<Edit>,
+    /// They replace what a snippet sets, as in ingress-nginx.
+    pub(super) cors: Vec<Edit>,
 }
 
 impl Forwarder {
@@ -28,7 +30,7 @@ impl Forwarder {
     ) -> Result<(), Failure> {
         // An authentication service must judge the path that the backend gets.
         let (uri, none, own) = (asked.sent_uri(), HeaderMap::new(), &found.rule.site);
-        let values = asked.values(&uri, parts, &none);
+        let values = asked.values(found.rule, &uri, parts, &none);
         let is_challenge = found.rule.pattern.text.starts_with(ACME)
             && asked.path.sent.strip_prefix(ACME).is_some_and(|it| it.starts_with('/'));
         let mut request = Vec::new();

@@ -108,12 +108,7 @@ impl Forwarder {
         }
         let host = Host { given: host.to_owned(), name: host.to_owned(), port: None };
         let asked = Asked { host, path, uri: &uri, from };
-        let (sent, none) = (asked.sent_uri(), http::HeaderMap::new());
-        let edits = snippet::expand(
-            &found.rule.site.settings.snippet.request,
-            &asked.values(&sent, &parts, &none),
-        );
-        let edits = edits.ok_or(Failure::LONG_HEADER)?;
+        let edits = asked.expand(found.rule, &parts, &found.rule.site.settings.snippet.request)?;
         Box::pin(self.deliver(&asked, found.rule, parts, body::full(""), &edits)).await
     }
 }
