@@ -161,15 +161,26 @@ pub(crate) async fn publish(
         data: Some(data),
         ..ConfigMap::default()
     };
-    apply(Api::namespaced(client.clone(), "kube-system"), &config).await?;
+    apply(Api::namespaced(client.clone(), "kube-system"), &config).await
+}
 
+/// Writes the configuration for `kubeadm join`. An existing one may be edited, and stays unless `replace`.
+pub(crate) async fn publish_kubelet_config(
+    client: &Client,
+    cluster: &Cluster,
+    replace: bool,
+) -> anyhow::Result<()> {
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
+    if !replace && maps.get_opt("kubelet-config").await.context("kubelet-config")?.is_some() {
+        return Ok(());
+    }
     let kubelet = serde_saphyr::to_string(&kubelet(cluster)?).context("settings of kubelets")?;
     let config = ConfigMap {
         metadata: named("kube-system", "kubelet-config"),
         data: Some(BTreeMap::from([("kubelet".to_owned(), kubelet)])),
         ..ConfigMap::default()
     };
-    apply(Api::namespaced(client.clone(), "kube-system"), &config).await
+    apply(maps, &config).await
 }
 
 fn configuration(cluster: &Cluster, server: String) -> ClusterConfiguration {

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::{Node, Secret};
+use kijabi_client::errors::message_of;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
@@ -15,6 +16,7 @@ use serde_json::json;
 use super::arguments::API_SERVER;
 use super::{Cluster, Old, k3s_config, names_in, names_in_pem, objects, served_range};
 use crate::machine::encryption;
+use crate::process::postpone;
 
 const NODE_FINALIZERS: [&str; 2] =
     ["wrangler.cattle.io/node", "wrangler.cattle.io/managed-etcd-controller"];
@@ -104,10 +106,11 @@ fn listener_names(file: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Takes the Nodes, and the load balancers on them, from k3s' own controllers. With their finalizers
-/// they could never be deleted.
-pub(crate) async fn release_nodes(client: &Client) -> anyhow::Result<()> {
+/// they could never be deleted. Returns whether all are released.
+pub(crate) async fn release_nodes(client: &Client) -> anyhow::Result<bool> {
     let nodes: Api<Node> = Api::all(client.clone());
     let all = nodes.list(&ListParams::default()).await.context("cannot list the nodes")?.items;
+    let mut is_complete = true;
     for node in &all {
         let stale =
             node.finalizers().iter().filter(|name| NODE_FINALIZERS.contains(&name.as_str()));
@@ -117,9 +120,12 @@ pub(crate) async fn release_nodes(client: &Client) -> anyhow::Result<()> {
             let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": stale}});
             let patched =
                 nodes.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await;
-            patched
-                .with_context(|| format!("cannot remove k3s' finalizers from the node {name}"))?;
+            if let Err(error) = patched {
+                postpone(&format!("the node {name} keeps k3s' finalizers"), &message_of(&error));
+                is_complete = false;
+            }
         }
     }
-    super::servicelb::adopt(client, &all).await
+    super::servicelb::adopt(client, &all).await?;
+    Ok(is_complete)
 }

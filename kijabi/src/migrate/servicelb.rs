@@ -9,7 +9,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 
-use crate::process::say;
+use crate::process::{postpone, say};
 
 /// The labels by which a DaemonSet of ServiceLB names its Service.
 const NAME: &str = "svccontroller.k3s.cattle.io/svcname";
@@ -36,12 +36,12 @@ pub(super) async fn adopt(client: &Client, nodes: &[Node]) -> anyhow::Result<()>
                 Ok(()) => {
                     say(format_args!("[takeover] adopted the load balancer {namespace}/{name}"));
                 }
-                // The pod of a webhook may need a machine that has yet to join.
-                Err(error) => say(format_args!(
-                    "[takeover] WARNING: the load balancer {namespace}/{name} is not adopted; run \
-                     this command again before you delete its DaemonSet: {}",
-                    message_of(&error)
-                )),
+                Err(error) => postpone(
+                    &format!(
+                        "the load balancer {namespace}/{name} is not adopted, and needs its DaemonSet"
+                    ),
+                    &message_of(&error),
+                ),
             }
         }
     }

@@ -82,8 +82,8 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let now = kijabi_client::time::now();
     say(format_args!("[recover] starting the control plane"));
     service::resume(&data)?;
-    let client = api::wait_for_api(&data).await?;
-    cluster_backup::forget_old_machines(&client, &settings.node_name, now).await?;
+    let client = wait_until_settled(&data).await?;
+    cluster_backup::forget_old_machines(&client, &settings.node_name, now, false).await?;
     if settings.plane()?.backup.is_none()
         && let Err(error) = cluster_backup::shared::carry_over(&data).await
     {
@@ -99,6 +99,17 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
         settings.node_name
     ));
     Ok(())
+}
+
+/// Waits for the API, and for the trial of a backup's settings, which a restart would take back.
+async fn wait_until_settled(data: &Path) -> anyhow::Result<kube::Client> {
+    let client = api::wait_for_api(data).await?;
+    let settled = async || {
+        ensure!(!crate::machine::trial::exists(data), "they are still on trial");
+        Ok(())
+    };
+    api::until("the settings", data, settled).await?;
+    Ok(client)
 }
 
 /// An error unless this member is the only one that runs, and it needs help. One that works alone

@@ -44,6 +44,12 @@ pub(crate) fn confirm(command: &str, warning: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Reports a step of a takeover that the API has refused. The command goes on, because the pod of a
+/// webhook may need a machine that has yet to join.
+pub(crate) fn postpone(what: &str, why: &str) {
+    say(format_args!("[takeover] WARNING: {what}; run this command again later: {why}"));
+}
+
 /// A line for whoever runs the command. If nobody reads it, what was done still stands.
 pub(crate) fn say(line: std::fmt::Arguments<'_>) {
     use std::io::Write as _;

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::machine::settings::Settings;
 use crate::machine::{disabled, layout};
-use crate::process::say;
+use crate::process::{postpone, say};
 
 /// Goes on with the manifests and HelmCharts of the k3s server with this directory.
 pub(crate) async fn take_over(
@@ -24,8 +24,10 @@ pub(crate) async fn take_over(
     settings: &Settings,
 ) -> anyhow::Result<()> {
     if !settings.disable.has(disabled::HELM) {
-        let charts = takeover::adopt_charts(client, server).await.map_err(anyhow::Error::msg);
-        say(format_args!("[takeover] adopted {} HelmCharts", charts.context("k3s' HelmCharts")?));
+        match takeover::adopt_charts(client, server).await {
+            Ok(count) => say(format_args!("[takeover] adopted {count} HelmCharts")),
+            Err(why) => postpone("not all HelmCharts are adopted", &why),
+        }
     }
     // A second copy would bring back the manifests that were removed since.
     let copied = data.join(layout::STORE_FOLDER).join("k3s-manifests-copied");
@@ -33,8 +35,10 @@ pub(crate) async fn take_over(
         return Ok(());
     }
     let target = data.join(layout::MANIFESTS_FOLDER);
-    let adopted = takeover::adopt_objects(client, server, &target).await;
-    adopted.map_err(anyhow::Error::msg).context("k3s' Addons")?;
+    if let Err(why) = takeover::adopt_objects(client, server, &target).await {
+        postpone("the manifests are not copied", &why);
+        return Ok(());
+    }
     let count = takeover::copy_manifests(server, &target).map_err(anyhow::Error::msg)?;
     kijabi_pki::write_private(&copied, b"")?;
     say(format_args!("[takeover] copied {count} manifests to {}", target.display()));

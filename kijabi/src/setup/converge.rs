@@ -81,7 +81,11 @@ impl Request<'_> {
         self.edits.retain(|name, _| table::find(name).is_ok_and(|it| it.fixed.is_none()));
         let mut own = applied.unmet(&self.edits, &saved);
         if !own.is_empty() {
-            check(&now, &own).await?;
+            let checked = check(&now, &own).await;
+            if checked.is_err() && !self.dry_run {
+                keep_working_files(&now, &own)?;
+            }
+            checked?;
         }
         let mut shared = self.edits.clone();
         shared.retain(|name, value| {
@@ -199,15 +203,32 @@ pub(super) fn check_fixed(now: &Configuration, edits: &Values) -> anyhow::Result
     Ok(())
 }
 
+/// A refused file may have replaced the one in use. The next start then gets a copy of the old one.
+fn keep_working_files(now: &Configuration, refused: &Values) -> anyhow::Result<()> {
+    let mut working = Applied::load(&now.data).working(&now.values());
+    working.retain(|name, _| refused.contains_key(name));
+    let kept = now.clone().changed(&working)?;
+    if validate::api_server(now).is_ok() {
+        return Ok(());
+    }
+    if kept.copies.is_empty() || validate::api_server(&kept).is_err() {
+        say(format_args!("[WARNING] this machine would not start with its files as they are now"));
+        return Ok(());
+    }
+    let _held = trial::lock(&now.data)?;
+    kept.save()?;
+    for path in kept.copies.keys() {
+        say(format_args!(
+            "[settings] the file that this machine runs with is kept as {}",
+            path.display()
+        ));
+    }
+    Ok(())
+}
+
 async fn check(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
     let mut new = validate::changed(now.clone(), edits)?;
-    if let Err(error) = validate::api_server(&new) {
-        ensure!(
-            validate::api_server(now).is_ok(),
-            "{error:#}; this machine would not start with its files as they are now: correct them"
-        );
-        return Err(error);
-    }
+    validate::api_server(&new)?;
     check_ports(&new, edits)?;
     let Some(plane) = &new.settings.control_plane else { return Ok(()) };
     if edits.contains_key("etcd-arg:quota-backend-bytes")

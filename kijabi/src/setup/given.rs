@@ -99,7 +99,11 @@ pub(super) fn control_plane(machine: &Machine) -> anyhow::Result<ControlPlane> {
         cluster_backup::every(&machine.backup_every).context("--backup-every")?;
         let folder = folder.clone().absolute().context("--backup-dir")?;
         let s3 = match folder {
-            Location::File(_) => Variables::new(),
+            Location::File(ref path) => {
+                let file = path.ancestors().find(|it| it.is_file());
+                ensure!(file.is_none(), "--backup-dir: {} cannot be a directory", path.display());
+                Variables::new()
+            }
             Location::Object { .. } => {
                 let all = cluster_backup::variables();
                 ensure!(

@@ -62,6 +62,7 @@ pub(crate) async fn init(mut args: flags::Init) -> anyhow::Result<()> {
     let is_tainted = settings.node_taints.iter().any(|it| it == CONTROL_PLANE_TAINT);
     let (server, ca_pem) =
         publish(&client, &data, is_tainted && args.from_kubeadm.is_some()).await?;
+    kubeadm::publish_kubelet_config(&client, &settings.cluster, is_new).await?;
     if let Some(delay) = args.evict_stateless_after {
         failover::eviction::set_delay(&client, delay).await?;
     }
@@ -94,8 +95,9 @@ async fn populate(
     settings: &Settings,
     is_new: bool,
 ) -> anyhow::Result<()> {
+    let mut may_delete_nodes = true;
     if let Some(server) = &args.from_k3s {
-        takeover::release_nodes(client).await?;
+        may_delete_nodes = takeover::release_nodes(client).await?;
         addons::take_over(client, server, data, settings).await?;
         say(format_args!(
             "[takeover] do not run k3s' uninstall scripts: they delete the data of local-path volumes"
@@ -103,7 +105,10 @@ async fn populate(
     }
     if let Some(saved) = &settings.restored_from {
         let saved = saved.parse().context("the time of the backup")?;
-        cluster_backup::forget_old_machines(client, &settings.node_name, saved).await?;
+        if may_delete_nodes {
+            cluster_backup::forget_old_machines(client, &settings.node_name, saved, !is_new)
+                .await?;
+        }
         if args.machine.backup_dir.is_none() {
             cluster_backup::shared::leave_behind(data).await?;
         }

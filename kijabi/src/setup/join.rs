@@ -15,8 +15,6 @@ use kijabi_common::clock;
 use kijabi_common::ip::{self, Dual, OfFamily as _};
 use kijabi_credentials::BootstrapToken;
 use kijabi_meta::version::Level;
-use kijabi_pki::StorePki;
-use kijabi_proto::etcdserverpb as pb;
 use kube::api::ListParams;
 use kube::config::AuthInfo;
 use kube::{Api, Client};
@@ -25,14 +23,13 @@ use super::converge::{self, Reach};
 use super::init::{self, start_and_wait};
 use super::paths::{self, Joining};
 use super::preflight::{self, Plan};
+use super::store_member::join_store;
 use super::{components, given};
 use crate::cli::machine as flags;
-use crate::cluster::access::{Access, initial_cluster, is_alive};
 use crate::cluster::discovery::{self, Trust, bootstrap_client};
 use crate::cluster::handover::Handover;
-use crate::cluster::store::Client as StoreClient;
 use crate::cluster::{kubeadm, skew};
-use crate::machine::api::{CLUSTER_POLL, api_client, first_ready, readiness, until_done};
+use crate::machine::api::{CLUSTER_POLL, VERIFY_MAX, api_client, first_ready, readiness};
 use crate::machine::applied::{Applied, Document};
 use crate::machine::configuration::Configuration;
 use crate::machine::csr::{self, Purpose};
@@ -104,6 +101,11 @@ async fn repeat(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
     let mut edits = given::edits(&args.machine, None, &now)?;
     say(format_args!("[join] resuming an earlier run"));
     if args.control_plane {
+        // A master needs neither that server nor the token any more, so they may be gone.
+        if let Ok(Ok((server, _))) = tokio::time::timeout(VERIFY_MAX, discover(args)).await {
+            let ca = data.join(layout::PKI_FOLDER).join("ca.crt");
+            check_same_cluster(&server, &std::fs::read_to_string(ca).context("ca.crt")?).await?;
+        }
         return converge::repeat(&args.machine, &now, edits, Reach::Machine).await;
     }
     // One file may serve all machines, and a worker's address is not fixed.
@@ -398,7 +400,8 @@ fn with_port(server: &str) -> String {
 async fn resolve(server: &str) -> anyhow::Result<SocketAddr> {
     let mut found = tokio::net::lookup_host(with_port(server))
         .await
-        .with_context(|| format!("{server} cannot be resolved"))?;
+        .with_context(|| format!("{server} cannot be resolved"))
+        .context(discovery::Unfinished)?;
     found.next().with_context(|| format!("{server} has no address"))
 }
 
@@ -422,80 +425,4 @@ async fn refuse_second(client: &Client, settings: &Settings, data: &Path) -> any
         "a node with name {name:?} already exists in the cluster: another machine has it; \
          --node-name gives this one a name of its own, `kubectl delete node {name}` removes the other"
     )
-}
-
-/// Fetches the control plane's keys and becomes a member of its store.
-async fn join_store(
-    args: &flags::Join,
-    data: &Path,
-    client: &Client,
-    settings: &mut Settings,
-) -> anyhow::Result<()> {
-    let key = args.machine.certificate_key.as_deref().context("--certificate-key is missing")?;
-    let store = data.join(layout::STORE_FOLDER);
-    ensure!(
-        !store.join("member/identity").exists(),
-        "{} has the data of an earlier store member: `kijabi reset` removes it",
-        store.display()
-    );
-    let pki = data.join(layout::PKI_FOLDER);
-    kubeadm::download_certs(client, &pki, &key.parse()?).await?;
-    say(format_args!("[join] the control plane's certificates are here"));
-    let plane = settings.control_plane.as_mut().context("the machine has no control plane")?;
-    let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
-    let servers = settings.api_servers.iter();
-    let endpoint = |server: &SocketAddr| {
-        format!("https://{}", SocketAddr::new(server.ip(), plane.store_client_port))
-    };
-    let access = Access::new(servers.map(endpoint).collect(), Some(&store_pki));
-    let own = format!("https://{}", SocketAddr::new(settings.node_ip, plane.store_peer_port));
-    refuse_living(&access, &settings.node_name, &own).await?;
-    plane.store_joins = become_member(&access, &settings.node_name, &own).await?;
-    say(format_args!("[join] the store knows this machine as a member"));
-    Ok(())
-}
-
-/// The members of a machine whose place this one takes: it had the same name or address.
-fn predecessors<'a>(members: &'a [pb::Member], name: &str, own: &str) -> Vec<&'a pb::Member> {
-    // One without a name has never started: an earlier run of this join has added it.
-    let has_run = members.iter().filter(|member| !member.name.is_empty());
-    has_run.filter(|member| member.name == name || member.peer_ur_ls == [own]).collect()
-}
-
-/// Only a machine that is gone may be replaced.
-async fn refuse_living(access: &Access, name: &str, own: &str) -> anyhow::Result<()> {
-    let members = until_done(async || StoreClient::connect(access).await?.list().await).await?;
-    for member in predecessors(&members, name, own) {
-        ensure!(
-            !is_alive(access, member).await,
-            "the store has a member {} at {} that runs: `kijabi reset` takes its machine out",
-            member.name,
-            member.peer_ur_ls.join(",")
-        );
-    }
-    Ok(())
-}
-
-/// Adds a member with the peer URL `own`, unless an earlier run did, and returns the members as the
-/// new one has to be started with. It votes once it has caught up.
-async fn become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {
-    let joined = until_done(async || try_become_member(access, name, own).await).await;
-    joined.context("the store takes no new member")
-}
-
-async fn try_become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {
-    let store = StoreClient::connect(access).await?;
-    let mut members = store.list().await?;
-    // The old id goes for good: a member without its votes and its log must never speak under it.
-    let old: Vec<u64> = predecessors(&members, name, own).iter().map(|member| member.id).collect();
-    for old in old {
-        members = store.remove(old).await?.members;
-        say(format_args!("[join] the store's member {old:x} of the machine before is out"));
-    }
-    if let Some(known) = members.iter().find(|member| member.peer_ur_ls == [own]) {
-        return Ok(initial_cluster(name, known.id, &members));
-    }
-    let added = store.add(vec![own.to_owned()], false).await?;
-    let id = added.member.context("the answer names no member")?.id;
-    Ok(initial_cluster(name, id, &added.members))
 }

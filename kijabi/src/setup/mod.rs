@@ -15,6 +15,7 @@ pub(crate) mod preflight;
 mod preflight_network;
 pub(crate) mod reset;
 mod settings;
+mod store_member;
 pub(crate) mod token;
 
 pub(crate) use init::init;

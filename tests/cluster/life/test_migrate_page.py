@@ -174,6 +174,34 @@ SECOND_SERVER = stored(
 )
 
 
+def test_a_dead_webhook_only_postpones_steps(cluster):
+    own_system(server := cluster.new_machine())
+    paste(server, LIKE_K3S)
+    rule = {"apiGroups": ["*"], "apiVersions": ["v1"], "resources": ["nodes", "services", "helmcharts"]}
+    hook = {"name": "dead.policy.example", "admissionReviewVersions": ["v1"], "sideEffects": "None"}
+    hook |= {"failurePolicy": "Fail", "rules": [rule | {"operations": ["UPDATE", "DELETE"]}]}
+    hook["clientConfig"] = {"service": {"namespace": "default", "name": "none", "port": 443}}
+    hook["matchConditions"] = [{"name": "old", "expression": "request.name in ['second', 'shop', 'of-k3s']"}]
+    policy = stored("ValidatingWebhookConfiguration", "policy", {}, webhooks=[hook])
+    chart = stored("HelmChart", "shop", {"namespace": "default", **OF_K3S}, spec={"chart": STATIC})
+    held = SECOND_SERVER["metadata"] | {"finalizers": ["wrangler.cattle.io/node"]}
+    for key, value in {
+        **stored_definition("HelmChart", "helm.cattle.io"),
+        "helm.cattle.io/helmcharts/default/shop": chart | {"apiVersion": "helm.cattle.io/v1"},
+        "validatingwebhookconfigurations/policy": policy | {"apiVersion": "admissionregistration.k8s.io/v1"},
+        "minions/second": SECOND_SERVER | {"metadata": held},
+        **balancer("of-k3s", 81, "192.0.2.2"),
+    }.items():
+        write(server, "value", json.dumps(value))
+        eventually(lambda: paste(server, f"etcdctl put /registry/{key} <value"))
+    paste(server, "kill $(</run/etcd.pid); flock /run/etcd.lock true")
+    said = paste(server, init := server.setup_command("kijabi init --from-k3s"))
+    assert said.count("run this command again later") == 3 and join_line(said)
+    Api(server.file("admin.conf")).validatingwebhookconfigurations.delete("policy")
+    said = paste(server, init)
+    assert "again later" not in said and "adopted 1 HelmCharts" in said and "second was deleted" in said
+
+
 @pytest.mark.parametrize("from_snapshot", [False, True])
 def test_from_directories_like_those_of_k3s(cluster, from_snapshot):
     server, agent = cluster.new_machine(), cluster.new_machine()

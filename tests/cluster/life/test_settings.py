@@ -52,6 +52,12 @@ def test_init_converges_and_a_default_backup_has_the_settings(cluster):
     assert started(master) == before and login(master, "one") == 200
     assert "[settings] changed" in master.run(init)
     assert (login(master, "one"), login(master, "two")) == (401, 200)
+    assert "cannot be a directory" in refused(master, f"{init} --backup-dir /run/tokens/below")
+
+    master.run("echo torn >/run/tokens")
+    assert "is kept as" in refused(master, init)
+    master.run("kijabi settings set --kubelet-arg max-pods=50")
+    assert login(master, "two") == 200
 
     # The hour until the first one is over.
     store = "--endpoints unix://$KIJABI_DATA/store.sock /kijabi/local-backups"
@@ -156,6 +162,24 @@ def test_a_worker_converges_and_is_not_taken_for_its_predecessor(cluster, master
     worker.run(f"test ! -e {staged}")
     cluster.join(worker, False, "--kubelet-arg max-pods=60")
     assert cluster.api.nodes.get(worker.name)["status"]["capacity"]["pods"] == "60"
+
+
+@long
+def test_an_add_on_comes_when_it_is_enabled_and_edits_stay(cluster):
+    cluster.found("--disable coredns", machine=(master := cluster.new_machine()))
+    cluster.load.stop()
+    system = cluster.api.within("kube-system")
+    system.configmaps.patch("kubelet-config", {"data": {"kubelet": "edited"}})
+    master.run("kijabi settings unset disable:coredns")
+    assert "coredns" in system.deployments.names()
+    master.run(master.setup_command("kijabi init"))
+    assert system.configmaps.get("kubelet-config")["data"] == {"kubelet": "edited"}
+
+
+@long
+def test_a_masters_repeated_join_names_another_cluster(cluster, master):
+    (other := cluster.new_machine()).run(other.setup_command("kijabi init"))
+    assert "another cluster" in refused(other, other.setup_command(master.run(JOIN_MASTER).strip()))
 
 
 @long

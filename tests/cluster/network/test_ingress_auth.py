@@ -247,7 +247,9 @@ def test_snippets_set_headers(cluster):
 
 def test_the_snippets_of_linkerd_and_vouch(cluster):
     target = "l5d-dst-override $service_name.$namespace.svc.cluster.local:$service_port;"
-    snippet = f"proxy_set_header {target} grpc_set_header {target} proxy_set_header A $ingress_name=$cookie_b;"
+    snippet = (
+        f"proxy_set_header {target} grpc_set_header {target} proxy_set_header A $ingress_name=$cookie_b;"
+    )
     route(cluster, "mesh", {"configuration-snippet": snippet + "proxy_set_header Start t=${msec};"})
     seen = received("mesh", "/", {"Cookie": "ab=1; B=2=3; b=4"})
     assert (seen["l5d-dst-override"], seen["a"]) == ("web.default.svc.cluster.local:80", "mesh=2=3")

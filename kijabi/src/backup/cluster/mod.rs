@@ -382,6 +382,7 @@ pub(crate) async fn forget_old_machines(
     client: &Client,
     own: &str,
     saved: Timestamp,
+    may_be_back: bool,
 ) -> anyhow::Result<()> {
     // Nobody has to wait until the offices of those that are gone expire.
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
@@ -401,11 +402,23 @@ pub(crate) async fn forget_old_machines(
         let (name, made) =
             (node.metadata.name.as_deref(), node.metadata.creation_timestamp.as_ref());
         let Some(name) = name.filter(|name| *name != own) else { continue };
-        if made.is_some_and(|made| made.0 <= saved) {
+        let mut conditions = node.status.iter().flat_map(|it| it.conditions.iter().flatten());
+        let is_back = may_be_back
+            && conditions.any(|it| {
+                it.status == "True"
+                    && it.last_heartbeat_time.as_ref().is_some_and(|at| at.0 > saved)
+            });
+        if made.is_some_and(|made| made.0 <= saved) && !is_back {
             node_marks::save(client, &node).await;
-            let deleted = nodes.delete(name, &DeleteParams::default()).await;
-            deleted.with_context(|| format!("cannot delete the node {name}"))?;
-            say(format_args!("[restore] node {name} was deleted: its machine must join again"));
+            match nodes.delete(name, &DeleteParams::default()).await {
+                Ok(_) => say(format_args!(
+                    "[restore] node {name} was deleted: its machine must join again"
+                )),
+                Err(error) => say(format_args!(
+                    "[WARNING] node {name} stays; delete it unless its machine joins again: {}",
+                    kijabi_client::errors::message_of(&error)
+                )),
+            }
         }
     }
     Ok(())
