@@ -1,5 +1,5 @@
 //! What a node does only as the machine's service. `kijabi up`, a lab or a test on a workstation leaves
-//! the kernel's settings alone.
+//! systemd and the kernel's settings alone.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -18,6 +18,13 @@ const SYSCTLS: [(&str, &str); 6] = [
 fn is_service() -> bool {
     let groups = std::fs::read_to_string("/proc/self/cgroup");
     groups.is_ok_and(|all| all.lines().any(|it| it.ends_with("/kijabi.service")))
+}
+
+/// Whether the systemd cgroup driver can be used. It needs the system bus.
+pub(crate) async fn offers_cgroups() -> bool {
+    let ping = "call --system org.freedesktop.systemd1 / org.freedesktop.DBus.Peer Ping";
+    let arguments: Vec<_> = ping.split(' ').collect();
+    is_service() && crate::command::with_input("busctl", &arguments, "").await.is_ok()
 }
 
 /// Sets the kubelet's kernel parameters, but never from inside a container.

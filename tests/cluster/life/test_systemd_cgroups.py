@@ -1,4 +1,4 @@
-"""containerd with the systemd cgroup driver, on a machine that boots systemd."""
+"""A new node has the systemd cgroup driver on a machine that boots systemd."""
 
 import json
 
@@ -8,12 +8,10 @@ from harness import eventually
 from life import long
 
 pytestmark = [long, pytest.mark.timeout(900)]
-SETTINGS = '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]\nSystemdCgroup = true\n'
 
 
 def test_pods_are_slices_with_their_limits(debian):
     machine = debian("m1")
-    machine.write("/etc/kijabi/containerd.toml", SETTINGS)
     machine.run("systemctl start dbus")
     machine.set_up("kijabi init")
 

@@ -12,9 +12,6 @@ MASTER = Path("/master")
 @pytest.fixture(scope="session")
 def admin():
     assert "systemd.unit=tests.service" in Path("/proc/cmdline").read_text(), "use scripts/vm-tests.sh"
-    options = '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]'
-    Path("/etc/kijabi").mkdir(exist_ok=True)
-    Path("/etc/kijabi/containerd.toml").write_text(f"{options}\nSystemdCgroup = true\n")
     if MASTER.exists():
         link, address, kubeconfig = "set eth0 up", "192.168.1.101", MASTER / "admin.conf"
         start = (MASTER / "join").read_text()

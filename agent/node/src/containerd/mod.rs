@@ -117,7 +117,11 @@ pub async fn ensure(paths: &Paths) -> Result<Start, Error> {
     let registries = registries::apply(paths)?;
     let written = additions::written(paths);
     // The driver cannot change under running pods.
-    let is_systemd = written.as_ref().and_then(handlers::has_systemd_driver).unwrap_or_default();
+    let is_systemd = if written.is_some() || paths.log_file().exists() {
+        written.as_ref().and_then(handlers::has_systemd_driver).unwrap_or_default()
+    } else {
+        crate::systemd::offers_cgroups().await
+    };
     let skipped = |error: &Error| tracing::error!(%error, "containerd runs without that file");
     let (edited, before) =
         additions::collect(paths, written.as_ref()).inspect_err(skipped).unwrap_or_default();
