@@ -179,8 +179,9 @@ def test_a_dead_webhook_only_postpones_steps(cluster):
     paste(server, LIKE_K3S)
     rule = {"apiGroups": ["*"], "apiVersions": ["v1"], "resources": ["nodes", "services", "helmcharts"]}
     hook = {"name": "dead.policy.example", "admissionReviewVersions": ["v1"], "sideEffects": "None"}
-    hook |= {"failurePolicy": "Fail", "rules": [rule | {"operations": ["UPDATE", "DELETE"]}]}
+    hook |= {"failurePolicy": "Fail", "rules": [rule | {"operations": ["UPDATE", "DELETE"], "scope": "*"}]}
     hook["clientConfig"] = {"service": {"namespace": "default", "name": "none", "port": 443}}
+    hook |= {"namespaceSelector": {}, "objectSelector": {}, "matchPolicy": "Equivalent"}
     hook["matchConditions"] = [{"name": "old", "expression": "request.name in ['second', 'shop', 'of-k3s']"}]
     policy = stored("ValidatingWebhookConfiguration", "policy", {}, webhooks=[hook])
     chart = stored("HelmChart", "shop", {"namespace": "default", **OF_K3S}, spec={"chart": STATIC})

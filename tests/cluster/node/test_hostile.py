@@ -191,7 +191,8 @@ def test_absurd_limits_do_not_stop_the_agent(solo):
     ],
 )
 def test_node_pressure_evicts_all_but_critical_pods(node, solo, signal, pressure, resource):
-    solo.start(pod("p"))
+    node.restart()
+    solo.start(pod("p", nodeName=NAME))
     node.restart(evictionHard={signal: "99.999%"})
     evicted = wait_evicted(solo, "p")
     assert f"The node was low on resource: {resource}." in evicted["status"]["message"]
@@ -230,11 +231,12 @@ def test_a_full_disk_removes_unused_images(node, settings):
 
 
 def test_disk_pressure_cancels_pulls(node, solo):
+    node.restart()
     with socket.create_server(("127.0.0.1", 0)) as silent_registry:
         puller = container(image=f"127.0.0.1:{silent_registry.getsockname()[1]}/endless:1")
         # Two, since one may be evicted before its pull begins.
         for name in "ab":
             solo.pods.create(pod(name, puller, nodeName=NAME))
-            solo.pods.wait(name, lambda it: it["status"]["startTime"])
+            solo.pods.wait(name, lambda it: it["status"]["containerStatuses"])
         node.restart(evictionHard={"nodefs.available": "99.999%"})
         eventually(lambda: any("low on disk space" in event["message"] for event in solo.events.list()))
