@@ -3,9 +3,15 @@
 # Debian 12 and 13 have neither, so they come from a later suite on the mirror that apt already uses.
 # They are unpacked in a cache folder, with that suite's C library. Nothing is installed.
 # KIJABI_RUNTIME_SUITE names the suite, or is `none`.
+# With --with-crun it has crun too: that of Debian 12 refuses what containerd 2 asks of it.
 set -euo pipefail
 suite="${KIJABI_RUNTIME_SUITE:-forky}"
 cache="$HOME/.cache/kijabi/runtime-$suite"
+programs=(containerd containerd-shim-runc-v2 ctr runc)
+packages=(containerd runc libc6 libseccomp2 patchelf libstdc++6 libgcc-s1)
+if [ "${1:-}" = --with-crun ]; then
+    cache+=-crun programs+=(crun) packages+=(crun libblake3-0 libcap2 libjson-c5 libsystemd0)
+fi
 
 at_least() { # program version
     local found
@@ -13,7 +19,8 @@ at_least() { # program version
 }
 
 new_enough() { # folder with its slash, or nothing for PATH
-    at_least "${1}containerd" 2.0 && at_least "${1}runc" 1.2
+    at_least "${1}containerd" 2.0 && at_least "${1}runc" 1.2 &&
+        { [ "${programs[-1]}" != crun ] || at_least "${1}crun" 1.15; }
 }
 
 if [ "$suite" = none ] || new_enough "" 2>/dev/null; then exit 0; fi
@@ -71,12 +78,12 @@ download() { # package...
     return 1
 }
 
-download containerd runc libc6 libseccomp2 patchelf libstdc++6 libgcc-s1 >&2
+download "${packages[@]}" >&2
 for package in *.deb; do dpkg -x "$package" tree; done
 rm -rf "$cache" "$cache.part"
 mkdir -p "$cache.part/bin"
 mv tree/usr/lib/*-linux-gnu* "$cache.part/lib"
-cp tree/usr/bin/{containerd,containerd-shim-runc-v2,ctr,runc} "$cache.part/bin"
+cp "${programs[@]/#/tree/usr/bin/}" "$cache.part/bin"
 # runc starts itself anew with an empty environment, so a wrapper could not give it these libraries.
 loader=$(basename "$cache.part"/lib/ld-linux*)
 patchelf() { "$cache.part/lib/$loader" --library-path "$cache.part/lib" tree/usr/bin/patchelf "$@"; }

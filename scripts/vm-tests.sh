@@ -66,7 +66,7 @@ build_disk() {
     local upper="$work/disk/upper" python runtime
     install -D "$binary" "$upper/usr/bin/kijabi"
     install -Dm644 -t "$upper/etc/systemd/system" "$root/tests/cluster/vm/tests.service"
-    runtime=$("$root/scripts/runtime.sh")
+    runtime=$("$root/scripts/runtime.sh" --with-crun)
     install -D /dev/stdin "$upper/etc/default/kijabi" <<<"PATH=${runtime:+$runtime:}/usr/local/bin:/usr/sbin:/usr/bin"
     python=$("$root/scripts/cluster-tests.sh" python)
     local dist=${KIJABI_DIST:-} older=${KIJABI_OLDER_BINARY:-}
