@@ -2,17 +2,21 @@
 
 Usage: scripts/cluster-tests.sh tool rust_api SOURCE_DIRECTORY
 
-It fails if an item is gone or has another signature, or if a struct or enum has grown so that literals or
-matches break, whether or not that is documented. cargo-semver-checks compares no types of parameters,
-and takes an item that another crate of the workspace now defines for removed.
+It fails if an item is gone or has another signature, if a constant other than a version has another value,
+if a struct or enum has grown so that literals or matches break, or if a crate that was written against the
+release no longer builds. cargo-semver-checks compares no types of parameters, and takes an item that another
+crate of the workspace now defines for removed.
 """
 
 import functools
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 import tempfile
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -24,11 +28,21 @@ Json = dict[str, Any]
 AUTO_TRAITS = {"Send", "Sync", "Unpin"}
 # Fields whose type was never exported and has another name now. No caller can have written the old one.
 RENAMED = {("kijabi_inspect::Command::Why::0", "field Why"): "field Subject"}
+VERSIONS = re.compile("VERSION|NEWEST|CURRENT|COMMIT")
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "lint")
+# Types are compared by name, so only a build shows that those of other projects are still the same.
+CALLER = """
+pub fn class(claim: &k8s_openapi::api::core::v1::PersistentVolumeClaim) -> &str {
+    kijabi_client::volumes::class_of_claim(claim)
+}
+pub fn message(error: &kube::Error) -> String {
+    kijabi_client::message_of(error)
+}
+"""
 
 
 def documents(source: Path) -> dict[str, Json]:
     """rustdoc's JSON of each of Kijabi's libraries outside `tests/`."""
-    target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "lint")
     cargo = ["--locked", f"--manifest-path={source}/Cargo.toml"]
     found = json.loads(
         subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1", *cargo])
@@ -36,17 +50,52 @@ def documents(source: Path) -> dict[str, Json]:
     shipped = [it for it in found["packages"] if not it["manifest_path"].startswith(f"{source}/tests/")]
     ours = [it for it in shipped if it["name"].startswith("kijabi")]
     names = [one["name"] for it in ours for one in it["targets"] if one["kind"] == ["lib"]]
-    for old in target.glob("doc/*.json"):
+    for old in TARGET.glob("doc/*.json"):
         old.unlink()
+    # Cargo goes by the files' times, and would take what it has built of the other source for current.
+    packages = [f"--package={it['name']}" for it in found["packages"]]
+    subprocess.run(["cargo", "clean", "--quiet", f"--target-dir={TARGET}", *packages, *cargo], check=True)
     with tempfile.TemporaryDirectory() as directory:
         # Only rustdoc gets this variable: build scripts would take it for a nightly compiler.
         rustdoc = Path(directory, "rustdoc")
-        rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Zunstable-options -w json\n')
+        flags = "-Zunstable-options -w json --document-hidden-items"
+        rustdoc.write_text(f'#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" {flags}\n')
         rustdoc.chmod(0o755)
         command = ["cargo", "doc", "--quiet", "--workspace", "--lib", "--no-deps", *cargo]
-        variables = {"RUSTDOC": str(rustdoc), "CARGO_TARGET_DIR": str(target)}
+        variables = {"RUSTDOC": str(rustdoc), "CARGO_TARGET_DIR": str(TARGET)}
         subprocess.run(command, env=os.environ | variables, check=True)
-    return {name: json.loads((target / f"doc/{name}.json").read_text()) for name in names}
+    return {it: json.loads((TARGET / f"doc/{it}.json").read_text()) | {"source": str(source)} for it in names}
+
+
+def value_of(crate: Json, constant: Json) -> str:
+    """What rustdoc has evaluated, or else the literals in the constant's source."""
+    if evaluated := kind_of(constant)[1].get("const", {}).get("value"):
+        return evaluated
+    span = constant["span"]
+    lines = Path(crate["source"], span["filename"]).read_text().splitlines()
+    text = "\n".join(lines[span["begin"][0] - 1 : span["end"][0]]).partition("=")[2]
+    literals = re.findall(r'//.*|("(?:\\[\s\S]|[^"\\])*"|\b(?:\d\w*|true|false|from_\w+)\b)', text)
+    return " ".join(filter(None, literals))
+
+
+def caller_builds(release: Path) -> bool:
+    """Builds the release's example and CALLER against this checkout, with the release's dependencies."""
+    pinned = tomllib.loads((release / "Cargo.toml").read_text())["workspace"]["dependencies"]
+    used = {it: pinned[it] for it in ("etcd-client", "k8s-openapi", "kube", "tempfile", "tokio")}
+    used["kijabi-client"] = {"path": str(ROOT / "controlplane/client")}
+    used["kijabi-server"] = {"path": str(ROOT / "store/server")}
+    manifest = ["[package]", 'name = "caller"', 'edition = "2024"']
+    for name, keys in used.items():
+        pairs = keys.items() if isinstance(keys, dict) else [("version", keys)]
+        manifest += [f"[dependencies.{name}]", *(f"{key} = {json.dumps(it)}" for key, it in pairs)]
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "src").mkdir()
+        Path(directory, "Cargo.toml").write_text("\n".join(manifest))
+        Path(directory, "src/lib.rs").write_text(CALLER)
+        shutil.copy(release / "examples/store/client.rs", Path(directory, "src/main.rs"))
+        shutil.copy(ROOT / "Cargo.lock", directory)
+        command = ["cargo", "check", f"--manifest-path={directory}/Cargo.toml", f"--target-dir={TARGET}"]
+        return subprocess.run(command, check=False).returncode == 0
 
 
 def kind_of(item: Json) -> tuple[str, Any]:
@@ -123,6 +172,8 @@ class Api:
     def walk(self, crate: Json, item: Json, path: str) -> Iterator[tuple[str, str]]:
         kind, inner = kind_of(item)
         show = functools.partial(self.text, crate)
+        if kind in ("constant", "assoc_const") and not VERSIONS.search(item["name"]):
+            yield path, f"= {value_of(crate, item)}"
         if kind == "module":
             yield path, kind
             yield from self.below(crate, inner["items"], path)
@@ -176,12 +227,13 @@ def breaks(old: dict[str, set[str]], new: dict[str, set[str]]) -> dict[str, str]
 
 
 def main() -> None:
-    old, new = (Api(documents(it)).items() for it in (Path(sys.argv[1]).resolve(), ROOT))
+    release = Path(sys.argv[1]).resolve()
+    old, new = (Api(documents(it)).items() for it in (release, ROOT))
     found = breaks(old, new)
     for path, why in found.items():
         print(path, why)
     print(f"of {len(old)} public paths, {len(found)} have changed")
-    sys.exit(bool(found) or not old)
+    sys.exit(not caller_builds(release) or bool(found) or not old)
 
 
 if __name__ == "__main__":
