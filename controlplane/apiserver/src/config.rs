@@ -12,13 +12,13 @@ use std::time::Duration;
 use kijabi_common::ip::{self, Dual, Family, IpNet, OfFamily as _};
 use kijabi_meta::kind::Kind;
 
-use crate::admission::AdmissionConfig;
-use crate::audit::AuditConfig;
-use crate::authn::AuthenticationConfig;
-use crate::authn::token::Issuers;
-use crate::authz::AuthorizationConfig;
+use crate::backend::storage::{StoreOverride, StoreTls};
 use crate::history::HistoryConfig;
-use crate::storage::{StoreOverride, StoreTls};
+use crate::security::admission::AdmissionConfig;
+use crate::security::audit::AuditConfig;
+use crate::security::authn::AuthenticationConfig;
+use crate::security::authn::token::Issuers;
+use crate::security::authz::AuthorizationConfig;
 
 /// When a server creates what Kijabi's clusters have beyond Kubernetes' own bootstrap objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

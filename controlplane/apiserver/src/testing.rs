@@ -11,7 +11,7 @@ use kijabi_common::tasks;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use crate::storage::Client;
+use crate::backend::storage::Client;
 
 /// A running etcd; dropping it ends it and removes its folder.
 pub(crate) struct Etcd {

@@ -80,7 +80,7 @@ def allowed(call, **who):
 
 
 def test_the_page_lists_what_the_server_guards():
-    source = (ROOT / "controlplane/apiserver/src/admission/steering.rs").read_text()
+    source = (ROOT / "controlplane/apiserver/src/security/admission/steering.rs").read_text()
     lists = re.findall(r'&\[\s*(".*?)\]', source.split("const NODE_ANNOTATIONS")[0], re.S)
     assert sorted(re.findall(r'"(.+?)"', "".join(lists))) == sorted(name for _, name in guarded())
 

@@ -76,7 +76,7 @@ class Servers(contextlib.ExitStack):
         kubeconfig = self.directory / f"admin-{port}.conf"
         own = [f"--cert-dir={self.directory}/pki", f"--admin-kubeconfig={kubeconfig}"]
         return self._ready(
-            ["kijabi", "--log=warn,kijabi_apiserver::health=error", "apiserver", *own, *flags],
+            ["kijabi", "--log=warn,kijabi_apiserver::endpoints::health=error", "apiserver", *own, *flags],
             port,
             store,
             kubeconfig,

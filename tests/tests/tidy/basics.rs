@@ -53,7 +53,7 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         "kijabi_net::tls",
     ),
     (&["Client::builder(", "HttpConnector::new"], &["common/net/"], "kijabi_net::http"),
-    (&["body::stream("], &["controlplane/apiserver/src/streamed.rs"], "streamed::body"),
+    (&["body::stream("], &["controlplane/apiserver/src/base/streamed.rs"], "streamed::body"),
     (&["AuthClient::new("], &["store/client/"], "kijabi_store_client"),
     (&["Some(\"Succeeded\" | \"Failed\")"], &["controlplane/client/"], "kijabi_client::pods"),
     (
@@ -62,8 +62,11 @@ const RULES: &[(&[&str], &[&str], &str)] = &[
         "kijabi_client::errors",
     ),
     (
-        &["crate::handler"],
-        &["controlplane/apiserver/src/handler/", "controlplane/apiserver/src/apiserver.rs"],
+        &["endpoints::handler"],
+        &[
+            "controlplane/apiserver/src/endpoints/handler/",
+            "controlplane/apiserver/src/serve/apiserver/",
+        ],
         "a module below the handlers",
     ),
 ];
@@ -94,7 +97,7 @@ fn files_are_replaced_by_one_function() {
         "agent/node/src/components/log.rs",
         "agent/node/src/volume/",
         "common/files/",
-        "controlplane/apiserver/src/audit/log.rs",
+        "controlplane/apiserver/src/security/audit/log.rs",
         "controlplane/apiserver/src/history/peers.rs",
         "kijabi/src/program/receiver.rs",
         "store/server/src/backup/client.rs",

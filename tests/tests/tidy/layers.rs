@@ -7,21 +7,17 @@ use super::sources;
 /// The dependencies that are still part of a cycle. The list may only shrink.
 const KNOWN_CYCLES: &str = include_str!("cycles.txt");
 
-/// The API server's modules, a layer a line. Each uses only its own layer and those after it.
-const API_SERVER_LAYERS: [&str; 12] = [
-    "lib apiserver server tls certificates start_error",
-    "filters flowcontrol impersonation",
-    "router handler negotiate connect logs usage nodes aggregation forward discovery openapi \
-     health issuer zpages",
-    "bootstrap allocate definitions type_checks seed",
+/// The API server's layers. Each uses only those after it.
+const API_SERVER_LAYERS: [&str; 9] = [
+    "lib",
+    "serve",
+    "endpoints",
+    "controllers",
     "config",
-    "admission authn authz audit history",
-    "registry metrics",
-    "outbound objects",
-    "cache",
-    "storage",
-    "loopback exchange request failures streamed body user",
-    "status configuration limits stamps version",
+    "history",
+    "security",
+    "backend",
+    "base",
 ];
 
 /// A module and one that it uses.
@@ -140,13 +136,28 @@ fn modules_form_no_cycle() {
 #[test]
 fn the_api_server_keeps_the_order_of_its_layers() {
     let layer = |module: &str| {
-        let found = API_SERVER_LAYERS.iter().position(|all| all.split(' ').any(|it| it == module));
+        let found = API_SERVER_LAYERS.iter().position(|it| *it == module);
         found.unwrap_or_else(|| panic!("add {module} to API_SERVER_LAYERS"))
     };
     let mut upward = edges(&crates(&sources())["controlplane/apiserver"]);
     upward.retain(|(user, _)| !matches!(user.as_str(), "e2e" | "testing"));
     upward.retain(|(user, used)| layer(used) < layer(user));
     assert!(upward.is_empty(), "these modules use one of a higher layer: {upward:?}");
+}
+
+#[test]
+fn the_modules_within_a_layer_of_the_api_server_form_no_cycle() {
+    let sources = sources();
+    for layer in API_SERVER_LAYERS.iter().filter(|layer| **layer != "history") {
+        let as_crate = sources.iter().filter_map(|(name, text)| {
+            let path = name.strip_prefix(&format!("controlplane/apiserver/src/{layer}/"))?;
+            Some((
+                format!("{layer}/src/{path}"),
+                text.replace(&format!("crate::{layer}::"), "crate::"),
+            ))
+        });
+        assert_eq!(cyclic_edges(&as_crate.collect::<Vec<_>>()), BTreeSet::new());
+    }
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{Client, Cluster, config};
+use crate::base::stamps::meta;
 use crate::pki::{Pki, PkiOptions};
-use crate::stamps::meta;
 use crate::{ApiServer, ClusterDefaults};
 
 const DNS: &str = "/api/v1/namespaces/kube-system/services/kube-dns";

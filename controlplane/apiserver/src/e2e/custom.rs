@@ -74,8 +74,8 @@ async fn a_definition_makes_a_kind_and_takes_it_along() {
     admin.get_until(&path, |(code, _)| *code == 404).await;
     admin.get_until(WIDGETS, |(code, _)| *code == 404).await;
     let stored = cluster.etcd.client();
-    let range = crate::storage::KeyRange::resource("example.com/widgets", "").unwrap();
-    let mut pages = crate::storage::Pages::new(&stored, &range);
+    let range = crate::backend::storage::KeyRange::resource("example.com/widgets", "").unwrap();
+    let mut pages = crate::backend::storage::Pages::new(&stored, &range);
     assert!(pages.next().await.unwrap().is_none_or(|page| page.records.is_empty()));
 
     // The same definition again finds nothing of the first.

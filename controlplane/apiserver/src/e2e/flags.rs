@@ -7,9 +7,9 @@ use serde_json::json;
 use super::hook_server::{HookServer, Reply};
 use super::{Client, Cluster, config};
 use crate::ApiServer;
-use crate::authz::{Mode, WebhookConfig};
+use crate::backend::storage::Key;
 use crate::pki::{Pki, PkiOptions};
-use crate::storage::Key;
+use crate::security::authz::{Mode, WebhookConfig};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 

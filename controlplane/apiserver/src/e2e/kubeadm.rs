@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::{Client, Cluster, config};
 use crate::ApiServer;
+use crate::backend::storage::Key;
 use crate::pki::KeyCert;
-use crate::storage::Key;
 use crate::testing::{Etcd, openssl_in};
 
 /// Authority, key of service accounts and administrator, all with RSA and in PKCS#1; and an

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Client, Cluster};
 use crate::Config;
-use crate::storage::Key;
+use crate::backend::storage::Key;
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::Cluster;
-use crate::cache::View;
-use crate::registry::Registry;
+use crate::backend::cache::View;
+use crate::backend::registry::Registry;
 
 /// Panics whenever it sees the object `poison`.
 #[derive(Debug)]

@@ -261,8 +261,9 @@ async fn paths_are_cleaned_and_redirects_followed() {
 
     let get = async |path: &str| {
         let url = format!("https://{}{path}", server.address);
-        let destination = crate::outbound::Destination::of_url(&url, pki.ca_pem()).unwrap();
-        let objects = crate::objects::fixture::Fixture::default();
+        let destination =
+            crate::backend::outbound::Destination::of_url(&url, pki.ca_pem()).unwrap();
+        let objects = crate::backend::objects::fixture::Fixture::default();
         destination.get(&objects, std::time::Duration::from_secs(10)).await
     };
     let asked: Value = serde_json::from_slice(&get("/keys").await.unwrap()).unwrap();

@@ -5,8 +5,8 @@ use super::routes::{
     CHANGES_PATH, DUMP_PATH, FAILURES_PATH, GROUP, HistoryRoutes, TRASH_PATH, reading_right, right,
 };
 use super::trash::VOLUMES;
-use crate::request::RequestInfo;
-use crate::user::User;
+use crate::base::request::RequestInfo;
+use crate::base::user::User;
 
 impl HistoryRoutes {
     /// The equivalent resource request, if there is one. A read across resources is a list of `*`.

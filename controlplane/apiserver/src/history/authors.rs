@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 
 use super::automatic::is_automatic;
 use super::origin::{Origin, is_command};
-use crate::exchange::ApiRequest;
-use crate::limits::{ACTION_PAUSE, ACTION_TIME_MAX, ACTIONS_MAX, HISTORY_CLIENT_BYTES_MAX};
+use crate::base::exchange::ApiRequest;
+use crate::base::limits::{ACTION_PAUSE, ACTION_TIME_MAX, ACTIONS_MAX, HISTORY_CLIENT_BYTES_MAX};
 
 #[derive(Debug)]
 struct Action {

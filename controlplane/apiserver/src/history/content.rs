@@ -7,8 +7,8 @@ use kijabi_meta::kind::Kind;
 use serde_json::Value;
 use tokio::runtime::Handle;
 
-use crate::status::ApiError;
-use crate::storage::{Client, Revision, decode, split_key};
+use crate::backend::storage::{Client, Revision, decode, split_key};
+use crate::base::status::ApiError;
 
 pub(super) const NAMESPACES: &str = "namespaces";
 const LEASES: &str = "leases";

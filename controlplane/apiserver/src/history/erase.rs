@@ -14,9 +14,9 @@ use sha2::{Digest as _, Sha256};
 use super::content::{NAMESPACES, object_of, resource_of};
 use super::recorder::ERASED;
 use super::{Recording, key_of};
-use crate::limits::HISTORY_ERASURES_AT_ONCE;
-use crate::status::ApiError;
-use crate::storage::{Cas, Key, Revision};
+use crate::backend::storage::{Cas, Key, Revision};
+use crate::base::limits::HISTORY_ERASURES_AT_ONCE;
+use crate::base::status::ApiError;
 
 /// Group, kind and name. It has no UID, because the past of a name is erased as a whole.
 type Reference = [String; 3];

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use super::content::{SECRETS, object_of};
 use super::routes::{GROUP, HistoryRoutes, query, resource_name, right};
 use super::{Reach, Recording, erase};
-use crate::limits::{HISTORY_CHANGES_MAX, HISTORY_SEARCH_TIME, HISTORY_TEXT_BYTES};
-use crate::request::RequestInfo;
-use crate::status::ApiError;
-use crate::user::User;
+use crate::base::limits::{HISTORY_CHANGES_MAX, HISTORY_SEARCH_TIME, HISTORY_TEXT_BYTES};
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::User;
 
 #[derive(Default)]
 struct Matches {

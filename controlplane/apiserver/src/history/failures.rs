@@ -12,13 +12,13 @@ use tokio::sync::Mutex;
 
 use super::peers::Peers;
 use super::routes::{FAILURES_PATH, HistoryRoutes, right};
-use crate::body;
-use crate::exchange::ApiRequest;
-use crate::failures::{Failure, Failures, Source};
-use crate::objects::{ObjectAt, Objects as _};
-use crate::request::RequestInfo;
-use crate::status::ApiError;
-use crate::user::{AUTHENTICATED, User};
+use crate::backend::objects::{ObjectAt, Objects as _};
+use crate::base::body;
+use crate::base::exchange::ApiRequest;
+use crate::base::failures::{Failure, Failures, Source};
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::{AUTHENTICATED, User};
 
 const REPORT_ITEMS_MAX: usize = 256;
 const REPORT_BYTES_MAX: usize = 256 << 10;

@@ -28,14 +28,14 @@ use kijabi_common::{clock, tasks};
 use kijabi_history::{History, Summary};
 use tokio::sync::watch;
 
-use crate::authz::Authorizer;
-use crate::limits::{
+use crate::backend::storage::{AUTHOR_KEY, Client, Key};
+use crate::base::limits::{
     HISTORY_CLOCK_SKEW_MS, HISTORY_QUORUM_WAIT, HISTORY_QUORUM_WAIT_AGAIN, HISTORY_WAIT_MAX,
 };
-use crate::request::parse_time;
-use crate::status::ApiError;
-use crate::storage::{AUTHOR_KEY, Client, Key};
-use crate::user::User;
+use crate::base::request::parse_time;
+use crate::base::status::ApiError;
+use crate::base::user::User;
+use crate::security::authz::Authorizer;
 
 pub(crate) use content::{key_of, refuse_if_not_kept};
 pub(crate) use failures::ClusterFailures;

@@ -12,13 +12,13 @@ use tokio::time::timeout;
 
 use super::recorder::Failure;
 use super::routes::DUMP_PATH;
-use crate::body;
-use crate::limits::HISTORY_PEER_SILENCE_MAX;
-use crate::objects::{ObjectAt, Objects as _};
-use crate::outbound::Destination;
+use crate::backend::objects::{ObjectAt, Objects as _};
+use crate::backend::outbound::Destination;
+use crate::backend::registry::Registry;
+use crate::base::body;
+use crate::base::limits::HISTORY_PEER_SILENCE_MAX;
+use crate::base::user::MASTERS;
 use crate::pki::Pki;
-use crate::registry::Registry;
-use crate::user::MASTERS;
 
 /// How much later than ours a peer's history may begin, in milliseconds: both expire by their own clocks.
 const LATER_MAX: u64 = 60_000;

@@ -8,12 +8,12 @@ use serde_json::Value;
 
 use super::content::{NAMESPACES, object_of};
 use super::{Reading, Recording, parse_time};
-use crate::authz::Authorizer;
-use crate::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CLOCK_SKEW_MS};
-use crate::request::RequestInfo;
-use crate::status::ApiError;
-use crate::storage::Key;
-use crate::user::User;
+use crate::backend::storage::Key;
+use crate::base::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CLOCK_SKEW_MS};
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::User;
+use crate::security::authz::Authorizer;
 
 /// Later than any change.
 pub(super) const NEVER: u64 = u64::MAX >> 8;

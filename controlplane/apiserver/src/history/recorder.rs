@@ -14,12 +14,14 @@ use prost::Message as _;
 
 use super::content::{AsStored, id_of, kept};
 use super::{Peers, Progress, Recording, relist};
-use crate::limits::{
+use crate::backend::storage::{
+    AUTHOR_KEY, Feed, FeedItem, KeyEvent, KeyRange, Revision, StoreError,
+};
+use crate::base::limits::{
     EVENT_TTL_SECONDS, HISTORY_BATCH_BYTES, HISTORY_CLOCK_SKEW_MS, HISTORY_FREE_BYTES_MIN,
     HISTORY_LINGER, HISTORY_READ_AHEAD_MAX, HISTORY_RETRY_PERIOD, HISTORY_SETTLE_PERIOD,
     HISTORY_UPKEEP_MS,
 };
-use crate::storage::{AUTHOR_KEY, Feed, FeedItem, KeyEvent, KeyRange, Revision, StoreError};
 
 /// What the keys begin with whose values name an object whose past is erased.
 pub(super) const ERASED: &str = "kijabi-history/erased";

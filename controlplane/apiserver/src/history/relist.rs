@@ -10,7 +10,7 @@ use kijabi_history::{Change, Error, Gap, History, ObjectId, Position};
 
 use super::content::{id_of, kept, key_of};
 use super::recorder::{Failure, erased};
-use crate::storage::{Client, KeyRange, Pages, Record};
+use crate::backend::storage::{Client, KeyRange, Pages, Record};
 
 /// Makes the history's latest states those of the store.
 pub(super) async fn run(client: &Client, history: &Arc<History>) -> Result<(), Failure> {

@@ -4,8 +4,8 @@ use kijabi_history::{Found, Operation};
 
 use super::automatic::{is_automatic, is_manual};
 use super::origin::Origin;
-use crate::request::RequestInfo;
-use crate::user::User;
+use crate::base::request::RequestInfo;
+use crate::base::user::User;
 
 const OMISSIONS: [&str; 5] = ["status", "events", "automatic", "programs", "edits"];
 

@@ -21,12 +21,12 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::content::{NAMESPACES, SECRETS, key_of};
-use crate::exchange::Warnings;
-use crate::limits::{TRASH_BYTES_DEFAULT, TRASH_BYTES_MIN, TRASH_SECONDS_DEFAULT};
-use crate::status::ApiError;
-use crate::storage::{
+use crate::backend::storage::{
     Cas, Cipher, CipherKind, Client, Key, KeyRange, LeasePool, Pages, Revision, StoreError, encode,
 };
+use crate::base::exchange::Warnings;
+use crate::base::limits::{TRASH_BYTES_DEFAULT, TRASH_BYTES_MIN, TRASH_SECONDS_DEFAULT};
+use crate::base::status::ApiError;
 
 pub(super) const VOLUMES: &str = "persistentvolumes";
 /// Its value is a number of seconds. Without it the trash is off.
@@ -165,7 +165,7 @@ impl Trash {
             overwritten: !is_deleted,
             superseded: secret["type"] == "helm.sh/release.v1"
                 && meta["labels"]["status"] == "superseded",
-            owners: crate::objects::items(&meta["ownerReferences"])
+            owners: crate::backend::objects::items(&meta["ownerReferences"])
                 .iter()
                 .map(|it| field(it, "uid").into())
                 .collect(),
@@ -266,7 +266,7 @@ impl Trash {
 }
 
 impl Item {
-    fn of(record: crate::storage::Record) -> Option<Self> {
+    fn of(record: crate::backend::storage::Record) -> Option<Self> {
         let end = record.value.iter().position(|byte| *byte == b'\n')?;
         let label = serde_json::from_slice(&record.value[..end]).ok()?;
         Some(Self { label, revision: record.revision, sealed: record.value.slice(end + 1..) })

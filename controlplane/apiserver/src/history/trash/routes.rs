@@ -7,15 +7,15 @@ use kijabi_meta::well_known::{LOCAL_PATH, NODE_LABEL};
 use serde_json::{Value, json};
 
 use super::{BUDGET_KEY, Item, Label, RETENTION_KEY, SECRETS, Trash, VOLUMES, field};
-use crate::exchange::Warnings;
+use crate::backend::objects::{ObjectAt, Objects as _};
+use crate::backend::storage::Key;
+use crate::base::exchange::Warnings;
+use crate::base::limits::{TRASH_BYTES_MAX, TRASH_BYTES_MIN, TRASH_SECONDS_MAX};
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::{NODE_PREFIX, NODES, User};
 use crate::history::routes::{GROUP, HistoryRoutes, right};
 use crate::history::text;
-use crate::limits::{TRASH_BYTES_MAX, TRASH_BYTES_MIN, TRASH_SECONDS_MAX};
-use crate::objects::{ObjectAt, Objects as _};
-use crate::request::RequestInfo;
-use crate::status::ApiError;
-use crate::storage::Key;
-use crate::user::{NODE_PREFIX, NODES, User};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 

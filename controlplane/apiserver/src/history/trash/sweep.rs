@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use futures::future::try_join_all;
 
 use super::{Item, Label, SECRETS, Trash, VOLUMES};
-use crate::limits::{HISTORY_ERASURES_AT_ONCE, TRASH_SWEEP_PERIOD};
-use crate::storage::StoreError;
+use crate::backend::storage::StoreError;
+use crate::base::limits::{HISTORY_ERASURES_AT_ONCE, TRASH_SWEEP_PERIOD};
 
 /// Passwords, keys and certificates are smaller, and dropping them frees next to nothing.
 const LARGE_BYTES: u64 = 32 << 10;
@@ -86,7 +86,7 @@ fn over_budget(items: Vec<Item>, budget: u64) -> Vec<Item> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::Revision;
+    use crate::backend::storage::Revision;
 
     fn dropped(labels: &[Label], budget: u64) -> Vec<String> {
         let item = |it: &Label| Item {

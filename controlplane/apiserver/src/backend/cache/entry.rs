@@ -1,0 +1,168 @@
+//! One object in a cache: its JSON, encoded once, and what selectors ask about.
+//!
+//! Owns: what is kept of an object. Must not know: who reads it. The encoded form already has its
+//! resourceVersion, so it can be sent to any JSON client as it is. The protobuf form is kept from the
+//! first time that a list has it.
+
+use std::sync::{Arc, OnceLock};
+
+use kijabi_meta::codec::protobuf;
+use kijabi_meta::kind::Kind;
+use kijabi_meta::schema::Type;
+use serde_json::Value;
+
+use crate::backend::storage::{EncodedObject, Record, Revision, StoreError, decode, parse};
+
+/// The fields that some kind can be selected by; those a kind supports are kept with its objects.
+pub const SELECTABLE: &[&str] = &[
+    "spec.nodeName",
+    "spec.restartPolicy",
+    "spec.schedulerName",
+    "spec.serviceAccountName",
+    "spec.hostNetwork",
+    "status.phase",
+    "status.podIP",
+    "status.podIPs",
+    "status.nominatedNodeName",
+    "spec.unschedulable",
+    "spec.clusterIP",
+    "spec.type",
+    "type",
+    "status.replicas",
+    "status.successful",
+    "spec.signerName",
+    "involvedObject.kind",
+    "involvedObject.namespace",
+    "involvedObject.name",
+    "involvedObject.uid",
+    "involvedObject.apiVersion",
+    "involvedObject.resourceVersion",
+    "involvedObject.fieldPath",
+    "regarding.kind",
+    "regarding.namespace",
+    "regarding.name",
+    "regarding.uid",
+    "regarding.apiVersion",
+    "regarding.resourceVersion",
+    "regarding.fieldPath",
+    "reason",
+    "reportingComponent",
+    "reportingController",
+    "source",
+];
+
+/// An object at one revision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// `<namespace>/<name>`, or `<name>`.
+    pub place: Box<str>,
+    /// The revision of its last write.
+    pub revision: Revision,
+    /// Its labels, sorted by key.
+    pub labels: Arc<[(Box<str>, Box<str>)]>,
+    /// The fields it can be selected by, where their values are not empty.
+    pub fields: Arc<[(&'static str, Box<str>)]>,
+    /// The object in JSON.
+    pub encoded: EncodedObject,
+    /// The object as a protobuf message, if a list has asked for it.
+    pub message: OnceLock<Box<[u8]>>,
+    /// The object, if [`Entry::shared`] was called.
+    pub parsed: OnceLock<Arc<Value>>,
+}
+
+impl Entry {
+    /// What is kept of `object`.
+    pub fn new(kind: &Kind, place: &str, revision: Revision, object: &Value) -> Self {
+        let labels = object["metadata"]["labels"].as_object();
+        let label = |(key, value): (&String, &Value)| {
+            (key.as_str().into(), value.as_str().unwrap_or_default().into())
+        };
+        let rules = kind.rules();
+        let selectable = SELECTABLE.iter().chain(rules.own_selectable_fields());
+        let field = |&field: &&'static str| {
+            let value = rules.selectable_field(object, field).filter(|value| !value.is_empty())?;
+            Some((field, value.into_boxed_str()))
+        };
+        Self {
+            place: place.into(),
+            revision,
+            labels: labels.into_iter().flatten().map(label).collect(),
+            fields: selectable.filter_map(field).collect(),
+            encoded: EncodedObject::new(object, revision),
+            message: OnceLock::new(),
+            parsed: OnceLock::new(),
+        }
+    }
+
+    /// An object that is only on its way to the store and the response.
+    pub(super) fn unselectable(place: &str, object: &Value) -> Self {
+        Self {
+            place: place.into(),
+            revision: Revision(0),
+            labels: Arc::default(),
+            fields: Arc::default(),
+            encoded: EncodedObject::new(object, Revision(0)),
+            message: OnceLock::new(),
+            parsed: OnceLock::new(),
+        }
+    }
+
+    /// What is kept of a record of the store.
+    pub fn read(kind: &Kind, place: &str, record: &Record) -> Result<Self, StoreError> {
+        let object = decode(&record.key, &record.value, record.revision)?;
+        Ok(Self::new(kind, place, record.revision, &object))
+    }
+
+    /// The object.
+    pub fn object(&self) -> Value {
+        parse(self.encoded.bytes()).expect("it was encoded from a JSON value")
+    }
+
+    /// The object, parsed once and kept: for the few that many requests read.
+    pub fn shared(&self) -> Arc<Value> {
+        self.parsed.get_or_init(|| Arc::new(self.object())).clone()
+    }
+
+    /// The object as a protobuf message of its type, without an envelope.
+    pub fn message(&self, target: &'static Type) -> &[u8] {
+        self.message.get_or_init(|| protobuf::item(&self.object(), target).into())
+    }
+
+    /// The same object at another revision.
+    pub fn at(&self, revision: Revision) -> Self {
+        Self {
+            place: self.place.clone(),
+            revision,
+            labels: self.labels.clone(),
+            fields: self.fields.clone(),
+            encoded: self.encoded.at(revision),
+            message: OnceLock::new(),
+            parsed: OnceLock::new(),
+        }
+    }
+
+    /// Its namespace, empty for a cluster-scoped object.
+    pub fn namespace(&self) -> &str {
+        self.place.split_once('/').map_or("", |(namespace, _)| namespace)
+    }
+
+    /// Its name.
+    pub fn name(&self) -> &str {
+        self.place.split_once('/').map_or(&self.place, |(_, name)| name)
+    }
+
+    /// The value of a label.
+    pub fn label(&self, key: &str) -> Option<&str> {
+        let at = self.labels.binary_search_by(|(one, _)| one.as_ref().cmp(key)).ok()?;
+        self.labels.get(at).map(|(_, value)| value.as_ref())
+    }
+
+    /// The value of a selectable field, empty if it has none.
+    pub fn field(&self, field: &str) -> &str {
+        match field {
+            "metadata.name" => self.name(),
+            "metadata.namespace" => self.namespace(),
+            _ => self.fields.iter().find(|(one, _)| *one == field).map_or("", |(_, value)| value),
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Keeps a cache fresh: one listing, then one watch, for as long as the server lives.
+//!
+//! Owns: how far into the past a cache begins, and what happens when the watch breaks. Must not know:
+//! who reads the cache. A broken watch goes on where it was; only when that revision is compacted or
+//! a member was corrupt is the cache filled anew, which ends its watchers because they may have missed
+//! something.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
+use kijabi_meta::kind::Kind;
+
+use super::state::{Arrival, State};
+use super::{Entry, Progress, WatchCache, interest};
+use crate::backend::storage::{
+    self, Feed, FeedItem, KeyEvent, Pages, Record, Revision, StoreError,
+};
+use crate::base::limits::{
+    CACHE_FILL_PROGRESS_PERIOD, CACHE_FILL_PROGRESS_PERIOD_MAX, CACHE_IDLE_PROGRESS_PERIOD,
+    CACHE_PAST_REVISIONS_MAX, CACHE_PROGRESS_PERIOD, FEED_RETRY_MAX,
+};
+
+const RETRY: Backoff = Backoff { min: Duration::from_millis(50), max: FEED_RETRY_MAX };
+const FILL_PROGRESS: Backoff =
+    Backoff { min: CACHE_FILL_PROGRESS_PERIOD, max: CACHE_FILL_PROGRESS_PERIOD_MAX };
+
+impl WatchCache {
+    /// Fills the cache and follows the store until `shutdown`.
+    pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        let mut level = self.client.known_level.subscribe();
+        let has_new_defaults = Kind::WITH_NEW_DEFAULTS.contains(&self.kind.storage_prefix);
+        while !shutdown.is_triggered() {
+            tokio::select! {
+                () = shutdown.wait() => {}
+                () = self.follow_for_ever() => {}
+                // The cache is filled again, with that level's defaults.
+                _ = level.changed(), if has_new_defaults => {}
+            }
+        }
+    }
+
+    /// Fills the cache of a store to which nothing was ever written, without asking it.
+    pub(crate) fn begin_empty(&self) {
+        self.replace(State::listed(Vec::new(), storage::FIRST));
+        self.is_begun.store(true, Ordering::Relaxed);
+    }
+
+    async fn follow_for_ever(&self) {
+        let mut retries = RETRY.retries();
+        let mut filled = self.is_begun.swap(false, Ordering::Relaxed);
+        // An outage is logged once, not for each try.
+        let mut failed_at = None;
+        let mut corruptions = self.client.corruptions();
+        loop {
+            self.rest().await;
+            let before = self.revision();
+            let outcome = if filled { self.follow().await } else { self.fill().await };
+            match outcome {
+                Ok(()) => {
+                    filled = !filled;
+                    retries.reset();
+                    continue;
+                }
+                Err(StoreError::Compacted) => filled = false,
+                Err(error) if failed_at == Some(self.revision()) => {
+                    tracing::debug!(resource = self.kind.plural, %error, "watching the store still fails");
+                }
+                Err(error) => {
+                    failed_at = Some(self.revision());
+                    tracing::warn!(resource = self.kind.plural, %error, "watching the store failed");
+                }
+            }
+            if self.revision() > before {
+                retries.reset();
+            }
+            tokio::time::sleep(retries.failed()).await;
+            // What a corrupt member sent before it found out may be wrong.
+            let known = std::mem::replace(&mut corruptions, self.client.corruptions());
+            filled &= known == corruptions;
+        }
+    }
+
+    /// Reads everything and replaces the cache in one step.
+    async fn fill(&self) -> Result<(), StoreError> {
+        let state = match self.since_the_past().await {
+            // Somebody else compacts, too.
+            Err(StoreError::Compacted) => self.list(None).await?,
+            state => state?,
+        };
+        self.replace(state);
+        Ok(())
+    }
+
+    /// The objects of a while ago and all that has happened since. The clients of another server that
+    /// is gone come with versions from before this one's start: the window tells them what they have
+    /// missed.
+    // Differs from Kubernetes: a server that has just started ends such watches, and all clients
+    // list anew.
+    async fn since_the_past(&self) -> Result<State, StoreError> {
+        if !self.asks_progress() {
+            return self.list(None).await;
+        }
+        let (history, now) = storage::history(&self.client).await?;
+        let past = history.max(Revision(now.0 - CACHE_PAST_REVISIONS_MAX)).min(now);
+        let replayed = async { self.catch_up(self.list(Some(past)).await?, now).await };
+        match replayed.await {
+            // Earlier states may be encrypted with a key that the KMS has retired since.
+            Err(StoreError::Unavailable(_)) if self.client.encryption().is_some() => {
+                self.list(None).await
+            }
+            state => state,
+        }
+    }
+
+    /// The objects at one revision: the present one if none is given.
+    async fn list(&self, at: Option<Revision>) -> Result<State, StoreError> {
+        let mut arrivals = Vec::new();
+        let mut revision = Revision::default();
+        let mut pages = Pages::new(&self.client, &self.range).at(at);
+        while let Some(page) = pages.next().await? {
+            revision = page.revision;
+            arrivals.extend(page.records.iter().filter_map(|record| {
+                let place = self.range.rest_of(&record.key)?.into();
+                Some(Arrival { revision: record.revision, place, now: self.read(record).map(Some) })
+            }));
+        }
+        Ok(State::listed(arrivals, revision))
+    }
+
+    /// Takes in what has happened up to `now`.
+    async fn catch_up(&self, mut state: State, now: Revision) -> Result<State, StoreError> {
+        if state.revision() >= now {
+            return Ok(state);
+        }
+        let mut feed = Feed::open(&self.client, &self.range, state.revision()).await?;
+        let (mut ask_at, mut pause) = (clock::now(), CACHE_FILL_PROGRESS_PERIOD);
+        while state.revision() < now {
+            tokio::select! {
+                item = feed.next() => {
+                    let item = item?;
+                    state.apply(self.arrivals(&item), item.revision);
+                }
+                // Hundreds of caches fill at once. At a fixed rate, their requests would pile up at a
+                // slow store until it closed the connection that all requests share.
+                () = tokio::time::sleep_until(ask_at) => {
+                    feed.request_progress();
+                    ask_at = clock::now() + pause;
+                    pause = FILL_PROGRESS.after(pause);
+                }
+            }
+        }
+        Ok(state)
+    }
+
+    pub(super) fn replace(&self, fresh: State) {
+        if let Some(view) = self.view.get() {
+            let there = fresh.readable().map(|(place, entry)| (place, entry.object()));
+            view.replace(&there.collect::<Vec<_>>());
+        }
+        let mut asleep = Vec::new();
+        {
+            let mut state = self.state.write();
+            state.replace(fresh);
+            // They see by the generation that they have to end.
+            self.interest.lock().restart(&mut asleep);
+            let (generation, revision) = (state.generation(), state.revision());
+            self.progress.send_replace(Progress { generation, revision });
+        }
+        interest::wake(&asleep);
+    }
+
+    /// Takes in changes until the watch fails, or until the cache may rest again.
+    async fn follow(&self) -> Result<(), StoreError> {
+        let feed = Feed::open(&self.client, &self.range, self.revision()).await?;
+        let mut feed = feed.without_copies();
+        while !self.retire(clock::now()) {
+            tokio::select! {
+                item = feed.next() => self.take(item?),
+                // Whether the store can be asked may be found out only while we wait here: a guard
+                // on this branch would leave a quiet cache without progress for ever.
+                () = self.progress_is_due() => {
+                    if self.asks_progress() {
+                        feed.request_progress();
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// At once when the first reader starts to wait, then again every period while one waits.
+    async fn progress_is_due(&self) {
+        if self.waiting.load(Ordering::Relaxed) == 0 {
+            tokio::select! {
+                () = tokio::time::sleep(CACHE_IDLE_PROGRESS_PERIOD) => {}
+                () = self.nudge.notified() => {}
+            }
+        } else {
+            tokio::select! {
+                () = tokio::time::sleep(CACHE_PROGRESS_PERIOD) => {}
+                () = self.nudge.notified() => {}
+            }
+        }
+    }
+
+    fn arrivals(&self, item: &FeedItem) -> Vec<Arrival> {
+        item.changes.iter().filter_map(|change| self.arrival(change)).collect()
+    }
+
+    fn take(&self, item: FeedItem) {
+        let arrivals = self.arrivals(&item);
+        if let Some(view) = self.view.get() {
+            for one in &arrivals {
+                let object =
+                    one.now.as_ref().ok().and_then(|now| now.as_deref().map(Entry::object));
+                view.change(&one.place, object.as_ref());
+            }
+        }
+        let mut asleep = Vec::new();
+        {
+            let mut state = self.state.write();
+            let before = state.revision();
+            // A progress note may be older than what is known; nothing goes back.
+            state.apply(arrivals, item.revision);
+            self.interest.lock().tell(&state, before, &mut asleep);
+            let revision = state.revision();
+            self.progress.send_if_modified(|progress| {
+                let grew = progress.revision < revision;
+                progress.revision = revision;
+                grew
+            });
+        }
+        self.pending.prune(item.revision);
+        // Without the lock, which is what they look for first.
+        interest::wake(&asleep);
+    }
+
+    fn arrival(&self, change: &KeyEvent) -> Option<Arrival> {
+        let place = self.range.rest_of(&change.key)?.into();
+        let now = change.now.as_ref().map(|record| self.read(record)).transpose();
+        Some(Arrival { revision: change.revision, place, now })
+    }
+
+    fn read(&self, record: &Record) -> Result<Arc<Entry>, StoreError> {
+        let place = self.range.rest_of(&record.key).unwrap_or_default();
+        if let Some(write) = self.pending.find(place, &record.value) {
+            return Ok(write.commit(record.revision));
+        }
+        // Whoever asks for the object or a list with it gets the same error.
+        Entry::read(&self.kind, place, record)
+            .map(Arc::new)
+            .inspect_err(|error| tracing::error!(%error, "cannot decode a stored object"))
+    }
+}

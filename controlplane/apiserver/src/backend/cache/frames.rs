@@ -1,0 +1,155 @@
+//! What was written of an event for one watcher, for all others who want it in the same form.
+//!
+//! Owns: the written frames of the youngest events. Must not know: how a frame is written, or what the
+//! words of a form mean.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kijabi_common::clock::Instant;
+use kijabi_meta::kind::KindRef;
+use parking_lot::Mutex;
+
+use super::{Event, EventKind};
+use crate::base::limits::{CACHE_FRAMED_AGE_MAX, CACHE_FRAMED_BYTES_MAX, CACHE_FRAMED_EVENTS_MAX};
+
+/// A form that events are sent in.
+#[derive(Clone, Debug)]
+pub struct Form {
+    /// The kind as which objects are shown.
+    pub kind: KindRef,
+    /// Media type and shape. The same words of the same kind mean the same bytes.
+    pub words: Arc<str>,
+}
+
+/// The frames of one event, `None` once no more are kept.
+#[derive(Debug)]
+pub(super) struct Frames(Mutex<Option<Vec<Frame>>>);
+
+#[derive(Debug)]
+struct Frame {
+    /// What the event is to the watcher: the frame says so.
+    event: EventKind,
+    form: Form,
+    bytes: Bytes,
+}
+
+/// The events whose frames are kept. Watchers that are further behind are few: nobody shares with them.
+#[derive(Debug, Default)]
+pub(super) struct Framed {
+    events: VecDeque<Arc<Event>>,
+    /// Of their objects: each frame has about as many.
+    bytes: usize,
+}
+
+impl Form {
+    fn is(&self, other: &Self) -> bool {
+        self.kind.is(&other.kind) && self.words == other.words
+    }
+}
+
+impl Default for Frames {
+    fn default() -> Self {
+        Self(Mutex::new(Some(Vec::new())))
+    }
+}
+
+impl Frames {
+    /// The frame in this form; `write` makes it if it is the first.
+    pub(super) fn get(
+        &self,
+        event: EventKind,
+        form: &Form,
+        write: impl FnOnce() -> Bytes,
+    ) -> Bytes {
+        // Others who want it at this moment wait rather than write it, too.
+        let mut frames = self.0.lock();
+        let Some(frames) = frames.as_mut() else { return write() };
+        if let Some(frame) = frames.iter().find(|one| one.event == event && one.form.is(form)) {
+            return frame.bytes.clone();
+        }
+        let bytes = write();
+        frames.push(Frame { event, form: form.clone(), bytes: bytes.clone() });
+        bytes
+    }
+
+    /// Forgets the frames and keeps no more.
+    pub(super) fn close(&self) {
+        *self.0.lock() = None;
+    }
+}
+
+impl Framed {
+    /// Keeps the frames of a new event, and for that no longer those of the oldest.
+    pub(super) fn push(&mut self, event: &Arc<Event>) {
+        self.bytes += event.shown_bytes();
+        self.events.push_back(Arc::clone(event));
+        while self.events.len() > CACHE_FRAMED_EVENTS_MAX
+            || (self.bytes > CACHE_FRAMED_BYTES_MAX && self.events.len() > 1)
+        {
+            self.pop();
+        }
+    }
+
+    /// The window has no room for that event any more.
+    pub(super) fn forget(&mut self, event: &Arc<Event>) {
+        if self.events.front().is_some_and(|oldest| Arc::ptr_eq(oldest, event)) {
+            self.pop();
+        }
+    }
+
+    /// Drops the frames that all watchers who keep up have had.
+    pub(super) fn expire(&mut self, now: Instant) {
+        while self.events.front().is_some_and(|oldest| now - oldest.at > CACHE_FRAMED_AGE_MAX) {
+            self.pop();
+        }
+    }
+
+    fn pop(&mut self) {
+        if let Some(event) = self.events.pop_front() {
+            self.bytes -= event.shown_bytes();
+            event.frames.close();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kijabi_meta::catalogue;
+
+    use super::*;
+    use crate::backend::storage::Revision;
+
+    #[test]
+    fn frames_are_kept_for_a_time() {
+        let (mut framed, event) =
+            (Framed::default(), Arc::new(Event::new(Revision(1), None, None)));
+        framed.push(&event);
+        for (age, is_kept) in [(CACHE_FRAMED_AGE_MAX, true), (CACHE_FRAMED_AGE_MAX * 2, false)] {
+            framed.expire(event.at + age);
+            assert_eq!(event.frames.0.lock().is_some(), is_kept);
+        }
+    }
+
+    #[test]
+    fn a_frame_is_written_once_for_each_form() {
+        let form = |plural: &str, words: &str| Form {
+            kind: catalogue::lookup("", "v1", plural).unwrap().into(),
+            words: words.into(),
+        };
+        let frames = Frames::default();
+        let text = |event, form: &Form, written: &'static str| {
+            frames.get(event, form, || Bytes::from_static(written.as_bytes()))
+        };
+        let json = form("pods", "json");
+        assert_eq!(text(EventKind::Added, &json, "a"), "a");
+        assert_eq!(text(EventKind::Added, &form("pods", "json"), "b"), "a");
+        assert_eq!(text(EventKind::Deleted, &json, "c"), "c");
+        assert_eq!(text(EventKind::Added, &form("pods", "table"), "d"), "d");
+        assert_eq!(text(EventKind::Added, &form("nodes", "json"), "e"), "e");
+        frames.close();
+        assert_eq!(text(EventKind::Added, &json, "f"), "f");
+        assert_eq!(text(EventKind::Added, &json, "g"), "g");
+    }
+}

@@ -1,0 +1,320 @@
+//! The watch cache: one resource's objects and recent changes, in memory, fed by one watch.
+//!
+//! Owns: whole snapshots for lists (CACHE-1), the window of events for watches, freshness. Must
+//! not know: HTTP or output formats. Watches have no queue of their own; each is told from which
+//! revision on there is something for it and walks the shared window from there, so a slow one costs
+//! nothing and is ended when the window has moved past what it was told of.
+
+mod demand;
+mod earlier;
+mod entry;
+mod feed;
+mod frames;
+mod interest;
+mod node_index;
+mod packed;
+mod pending;
+mod selection;
+mod state;
+#[cfg(test)]
+mod tests;
+mod watcher;
+mod window;
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use kijabi_meta::kind::{Kind, KindRef};
+use parking_lot::{Mutex, RwLock};
+use serde_json::Value;
+use tokio::sync::{Notify, watch};
+
+pub(crate) use earlier::EarlierPage;
+pub use entry::{Entry, SELECTABLE};
+pub use frames::Form;
+pub use pending::PendingWrite;
+pub use selection::Selection;
+pub use state::{Event, EventKind};
+pub use watcher::{Start, WatchItem, WatchedEvent, Watcher};
+
+use crate::backend::storage::{Client, KeyRange, Revision, StoreError};
+use crate::base::limits::CACHE_FRESH_WAIT;
+use crate::base::status::ApiError;
+use demand::Demand;
+use interest::Interest;
+use pending::PendingWrites;
+use state::State;
+
+/// Something compiled of a kind's objects: it has changed before the cache says that it has.
+pub trait View: std::fmt::Debug + Send + Sync {
+    /// There are these objects, by their places, and no others.
+    fn replace(&self, objects: &[(&str, Value)]);
+
+    /// An object is new or has changed, or is gone or cannot be read.
+    fn change(&self, place: &str, object: Option<&Value>);
+}
+
+/// How far a cache is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Progress {
+    /// Grows each time the cache is filled anew; 0 before the first time.
+    generation: u64,
+    /// All changes up to here are in.
+    revision: Revision,
+}
+
+/// The cache of one resource.
+#[derive(Debug)]
+pub struct WatchCache {
+    kind: KindRef,
+    client: Client,
+    range: KeyRange,
+    state: RwLock<State>,
+    /// Whoever locks both locks the state first.
+    interest: Mutex<Interest>,
+    pending: PendingWrites,
+    progress: watch::Sender<Progress>,
+    waiting: AtomicUsize,
+    nudge: Notify,
+    /// Whether the store can be asked for progress (etcd before 3.4.31 answers it wrongly).
+    asks_progress: Arc<AtomicBool>,
+    view: OnceLock<Arc<dyn View>>,
+    is_closed: AtomicBool,
+    /// Whether its first run need not fill it. One after a panic must, or it would meet the cause again.
+    is_begun: AtomicBool,
+    /// Set if it is filled on demand.
+    demand: OnceLock<Demand>,
+    watchers: AtomicUsize,
+    /// The number of objects while it rests.
+    counted: AtomicUsize,
+}
+
+/// A whole snapshot of the selected objects.
+#[derive(Debug)]
+pub struct Snapshot {
+    /// The objects, in key order.
+    pub entries: Vec<Arc<Entry>>,
+    /// The revision of the snapshot.
+    pub revision: Revision,
+}
+
+impl WatchCache {
+    /// An empty cache; [`WatchCache::run`] fills it and keeps it fresh.
+    pub fn new(
+        kind: KindRef,
+        client: Client,
+        asks_progress: Arc<AtomicBool>,
+    ) -> Result<Arc<Self>, StoreError> {
+        let range = KeyRange::resource(kind.storage_prefix, "")?;
+        Ok(Arc::new(Self {
+            kind,
+            client,
+            range,
+            state: RwLock::new(State::default()),
+            interest: Mutex::default(),
+            pending: PendingWrites::default(),
+            progress: watch::Sender::new(Progress::default()),
+            waiting: AtomicUsize::new(0),
+            nudge: Notify::new(),
+            asks_progress,
+            view: OnceLock::new(),
+            is_closed: AtomicBool::new(false),
+            is_begun: AtomicBool::new(false),
+            demand: OnceLock::new(),
+            watchers: AtomicUsize::new(0),
+            counted: AtomicUsize::new(0),
+        }))
+    }
+
+    /// Keeps `view` up to date from now on; before [`WatchCache::run`], and once.
+    pub fn keep(&self, view: Arc<dyn View>) {
+        let first = self.view.set(view).is_ok();
+        debug_assert!(first, "one view a cache");
+    }
+
+    /// The kind in whose form the objects are kept.
+    pub fn kind(&self) -> &Kind {
+        &self.kind
+    }
+
+    /// The keys it covers.
+    pub fn range(&self) -> &KeyRange {
+        &self.range
+    }
+
+    /// Whether it was filled at least once.
+    pub fn is_ready(&self) -> bool {
+        self.progress.borrow().generation > 0
+    }
+
+    /// The revision up to which it is complete.
+    pub fn revision(&self) -> Revision {
+        self.progress.borrow().revision
+    }
+
+    /// The object as the cache has it.
+    pub fn get(&self, namespace: &str, name: &str) -> Result<Option<Arc<Entry>>, StoreError> {
+        self.state.read().get(namespace, name)
+    }
+
+    /// The same, or a later state that this server has written.
+    pub(crate) fn get_own(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Entry>>, StoreError> {
+        match self.pending.latest(&place(namespace, name)) {
+            Some(written) if written.revision > self.revision() => Ok(Some(written)),
+            _ => self.get(namespace, name),
+        }
+    }
+
+    /// The best guess at the stored object, for a compare-and-swap. It may be ahead of the cache.
+    pub fn latest(&self, namespace: &str, name: &str) -> Option<Arc<Entry>> {
+        // One that cannot be read here may be mended in the store by now.
+        self.get_own(namespace, name).ok().flatten()
+    }
+
+    /// Encodes an object, in its storage version, that the caller is about to write.
+    pub fn begin_write(&self, namespace: &str, name: &str, object: &Value) -> Arc<PendingWrite> {
+        let place = place(namespace, name);
+        if self.is_resting() {
+            return PendingWrite::new(Entry::unselectable(&place, object));
+        }
+        self.pending.add(Entry::new(&self.kind, &place, Revision(0), object))
+    }
+
+    /// The selected objects as the cache has them; an error if one of them cannot be read.
+    pub fn snapshot(&self, selection: &Selection) -> Result<Snapshot, StoreError> {
+        self.state.read().snapshot(selection)
+    }
+
+    /// Number of objects.
+    pub fn len(&self) -> usize {
+        if self.is_resting() {
+            self.counted.load(Ordering::Relaxed)
+        } else {
+            self.state.read().len()
+        }
+    }
+
+    /// Number of changes that it can still tell.
+    pub fn window_len(&self) -> usize {
+        self.state.read().window_len()
+    }
+
+    /// Whether it holds no object.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Empties the cache and ends its watches, those that are still opened, too: the resource is no longer
+    /// served.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        self.replace(State::listed(Vec::new(), self.revision()));
+    }
+
+    /// If so, a snapshot that was just taken may lack stored objects.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    fn asks_progress(&self) -> bool {
+        self.asks_progress.load(Ordering::Relaxed)
+    }
+
+    /// Asks the feed to find out how far the cache is.
+    pub fn request_progress(&self) {
+        self.nudge.notify_one();
+    }
+
+    /// Waits until the cache has everything that was written before this call; `false` if the
+    /// store cannot be asked and the caller must read from it directly.
+    pub async fn wait_consistent(&self) -> Result<bool, ApiError> {
+        let current = self.client.current_revision(&self.range).await?;
+        if self.is_ready() && self.revision() >= current {
+            return Ok(true);
+        }
+        if !self.asks_progress() {
+            return Ok(false);
+        }
+        self.wait_fresh(current).await?;
+        Ok(true)
+    }
+
+    /// The same, by other means where the store cannot be asked for progress. Removals may then
+    /// come a little later.
+    pub async fn wait_latest(&self) -> Result<(), ApiError> {
+        self.want();
+        if self.wait_consistent().await? {
+            return Ok(());
+        }
+        let latest = self.client.latest_write(&self.range).await?;
+        self.wait_fresh(latest).await
+    }
+
+    /// Waits until the cache is complete up to `at_least`.
+    pub async fn wait_fresh(&self, at_least: Revision) -> Result<(), ApiError> {
+        self.want();
+        let reached = |p: &Progress| p.generation > 0 && p.revision >= at_least;
+        let mut progress = self.progress.subscribe();
+        if reached(&progress.borrow()) {
+            return Ok(());
+        }
+        let _waiting = Waiting::new(self);
+        match tokio::time::timeout(CACHE_FRESH_WAIT, progress.wait_for(reached)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(ApiError::service_unavailable("the server is shutting down")),
+            Err(_) if !self.is_ready() => {
+                Err(ApiError::too_many_requests("storage is (re)initializing", 1))
+            }
+            Err(_) => Err(ApiError::resource_version_too_large(at_least.0, self.revision().0)),
+        }
+    }
+
+    /// Waits until the view, if there is one, has a change that has just been written. The change is
+    /// in the store either way, so this never fails.
+    pub async fn settle(&self, written: Revision) {
+        if self.view.get().is_none() || !self.is_ready() {
+            return;
+        }
+        let mut progress = self.progress.subscribe();
+        // The change itself is on its way: the store need not be asked for progress.
+        let reached = progress.wait_for(|progress| progress.revision >= written);
+        if tokio::time::timeout(CACHE_FRESH_WAIT, reached).await.is_err() {
+            tracing::warn!(resource = self.kind.plural, "the cache is behind the store");
+        }
+    }
+
+    /// Opens a watch. The caller has waited for the freshness it wants.
+    pub fn watch(
+        self: &Arc<Self>,
+        start: Start,
+        selection: Selection,
+    ) -> Result<Watcher, StoreError> {
+        Watcher::open(Arc::clone(self), start, selection)
+    }
+}
+
+/// See [`Entry::place`].
+fn place(namespace: &str, name: &str) -> String {
+    if namespace.is_empty() { name.to_owned() } else { [namespace, name].join("/") }
+}
+
+/// Counts one waiting reader for as long as it lives.
+struct Waiting<'a>(&'a WatchCache);
+
+impl<'a> Waiting<'a> {
+    fn new(cache: &'a WatchCache) -> Self {
+        cache.waiting.fetch_add(1, Ordering::Relaxed);
+        cache.nudge.notify_one();
+        Self(cache)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}

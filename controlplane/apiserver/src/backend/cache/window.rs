@@ -1,0 +1,227 @@
+//! The latest changes of one resource, oldest first, within their bounds.
+//!
+//! The youngest are events as watchers share them. Older ones keep the states that have been replaced
+//! in packed form; the bounds count those at their full size.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use kijabi_common::clock::Instant;
+
+use super::frames::Framed;
+use super::packed::{Packer, Version};
+use super::{Event, Selection};
+use crate::backend::storage::Revision;
+use crate::base::limits::{
+    CACHE_UNPACKED_BYTES_MAX, CACHE_WINDOW_AGE_MAX, CACHE_WINDOW_BYTES_MAX, CACHE_WINDOW_EVENTS_MAX,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    old: VecDeque<Old>,
+    young: VecDeque<Arc<Event>>,
+    old_bytes: usize,
+    young_bytes: usize,
+    framed: Framed,
+    packer: Packer,
+}
+
+#[derive(Debug)]
+struct Old {
+    revision: Revision,
+    now: Option<Version>,
+    before: Option<Version>,
+    at: Instant,
+    bytes: usize,
+}
+
+impl Old {
+    fn event_for(&self, selection: &Selection) -> Option<Arc<Event>> {
+        let mut states = self.now.iter().chain(&self.before);
+        states.any(|state| selection.matches(state.outline())).then(|| {
+            let [now, before] = [&self.now, &self.before].map(|it| it.as_ref().map(Version::entry));
+            Arc::new(Event::new(self.revision, now, before))
+        })
+    }
+}
+
+impl Window {
+    pub(super) fn len(&self) -> usize {
+        self.old.len() + self.young.len()
+    }
+
+    pub(super) fn push(&mut self, event: Event) {
+        let event = Arc::new(event);
+        self.young_bytes += event.bytes();
+        self.framed.push(&event);
+        self.young.push_back(event);
+    }
+
+    fn pop_young(&mut self) -> Option<Arc<Event>> {
+        let event = self.young.pop_front()?;
+        self.young_bytes -= event.bytes();
+        self.framed.forget(&event);
+        Some(event)
+    }
+
+    /// Packs what watchers that keep up have passed.
+    pub(super) fn pack(&mut self) {
+        while self.young_bytes > CACHE_UNPACKED_BYTES_MAX
+            && let Some(event) = self.pop_young()
+        {
+            let before = event.before.as_ref().map(|it| self.packer.pack(it, event.now.as_ref()));
+            if let Some(before) = &before {
+                self.share(before);
+            }
+            let (revision, at, bytes) = (event.revision, event.at, event.bytes());
+            let now = event.now.clone().map(Version::Whole);
+            self.old_bytes += bytes;
+            self.old.push_back(Old { revision, now, before, at, bytes });
+        }
+    }
+
+    /// The change that led to a state lets go of its whole form.
+    fn share(&mut self, packed: &Version) {
+        let state = packed.outline();
+        let first = self.old.partition_point(|old| old.revision < state.revision);
+        let together = self.old.range_mut(first..).take_while(|old| old.revision == state.revision);
+        let mut results = together.filter_map(|old| old.now.as_mut());
+        if let Some(result) = results.find(|result| result.outline().place == state.place) {
+            *result = packed.clone();
+        }
+    }
+
+    /// Drops what is too much or too old; returns the revision of the last that it dropped.
+    pub(super) fn shrink(&mut self, now: Instant) -> Option<Revision> {
+        self.framed.expire(now);
+        let mut dropped = None;
+        while let Some(at) =
+            self.old.front().map(|old| old.at).or_else(|| self.young.front().map(|it| it.at))
+        {
+            let too_many = self.len() > CACHE_WINDOW_EVENTS_MAX
+                || (self.old_bytes + self.young_bytes > CACHE_WINDOW_BYTES_MAX && self.len() > 1);
+            if !too_many && now.duration_since(at) <= CACHE_WINDOW_AGE_MAX {
+                return dropped;
+            }
+            dropped = match self.old.pop_front() {
+                Some(old) => {
+                    self.old_bytes -= old.bytes;
+                    Some(old.revision)
+                }
+                None => self.pop_young().map(|event| event.revision),
+            };
+        }
+        *self = Self::default();
+        dropped
+    }
+
+    fn old_after(&self, cursor: Revision) -> impl Iterator<Item = &Old> {
+        self.old.range(self.old.partition_point(|old| old.revision <= cursor)..)
+    }
+
+    /// Of the changes after `cursor` those that are not packed: at least all since the last packing.
+    pub(super) fn young_after(&self, cursor: Revision) -> impl Iterator<Item = &Arc<Event>> {
+        self.young.range(self.young.partition_point(|event| event.revision <= cursor)..)
+    }
+
+    /// For each change after `cursor`, the object's place and its state before.
+    pub(super) fn undone(&self, cursor: Revision) -> impl Iterator<Item = (&str, Option<Version>)> {
+        let old = self.old_after(cursor).filter_map(|old| {
+            let place = &old.now.as_ref().or(old.before.as_ref())?.outline().place;
+            Some((&**place, old.before.clone()))
+        });
+        old.chain(self.young_after(cursor).filter_map(|event| {
+            let place = &event.now.as_ref().or(event.before.as_ref())?.place;
+            Some((&**place, event.before.clone().map(Version::Whole)))
+        }))
+    }
+
+    /// Of about `limit` changes after `cursor`, whole revisions, those that `selection` may see; and
+    /// the last revision of them if more follow.
+    pub(super) fn since(
+        &self,
+        cursor: Revision,
+        limit: usize,
+        selection: &Selection,
+    ) -> (Vec<Arc<Event>>, Option<Revision>) {
+        let (mut events, mut passed, mut last) = (Vec::new(), 0, cursor);
+        let mut goes_on = |revision: Revision| {
+            let goes_on = passed < limit.max(1) || revision == last;
+            if goes_on {
+                (passed, last) = (passed + 1, revision);
+            }
+            goes_on
+        };
+        for old in self.old_after(cursor) {
+            if !goes_on(old.revision) {
+                return (events, Some(last));
+            }
+            events.extend(old.event_for(selection));
+        }
+        for event in self.young_after(cursor) {
+            if !goes_on(event.revision) {
+                return (events, Some(last));
+            }
+            events.push(event.clone());
+        }
+        (events, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use kijabi_meta::selector::LabelSelector;
+
+    use super::super::{Entry, EventKind};
+    use super::*;
+
+    /// What a watcher sees, in batches of five.
+    fn seen(window: &Window, selection: &Selection) -> Vec<(EventKind, Arc<Entry>)> {
+        let (mut all, mut cursor) = (Vec::new(), Some(Revision(0)));
+        while let Some(from) = cursor {
+            let events;
+            (events, cursor) = window.since(from, 5, selection);
+            all.extend(events.iter().filter_map(|event| event.seen_by(selection)));
+        }
+        all
+    }
+
+    #[test]
+    fn a_packed_window_tells_the_same_and_lets_go_of_replaced_states() {
+        let kind = kijabi_meta::catalogue::lookup("", "v1", "configmaps").unwrap();
+        let (mut whole, mut packed) = (Window::default(), Window::default());
+        let (mut objects, mut made) = (BTreeMap::new(), Vec::new());
+        for step in 0..400_i64 {
+            let (place, revision) = (format!("n/{}", step % 7), Revision(step / 2 + 1));
+            let object = serde_json::json!({
+                "metadata": {"labels": {"l": (step % 3).to_string()}},
+                "data": {"a": step.to_string().repeat(7_000)},
+            });
+            let now =
+                (step % 11 > 0).then(|| Arc::new(Entry::new(kind, &place, revision, &object)));
+            made.extend(now.iter().map(Arc::downgrade));
+            let before = objects.insert(place, now.clone()).flatten();
+            if now.is_some() || before.is_some() {
+                whole.push(Event::new(revision, now.clone(), before.clone()));
+                packed.push(Event::new(revision, now, before));
+                packed.pack();
+            }
+        }
+        for labels in ["", "l=1"] {
+            let labels = LabelSelector::parse(labels).unwrap();
+            let selection = Selection { labels, ..Selection::default() };
+            assert!(seen(&packed, &selection) == seen(&whole, &selection));
+        }
+        let undone = |window: &Window| {
+            let states = window.undone(Revision(9));
+            states.map(|(place, was)| (place.to_owned(), was.map(|it| it.entry()))).collect()
+        };
+        let (of_packed, of_whole): (Vec<_>, Vec<_>) = (undone(&packed), undone(&whole));
+        assert!(of_packed == of_whole && of_whole.len() > 300);
+        drop((whole, of_packed, of_whole));
+        let kept = made.iter().filter(|entry| entry.strong_count() > 0).count();
+        assert!(kept < made.len() / 3, "{kept} of {} are whole", made.len());
+    }
+}

@@ -1,0 +1,162 @@
+//! How admission plugins, authenticators and authorizers look up other objects.
+
+#[cfg(test)]
+pub(crate) mod fixture;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use kijabi_meta::catalogue::Catalogue;
+use kijabi_meta::kind::Kind;
+use kijabi_meta::version::Level;
+use kijabi_meta::well_known::MIRROR;
+pub(crate) use kijabi_meta::well_known::SERVICE_LABEL as SERVICE_NAME;
+use serde_json::Value;
+
+use crate::base::status::ApiError;
+
+/// The items of a list, none if it is absent.
+pub(crate) fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// How plugins see other objects.
+pub trait Objects: Send + Sync {
+    /// The API level that is served now.
+    fn level(&self) -> Level {
+        Level::CURRENT
+    }
+
+    /// The kinds that are served now.
+    fn kinds(&self) -> Arc<Catalogue> {
+        Arc::default()
+    }
+
+    /// An object of `from` as one of `to`, whose objects are the same in the store.
+    fn convert<'a>(
+        &'a self,
+        from: &'a Kind,
+        to: &'a Kind,
+        object: Value,
+    ) -> BoxFuture<'a, Result<Value, ApiError>> {
+        Box::pin(std::future::ready(Ok(by_rules(from, to, object))))
+    }
+
+    /// An object, as fresh as the watch cache and this server's own updates.
+    fn get<'a>(&'a self, at: ObjectAt<'a>) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>>;
+
+    /// An object, as the store has it now.
+    fn get_live<'a>(
+        &'a self,
+        at: ObjectAt<'a>,
+    ) -> BoxFuture<'a, Result<Option<Arc<Value>>, ApiError>>;
+
+    /// All objects of a resource, as fresh as the watch cache.
+    fn list<'a>(
+        &'a self,
+        group: &'a str,
+        plural: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
+
+    /// All objects of a resource, as the store has them now.
+    fn list_live<'a>(
+        &'a self,
+        group: &'a str,
+        plural: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
+
+    /// Waits until the watch cache of a resource, if there is one, has all that is in the store now.
+    fn catch_up<'a>(
+        &'a self,
+        _group: &'a str,
+        _plural: &'a str,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Writes an object in place of the state of its own `resourceVersion`, past all rules.
+    fn swap<'a>(
+        &'a self,
+        _at: ObjectAt<'a>,
+        _object: &'a Value,
+    ) -> BoxFuture<'a, Result<Swapped, ApiError>> {
+        Box::pin(std::future::ready(Err(ApiError::internal("these objects are only read"))))
+    }
+
+    /// The objects of a resource in a namespace, as fresh as the watch cache.
+    fn list_in<'a>(
+        &'a self,
+        group: &'a str,
+        plural: &'a str,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            let mut all = self.list(group, plural).await?;
+            all.retain(|object| object["metadata"]["namespace"] == namespace);
+            Ok(all)
+        })
+    }
+
+    /// The EndpointSlices of a Service, as fresh as the watch cache.
+    fn slices_of<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>> {
+        Box::pin(async move {
+            let mut all = self.list_in("discovery.k8s.io", "endpointslices", namespace).await?;
+            all.retain(|slice| slice["metadata"]["labels"][SERVICE_NAME] == service);
+            Ok(all)
+        })
+    }
+
+    /// The pods of a namespace that are on a node, as fresh as the watch cache.
+    fn pods_on<'a>(
+        &'a self,
+        node: &'a str,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
+}
+
+/// What came of a write.
+#[derive(Debug)]
+pub enum Swapped {
+    /// The object as it is now.
+    Done(Value),
+    /// Another state was there: the present one, if the object is still there.
+    Changed(Option<Value>),
+}
+
+/// The place of an object.
+#[derive(Clone, Copy, Debug)]
+pub struct ObjectAt<'a> {
+    /// API group, empty for the core group.
+    pub group: &'a str,
+    /// The plural, such as `namespaces`.
+    pub plural: &'a str,
+    /// The namespace, empty for cluster-scoped objects.
+    pub namespace: &'a str,
+    /// The name.
+    pub name: &'a str,
+}
+
+/// An object of `from` as one of `to`, where no webhook is needed.
+pub(crate) fn by_rules(from: &Kind, to: &Kind, mut object: Value) -> Value {
+    // A custom object only has to be shown through the other version's schema.
+    if from.custom.is_none() && !from.is_storage_form() {
+        from.rules().to_storage(&mut object);
+    }
+    served(to, object)
+}
+
+/// A stored object as one of `kind`, where no webhook is needed any more.
+pub(crate) fn served(kind: &Kind, mut object: Value) -> Value {
+    if !kind.is_storage_form() {
+        kind.rules().to_served(&mut object);
+    }
+    object
+}
+
+pub(crate) fn is_mirror(pod: &Value) -> bool {
+    !pod["metadata"]["annotations"][MIRROR].is_null()
+}

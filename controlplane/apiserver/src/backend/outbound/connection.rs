@@ -1,0 +1,240 @@
+//! Connections to one server, kept between requests.
+//!
+//! Owns: TCP, TLS and HTTP/1.1 or HTTP/2, whichever the server prefers. Must not know: requests. An
+//! HTTP/2 connection serves many requests at a time and stays in its place; one of HTTP/1.1 is taken
+//! out for each.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use http::uri::{PathAndQuery, Uri};
+use http::{Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
+use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use super::trust::{self, Trust};
+use crate::base::body::RequestBody;
+use crate::base::limits::OUTBOUND_IDLE_MAX;
+
+/// How long a connection is kept that nobody uses.
+const IDLE_TIME: Duration = Duration::from_secs(90);
+/// After this much silence while a request waits, an HTTP/2 server is asked whether it is there.
+const PING_AFTER: Duration = Duration::from_secs(10);
+
+/// An address of a server, or `None` for whatever its name leads to.
+pub(super) type Route = Option<SocketAddr>;
+
+/// One open connection.
+#[derive(Debug)]
+pub(super) enum Sender {
+    One(http1::SendRequest<RequestBody>),
+    Many(http2::SendRequest<RequestBody>),
+}
+
+impl Sender {
+    /// Sends a request with an absolute URI and waits until the answer begins.
+    pub(super) async fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Incoming>, Unsent> {
+        let sent = match self {
+            Self::One(sender) => {
+                if let Err(error) = sender.ready().await {
+                    return Err(Unsent { error, request: Some(Box::new(request)) });
+                }
+                sender.try_send_request(with_path_only(request)).await
+            }
+            Self::Many(sender) => sender.try_send_request(request).await,
+        };
+        sent.map_err(|mut failed| {
+            let request = failed.take_message().map(Box::new);
+            Unsent { error: failed.into_error(), request }
+        })
+    }
+
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::One(sender) => sender.is_closed(),
+            Self::Many(sender) => sender.is_closed(),
+        }
+    }
+}
+
+/// An exchange that failed.
+#[derive(Debug)]
+pub(super) struct Unsent {
+    pub(super) error: hyper::Error,
+    /// The request, if nothing of it has been sent.
+    pub(super) request: Option<Box<Request<RequestBody>>>,
+}
+
+/// The request as HTTP/1.1 wants it.
+fn with_path_only(mut request: Request<RequestBody>) -> Request<RequestBody> {
+    let target = request.uri().path_and_query().cloned();
+    *request.uri_mut() = Uri::from(target.unwrap_or_else(|| PathAndQuery::from_static("/")));
+    request
+}
+
+#[derive(Debug)]
+struct Idle {
+    address: Route,
+    sender: Sender,
+    since: Instant,
+}
+
+/// The connections that are open to a server.
+#[derive(Debug, Default)]
+pub(super) struct Connections(Mutex<Vec<Idle>>);
+
+impl Connections {
+    /// One to `address`, if there is any.
+    pub(super) fn take(&self, address: Route) -> Option<Sender> {
+        let now = clock::now();
+        let mut all = self.0.lock();
+        all.retain(|one| !one.sender.is_closed() && now.duration_since(one.since) < IDLE_TIME);
+        let at = all.iter().position(|one| one.address == address)?;
+        let one = all.get_mut(at)?;
+        if let Sender::Many(sender) = &one.sender {
+            one.since = now;
+            return Some(Sender::Many(sender.clone()));
+        }
+        Some(all.swap_remove(at).sender)
+    }
+
+    /// Takes one back whose answer was read to its end.
+    pub(super) fn keep(&self, address: Route, sender: Sender) {
+        let mut all = self.0.lock();
+        let is_there = matches!(sender, Sender::Many(_))
+            && all.iter().any(|one| one.address == address && !one.sender.is_closed());
+        if all.len() < OUTBOUND_IDLE_MAX && !is_there && !sender.is_closed() {
+            all.push(Idle { address, sender, since: clock::now() });
+        }
+    }
+
+    /// Lets others use a connection that serves many requests at a time.
+    pub(super) fn share(&self, address: Route, sender: &Sender) {
+        if let Sender::Many(sender) = sender {
+            self.keep(address, Sender::Many(sender.clone()));
+        }
+    }
+
+    /// Closes all that are idle.
+    pub(super) fn forget(&self) {
+        self.0.lock().clear();
+    }
+}
+
+pub(super) async fn dial(address: SocketAddr) -> Result<TcpStream, String> {
+    let stream = TcpStream::connect(address)
+        .await
+        .map_err(|error| format!("dial tcp {address}: {}", refusal(&error)))?;
+    let _ = stream.set_nodelay(true);
+    Ok(stream)
+}
+
+/// Connects to a server outside the cluster.
+pub(super) async fn dial_out(authority: &str, timeout: Duration) -> Result<TcpStream, String> {
+    let target = format!("https://{authority}/")
+        .parse()
+        .map_err(|_| format!("invalid host {authority:?}"))?;
+    super::dial::Dialer(timeout).connect(target).await.map_err(|error| {
+        match error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>()) {
+            Some(cause) if cause.raw_os_error().is_some() => {
+                format!("dial tcp {authority}: {}", refusal(cause))
+            }
+            Some(cause) => format!("dial tcp {authority}: {cause}"),
+            None => error.to_string(),
+        }
+    })
+}
+
+/// Opens a connection; one that is to change to another protocol is for a single request.
+pub(super) async fn open(
+    stream: TcpStream,
+    connector: &TlsConnector,
+    name: ServerName<'static>,
+    is_to_change: bool,
+) -> Result<Sender, String> {
+    let connecting = if is_to_change {
+        connector.with_alpn(vec![b"http/1.1".to_vec()]).connect(name, stream)
+    } else {
+        connector.connect(name, stream)
+    };
+    let stream = connecting.await.map_err(|error| trust::text(&error))?;
+    let is_h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    let stream = TokioIo::new(stream);
+    let failed = |error: hyper::Error| text(&error);
+    if is_h2 {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).keep_alive_interval(PING_AFTER);
+        // Whoever reads slowly holds up his own stream, not those of others.
+        builder.initial_connection_window_size(1_u32 << 30);
+        let (sender, connection) = builder.handshake(stream).await.map_err(failed)?;
+        tasks::detach("outbound-connection", ended(connection));
+        return Ok(Sender::Many(sender));
+    }
+    let (sender, connection) = http1::handshake(stream).await.map_err(failed)?;
+    tasks::detach("outbound-connection", ended(connection.with_upgrades()));
+    Ok(Sender::One(sender))
+}
+
+/// Opens a connection for one request to whatever listens at `address`; any certificate will do.
+pub(crate) async fn once(
+    address: SocketAddr,
+    is_tls: bool,
+) -> Result<http1::SendRequest<RequestBody>, String> {
+    let stream = dial(address).await?;
+    if !is_tls {
+        return single(stream).await;
+    }
+    let connector = trust::connector(&Trust { takes_any: true, ..Trust::default() })?;
+    let connector = connector.with_alpn(vec![b"http/1.1".to_vec()]);
+    let name = ServerName::IpAddress(address.ip().into());
+    single(connector.connect(name, stream).await.map_err(|error| trust::text(&error))?).await
+}
+
+pub(super) async fn single<S>(stream: S) -> Result<http1::SendRequest<RequestBody>, String>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let connected = http1::handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = connected.map_err(|error| text(&error))?;
+    tasks::detach("outbound-connection", ended(connection.with_upgrades()));
+    Ok(sender)
+}
+
+/// Runs a connection; it ends when nobody holds its sender.
+async fn ended(connection: impl Future<Output = hyper::Result<()>>) {
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "a connection to another server ended");
+    }
+}
+
+/// Why a connection was not made, as Go says it.
+fn refusal(error: &std::io::Error) -> String {
+    use std::io::ErrorKind;
+    match error.kind() {
+        ErrorKind::ConnectionRefused => "connect: connection refused".into(),
+        ErrorKind::HostUnreachable => "connect: no route to host".into(),
+        ErrorKind::NetworkUnreachable => "connect: network is unreachable".into(),
+        ErrorKind::TimedOut => "connect: connection timed out".into(),
+        _ => format!("connect: {error}"),
+    }
+}
+
+/// Why an exchange failed.
+pub(crate) fn text(error: &hyper::Error) -> String {
+    if error.is_incomplete_message() {
+        return "EOF".into();
+    }
+    let cause = std::error::Error::source(error);
+    cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
+}

@@ -1,0 +1,414 @@
+//! Requests to servers outside of this one: webhooks, and extensions of the API.
+//!
+//! Owns: the way from a `clientConfig` to an answer in bounded time and memory, with errors in the form
+//! of Go's client, and requests that are passed on. Must not know: what is asked. The Service network may not reach this process, so a
+//! Service is resolved to its ready endpoints here, and its certificate is checked for the Service's name.
+
+mod connection;
+mod credentials;
+pub(crate) mod dial;
+mod place;
+pub(crate) mod trust;
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::{Bytes, BytesMut};
+use http::uri::Scheme;
+use http::{Method, Request, StatusCode, header};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use serde_json::Value;
+use tokio_rustls::TlsConnector;
+
+use crate::backend::objects::Objects;
+use crate::base::body::{self, RequestBody};
+use crate::base::limits::{OUTBOUND_ANSWER_BYTES_MAX, REDIRECTS_MAX};
+use crate::pki::KeyCert;
+use connection::{Connections, Route, Sender};
+pub(crate) use connection::{once, text};
+pub(crate) use credentials::Credentials;
+pub(crate) use place::{Place, ready};
+use trust::Trust;
+
+// Differs from Kubernetes: webhooks are reached at an endpoint, not at a cluster IP.
+/// Endpoints that are tried before a call fails.
+const ENDPOINTS_TRIED: usize = 3;
+/// How long a connection may take on which a request is passed on.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A server that is asked again and again, with the connections to it.
+pub(crate) struct Destination {
+    place: Place,
+    path: String,
+    trust: Trust,
+    scheme: Scheme,
+    authorization: Option<header::HeaderValue>,
+    connector: OnceLock<Result<TlsConnector, String>>,
+    connections: Connections,
+}
+
+/// A whole answer.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    status: StatusCode,
+    location: Option<String>,
+    bytes: Bytes,
+}
+
+impl std::fmt::Debug for Destination {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Destination").field(&self.place).finish()
+    }
+}
+
+impl Destination {
+    /// What a `clientConfig` means.
+    pub(crate) fn new(config: &Value) -> Result<Self, String> {
+        let (place, path) = Place::of(config)?;
+        let bundle = config["caBundle"].as_str().unwrap_or_default();
+        let authorities = STANDARD.decode(bundle).map_err(|error| error.to_string())?;
+        Ok(Self::at(place, path, Trust { authorities, ..Trust::default() }))
+    }
+
+    /// The document at a URL, whose server has a certificate of `authorities` (PEM).
+    pub(crate) fn of_url(url: &str, authorities: &str) -> Result<Self, String> {
+        let (place, target) = Place::of_url(url)?;
+        Ok(Self::at(place, target, Trust { authorities: authorities.into(), ..Trust::default() }))
+    }
+
+    /// The document at an `http://` URL.
+    pub(crate) fn of_plain_url(url: &url::Url, authorities: &str) -> Result<Self, String> {
+        let (host, port) = (url.host_str().unwrap_or_default(), url.port().unwrap_or(80));
+        let secure = format!("https://{host}:{port}{}", &url[url::Position::BeforePath..]);
+        Ok(Self { scheme: Scheme::HTTP, ..Self::of_url(&secure, authorities)? })
+    }
+
+    /// The same with an `Authorization` header.
+    pub(crate) fn authorized(self, authorization: Option<header::HeaderValue>) -> Self {
+        Self { authorization, ..self }
+    }
+
+    /// The same with the credentials for its server, if there are any.
+    pub(crate) fn authenticated(mut self, credentials: &Credentials) -> Self {
+        if let Some(found) = credentials.find(&self.place.authority()) {
+            self.trust.identity.clone_from(&found.identity);
+            self.authorization.clone_from(&found.authorization);
+        }
+        self
+    }
+
+    /// The same with a client certificate.
+    pub(crate) fn presenting(mut self, identity: KeyCert) -> Self {
+        self.trust.identity = Some(identity);
+        self
+    }
+
+    /// The server behind an APIService, which knows this one by `identity`.
+    pub(crate) fn of_api_service(spec: &Value, identity: KeyCert) -> Result<Self, String> {
+        let bundle = spec["caBundle"].as_str().unwrap_or_default();
+        let trust = Trust {
+            authorities: STANDARD.decode(bundle).map_err(|error| error.to_string())?,
+            takes_any: spec["insecureSkipTLSVerify"] == true,
+            identity: Some(identity),
+        };
+        Ok(Self::at(Place::service(&spec["service"])?, String::new(), trust))
+    }
+
+    fn at(place: Place, path: String, trust: Trust) -> Self {
+        let (connector, connections) = (OnceLock::new(), Connections::default());
+        Self {
+            place,
+            path,
+            trust,
+            scheme: Scheme::HTTPS,
+            authorization: None,
+            connector,
+            connections,
+        }
+    }
+
+    /// Passes a request on, whose URI has a path only, and gives the answer as it comes. A request for
+    /// another protocol has a connection of its own.
+    pub(crate) async fn forward(
+        &self,
+        objects: &dyn Objects,
+        mut request: Request<RequestBody>,
+    ) -> Result<http::Response<Incoming>, String> {
+        let authority = self.place.authority();
+        let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
+        let uri = format!("https://{authority}{target}").parse();
+        *request.uri_mut() = uri.map_err(|error: http::uri::InvalidUri| error.to_string())?;
+        let host = authority.parse().map_err(|_| format!("invalid host {authority:?}"))?;
+        request.headers_mut().insert(header::HOST, host);
+        let is_to_change = request.headers().contains_key(header::UPGRADE);
+        let uri = request.uri().clone();
+        let mut failure = "no address".to_owned();
+        for address in self.place.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
+            // Extensions and peers are in the cluster, so no proxy applies.
+            let route = Some(address);
+            if let Some(mut sender) = self.connections.take(route).filter(|_| !is_to_change) {
+                let spare = spare(&request);
+                match sender.send(request).await {
+                    Ok(response) => {
+                        self.connections.share(route, &sender);
+                        return Ok(response);
+                    }
+                    // One that was idle may have been closed just now.
+                    Err(failed) => match failed.request.map(|request| *request).or(spare) {
+                        Some(again) => {
+                            request = again;
+                            request.uri_mut().clone_from(&uri);
+                        }
+                        None => return Err(connection::text(&failed.error)),
+                    },
+                }
+            }
+            let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(route, is_to_change));
+            let opened = opened.await;
+            match opened.unwrap_or_else(|_| Err(format!("dial tcp {address}: i/o timeout"))) {
+                Ok(mut sender) => {
+                    self.connections.share(route, &sender);
+                    let response = sender.send(request).await;
+                    return response.map_err(|failed| connection::text(&failed.error));
+                }
+                Err(why) => failure = why,
+            }
+        }
+        Err(failure)
+    }
+
+    /// What is at the destination's own path, if that is there; all of it within `timeout`.
+    pub(crate) async fn get(
+        &self,
+        objects: &dyn Objects,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        let asking = async {
+            let reply = self.follow(objects, self.path.clone(), None).await?;
+            if reply.status.is_success() { Ok(reply.bytes) } else { Err(reply.status.to_string()) }
+        };
+        let outcome = tokio::time::timeout(timeout, asking).await;
+        let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".into()));
+        outcome.map_err(|why| {
+            format!("Get \"{}://{}{}\": {why}", self.scheme, self.place.authority(), self.path)
+        })
+    }
+
+    /// Sends `body` as JSON and takes the answer, all of it within `timeout`.
+    pub(crate) async fn post(
+        &self,
+        objects: &dyn Objects,
+        body: &Bytes,
+        timeout: Duration,
+    ) -> Result<Reply, String> {
+        let target = format!("{}?timeout={}s", self.path, timeout.as_secs());
+        // Boxed, or every request's future would have room for a TLS handshake.
+        let exchange = Box::pin(self.follow(objects, target.clone(), Some(body)));
+        let outcome = tokio::time::timeout(timeout, exchange).await;
+        let outcome = outcome.unwrap_or_else(|_| {
+            // Whoever is silent may be gone; the next call finds out with a new connection.
+            self.connections.forget();
+            Err("context deadline exceeded".into())
+        });
+        let url = format!("https://{}{target}", self.place.authority());
+        outcome.map_err(|why| format!("Post {url:?}: {why}"))
+    }
+
+    /// A POST of `body`, or a GET without one, with the redirects that keep the request as it is.
+    // Differs from Kubernetes: a redirect must lead to HTTPS, and another host gets no credentials.
+    async fn follow(
+        &self,
+        objects: &dyn Objects,
+        mut target: String,
+        body: Option<&Bytes>,
+    ) -> Result<Reply, String> {
+        let mut elsewhere: Option<Self> = None;
+        for _ in 0..REDIRECTS_MAX {
+            let server = elsewhere.as_ref().unwrap_or(self);
+            let reply = server.exchange(objects, &target, body).await?;
+            let code = reply.status.as_u16();
+            let is_moved = matches!(code, 307 | 308) || body.is_none() && matches!(code, 301..=303);
+            let Some(location) = reply.location.as_deref().filter(|_| is_moved) else {
+                return Ok(reply);
+            };
+            let bad = |error: url::ParseError| format!("redirect to {location:?}: {error}");
+            let from = format!("{}://{}{target}", server.scheme, server.place.authority());
+            let from = url::Url::parse(&from).map_err(bad)?;
+            let to = from.join(location).map_err(bad)?;
+            let is_same = to.origin() == from.origin();
+            let is_service = matches!(server.place, Place::Service { .. });
+            if to.scheme() != "https" || is_service && !is_same {
+                return Err(format!("the redirect to {location:?} is not followed"));
+            }
+            let place;
+            (place, target) = Place::of_url(to.as_str())?;
+            if !is_same {
+                let trust = Trust { identity: None, ..self.trust.clone() };
+                elsewhere = Some(Self::at(place, String::new(), trust));
+            }
+        }
+        Err(format!("stopped after {REDIRECTS_MAX} redirects"))
+    }
+
+    async fn exchange(
+        &self,
+        objects: &dyn Objects,
+        target: &str,
+        body: Option<&Bytes>,
+    ) -> Result<Reply, String> {
+        let mut failure = "no address".to_owned();
+        for address in self.routes(objects).await? {
+            // One that was idle may have been closed just now: then the request is made anew.
+            if let Some(mut sender) = self.connections.take(address)
+                && let Ok(response) = sender.send(self.request(target, body)?).await
+            {
+                return self.read(sender, address, response).await;
+            }
+            match self.connect(address, false).await {
+                Ok(mut sender) => {
+                    let response = sender.send(self.request(target, body)?).await;
+                    let response = response.map_err(|failed| connection::text(&failed.error))?;
+                    return self.read(sender, address, response).await;
+                }
+                Err(why) => failure = why,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn routes(&self, objects: &dyn Objects) -> Result<Vec<Route>, String> {
+        if matches!(self.place, Place::Host { .. }) {
+            return Ok(vec![None]);
+        }
+        Ok(self
+            .place
+            .addresses(objects)
+            .await?
+            .into_iter()
+            .take(ENDPOINTS_TRIED)
+            .map(Some)
+            .collect())
+    }
+
+    async fn connect(&self, address: Route, is_to_change: bool) -> Result<Sender, String> {
+        let connector = self.connector.get_or_init(|| trust::connector(&self.trust));
+        let connector = connector.as_ref().map_err(Clone::clone)?;
+        let stream = match address {
+            Some(address) => connection::dial(address).await?,
+            None => connection::dial_out(&self.place.authority(), CONNECT_TIMEOUT).await?,
+        };
+        if self.scheme == Scheme::HTTP {
+            return connection::single(stream).await.map(Sender::One);
+        }
+        connection::open(stream, connector, self.place.server_name()?, is_to_change).await
+    }
+
+    fn request(&self, target: &str, body: Option<&Bytes>) -> Result<Request<RequestBody>, String> {
+        let authority = self.place.authority();
+        let url = format!("https://{authority}{target}");
+        let mut request = match body {
+            Some(_) => Request::post(url)
+                .header(header::CONTENT_TYPE, "application/json")
+                .header(header::USER_AGENT, "kube-apiserver-admission"),
+            None => Request::get(url).header(header::USER_AGENT, "kube-apiserver"),
+        };
+        if let Some(authorization) = &self.authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        request
+            .header(header::HOST, authority)
+            .header(header::ACCEPT, "application/json, */*")
+            .body(body::full(body.cloned().unwrap_or_default()))
+            .map_err(|error| error.to_string())
+    }
+
+    /// Takes the whole answer; the connection is kept for the next call.
+    async fn read(
+        &self,
+        sender: Sender,
+        address: Route,
+        response: http::Response<Incoming>,
+    ) -> Result<Reply, String> {
+        let (parts, mut body) = response.into_parts();
+        let mut bytes = BytesMut::new();
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| connection::text(&error))?;
+            let Ok(piece) = frame.into_data() else { continue };
+            if bytes.len() + piece.len() > OUTBOUND_ANSWER_BYTES_MAX {
+                return Err(format!("the answer has more than {OUTBOUND_ANSWER_BYTES_MAX} bytes"));
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        self.connections.keep(address, sender);
+        let location = parts.headers.get(header::LOCATION).and_then(|one| one.to_str().ok());
+        Ok(Reply {
+            status: parts.status,
+            location: location.map(str::to_owned),
+            bytes: bytes.freeze(),
+        })
+    }
+}
+
+/// A second copy of a request that may be sent twice: one that only reads and has no body.
+fn spare(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+    let may_be_sent_twice = matches!(*request.method(), Method::GET | Method::HEAD);
+    if !may_be_sent_twice || !request.body().is_end_stream() {
+        return None;
+    }
+    let mut spare = Request::new(body::full(""));
+    *spare.method_mut() = request.method().clone();
+    *spare.uri_mut() = request.uri().clone();
+    *spare.headers_mut() = request.headers().clone();
+    Some(spare)
+}
+
+impl Reply {
+    /// The body of a success; what another code means is told as Kubernetes' client tells it.
+    pub(crate) fn success(&self) -> Result<&Bytes, String> {
+        if self.status.is_success() {
+            return Ok(&self.bytes);
+        }
+        let given: Value = serde_json::from_slice(&self.bytes).unwrap_or_default();
+        if given["kind"] == "Status"
+            && let Some(message) = given["message"].as_str()
+        {
+            return Err(message.to_owned());
+        }
+        let text = String::from_utf8_lossy(&self.bytes);
+        let text = match text.trim() {
+            "" => "unknown",
+            text => text,
+        };
+        Err(match self.status.as_u16() {
+            400 => "the server rejected our request for an unknown reason".into(),
+            401 => "the server has asked for the client to provide credentials".into(),
+            403 | 406 | 415 => text.to_owned(),
+            404 => "the server could not find the requested resource".into(),
+            405 => "the server does not allow this method on the requested resource".into(),
+            409 => "the server reported a conflict".into(),
+            422 => "the server rejected our request due to an error in our request".into(),
+            429 => "the server has received too many requests and has asked us to try again later"
+                .into(),
+            503 => "the server is currently unable to handle the request".into(),
+            504 => {
+                "the server was unable to return a response in the time allotted, but may still \
+                    be processing the request"
+                    .into()
+            }
+            500.. => {
+                format!(
+                    "an error on the server ({text:?}) has prevented the request from succeeding"
+                )
+            }
+            code => {
+                format!(
+                    "the server responded with the status code {code} but did not return more information"
+                )
+            }
+        })
+    }
+}

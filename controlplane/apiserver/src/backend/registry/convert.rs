@@ -1,0 +1,263 @@
+//! Objects from one version to another.
+//!
+//! Owns: the way between the versions of a kind: by built-in rules, by name only, or by the webhook of a
+//! custom resource's definition. Must not know: why another version is wanted. The caches hold what is
+//! stored, so a webhook that fails only troubles those who ask for another version.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kijabi_meta::custom::conversion::Conversion;
+use kijabi_meta::kind::Kind;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::Registry;
+use crate::backend::cache::Entry;
+use crate::backend::objects::{by_rules, served};
+use crate::backend::outbound::Destination;
+use crate::base::limits::{CONVERSION_BYTES_MAX, CONVERTED_BYTES_MAX};
+use crate::base::status::ApiError;
+
+// Differs from Kubernetes: what a webhook converts is the object alone. Managed fields keep the paths of
+// the version in which they were written.
+/// How long a webhook may take for some objects.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Webhooks to which connections are kept.
+const WEBHOOKS_MAX: usize = 256;
+
+/// The webhooks of definitions, and what they have converted.
+#[derive(Debug, Default)]
+pub(super) struct Conversions {
+    webhooks: Mutex<BTreeMap<String, Arc<Destination>>>,
+    converted: Mutex<Converted>,
+}
+
+/// Stored objects that were converted: many clients ask for the same ones.
+#[derive(Debug, Default)]
+struct Converted {
+    objects: HashMap<Key, Bytes>,
+    order: VecDeque<Key>,
+    bytes: usize,
+}
+
+/// One state of an object in another version.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Key {
+    /// Of the definition as it was then.
+    definition: String,
+    uid: String,
+    revision: String,
+    api_version: String,
+}
+
+impl Key {
+    fn new(conversion: &Conversion, object: &Value, api_version: &str) -> Self {
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
+        Self {
+            definition: conversion.identity.clone(),
+            uid: text("uid"),
+            revision: text("resourceVersion"),
+            api_version: api_version.to_owned(),
+        }
+    }
+}
+
+impl Converted {
+    /// An object as it was written: whoever asks reads it after the lock is free.
+    fn get(&self, key: &Key) -> Option<Bytes> {
+        self.objects.get(key).cloned()
+    }
+
+    fn put(&mut self, key: Key, bytes: Bytes) {
+        self.bytes += bytes.len();
+        if let Some(before) = self.objects.insert(key.clone(), bytes) {
+            self.bytes -= before.len();
+        } else {
+            self.order.push_back(key);
+        }
+        while self.bytes > CONVERTED_BYTES_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.bytes -= self.objects.remove(&oldest).map_or(0, |bytes| bytes.len());
+        }
+    }
+}
+
+/// The webhook through which objects of a kind may have to go.
+fn conversion_of(kind: &Kind) -> Option<&Conversion> {
+    kind.custom.as_ref().and_then(|custom| custom.conversion())
+}
+
+impl Registry {
+    /// Stored objects as objects of `kind`, in the same order.
+    pub(crate) async fn shown_all(
+        &self,
+        kind: &Kind,
+        mut objects: Vec<Value>,
+    ) -> Result<Vec<Value>, ApiError> {
+        if let Some(conversion) = conversion_of(kind) {
+            objects = self.in_version(conversion, &kind.api_version(), objects).await?;
+        }
+        Ok(objects.into_iter().map(|object| served(kind, object)).collect())
+    }
+
+    /// A stored object as one of `kind`.
+    pub(crate) async fn shown(&self, kind: &Kind, mut object: Value) -> Result<Value, ApiError> {
+        if let Some(conversion) = conversion_of(kind) {
+            let all = self.in_version(conversion, &kind.api_version(), vec![object]).await?;
+            object = all.into_iter().next().unwrap_or_default();
+        }
+        Ok(served(kind, object))
+    }
+
+    /// The same for what caches have, which stays as it is where no webhook is needed.
+    pub(crate) async fn convert_entries(
+        &self,
+        kind: &Kind,
+        entries: Vec<&mut Arc<Entry>>,
+    ) -> Result<(), ApiError> {
+        let Some(conversion) = conversion_of(kind) else { return Ok(()) };
+        let objects = entries.iter().map(|entry| entry.object()).collect();
+        let objects = self.in_version(conversion, &kind.api_version(), objects).await?;
+        for (entry, object) in entries.into_iter().zip(objects) {
+            *entry = Arc::new(Entry::new(kind, &entry.place, entry.revision, &object));
+        }
+        Ok(())
+    }
+
+    /// An object of `kind` in the form that is stored.
+    pub(crate) async fn stored<'a>(
+        &self,
+        kind: &Kind,
+        object: &'a Value,
+    ) -> Result<Cow<'a, Value>, ApiError> {
+        if kind.is_storage_form() {
+            return Ok(Cow::Borrowed(object));
+        }
+        let mut object = object.clone();
+        if let Some(custom) = &kind.custom
+            && let Some(conversion) = custom.conversion()
+            && object["apiVersion"] != custom.stored_api_version()
+        {
+            let all = self.ask(conversion, custom.stored_api_version(), &[&object]).await?;
+            object = all.into_iter().next().unwrap_or_default();
+        }
+        kind.rules().to_storage(&mut object);
+        Ok(Cow::Owned(object))
+    }
+
+    /// An object of `from`, stored or not, as one of `to`.
+    pub(crate) async fn convert_object(
+        &self,
+        from: &Kind,
+        to: &Kind,
+        mut object: Value,
+    ) -> Result<Value, ApiError> {
+        if let Some(conversion) = conversion_of(to)
+            && object["apiVersion"] != to.api_version()
+        {
+            let all = self.ask(conversion, &to.api_version(), &[&object]).await?;
+            object = all.into_iter().next().unwrap_or_default();
+        }
+        Ok(by_rules(from, to, object))
+    }
+
+    /// Stored objects in another version, as far as they are not in it.
+    async fn in_version(
+        &self,
+        conversion: &Conversion,
+        api_version: &str,
+        mut objects: Vec<Value>,
+    ) -> Result<Vec<Value>, ApiError> {
+        let known = &self.conversions.converted;
+        let mut missing = Vec::new();
+        for (at, object) in objects.iter_mut().enumerate() {
+            if object["apiVersion"] == api_version {
+                continue;
+            }
+            let found = known.lock().get(&Key::new(conversion, object, api_version));
+            match found.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
+                Some(converted) => *object = converted,
+                None => missing.push(at),
+            }
+        }
+        if missing.is_empty() {
+            return Ok(objects);
+        }
+        let originals: Vec<&Value> = missing.iter().filter_map(|at| objects.get(*at)).collect();
+        let keys: Vec<Key> =
+            originals.iter().map(|one| Key::new(conversion, one, api_version)).collect();
+        let converted = self.ask(conversion, api_version, &originals).await?;
+        for ((at, key), object) in missing.into_iter().zip(keys).zip(converted) {
+            let bytes = Bytes::from(object.to_string());
+            known.lock().put(key, bytes);
+            objects[at] = object;
+        }
+        Ok(objects)
+    }
+
+    /// Asks the webhook, for as many objects at a time as fit into one question.
+    async fn ask(
+        &self,
+        conversion: &Conversion,
+        api_version: &str,
+        objects: &[&Value],
+    ) -> Result<Vec<Value>, ApiError> {
+        let mut converted = Vec::with_capacity(objects.len());
+        let mut rest = objects;
+        while let Some(first) = rest.first() {
+            let (mut texts, mut bytes) = (Vec::new(), 0);
+            for object in rest {
+                let text = object.to_string();
+                bytes += text.len();
+                if bytes > CONVERSION_BYTES_MAX && !texts.is_empty() {
+                    break;
+                }
+                texts.push(text);
+            }
+            let (now, later) = rest.split_at(texts.len());
+            let outcome = self.ask_once(conversion, api_version, now, &texts).await;
+            converted.extend(outcome.map_err(|why| {
+                let text = |field: &str| first[field].as_str().unwrap_or_default();
+                let kind = format!("{}, Kind={}", text("apiVersion"), text("kind"));
+                ApiError::generic(format!("conversion webhook for {kind} {why}"))
+            })?);
+            rest = later;
+        }
+        Ok(converted)
+    }
+
+    async fn ask_once(
+        &self,
+        conversion: &Conversion,
+        api_version: &str,
+        objects: &[&Value],
+        texts: &[String],
+    ) -> Result<Vec<Value>, String> {
+        let failed = |why: String| format!("failed: {why}");
+        let uid = uuid::Uuid::new_v4().to_string();
+        let question = conversion.question(&uid, api_version, texts).map_err(failed)?;
+        let webhook = self.conversions.webhook(conversion).map_err(failed)?;
+        let reply = webhook.post(self, &question.into(), TIMEOUT).await.map_err(failed)?;
+        conversion.answer(reply.success().map_err(failed)?, &uid, api_version, objects)
+    }
+}
+
+impl Conversions {
+    fn webhook(&self, conversion: &Conversion) -> Result<Arc<Destination>, String> {
+        let mut all = self.webhooks.lock();
+        if let Some(known) = all.get(&conversion.identity) {
+            return Ok(known.clone());
+        }
+        if all.len() >= WEBHOOKS_MAX {
+            all.clear();
+        }
+        let new = Arc::new(Destination::new(&conversion.client_config)?);
+        all.insert(conversion.identity.clone(), new.clone());
+        Ok(new)
+    }
+}

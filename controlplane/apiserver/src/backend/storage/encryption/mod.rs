@@ -1,0 +1,372 @@
+//! Encryption at rest: which objects are encrypted in the store, and with what.
+//!
+//! Owns: the choice of keys, in the form of kube-apiserver's configuration file and with its prefixes, so that both
+//! read the same store. The first provider of a resource writes, all of them read; an object that another one has
+//! written is written anew with its next update, even if nothing changes. Must not know: what an object means.
+
+pub(super) mod cipher;
+mod file;
+mod kms;
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kijabi_common::tasks::Shutdown;
+use kijabi_meta::catalogue::KINDS;
+use parking_lot::RwLock;
+
+use self::cipher::Cipher;
+use self::file::Configuration;
+use self::kms::Plugin;
+use super::StoreError;
+use crate::base::configuration::{self, BadConfiguration};
+
+/// What the value of an encrypted object begins with.
+pub(super) const PREFIX: &[u8] = b"k8s:enc:";
+const ROOT: &str = "/registry/";
+/// How often a configuration that may change is read.
+const RELOAD_PERIOD: Duration = Duration::from_secs(10);
+
+/// The configuration of a server's encryption.
+#[derive(Debug)]
+pub struct Encryption {
+    path: PathBuf,
+    rules: RwLock<Arc<Vec<Rule>>>,
+}
+
+/// What holds for some resources.
+#[derive(Debug)]
+struct Rule {
+    resources: Vec<String>,
+    providers: Vec<Provider>,
+}
+
+/// A key with its prefix in the store.
+#[derive(Debug)]
+struct Provider {
+    /// Empty for objects that are not encrypted.
+    prefix: Vec<u8>,
+    key: Key,
+}
+
+/// What encrypts.
+#[derive(Debug)]
+enum Key {
+    Nothing,
+    Own(Cipher),
+    Plugin(Arc<Plugin>),
+}
+
+/// A value as it was before it was encrypted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Opened {
+    pub(super) value: Bytes,
+    /// Whether it would be written otherwise now.
+    pub(super) is_stale: bool,
+}
+
+/// Group and plural of each resource of the program's own, by its place below the root.
+static PLACES: LazyLock<HashMap<&'static str, (&'static str, &'static str)>> =
+    LazyLock::new(|| {
+        let stored = KINDS.iter().filter(|kind| !kind.storage_prefix.is_empty());
+        let stored = stored.filter(|kind| kind.is_storage_form());
+        stored.map(|kind| (kind.storage_prefix, (kind.group, kind.plural))).collect()
+    });
+
+/// The storage prefix of the object at `key`, and what follows it, if there is an object.
+pub(crate) fn split_key(key: &str) -> Option<(&str, &str)> {
+    let rest = key.strip_prefix(ROOT)?;
+    let (first, after) = rest.split_once('/')?;
+    let (second, place) = after.split_once('/').unwrap_or((after, ""));
+    let both = &rest[..first.len() + 1 + second.len()];
+    if !PLACES.contains_key(both) && PLACES.contains_key(first) {
+        return Some((first, after));
+    }
+    (PLACES.contains_key(both) || first.contains('.')).then_some((both, place))
+}
+
+/// Group and plural of the object at `key`, if there is an object.
+fn resource_of(key: &str) -> Option<(&str, &str)> {
+    let (prefix, _) = split_key(key)?;
+    PLACES.get(prefix).copied().or_else(|| prefix.split_once('/'))
+}
+
+impl Encryption {
+    /// Reads the configuration.
+    pub(crate) fn read(path: &Path) -> Result<Arc<Self>, BadConfiguration> {
+        let rules = RwLock::new(Arc::new(rules(path)?));
+        Ok(Arc::new(Self { path: path.to_owned(), rules }))
+    }
+
+    /// Reads the file now. One that cannot be used changes nothing.
+    pub async fn reload(&self) -> Result<(), String> {
+        let rules = rules(&self.path).map_err(|error| error.to_string())?;
+        if !wait_for_plugins(&rules).await {
+            return Err("a KMS plugin is silent".into());
+        }
+        *self.rules.write() = Arc::new(rules);
+        Ok(())
+    }
+
+    /// Follows the file until `shutdown`. One that cannot be used changes nothing.
+    pub(crate) async fn follow(self: Arc<Self>, shutdown: Shutdown) {
+        let mut known = std::fs::read(&self.path).ok();
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(RELOAD_PERIOD) => {}
+                () = shutdown.wait() => return,
+            }
+            let now = std::fs::read(&self.path).ok();
+            if now == known {
+                continue;
+            }
+            known = now;
+            match rules(&self.path) {
+                Ok(rules) => {
+                    if !wait_for_plugins(&rules).await {
+                        tracing::error!(
+                            "a KMS plugin does not answer; keeping the previous encryption configuration"
+                        );
+                        // It may answer at the next look.
+                        known = None;
+                        continue;
+                    }
+                    *self.rules.write() = Arc::new(rules);
+                    tracing::info!("reloaded the encryption configuration");
+                }
+                Err(error) => {
+                    tracing::error!(%error, "cannot reload the encryption configuration; keeping the previous one");
+                }
+            }
+        }
+    }
+
+    /// The value to be stored at `key`.
+    pub(super) fn seal(&self, key: &[u8], value: Vec<u8>) -> Result<Vec<u8>, StoreError> {
+        let rules = self.rules.read().clone();
+        let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
+        let Some(Provider { prefix, key: own }) = provider else { return Ok(value) };
+        let sealed = match own {
+            Key::Nothing => return Ok(value),
+            Key::Own(cipher) => cipher.seal(key, &value),
+            Key::Plugin(plugin) => plugin.seal(key, &value).map_err(StoreError::Other)?,
+        };
+        Ok([&prefix[..], &sealed].concat())
+    }
+
+    /// Whether a value at `key` is encrypted when it is written.
+    pub(super) fn seals(&self, key: &[u8]) -> bool {
+        let rules = self.rules.read();
+        let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
+        provider.is_some_and(|provider| !matches!(provider.key, Key::Nothing))
+    }
+
+    /// Asks plugins for what is needed to read encrypted values, each behind its key.
+    pub(super) async fn learn(&self, values: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
+        loop {
+            let rules = self.rules.read().clone();
+            learn(&rules, &values).await?;
+            // The plugins of a configuration that was loaded meanwhile know no seeds.
+            if Arc::ptr_eq(&rules, &self.rules.read()) {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(crate) fn has_plugins(&self) -> bool {
+        plugins(&self.rules.read()).next().is_some()
+    }
+
+    /// An error that names the first KMS plugin that is not healthy.
+    pub(crate) fn check_plugins(&self) -> Result<(), String> {
+        plugins(&self.rules.read()).enumerate().try_for_each(|(index, plugin)| {
+            plugin.health().map_err(|why| format!("kms-provider-{index}: {why}"))
+        })
+    }
+
+    /// What was stored at `key`; `None` if no provider can read it.
+    pub(super) fn open(&self, key: &[u8], value: &Bytes) -> Option<Opened> {
+        let is_encrypted = value.starts_with(PREFIX);
+        let rules = self.rules.read().clone();
+        let Some(rule) = rule(&rules, key) else {
+            return (!is_encrypted).then(|| Opened { value: value.clone(), is_stale: false });
+        };
+        for (place, provider) in rule.providers.iter().enumerate() {
+            let is_stale = place > 0;
+            let of_plain = matches!(provider.key, Key::Nothing);
+            if of_plain == is_encrypted || !value.starts_with(&provider.prefix) {
+                continue;
+            }
+            let inner = value.slice(provider.prefix.len()..);
+            let opened = match &provider.key {
+                Key::Nothing => Some((inner, false)),
+                Key::Own(cipher) => cipher.open(key, &inner).map(|value| (value.into(), false)),
+                Key::Plugin(plugin) => {
+                    plugin.open(key, &inner).map(|(value, is_stale)| (value.into(), is_stale))
+                }
+            };
+            // Keys may have the same name.
+            if let Some((value, was_stale)) = opened {
+                return Some(Opened { value, is_stale: is_stale || was_stale });
+            }
+        }
+        None
+    }
+}
+
+fn plugins(rules: &[Rule]) -> impl Iterator<Item = &Plugin> {
+    rules.iter().flat_map(|rule| &rule.providers).filter_map(|provider| match &provider.key {
+        Key::Plugin(plugin) => Some(&**plugin),
+        Key::Nothing | Key::Own(_) => None,
+    })
+}
+
+async fn learn(rules: &[Rule], values: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
+    for (key, value) in values {
+        let Some(found) = rule(rules, key) else { continue };
+        for provider in &found.providers {
+            if let Key::Plugin(plugin) = &provider.key
+                && value.starts_with(&provider.prefix)
+            {
+                let learnt = plugin.learn(value.slice(provider.prefix.len()..)).await;
+                learnt.map_err(StoreError::Unavailable)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives plugins some time, so that writes do not fail while they say what their keys are. Whether all
+/// have answered.
+async fn wait_for_plugins(rules: &[Rule]) -> bool {
+    for provider in rules.iter().flat_map(|rule| &rule.providers) {
+        if let Key::Plugin(plugin) = &provider.key
+            && tokio::time::timeout(RELOAD_PERIOD, plugin.ready()).await.is_err()
+        {
+            return false;
+        }
+    }
+    true
+}
+
+fn rules(path: &Path) -> Result<Vec<Rule>, BadConfiguration> {
+    let group = "apiserver.config.k8s.io";
+    let found: Configuration =
+        configuration::read(path, group, &["v1"], "EncryptionConfiguration")?;
+    found.rules().map_err(|why| configuration::bad(path, &why))
+}
+
+/// The first rule for the object at `key`.
+fn rule<'a>(rules: &'a [Rule], key: &[u8]) -> Option<&'a Rule> {
+    let (group, plural) = resource_of(std::str::from_utf8(key).ok()?)?;
+    rules.iter().find(|rule| {
+        rule.resources.iter().any(|one| match one.split_once('.') {
+            None => group.is_empty() && one == plural,
+            Some(("*", "*")) => true,
+            Some(("*", of)) => of == group,
+            Some((resource, of)) => resource == plural && of == group,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &[u8] = b"/registry/secrets/g/s";
+
+    fn encryption(text: &str) -> Result<Encryption, String> {
+        let text = format!(
+            "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\n{text}"
+        );
+        let group = "apiserver.config.k8s.io";
+        let kind = "EncryptionConfiguration";
+        let found: Configuration = configuration::parse(text.as_bytes(), group, &["v1"], kind)?;
+        Ok(Encryption { path: PathBuf::new(), rules: RwLock::new(Arc::new(found.rules()?)) })
+    }
+
+    fn of_secrets(providers: &str) -> Encryption {
+        encryption(&format!("resources: [{{resources: [secrets], providers: [{providers}]}}]"))
+            .unwrap()
+    }
+
+    const CBC: &str = "{aescbc: {keys: [{name: k1, secret: MDEyMzQ1Njc4OWFiY2RlZg==}]}}";
+    const GCM: &str = "{aesgcm: {keys: [{name: k2, secret: MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3}]}}";
+    const BOX: &str = "{secretbox: {keys: [{name: k3, \
+        secret: MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=}]}}";
+    const PLAIN: &str = "{identity: {}}";
+
+    #[test]
+    fn keys_can_be_changed_one_after_the_other() {
+        let value = Bytes::from_static(b"k8s\0object");
+        for (own, kind) in [(CBC, "aescbc:v1:k1"), (GCM, "aesgcm:v1:k2"), (BOX, "secretbox:v1:k3")]
+        {
+            let first = of_secrets(&format!("{own}, {PLAIN}"));
+            let stored = Bytes::from(first.seal(KEY, value.to_vec()).unwrap());
+            assert!(stored.starts_with(format!("k8s:enc:{kind}:").as_bytes()), "{stored:?}");
+            let opened = |encryption: &Encryption| encryption.open(KEY, &stored);
+            let fresh = Opened { value: value.clone(), is_stale: false };
+            assert_eq!(opened(&first), Some(fresh));
+            let later = of_secrets(&format!("{PLAIN}, {own}"));
+            assert_eq!(opened(&later), Some(Opened { value: value.clone(), is_stale: true }));
+            assert_eq!(opened(&of_secrets(PLAIN)), None);
+            // What was there before encryption.
+            assert!(first.open(KEY, &value).unwrap().is_stale);
+            // Others are left as they are.
+            assert_eq!(first.seal(b"/registry/pods/g/p", value.to_vec()).unwrap(), value);
+        }
+        let gcm = of_secrets(GCM);
+        let stored = Bytes::from(gcm.seal(KEY, value.to_vec()).unwrap());
+        assert_eq!(gcm.open(b"/registry/secrets/g/other", &stored), None, "it was moved");
+    }
+
+    #[test]
+    fn resources_are_found_by_their_keys() {
+        for (key, wanted) in [
+            ("/registry/secrets/g/s", Some(("", "secrets"))),
+            ("/registry/services/specs/g/s", Some(("", "services"))),
+            ("/registry/deployments/g/d", Some(("apps", "deployments"))),
+            ("/registry/example.com/boats/g/b", Some(("example.com", "boats"))),
+            ("/registry/health", None),
+            ("compact_rev_key", None),
+        ] {
+            assert_eq!(resource_of(key), wanted, "{key}");
+        }
+        let all = encryption(&format!(
+            "resources: [{{resources: [events], providers: [{PLAIN}]}}, \
+             {{resources: ['*.apps', boats.example.com], providers: [{CBC}]}}]"
+        ))
+        .unwrap();
+        let is_sealed = |key: &[u8]| all.seal(key, vec![1]).unwrap().starts_with(PREFIX);
+        assert!(
+            is_sealed(b"/registry/deployments/g/d")
+                && is_sealed(b"/registry/example.com/boats/g/b")
+        );
+        assert!(
+            !is_sealed(b"/registry/events/g/e") && !is_sealed(b"/registry/example.com/cars/g/c")
+        );
+    }
+
+    #[test]
+    fn wrong_configurations_say_why() {
+        let one = |providers: &str| {
+            encryption(&format!("resources: [{{resources: [secrets], providers: [{providers}]}}]"))
+                .unwrap_err()
+        };
+        for (providers, why) in [
+            ("", "resources[0].providers: Required value"),
+            ("{}", "resources[0].providers[0]: Invalid value"),
+            ("{identity: {}, aescbc: {keys: []}}", "more than one provider"),
+            ("{aescbc: {keys: []}}", "at least one keys is required"),
+            ("{aescbc: {keys: [{name: a, secret: YQ==}]}}", "got 1, expected one of [16 24 32]"),
+            ("{aescbc: {keys: [{name: a, secret: '?'}]}}", "secrets must be base64 encoded"),
+            ("{rot13: {}}", "unknown field"),
+        ] {
+            let error = one(providers);
+            assert!(error.contains(why), "{providers}: {error}");
+        }
+    }
+}

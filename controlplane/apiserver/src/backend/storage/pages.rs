@@ -1,0 +1,74 @@
+//! Reads a range page by page, all at one revision.
+//!
+//! Owns: how many objects a page has. The store bounds a page by objects only, so the size of the
+//! objects seen last says how many come next, and an answer that is too large all the same is asked
+//! for again in smaller parts. Must not know: what is read.
+
+use bytes::Bytes;
+
+use super::{Client, KeyRange, Page, Revision, StoreError};
+use crate::base::limits::{STORE_PAGE_BYTES, STORE_PAGE_OBJECTS_FIRST, STORE_PAGE_OBJECTS_MAX};
+
+/// A range that is being read.
+#[derive(Debug)]
+pub struct Pages<'a> {
+    client: &'a Client,
+    range: &'a KeyRange,
+    /// Where the next page begins; `None` at the end.
+    from: Option<Bytes>,
+    at: Option<Revision>,
+    objects: i64,
+}
+
+impl<'a> Pages<'a> {
+    /// The pages of `range`, at the present revision.
+    pub fn new(client: &'a Client, range: &'a KeyRange) -> Self {
+        let from = Some(range.start());
+        Self { client, range, from, at: None, objects: STORE_PAGE_OBJECTS_FIRST }
+    }
+
+    /// Begins at `key` instead.
+    pub fn starting_at(self, key: Bytes) -> Self {
+        Self { from: Some(key), ..self }
+    }
+
+    /// Reads at `revision`, or at the present one.
+    pub fn at(self, revision: Option<Revision>) -> Self {
+        Self { at: revision, ..self }
+    }
+
+    /// Reads no more than `objects` at first: the caller may need no more.
+    pub fn wanting(self, objects: usize) -> Self {
+        let wanted = i64::try_from(objects).unwrap_or(i64::MAX).max(1);
+        Self { objects: self.objects.min(wanted), ..self }
+    }
+
+    /// The next page; `None` after the last. The first one may be empty. All have the revision that
+    /// is read.
+    pub async fn next(&mut self) -> Result<Option<Page>, StoreError> {
+        let Some(from) = self.from.take() else { return Ok(None) };
+        let mut page = loop {
+            match self.client.page(self.range, from.clone(), self.objects, self.at).await {
+                Err(StoreError::AnswerTooLarge(_)) if self.objects > 1 => {
+                    self.objects = (self.objects / 8).max(1);
+                }
+                read => break read?,
+            }
+        };
+        // Later answers name the revision that the store has by then.
+        page.revision = *self.at.get_or_insert(page.revision);
+        if let Some(last) = page.records.last().filter(|_| page.has_more()) {
+            self.from = Some([&last.key[..], b"\0"].concat().into());
+        }
+        self.objects = objects_after(&page);
+        Ok(Some(page))
+    }
+}
+
+/// How many objects like those of `page` make a page of the size that is meant.
+fn objects_after(page: &Page) -> i64 {
+    let bytes: usize = page.records.iter().map(|one| one.key.len() + one.value.len()).sum();
+    let each = (bytes / page.records.len().max(1)).max(1);
+    i64::try_from(STORE_PAGE_BYTES / each)
+        .map_or(STORE_PAGE_OBJECTS_MAX, |objects| objects.clamp(1, STORE_PAGE_OBJECTS_MAX))
+}

@@ -1,0 +1,239 @@
+//! One request and its answer as they pass between the filter chain and the handlers.
+//!
+//! Owns: the types of that seam. Must not know: sockets or storage. A newcomer's trap: warnings are
+//! collected beside the answer, because a handler may find them before it knows its answer; the
+//! filter chain turns them into `Warning` headers. What the audit log wants goes the same way.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use hyper::upgrade::OnUpgrade;
+use kijabi_common::clock::{self, Instant};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::base::body::{self, RequestBody, ResponseBody};
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::User;
+
+/// Most warnings one request may collect; the rest are dropped.
+const WARNINGS_MAX: usize = 128;
+
+/// The answer to a request.
+pub type Response = http::Response<ResponseBody>;
+
+/// A request that was authenticated and authorized.
+#[derive(Debug)]
+pub struct ApiRequest {
+    /// What is asked for.
+    pub info: RequestInfo,
+    /// Who asks, after impersonation.
+    pub user: User,
+    /// The method.
+    pub method: Method,
+    /// The headers; identity headers of proxies are already gone.
+    pub headers: HeaderMap,
+    /// The body, unread.
+    pub body: RequestBody,
+    /// Where warnings for the client go.
+    pub warnings: Warnings,
+    /// The connection, for a request that asks for another protocol on it.
+    pub upgrade: Option<OnUpgrade>,
+}
+
+/// Serves resource requests: everything below `/api/v1/` and `/apis/<group>/<version>/`.
+pub trait ResourceHandler: Send + Sync {
+    /// Answers a request. Errors are answers too.
+    fn handle(&self, request: ApiRequest) -> BoxFuture<'static, Response>;
+}
+
+/// Most audit annotations of one request; the rest are dropped.
+const ANNOTATIONS_MAX: usize = 256;
+
+/// What is remarked about one request beside its answer: warnings for the client, and audit
+/// annotations. Cloning shares.
+#[derive(Clone, Debug, Default)]
+pub struct Warnings(Arc<Mutex<Remarks>>);
+
+#[derive(Debug, Default)]
+struct Remarks {
+    warnings: Vec<String>,
+    annotations: BTreeMap<String, String>,
+    audited: Audited,
+    requested: Option<Value>,
+    caller: Caller,
+    /// The time spent waiting for others, and the end of the last such wait.
+    waited: (Duration, Option<Instant>),
+}
+
+/// Marks a response whose body no audit policy may log, because none could tell that it has a Secret.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Confidential;
+
+/// What the history notes of a write's origin, beside its user.
+#[derive(Debug, Default)]
+pub(crate) struct Caller {
+    pub(crate) address: Option<std::net::SocketAddr>,
+    pub(crate) impersonator: Option<String>,
+}
+
+/// How much of what a client sends is kept for the audit log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Audited {
+    /// Nothing.
+    #[default]
+    Not,
+    /// What the object is called.
+    Metadata,
+    /// All of it.
+    Object,
+}
+
+impl Warnings {
+    /// Adds a warning, once.
+    pub fn add(&self, text: impl Into<String>) {
+        let text = text.into();
+        let all = &mut self.0.lock().warnings;
+        if all.len() < WARNINGS_MAX && !all.contains(&text) {
+            all.push(text);
+        }
+    }
+
+    /// All warnings, in order, leaving none.
+    pub fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().warnings)
+    }
+
+    /// Waits for something that is not this server's own work. Waits that overlap count once.
+    pub(crate) async fn wait<T>(&self, other: impl Future<Output = T>) -> T {
+        let began = clock::now();
+        let output = other.await;
+        let (now, (total, last_end)) = (clock::now(), &mut self.0.lock().waited);
+        *total += now - last_end.replace(now).map_or(began, |end| end.max(began));
+        output
+    }
+
+    /// The time spent in [`Self::wait`].
+    pub(crate) fn waiting(&self) -> Duration {
+        self.0.lock().waited.0
+    }
+
+    pub(crate) fn caller(&self) -> parking_lot::MappedMutexGuard<'_, Caller> {
+        parking_lot::MutexGuard::map(self.0.lock(), |remarks| &mut remarks.caller)
+    }
+
+    /// Says how much the audit log wants to know.
+    pub(crate) fn audit(&self, audited: Audited) {
+        self.0.lock().audited = audited;
+    }
+
+    /// Whether the request is logged.
+    pub(crate) fn is_audited(&self) -> bool {
+        self.0.lock().audited != Audited::Not
+    }
+
+    /// Remarks what the client has sent.
+    pub(crate) fn requested(&self, object: &Value) {
+        let mut remarks = self.0.lock();
+        remarks.requested = match remarks.audited {
+            Audited::Not => return,
+            Audited::Metadata => {
+                let named = |field: &str| (field.to_owned(), object["metadata"][field].clone());
+                let names = ["namespace", "name", "uid", "resourceVersion"].map(named);
+                Some(serde_json::json!({"metadata": serde_json::Map::from_iter(names)}))
+            }
+            Audited::Object => Some(object.clone()),
+        };
+    }
+
+    /// What the client has sent, as far as it was wanted.
+    pub(crate) fn take_requested(&self) -> Option<Value> {
+        self.0.lock().requested.take()
+    }
+
+    /// Adds an audit annotation. The first value of a key stays.
+    pub fn annotate(&self, key: impl Into<String>, value: impl Into<String>) {
+        let all = &mut self.0.lock().annotations;
+        if all.len() < ANNOTATIONS_MAX {
+            all.entry(key.into()).or_insert_with(|| value.into());
+        }
+    }
+
+    /// Records the authorization decision of an audited request. The first one stays.
+    pub(crate) fn decided(&self, is_allowed: bool) {
+        if self.is_audited() {
+            let decision = if is_allowed { "allow" } else { "forbid" };
+            self.annotate("authorization.k8s.io/decision", decision);
+        }
+    }
+
+    /// All audit annotations, leaving none.
+    pub fn take_annotations(&self) -> BTreeMap<String, String> {
+        std::mem::take(&mut self.0.lock().annotations)
+    }
+}
+
+/// An answer with a JSON body.
+pub fn json(status: StatusCode, value: &Value) -> Response {
+    let bytes = serde_json::to_vec(value).expect("a JSON value always has a JSON form");
+    with_type(status, "application/json", bytes)
+}
+
+/// An answer with a plain text body, with the headers Go's `http.Error` sets.
+pub fn text(status: StatusCode, text: impl Into<String>) -> Response {
+    let mut response = with_type(status, "text/plain; charset=utf-8", text.into());
+    let headers = response.headers_mut();
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// An answer of any type.
+pub fn with_type(
+    status: StatusCode,
+    content_type: &'static str,
+    bytes: impl Into<bytes::Bytes>,
+) -> Response {
+    let mut response = http::Response::new(body::full(bytes));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+/// An error as an answer: a Status object in JSON. The error goes with it, for clients that want it in
+/// another form.
+pub fn error(error: &ApiError) -> Response {
+    let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut json = error.to_json();
+    json.push(b'\n');
+    let mut response = with_type(code, "application/json", json);
+    if code == StatusCode::FORBIDDEN {
+        let headers = response.headers_mut();
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    }
+    response.extensions_mut().insert(error.clone());
+    if let Some(seconds) = error.retry_after_seconds() {
+        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
+    }
+    response
+}
+
+/// Whether a client asks for WebSocket.
+pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
+    let protocol = headers.get(header::UPGRADE);
+    protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// The subprotocols that a client offers, in its order; none if it does not ask for WebSocket.
+pub(crate) fn websocket_protocols(headers: &HeaderMap) -> Vec<&str> {
+    if !is_websocket(headers) {
+        return Vec::new();
+    }
+    let lists = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    let lists = lists.filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(str::trim).collect()
+}

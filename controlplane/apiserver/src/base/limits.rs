@@ -1,0 +1,202 @@
+//! Every bound of the API server by name: no queue, buffer or batch without one.
+//!
+//! Owns: the numbers. Must not know: who uses them. A newcomer's trap: the largest request body
+//! is [`crate::base::body::REQUEST_BYTES_MAX`], beside the one function that reads bodies.
+
+use std::time::Duration;
+
+/// Most objects read from the store in one page.
+pub const STORE_PAGE_OBJECTS_MAX: i64 = 2_000;
+/// Objects in the first page of a range, when nothing is known of their size.
+pub const STORE_PAGE_OBJECTS_FIRST: i64 = 100;
+/// Bytes that a page is meant to have; its number of objects follows from the page before.
+pub const STORE_PAGE_BYTES: usize = 4 << 20;
+/// Largest answer of the store that is taken: a page of unusually large objects after small ones.
+/// A larger one is asked for again in smaller parts.
+pub const STORE_RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// How long one request to the store may take.
+pub const STORE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a request to the store is sent when it is known not to have arrived, or only reads.
+pub const STORE_TRIES_MAX: u32 = 5;
+/// How long connecting to the store may take.
+pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Requests waiting to be sent on one watch stream to the store.
+pub const WATCH_REQUEST_QUEUE_MAX: usize = 16;
+/// Events that a cache keeps for watches that start in the past.
+pub const CACHE_WINDOW_EVENTS_MAX: usize = 8_192;
+/// Bytes of objects that those events may hold beside the current ones.
+pub const CACHE_WINDOW_BYTES_MAX: usize = 32 << 20;
+/// Bytes of them that stay as they are; older states are compressed.
+pub const CACHE_UNPACKED_BYTES_MAX: usize = 1 << 20;
+
+/// States that are compressed with the same object as their dictionary.
+pub const CACHE_DICTIONARY_USES: usize = 64;
+
+/// The youngest of those events, whose written frames are kept for further watchers.
+pub const CACHE_FRAMED_EVENTS_MAX: usize = 256;
+/// How long they are kept.
+pub const CACHE_FRAMED_AGE_MAX: Duration = Duration::from_secs(1);
+/// Bytes that the objects of the events with kept frames may have.
+pub const CACHE_FRAMED_BYTES_MAX: usize = 1 << 20;
+/// How long the events of a window are kept at most: a client that was away for longer lists anew, as it would
+/// have to after the store's compaction.
+pub const CACHE_WINDOW_AGE_MAX: Duration = COMPACTION_PERIOD;
+/// Revisions before the present one that a cache is filled with, so that the clients of a server that
+/// has just started go on with their watches.
+pub const CACHE_PAST_REVISIONS_MAX: i64 = 2_000;
+/// How often the store is asked at first, while a cache is filled, whether the past has all arrived.
+pub const CACHE_FILL_PROGRESS_PERIOD: Duration = Duration::from_millis(20);
+/// That period doubles with each request, up to this.
+pub const CACHE_FILL_PROGRESS_PERIOD_MAX: Duration = Duration::from_secs(4);
+/// How long a read waits until the cache has the version it needs.
+pub const CACHE_FRESH_WAIT: Duration = Duration::from_secs(3);
+/// How often the store is asked for progress while reads wait.
+pub const CACHE_PROGRESS_PERIOD: Duration = Duration::from_millis(100);
+/// How often the store is asked for progress though nobody waits, so that an idle cache is never
+/// behind the store's compaction.
+pub const CACHE_IDLE_PROGRESS_PERIOD: Duration = Duration::from_secs(60);
+/// How long a cache that is filled on demand stays so without a read or a watch.
+pub const CACHE_UNUSED_MAX: Duration = Duration::from_secs(300);
+/// How often its objects are counted in the store while it is not filled.
+pub const CACHE_COUNT_PERIOD: Duration = Duration::from_secs(60);
+/// Events one watch sends before it lets others run.
+pub const WATCH_BATCH_EVENTS_MAX: usize = 128;
+/// How often a watch that asked for bookmarks gets one.
+pub const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
+/// How long before its end a watch gets its last bookmark.
+pub const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
+/// Shortest life of a watch whose client did not say; the longest is twice that.
+pub const WATCH_SECONDS_MIN: u64 = 1_800;
+/// For how long a change is tried again when others change the object at the same time.
+pub(crate) const UPDATE_TIME_MAX: Duration = Duration::from_secs(60);
+/// How often an eviction or an apply starts over because its object has changed or appeared.
+pub const UPDATE_TRIES_MAX: usize = 64;
+/// Names drawn for one `generateName` before giving up.
+pub const GENERATE_NAME_TRIES: usize = 8;
+/// How long events live.
+pub const EVENT_TTL_SECONDS: i64 = 3_600;
+/// How long one lease is shared by new events.
+pub const LEASE_REUSE_SECONDS: i64 = 60;
+/// How many objects share one lease.
+pub const LEASE_OBJECTS_MAX: usize = 1_000;
+/// How often the store's history is compacted; what is older than this is dropped.
+pub const COMPACTION_PERIOD: Duration = Duration::from_secs(300);
+/// How often the store's size is compared with its quota, and the least history that is kept.
+pub const SPACE_CHECK_PERIOD: Duration = Duration::from_secs(10);
+/// Longest pause before a broken watch on the store is opened again.
+pub const FEED_RETRY_MAX: Duration = Duration::from_secs(2);
+/// Deletions of one deletecollection that run at the same time.
+pub const DELETE_COLLECTION_WORKERS: usize = 4;
+/// Largest answer of a webhook that is taken.
+pub const OUTBOUND_ANSWER_BYTES_MAX: usize = 3 << 20;
+/// Most bytes of objects in one question to a conversion webhook, but for a single larger object.
+pub const CONVERSION_BYTES_MAX: usize = 1 << 20;
+/// Bytes of converted objects that are kept for others who ask for them.
+pub const CONVERTED_BYTES_MAX: usize = 32 << 20;
+/// Connections to one webhook that are kept while nobody uses them.
+pub const OUTBOUND_IDLE_MAX: usize = 32;
+/// Single rights that the rules of a role may give if its author has to hold them all.
+pub const ESCALATION_RIGHTS_MAX: usize = 20_000;
+/// The server's own objects that are written at the same time, or in one transaction.
+pub const BOOTSTRAP_WRITES: usize = 64;
+/// How often the charges of a namespace are written anew when others change its quotas meanwhile.
+pub const QUOTA_TRIES_MAX: usize = 64;
+/// Conversations with pods at one time, such as those of `kubectl exec`; each is a connection to a client
+/// and one to a node. The pods of one namespace get at most half of them.
+pub const STREAMS_MAX: usize = 8_192;
+/// Watches at one time, of which a user gets at most half. `system:masters` is not counted.
+pub const WATCHES_MAX: usize = 262_144;
+/// Largest message that a WebSocket client may send in such a conversation.
+pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Longest tag of a page whose links are changed.
+pub const HTML_TAG_BYTES_MAX: usize = 8 * 1024;
+/// Nodes that are asked at one time what they use.
+pub const NODES_ASKED_MAX: usize = 64;
+/// Largest answer of a node about what it uses.
+pub const SUMMARY_BYTES_MAX: usize = 16 << 20;
+/// Service account tokens whose verified claims are cached.
+pub const VERIFIED_TOKENS_MAX: usize = 1_024;
+/// Custom kinds in one OpenAPI document.
+pub const OPENAPI_CUSTOM_KINDS_MAX: usize = 2_000;
+/// Watch caches that are filled ahead of their first use. Each holds a watch on the store.
+pub const EAGER_CACHES_MAX: usize = 500;
+/// Writes of one watch that go out at once after a quiet time.
+pub const WATCH_WRITES_BURST: u32 = 16;
+/// Time between further writes, and so the most that an event is held back.
+pub const WATCH_WRITE_INTERVAL: Duration = Duration::from_millis(20);
+/// Initial capacity of the buffer that an object is encoded into.
+pub const TYPICAL_OBJECT_BYTES: usize = 8 * 1024;
+/// Own writes of one resource that are remembered until the store's watch delivers them.
+pub const PENDING_WRITES_MAX: usize = 256;
+/// The largest object among them.
+pub const PENDING_WRITE_BYTES_MAX: usize = 64 * 1024;
+/// A JSON list is sent in pieces of about this size. Only a filter such as gzip collects it whole.
+pub const LIST_PIECE_BYTES: usize = 56 * 1024;
+/// Longest grace period that counts toward a deletionTimestamp: 292 years, the longest duration in Go.
+pub const GRACE_SECONDS_MAX: i64 = i64::MAX / 1_000_000_000;
+/// Longest life of a watch, whatever its client asks for: a year.
+pub const WATCH_SECONDS_MAX: u64 = 365 * 24 * 3_600;
+/// Redirects that one request to a webhook or an OIDC issuer follows.
+pub const REDIRECTS_MAX: usize = 10;
+/// Requests that are answered at one time if the flags set no limit, or a higher one.
+pub const SEATS_MAX: usize = 1_000_000;
+/// Answers of the authorization webhook that are remembered.
+pub const AUTHORIZATIONS_KEPT_MAX: usize = 8_192;
+/// Largest question to that webhook whose answer is remembered.
+pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
+
+/// How long the store collects changes for the recorder, and the recorder for one write of the history.
+pub const HISTORY_LINGER: Duration = Duration::from_millis(100);
+/// Bytes of objects after which it writes at once.
+pub const HISTORY_BATCH_BYTES: usize = 384 << 10;
+/// Changes of keys for which it reads the states before together; every other one is an author's note.
+pub const HISTORY_READ_AHEAD_MAX: usize = 64;
+/// How long the writes of a burst may stay in memory alone.
+pub const HISTORY_SETTLE_PERIOD: Duration = Duration::from_secs(3);
+/// How often it drops old changes and notes how far it is, in milliseconds.
+pub const HISTORY_UPKEEP_MS: u64 = 60_000;
+/// How long it waits after a failure.
+pub const HISTORY_RETRY_PERIOD: Duration = Duration::from_secs(1);
+/// It stops when less is free on its disk, or less than a quarter of a smaller disk.
+pub const HISTORY_FREE_BYTES_MIN: u64 = 1 << 30;
+/// How far another clock may be ahead, in milliseconds.
+pub const HISTORY_CLOCK_SKEW_MS: u64 = 5_000;
+/// How long a read waits for the recorder.
+pub const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a peer may be silent while its history is copied.
+pub const HISTORY_PEER_SILENCE_MAX: Duration = Duration::from_secs(15);
+/// Objects whose erasure one request writes to the store concurrently.
+pub(crate) const HISTORY_ERASURES_AT_ONCE: usize = 64;
+/// Bytes of a client program's name that are kept.
+pub const HISTORY_CLIENT_BYTES_MAX: usize = 64;
+/// Changes in one answer, unless the request says how many.
+pub const HISTORY_CHANGES_DEFAULT: usize = 200;
+/// The most that it may say.
+pub const HISTORY_CHANGES_MAX: usize = 1_000;
+/// How long an administrator's read waits for the store before it takes the local history as it is.
+pub(crate) const HISTORY_QUORUM_WAIT: Duration = Duration::from_secs(5);
+/// The same after such a wait was in vain.
+pub(crate) const HISTORY_QUORUM_WAIT_AGAIN: Duration = Duration::from_secs(1);
+/// How long one request searches the history for a text.
+pub(crate) const HISTORY_SEARCH_TIME: Duration = Duration::from_secs(15);
+/// Bytes of that text. A shorter one would match nearly everything.
+pub(crate) const HISTORY_TEXT_BYTES: std::ops::RangeInclusive<usize> = 6..=16_384;
+/// Clients whose current action is remembered.
+pub(crate) const ACTIONS_MAX: usize = 4_096;
+/// The pause that ends an action of a program other than kubectl and Helm.
+pub(crate) const ACTION_PAUSE: Duration = Duration::from_secs(2);
+/// The longest action.
+pub(crate) const ACTION_TIME_MAX: Duration = Duration::from_secs(3_600);
+
+/// How long a new cluster's trash keeps things.
+pub(crate) const TRASH_SECONDS_DEFAULT: u64 = 86_400;
+/// The longest that can be set.
+pub(crate) const TRASH_SECONDS_MAX: u64 = 30 * 86_400;
+/// Bytes of the store that kept Secrets may take, unless a budget is set.
+pub(crate) const TRASH_BYTES_DEFAULT: u64 = 32 << 20;
+/// The smallest budget; the largest Secret fits.
+pub(crate) const TRASH_BYTES_MIN: u64 = 4 << 20;
+/// The largest budget. Listing the trash reads all of it into memory.
+pub(crate) const TRASH_BYTES_MAX: u64 = 256 << 20;
+/// How often the budget is checked, and whenever `TRASH_BYTES_MIN` were added.
+pub(crate) const TRASH_SWEEP_PERIOD: Duration = Duration::from_secs(300);

@@ -1,0 +1,14 @@
+//! Types and limits that every layer uses: requests, users, bodies and `Status` errors.
+
+pub mod body;
+pub mod configuration;
+pub mod exchange;
+pub(crate) mod failures;
+pub mod limits;
+pub mod loopback;
+pub mod request;
+pub(crate) mod stamps;
+pub mod status;
+pub(crate) mod streamed;
+pub mod user;
+pub mod version;

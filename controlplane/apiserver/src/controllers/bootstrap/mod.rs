@@ -1,0 +1,250 @@
+//! What the server itself puts into an empty cluster and keeps there.
+//!
+//! Owns: the system namespaces and priority classes, the bootstrap policy, the default storage class,
+//! and the service `kubernetes` with its endpoints.
+//! Must not know: how objects are stored. Several servers do this at the same time; each step must be
+//! fine with another having done it first.
+
+mod peers;
+mod policy;
+mod priority;
+mod servers;
+mod service;
+mod storage;
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{OptionFuture, join_all, pending};
+use kijabi_common::ip::OfFamily as _;
+use kijabi_common::tasks::Shutdown;
+use serde_json::json;
+
+use self::peers::Peers;
+use self::servers::Servers;
+use crate::backend::storage::{Client, StoreError};
+use crate::base::loopback::{Loopback, Refused};
+use crate::config::ClusterDefaults;
+
+const NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-node-lease", "default"];
+const CONTROLLER_MANAGER_LEASE: &str =
+    "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
+/// How long readiness waits for writes that a webhook may hold up for ever.
+const UPKEEP_WAIT: Duration = Duration::from_secs(2);
+/// How often it is looked whether a controller manager has come.
+const DEFAULTS_POLL: Duration = Duration::from_secs(1);
+const RETRY: Duration = Duration::from_millis(500);
+/// How often the endpoints are looked after.
+const PERIOD: Duration = Duration::from_secs(10);
+/// How long a server that stops may take to leave the endpoints.
+const LEAVE_MAX: Duration = Duration::from_secs(5);
+
+/// What is put there.
+#[derive(Clone, Debug)]
+pub struct Bootstrap {
+    /// The way in.
+    pub client: Loopback,
+    /// The store, which knows which servers live.
+    pub store: Client,
+    /// This server's address for others.
+    pub address: IpAddr,
+    /// This server's port.
+    pub port: u16,
+    /// The service's address.
+    pub service_address: IpAddr,
+    /// The address of the service `kube-dns`, if the range has room for it.
+    pub dns_address: Option<Ipv4Addr>,
+    /// Whose lease says that this server lives.
+    pub hostname: String,
+    /// What is created beyond Kubernetes' own objects.
+    pub defaults: ClusterDefaults,
+    /// Set once everything was there.
+    pub done: Arc<AtomicBool>,
+}
+
+/// What is done once a start: what an administrator changes later stays.
+#[derive(Debug, Default)]
+struct Progress {
+    has_policy: bool,
+    has_defaults: bool,
+    /// Whether a new cluster gets a trash.
+    wants_trash: bool,
+    dns_address: Option<IpAddr>,
+}
+
+/// Why something is not in place.
+#[derive(Debug, thiserror::Error)]
+enum NotYet {
+    #[error(transparent)]
+    Refused(#[from] Refused),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Bootstrap {
+    /// Puts everything there and keeps it until the shutdown, at which the server leaves the
+    /// endpoints.
+    pub async fn run(self, shutdown: Shutdown) {
+        let dns_address = self.dns_address.map(IpAddr::V4);
+        self.run_with(false, dns_address, shutdown).await;
+    }
+
+    /// The same; with `wants_trash` it turns the trash of a new cluster on. `dns_address` may be of
+    /// either family, and stands in for the field.
+    pub(crate) async fn run_with(
+        self,
+        wants_trash: bool,
+        dns_address: Option<IpAddr>,
+        shutdown: Shutdown,
+    ) {
+        let mut peers = Peers::new(&self.hostname, self.address, self.port);
+        let mut servers = self.servers();
+        let has_defaults = self.defaults == ClusterDefaults::Never;
+        let mut progress =
+            Progress { has_defaults, wants_trash, dns_address, ..Progress::default() };
+        while !shutdown.is_triggered() {
+            let pause = match self.once(&mut progress, &mut peers, servers.as_mut()).await {
+                Ok(()) => PERIOD,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot create the bootstrap objects, retrying");
+                    RETRY
+                }
+            };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = self.await_controllers(), if pause == PERIOD && !progress.has_defaults => {}
+                () = shutdown.wait() => {}
+            }
+        }
+        let Some(servers) = servers.as_mut() else { return };
+        match tokio::time::timeout(LEAVE_MAX, self.leave(servers)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot leave the endpoints of the Service kubernetes");
+            }
+            Err(_) => {
+                tracing::warn!("cannot leave the endpoints of the Service kubernetes: timed out");
+            }
+        }
+    }
+
+    /// The servers that pods reach, if this is one: an endpoint has the Service's family, and is no
+    /// loopback address.
+    fn servers(&self) -> Option<Servers> {
+        let address = self.address;
+        if address.is_loopback() || address.family() != self.service_address.family() {
+            tracing::warn!(%address, "the advertised address is not reachable from pods; not adding it as an endpoint");
+            return None;
+        }
+        Some(Servers::new(self.store.clone(), address))
+    }
+
+    async fn once(
+        &self,
+        progress: &mut Progress,
+        peers: &mut Peers,
+        servers: Option<&mut Servers>,
+    ) -> Result<(), NotYet> {
+        let with_extras = self.defaults != ClusterDefaults::Never;
+        let plan = (!progress.has_policy).then(|| policy::plan(&self.client, with_extras));
+        let namespaces = join_all(NAMESPACES.map(|name| self.ensure_namespace(name)));
+        let (plan, namespaces) = tokio::join!(OptionFuture::from(plan), namespaces);
+        namespaces.into_iter().collect::<Result<(), _>>()?;
+        // A new cluster has no pod that could come too early, and no webhook.
+        let is_new = matches!(&plan, Some(Ok(policy::Plan::NewCluster { .. })));
+        if is_new && progress.wants_trash {
+            crate::history::trash::turn_on(&self.store).await?;
+        }
+        let (at_once, servers) = if is_new { (servers, None) } else { (None, servers) };
+        let service = async {
+            service::ensure(&self.client, self.service_address, self.port).await?;
+            self.advertise(at_once).await
+        };
+        let needed = async { tokio::join!(self.ensure_policy(plan), service) };
+        // It goes on meanwhile, and is waited for below.
+        let lease = peers.renew(&self.client).shared();
+        let (policy, service) = tokio::select! {
+            both = needed => both,
+            never = lease.clone().then(|_| pending()) => never,
+        };
+        progress.has_policy = policy.is_ok();
+        policy.map_err(NotYet::from).and(service)?;
+        // These writes pass admission at every start. A dead webhook must not keep the server unready,
+        // or the webhook's own pod could never come back.
+        let mut upkeep = std::pin::pin!(async {
+            let (defaults, lease, endpoints) =
+                tokio::join!(self.ensure_defaults(progress), lease, self.advertise(servers));
+            defaults.and(lease).map_err(NotYet::from).and(endpoints)
+        });
+        let early = tokio::time::timeout(UPKEEP_WAIT, upkeep.as_mut()).await;
+        self.done.store(true, Ordering::Relaxed);
+        match early {
+            Ok(outcome) => outcome,
+            Err(_) => upkeep.await,
+        }
+    }
+
+    async fn ensure_namespace(&self, name: &str) -> Result<(), Refused> {
+        if self.client.get(&format!("/api/v1/namespaces/{name}")).await?.is_some() {
+            return Ok(());
+        }
+        self.client.ensure("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await
+    }
+
+    async fn ensure_policy(
+        &self,
+        plan: Option<Result<policy::Plan, Refused>>,
+    ) -> Result<(), Refused> {
+        let Some(plan) = plan.transpose()? else { return Ok(()) };
+        let policy = policy::reconcile(&self.client, &self.store, plan);
+        let (policy, priorities) = tokio::join!(policy, priority::ensure(&self.client));
+        policy.and(priorities)
+    }
+
+    async fn advertise(&self, servers: Option<&mut Servers>) -> Result<(), NotYet> {
+        let Some(servers) = servers else { return Ok(()) };
+        let alive = servers.renew().await?;
+        Ok(service::reconcile_endpoints(&self.client, &alive, self.port).await?)
+    }
+
+    async fn has_controllers(&self) -> bool {
+        matches!(self.client.get(CONTROLLER_MANAGER_LEASE).await, Ok(Some(_)))
+    }
+
+    async fn await_controllers(&self) {
+        loop {
+            tokio::time::sleep(DEFAULTS_POLL).await;
+            if self.has_controllers().await {
+                return;
+            }
+        }
+    }
+
+    async fn ensure_defaults(&self, progress: &mut Progress) -> Result<(), Refused> {
+        if progress.has_defaults
+            || self.defaults == ClusterDefaults::Auto && !self.has_controllers().await
+        {
+            return Ok(());
+        }
+        storage::ensure(&self.client).await?;
+        // Where another service has the address already, names have none; all else works.
+        if let Some(address) = progress.dns_address
+            && let Err(error) = service::ensure_dns(&self.client, address).await
+        {
+            if !matches!(error.code, 400..=428) {
+                return Err(error);
+            }
+            tracing::warn!(%error, %address, "cannot create the Service kube-dns");
+        }
+        progress.has_defaults = true;
+        Ok(())
+    }
+
+    async fn leave(&self, servers: &mut Servers) -> Result<(), NotYet> {
+        let left = servers.leave().await?;
+        Ok(service::reconcile_endpoints(&self.client, &left, self.port).await?)
+    }
+}

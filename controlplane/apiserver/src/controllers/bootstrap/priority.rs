@@ -1,0 +1,30 @@
+//! The priority classes of the cluster's own pods.
+//!
+//! Owns: their descriptions. Must not know: what they are worth, which is the kind's affair. A newcomer's
+//! trap: nobody can delete them, so one that is there is never looked at again.
+
+use kijabi_meta::kinds::priorityclass::SYSTEM;
+use serde_json::json;
+
+use crate::base::loopback::{Loopback, Refused};
+
+const CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
+
+/// Makes those that are missing.
+pub(super) async fn ensure(client: &Loopback) -> Result<(), Refused> {
+    for (name, value) in SYSTEM {
+        if client.get(&format!("{CLASSES}/{name}")).await?.is_some() {
+            continue;
+        }
+        let of_nodes = *name == "system-node-critical";
+        let description = if of_nodes {
+            "Used for system critical pods that must not be moved from their current node."
+        } else {
+            "Used for system critical pods that must run in the cluster, but can be moved to another \
+             node if necessary."
+        };
+        let class = json!({"metadata": {"name": name}, "value": value, "description": description});
+        client.ensure(CLASSES, &class).await?;
+    }
+    Ok(())
+}

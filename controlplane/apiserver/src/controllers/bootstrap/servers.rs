@@ -1,0 +1,115 @@
+//! Which API servers live: each keeps a key with its address below `/registry/masterleases/`.
+//!
+//! Owns: those keys, which kube-apiserver's lease reconciler keeps in the same form, so both may run
+//! on one store. The store drops the key of a server that no longer renews it. Must not know: what the
+//! addresses are used for.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use kijabi_common::ip::OfFamily as _;
+use serde_json::json;
+
+use crate::backend::storage::{Cas, Client, Key, KeyRange, Pages, Revision, StoreError};
+
+const PREFIX: &str = "masterleases";
+/// How long a key outlives its last renewal (kube-apiserver's).
+const TTL_SECONDS: i64 = 15;
+
+/// This server among the others.
+#[derive(Debug)]
+pub(super) struct Servers {
+    client: Client,
+    address: IpAddr,
+    /// The last write of our own key that we know of.
+    written: Revision,
+}
+
+impl Servers {
+    pub(super) fn new(client: Client, address: IpAddr) -> Self {
+        Self { client, address, written: Revision::default() }
+    }
+
+    /// Renews our own key and says who lives.
+    pub(super) async fn renew(&mut self) -> Result<BTreeSet<IpAddr>, StoreError> {
+        let lease = self.client.grant_lease(TTL_SECONDS).await?;
+        let value = json!({
+            "kind": "Endpoints",
+            "apiVersion": "v1",
+            "metadata": {},
+            "subsets": [{"addresses": [{"ip": self.address.to_string()}]}],
+        });
+        let (key, value) = (self.key()?, value.to_string().into_bytes());
+        loop {
+            let write = self.client.replace(&key, self.written, value.clone(), lease);
+            match write.await? {
+                Cas::Done(revision) => {
+                    self.written = revision;
+                    return self.alive().await;
+                }
+                // Expired, or written by an earlier run.
+                Cas::Changed(there) => {
+                    self.written = there.map_or(Revision(0), |there| there.revision);
+                }
+            }
+        }
+    }
+
+    /// Takes our own key away and says who is left.
+    pub(super) async fn leave(&mut self) -> Result<BTreeSet<IpAddr>, StoreError> {
+        // If it changed, another server has the same address.
+        self.client.delete(&self.key()?, self.written).await?;
+        self.alive().await
+    }
+
+    fn key(&self) -> Result<Key, StoreError> {
+        Key::object(PREFIX, "", &self.address.to_string())
+    }
+
+    async fn alive(&self) -> Result<BTreeSet<IpAddr>, StoreError> {
+        let range = KeyRange::resource(PREFIX, "")?;
+        let mut pages = Pages::new(&self.client, &range);
+        let mut alive = BTreeSet::new();
+        while let Some(page) = pages.next().await? {
+            for record in page.records {
+                let object = record.object()?;
+                let addresses = &object["subsets"][0]["addresses"];
+                // A server with two families has one address of each.
+                let addresses = addresses.as_array().into_iter().flatten();
+                alive
+                    .extend(addresses.filter_map(|one| one["ip"].as_str()?.parse::<IpAddr>().ok()));
+            }
+        }
+        alive.retain(|it: &IpAddr| it.family() == self.address.family());
+        Ok(alive)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Etcd;
+
+    #[tokio::test]
+    async fn a_server_is_listed_until_it_leaves_or_falls_silent() {
+        let etcd = Etcd::start().await;
+        let client = etcd.client();
+        let address = |last| IpAddr::from([192, 0, 2, last]);
+        let server = |last| Servers::new(etcd.client(), address(last));
+        let (mut one, mut two) = (server(1), server(2));
+        assert_eq!(one.renew().await.unwrap(), [address(1)].into());
+        assert_eq!(two.renew().await.unwrap(), [address(1), address(2)].into());
+        assert_eq!(two.leave().await.unwrap(), [address(1)].into());
+        // One that died: nobody renews its lease.
+        let lease = client.grant_lease(1).await.unwrap();
+        let value = json!({"metadata": {}, "subsets": [{"addresses": [{"ip": "192.0.2.3"}]}]});
+        let key = Key::object(PREFIX, "", "192.0.2.3").unwrap();
+        client.create(&key, value.to_string().into_bytes(), lease).await.unwrap();
+        assert_eq!(one.renew().await.unwrap(), [address(1), address(3)].into());
+        while one.renew().await.unwrap().contains(&address(3)) {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+        // After a restart it finds its own key.
+        assert_eq!(server(1).renew().await.unwrap(), [address(1)].into());
+    }
+}

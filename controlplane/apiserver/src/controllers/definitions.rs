@@ -1,0 +1,331 @@
+//! CustomResourceDefinitions at work: what they define is served, and goes with them.
+//!
+//! Owns: the loop from definitions to the registry's kinds, their conditions, and the deletion of a
+//! definition's objects before its own. Each server does this for itself; what they write is the same.
+//! Kinds are served before their definition says so, so whoever waits for it can use them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
+use kijabi_meta::custom::definition;
+use kijabi_meta::kind::Kind;
+use kijabi_meta::kinds::customresourcedefinition::status;
+use kijabi_meta::well_known::EMPTIED;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};
+use crate::backend::registry::Registry;
+use crate::backend::storage::Revision;
+use crate::base::loopback::Loopback;
+use crate::base::status::ApiError;
+
+const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+/// The wait after something failed.
+const RETRY: Duration = Duration::from_millis(500);
+/// The waits between looks at what is being deleted.
+const EMPTYING: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(5) };
+
+/// Serves what definitions define.
+pub struct Definitions {
+    registry: Arc<Registry>,
+    client: Loopback,
+    served: Arc<AtomicBool>,
+    /// The kinds made of each definition, by its name, and what they were made of.
+    made: BTreeMap<String, (String, Vec<Arc<Kind>>)>,
+    /// For each API group that needs no more work, the revisions its definitions had then.
+    settled: BTreeMap<String, Vec<Revision>>,
+    /// The definitions whose objects are being deleted, by uid.
+    emptying: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl std::fmt::Debug for Definitions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Definitions").finish_non_exhaustive()
+    }
+}
+
+impl Definitions {
+    /// The definitions of a registry. `client` writes their status.
+    pub fn new(registry: Arc<Registry>, client: Loopback) -> Self {
+        let (served, emptying) = (Arc::default(), Arc::default());
+        Self { registry, client, served, made: BTreeMap::new(), settled: BTreeMap::new(), emptying }
+    }
+
+    /// The same without what a run has remembered.
+    pub(crate) fn afresh(&self) -> Self {
+        Self { served: self.served(), ..Self::new(self.registry.clone(), self.client.clone()) }
+    }
+
+    /// Set once all that was defined when the server started is served.
+    pub fn served(&self) -> Arc<AtomicBool> {
+        self.served.clone()
+    }
+
+    /// Follows the definitions until `shutdown`.
+    pub async fn run(mut self, shutdown: Shutdown) {
+        let stop = shutdown.clone();
+        let follow = async move {
+            loop {
+                if let Err(error) = self.follow(&shutdown).await {
+                    tracing::debug!(%error, "cannot watch CustomResourceDefinitions, retrying");
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            () = stop.wait() => {}
+            () = follow => {}
+        }
+    }
+
+    /// Acts on every change until the watch ends.
+    async fn follow(&mut self, shutdown: &Shutdown) -> Result<(), ApiError> {
+        let kind = Registry::kind("apiextensions.k8s.io", "v1", "customresourcedefinitions")
+            .ok_or_else(ApiError::unknown_resource)?;
+        let cache = self.registry.cache(kind)?;
+        cache.wait_fresh(Revision(0)).await?;
+        loop {
+            // Each pass reads all definitions, so it only has to be repeated for later changes.
+            let mut watcher = cache.watch(Start::Now, Selection::default())?;
+            let is_settled = self.settle(&cache, shutdown).await?;
+            tokio::select! {
+                step = watcher.next() => match step {
+                    WatchItem::Events(_) | WatchItem::InitialEnd => {}
+                    WatchItem::Failed(error) => return Err(error),
+                    WatchItem::Ended => return Ok(()),
+                },
+                () = tokio::time::sleep(RETRY), if !is_settled => {}
+            }
+        }
+    }
+
+    /// Serves what there is and writes what changed; `false` if that must be tried again.
+    async fn settle(&mut self, cache: &WatchCache, shutdown: &Shutdown) -> Result<bool, ApiError> {
+        let snapshot = cache.snapshot(&Selection::default())?;
+        // Names conflict only within a group, so only groups with a change are parsed.
+        let mut groups: BTreeMap<String, Vec<Revision>> = BTreeMap::new();
+        for entry in &snapshot.entries {
+            groups.entry(group_of(entry.name()).to_owned()).or_default().push(entry.revision);
+        }
+        let settled = std::mem::take(&mut self.settled);
+        let is_due = |group: &str| settled.get(group) != groups.get(group);
+        let due: BTreeSet<&str> =
+            groups.keys().map(String::as_str).filter(|one| is_due(one)).collect();
+        let entries = snapshot.entries.iter().filter(|entry| due.contains(group_of(entry.name())));
+        let mut all: Vec<Value> = entries.map(|entry| entry.object()).collect();
+        let changed = status::settle(&mut all, now());
+        self.serve(&all, &snapshot.entries.iter().map(|entry| entry.name()).collect())?;
+        if !self.served.swap(true, Ordering::Relaxed) && self.made.is_empty() {
+            self.registry.nothing_defined();
+        }
+        let mut is_settled = true;
+        for at in changed {
+            let path = format!("{PATH}/{}/status", name(&all[at]));
+            if let Err(refused) = self.client.update(&path, &all[at]).await {
+                // One that changed or went meanwhile comes again by itself.
+                is_settled &= matches!(refused.code, 404 | 409);
+                tracing::debug!(%refused, definition = name(&all[at]), "the status stays as it was");
+            }
+        }
+        for definition in all.iter().filter(|one| status::is_held(one)) {
+            self.empty(definition, shutdown);
+        }
+        if is_settled {
+            self.settled = groups;
+        }
+        Ok(is_settled)
+    }
+
+    /// Gives the registry the kinds of all definitions, if one of `due` changed or one is gone.
+    fn serve(&mut self, due: &[Value], present: &BTreeSet<&str>) -> Result<(), ApiError> {
+        let before = self.made.len();
+        self.made.retain(|known, _| present.contains(known.as_str()));
+        let mut is_new = self.made.len() != before;
+        for one in due {
+            let made_of = made_of(one);
+            if self.made.get(name(one)).is_some_and(|(known, _)| *known == made_of) {
+                continue;
+            }
+            let kinds = definition::kinds(one).unwrap_or_else(|why| {
+                tracing::warn!(
+                    definition = name(one),
+                    why,
+                    "cannot serve a CustomResourceDefinition"
+                );
+                Vec::new()
+            });
+            self.made.insert(name(one).to_owned(), (made_of, kinds));
+            is_new = true;
+        }
+        if is_new {
+            let kinds = self.made.values().flat_map(|(_, kinds)| kinds).cloned();
+            if let Err(error) = self.registry.serve(kinds.collect()) {
+                // Nothing of it is served, so all of it is new the next time.
+                self.made.clear();
+                return Err(error.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes a definition's objects in the background, then lets it go.
+    fn empty(&self, definition: &Value, shutdown: &Shutdown) {
+        let uid = definition["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+        if !self.emptying.lock().insert(uid.clone()) {
+            return;
+        }
+        let emptying = Emptying {
+            registry: self.registry.clone(),
+            client: self.client.clone(),
+            path: format!("{PATH}/{}", name(definition)),
+            uid,
+        };
+        let under_way = self.emptying.clone();
+        self.registry.owner().spawn_until("definition-deletion", shutdown, move || {
+            let (emptying, under_way) = (emptying.clone(), under_way.clone());
+            async move {
+                emptying.run().await;
+                under_way.lock().remove(&emptying.uid);
+            }
+        });
+    }
+}
+
+/// The deletion of one definition.
+#[derive(Clone)]
+struct Emptying {
+    registry: Arc<Registry>,
+    client: Loopback,
+    path: String,
+    uid: String,
+}
+
+impl Emptying {
+    async fn run(&self) {
+        let (mut waits, mut failures) = (EMPTYING.retries(), 0_u64);
+        loop {
+            match self.step().await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => {
+                    failures += 1;
+                    // The first few may be conflicts with other API servers.
+                    if failures >= 4 && failures.is_power_of_two() {
+                        tracing::warn!(error, path = self.path, "cannot delete a definition");
+                    }
+                }
+            }
+            tokio::time::sleep(waits.failed()).await;
+        }
+    }
+
+    /// One look and what follows from it; `true` when the definition is gone.
+    async fn step(&self) -> Result<bool, String> {
+        let Some(mut definition) = self.client.get(&self.path).await.map_err(text)? else {
+            return Ok(true);
+        };
+        if definition["metadata"]["uid"] != *self.uid || !status::is_held(&definition) {
+            return Ok(true);
+        }
+        let last = if definition::overlaps(&definition) {
+            status::OVERLAPPING
+        } else if status::is_true(&definition, "Established") {
+            let before = definition["status"].clone();
+            status::set(&mut definition, &status::IN_PROGRESS, now());
+            if definition["status"] != before {
+                definition = self.write(&definition).await?;
+            }
+            if !self.delete_objects(&definition).await? {
+                return Ok(false);
+            }
+            // A write of its own, because watchers never see the one that removes the definition.
+            definition["metadata"]["annotations"][EMPTIED] = self.uid.as_str().into();
+            definition = self.write(&definition).await?;
+            status::COMPLETED
+        } else {
+            status::NEVER_ESTABLISHED
+        };
+        status::release(&mut definition, &last, now());
+        self.write(&definition).await?;
+        Ok(true)
+    }
+
+    async fn write(&self, definition: &Value) -> Result<Value, String> {
+        self.client.update(&format!("{}/status", self.path), definition).await.map_err(text)
+    }
+
+    /// Deletes all objects; `true` if none is left.
+    async fn delete_objects(&self, definition: &Value) -> Result<bool, String> {
+        let group = definition["spec"]["group"].as_str().unwrap_or_default();
+        let plural = definition["status"]["acceptedNames"]["plural"].as_str().unwrap_or_default();
+        let all = self.registry.catalogue();
+        // In the version that is stored: the webhook that converts may be gone already.
+        let is_stored = |kind: &Kind| {
+            let custom = kind.custom.as_ref();
+            custom.is_some_and(|custom| custom.stored_api_version() == kind.api_version())
+        };
+        let mut kinds = all.in_group(group);
+        let Some(kind) = kinds.find(|kind| kind.plural == plural && is_stored(kind)) else {
+            // One that a kube-apiserver stored and that cannot be served here: that one deletes it.
+            return Err(format!("{plural}.{group} is not served"));
+        };
+        let cache = self.registry.cache(kind).map_err(text)?;
+        cache.wait_latest().await.map_err(text)?;
+        let objects = cache.snapshot(&Selection::default()).map_err(text)?.entries;
+        let due = objects.iter().filter(|entry| !waits_for_finalizers(&entry.object()));
+        let namespaces: BTreeSet<&str> = due.map(|entry| entry.namespace()).collect();
+        for namespace in &namespaces {
+            let base = format!("/apis/{group}/{}", kind.version);
+            let path = match *namespace {
+                "" => format!("{base}/{plural}"),
+                namespace => format!("{base}/namespaces/{namespace}/{plural}"),
+            };
+            self.client.delete_without_admission(&path).await.map_err(text)?;
+        }
+        Ok(objects.is_empty() && !cache.is_closed())
+    }
+}
+
+fn waits_for_finalizers(object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    metadata["deletionTimestamp"].is_string() && metadata["finalizers"][0].is_string()
+}
+
+fn text(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+fn name(definition: &Value) -> &str {
+    definition["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+/// All that a definition's kinds follow from.
+fn made_of(definition: &Value) -> String {
+    let (metadata, status_of) = (&definition["metadata"], &definition["status"]);
+    let conditions = ["NamesAccepted", "Established", "Terminating"];
+    let conditions = conditions.map(|condition| status::is_true(definition, condition));
+    format!(
+        "{} {} {} {} {conditions:?}",
+        metadata["uid"],
+        metadata["generation"],
+        metadata["deletionTimestamp"],
+        status_of["acceptedNames"]
+    )
+}
+
+/// A definition is named `PLURAL.GROUP`.
+fn group_of(name: &str) -> &str {
+    name.split_once('.').map_or("", |(_, group)| group)
+}
+
+/// The wall clock in whole seconds, as conditions have it.
+fn now() -> jiff::Timestamp {
+    let seconds = (clock::wall_ms() / 1_000) as i64;
+    jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH)
+}

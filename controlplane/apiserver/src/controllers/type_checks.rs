@@ -1,0 +1,115 @@
+//! The type checks of admission policies: what their expressions get wrong about the kinds they are for.
+//!
+//! Owns: the status of ValidatingAdmissionPolicies. In Kubernetes this is a controller's work; here it is
+//! done where the kinds' schemas are. Each server does it; what they write is the same.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kijabi_common::tasks::Shutdown;
+use kijabi_meta::policy::type_warnings;
+use serde_json::{Value, json};
+
+use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};
+use crate::backend::registry::Registry;
+use crate::backend::storage::Revision;
+use crate::base::loopback::Loopback;
+use crate::base::status::ApiError;
+
+const PATH: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
+/// The wait after something failed.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// Checks all policies until `shutdown`. `client` writes their status.
+pub(crate) async fn run(registry: Arc<Registry>, client: Loopback, shutdown: Shutdown) {
+    let follow = async {
+        loop {
+            if let Err(error) = follow(&registry, &client).await {
+                tracing::debug!(%error, "policies cannot be followed, trying on");
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    };
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = follow => {}
+    }
+}
+
+/// Acts on every change until the watch ends.
+async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> {
+    let cache = |group: &str, plural: &str| {
+        let kind = Registry::kind(group, "v1", plural).ok_or_else(ApiError::unknown_resource)?;
+        registry.cache(kind)
+    };
+    let policies = cache("admissionregistration.k8s.io", "validatingadmissionpolicies")?;
+    let definitions = cache("apiextensions.k8s.io", "customresourcedefinitions")?;
+    policies.wait_fresh(Revision(0)).await?;
+    definitions.wait_fresh(Revision(0)).await?;
+    let mut watcher = policies.watch(Start::Now, Selection::default())?;
+    let mut refused = BTreeMap::new();
+    loop {
+        let is_settled = settle(&policies, &definitions, client, &mut refused).await?;
+        tokio::select! {
+            step = watcher.next() => match step {
+                WatchItem::Events(_) | WatchItem::InitialEnd => {}
+                WatchItem::Failed(error) => return Err(error),
+                WatchItem::Ended => return Ok(()),
+            },
+            () = tokio::time::sleep(RETRY), if !is_settled => {}
+        }
+    }
+}
+
+/// Checks the policies that have changed; `false` if that must be tried again. `refused` has those whose
+/// status was not taken, with their versions: the same will not be taken later.
+async fn settle(
+    policies: &WatchCache,
+    definitions: &WatchCache,
+    client: &Loopback,
+    refused: &mut BTreeMap<String, Value>,
+) -> Result<bool, ApiError> {
+    let objects = |cache: &WatchCache| -> Result<Vec<Value>, ApiError> {
+        let snapshot = cache.snapshot(&Selection::default())?;
+        Ok(snapshot.entries.iter().map(|entry| entry.object()).collect())
+    };
+    let is_due = |policy: &Value| {
+        policy["metadata"]["generation"].as_i64() > policy["status"]["observedGeneration"].as_i64()
+    };
+    let version = |policy: &Value| policy["metadata"]["resourceVersion"].clone();
+    let was_refused = |policy: &Value| refused.get(name(policy)) == Some(&version(policy));
+    let due = objects(policies)?.into_iter().filter(|one| is_due(one) && !was_refused(one));
+    let due: Vec<Value> = due.collect();
+    refused.retain(|known, _| policies.get("", known).is_ok_and(|found| found.is_some()));
+    if due.is_empty() {
+        return Ok(true);
+    }
+    let definitions = objects(definitions)?;
+    let mut is_settled = true;
+    for mut policy in due {
+        let warnings: Vec<Value> = type_warnings(&policy, &definitions)
+            .into_iter()
+            .map(|(field, warning)| json!({"fieldRef": field, "warning": warning}))
+            .collect();
+        let checked =
+            if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };
+        policy["status"]["typeChecking"] = checked;
+        policy["status"]["observedGeneration"] = policy["metadata"]["generation"].clone();
+        let name = name(&policy);
+        if let Err(error) = client.update(&format!("{PATH}/{name}/status"), &policy).await {
+            match error.code {
+                // One that changed or went meanwhile comes again by itself.
+                404 | 409 => {}
+                429 | 500.. => is_settled = false,
+                _ => drop(refused.insert(name.to_owned(), version(&policy))),
+            }
+            tracing::debug!(%error, policy = name, "the status stays as it was");
+        }
+    }
+    Ok(is_settled)
+}
+
+fn name(policy: &Value) -> &str {
+    policy["metadata"]["name"].as_str().unwrap_or_default()
+}

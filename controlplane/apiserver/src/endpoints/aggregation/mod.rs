@@ -1,0 +1,331 @@
+//! Extensions of the API: groups that other servers answer for, by APIServices.
+//!
+//! Owns: which requests are passed on, and as whom. Must not know: what they mean. The other server
+//! knows this one by the front proxy's certificate, and takes the user from headers that nobody else may
+//! send. It authorizes for itself; this server has done so as well.
+
+mod authentication;
+mod availability;
+mod registration;
+mod startup;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::uri::InvalidUri;
+use http::{Method, Request, StatusCode};
+use kijabi_common::tasks::Shutdown;
+use kijabi_meta::kinds::apiservice;
+use parking_lot::RwLock;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use tokio::sync::OnceCell;
+
+pub(crate) use self::authentication::Published;
+use crate::backend::cache::View;
+use crate::backend::outbound::Destination;
+use crate::backend::registry::Registry;
+use crate::base::body::{self, RequestBody};
+use crate::base::exchange::{self, ApiRequest, Response};
+use crate::base::loopback::Loopback;
+use crate::base::request::RequestInfo;
+use crate::base::user::{MASTERS, User};
+use crate::endpoints::discovery::RemoteVersion;
+use crate::endpoints::forward;
+use crate::pki::{FrontProxy, KeyCert};
+
+pub(crate) const GROUP: &str = "apiregistration.k8s.io";
+pub(crate) const PLURAL: &str = "apiservices";
+/// The common name of the proxy client certificate that the cluster issues.
+pub(crate) const PROXY_NAME: &str = "front-proxy-client";
+const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+// Differs from Kubernetes: OpenAPI v2 does not describe extensions.
+/// As whom this server asks by itself.
+const OWN_USER: &str = "system:kube-aggregator";
+/// What stays as it is in a path, beside letters and digits.
+const PATH_LETTERS: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'/')
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b':')
+    .remove(b'@');
+/// The same for the name of a header.
+const HEADER_LETTERS: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// The servers that extend this one.
+#[derive(Clone, Debug)]
+pub struct Aggregation(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    registry: Arc<Registry>,
+    remotes: Arc<Remotes>,
+    /// What they say of their resources.
+    described: RwLock<Arc<Vec<RemoteVersion>>>,
+    /// Set once the definitions and APIServices of the start are known.
+    loaded: OnceCell<()>,
+}
+
+/// The APIServices with a Service, compiled.
+#[derive(Debug)]
+pub struct Remotes {
+    identity: KeyCert,
+    by_name: RwLock<BTreeMap<String, Arc<Remote>>>,
+}
+
+/// A server that answers for one version of a group.
+#[derive(Debug)]
+struct Remote {
+    spec: Value,
+    is_available: bool,
+    destination: Result<Arc<Destination>, String>,
+}
+
+impl Remotes {
+    /// Those that know this server as `identity`.
+    pub fn new(identity: KeyCert) -> Arc<Self> {
+        Arc::new(Self { identity, by_name: RwLock::default() })
+    }
+
+    fn read(&self, before: Option<&Arc<Remote>>, object: &Value) -> Option<Arc<Remote>> {
+        let spec = &object["spec"];
+        if spec["service"].is_null() {
+            return None;
+        }
+        // The connections stay when only the status has changed.
+        let same = before.filter(|before| before.spec == *spec);
+        let destination = match same {
+            Some(before) => before.destination.clone(),
+            None => Destination::of_api_service(spec, self.identity.clone()).map(Arc::new),
+        };
+        let is_available = apiservice::available(object).is_some_and(|one| one["status"] == "True");
+        Some(Arc::new(Remote { spec: spec.clone(), is_available, destination }))
+    }
+}
+
+impl View for Remotes {
+    fn replace(&self, objects: &[(&str, Value)]) {
+        // Requests find the old ones until the new ones are there.
+        let before = self.by_name.read().clone();
+        let all = objects.iter().filter_map(|(name, object)| {
+            Some(((*name).to_owned(), self.read(before.get(*name), object)?))
+        });
+        let all = all.collect();
+        *self.by_name.write() = all;
+    }
+
+    fn change(&self, place: &str, object: Option<&Value>) {
+        let mut all = self.by_name.write();
+        match object.and_then(|object| self.read(all.get(place), object)) {
+            Some(remote) => drop(all.insert(place.to_owned(), remote)),
+            None => drop(all.remove(place)),
+        }
+    }
+}
+
+impl Aggregation {
+    /// The extensions of a registry's server.
+    pub fn new(registry: Arc<Registry>, remotes: Arc<Remotes>) -> Self {
+        Self(Arc::new(Inner {
+            registry,
+            remotes,
+            described: RwLock::default(),
+            loaded: OnceCell::new(),
+        }))
+    }
+
+    /// Keeps the APIServices in step with what is served and what can be reached, until `shutdown`.
+    pub fn run(
+        &self,
+        client: &Loopback,
+        front_proxy: &FrontProxy,
+        ca_pem: &str,
+        shutdown: &Shutdown,
+    ) {
+        let published = Published {
+            client_ca: ca_pem.to_owned(),
+            proxy_ca: front_proxy.ca_pem.clone(),
+            proxy_names: vec![PROXY_NAME.to_owned()],
+        };
+        self.run_with(client, published, shutdown);
+    }
+
+    /// The same with other CAs and names than the cluster's own.
+    pub(crate) fn run_with(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
+        let owner = self.0.registry.owner();
+        let (this, own) = (self.clone(), client.clone());
+        owner.spawn_until("api-registration", shutdown, move || {
+            registration::Registration::new(&this, &own, published.clone()).run()
+        });
+        let (this, own) = (self.clone(), client.clone());
+        owner.spawn_until("api-availability", shutdown, move || {
+            availability::Availability::new(this.clone(), own.clone()).run()
+        });
+    }
+
+    /// What the other servers say of their resources.
+    pub fn described(&self) -> Arc<Vec<RemoteVersion>> {
+        self.0.described.read().clone()
+    }
+
+    /// Whether another server answers a request.
+    pub fn has(&self, info: &RequestInfo) -> bool {
+        self.find(info).is_some()
+    }
+
+    fn find(&self, info: &RequestInfo) -> Option<Arc<Remote>> {
+        let (group, version) = if info.is_resource {
+            (info.api_group.as_str(), info.api_version.as_str())
+        } else {
+            let path = info.path.strip_prefix("/openapi/v3").unwrap_or(&info.path);
+            path.strip_prefix("/apis/")?.split_once('/')?
+        };
+        let all = self.0.remotes.by_name.read();
+        if all.is_empty() {
+            return None;
+        }
+        all.get(&format!("{version}.{group}")).cloned()
+    }
+
+    /// Passes a request on to the server that answers it.
+    pub async fn answer(&self, request: ApiRequest) -> Response {
+        let Some(remote) = self.find(&request.info) else {
+            return exchange::text(StatusCode::NOT_FOUND, "404 page not found\n");
+        };
+        if !remote.is_available {
+            return exchange::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n");
+        }
+        let destination = match &remote.destination {
+            Ok(destination) => destination,
+            Err(why) => {
+                return exchange::text(StatusCode::INTERNAL_SERVER_ERROR, format!("{why}\n"));
+            }
+        };
+        let ApiRequest { info, user, method, headers, body, upgrade, .. } = request;
+        let protocol = headers.get(header::UPGRADE).cloned();
+        let mut forwarded = match forwarded(&info, &user, method, headers, body) {
+            Ok(forwarded) => forwarded,
+            Err(why) => return exchange::text(StatusCode::BAD_REQUEST, format!("{why}\n")),
+        };
+        let change = upgrade.zip(protocol);
+        if let Some((_, protocol)) = &change {
+            forward::ask_for(forwarded.headers_mut(), protocol.clone());
+        }
+        match (destination.forward(&*self.0.registry, forwarded).await, change) {
+            (Ok(response), Some((client, _)))
+                if response.status() == StatusCode::SWITCHING_PROTOCOLS =>
+            {
+                forward::join(client, response, self.0.registry.shutdown(), ())
+            }
+            (Ok(response), _) => forward::answer(response),
+            (Err(why), _) => {
+                let text = format!("error trying to reach service: {why}\n");
+                exchange::text(StatusCode::SERVICE_UNAVAILABLE, text)
+            }
+        }
+    }
+}
+
+/// The request as the other server gets it.
+fn forwarded(
+    info: &RequestInfo,
+    user: &User,
+    method: Method,
+    mut headers: HeaderMap,
+    body: RequestBody,
+) -> Result<Request<RequestBody>, String> {
+    let mut target = utf8_percent_encode(&info.path, PATH_LETTERS).to_string();
+    if !info.query.pairs().is_empty() {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.extend_pairs(info.query.pairs());
+        target = format!("{target}?{}", query.finish());
+    }
+    forward::strip(&mut headers);
+    identify(&mut headers, user);
+    let mut request = Request::new(body);
+    *request.method_mut() = method;
+    // It is longer than it came where letters were written plainly.
+    *request.uri_mut() = target.parse().map_err(|error: InvalidUri| error.to_string())?;
+    *request.headers_mut() = headers;
+    Ok(request)
+}
+
+/// Says who asks, in the headers that only a front proxy may send.
+fn identify(headers: &mut HeaderMap, user: &User) {
+    let mut say = |name: &str, value: &str| {
+        if let (Ok(name), Ok(value)) =
+            (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
+        {
+            headers.append(name, value);
+        }
+    };
+    say("x-remote-user", &user.name);
+    if !user.uid.is_empty() {
+        say("x-remote-uid", &user.uid);
+    }
+    for group in &user.groups {
+        say("x-remote-group", group);
+    }
+    for (key, values) in &user.extra {
+        let name = utf8_percent_encode(key, HEADER_LETTERS);
+        let name = format!("x-remote-extra-{}", name.to_string().to_lowercase());
+        for value in values {
+            say(&name, value);
+        }
+    }
+}
+
+/// A question of this server's own.
+fn own_request(path: &str) -> Result<Request<RequestBody>, String> {
+    let user = User { name: OWN_USER.into(), groups: vec![MASTERS.into()], ..User::default() };
+    let info = RequestInfo { path: path.into(), ..RequestInfo::default() };
+    let mut headers = HeaderMap::new();
+    headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
+    forwarded(&info, &user, Method::GET, headers, body::full(""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_passed_on_as_it_came_but_for_who_asks() {
+        let info =
+            RequestInfo::parse(&Method::GET, "/apis/a.b/v1/x/a%20b", Some("watch=1&l=a%3Db"));
+        let user = User {
+            name: "alice".into(),
+            groups: vec!["a".into(), "b".into()],
+            extra: BTreeMap::from([("x/y".into(), vec!["1".into()])]),
+            ..User::default()
+        };
+        let mut headers = HeaderMap::new();
+        headers.insert(header::ACCEPT, HeaderValue::from_static("x"));
+        headers.insert(header::HOST, HeaderValue::from_static("here"));
+        let request =
+            forwarded(&info.unwrap(), &user, Method::GET, headers, body::full("")).unwrap();
+        assert_eq!(request.uri(), "/apis/a.b/v1/x/a%20b?watch=1&l=a%3Db");
+        let shown: Vec<_> = request
+            .headers()
+            .iter()
+            .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
+            .collect();
+        assert_eq!(
+            shown,
+            [
+                "accept: x",
+                "x-remote-user: alice",
+                "x-remote-group: a",
+                "x-remote-group: b",
+                "x-remote-extra-x%2fy: 1"
+            ]
+        );
+        let long =
+            RequestInfo { path: format!("/apis/{}", "<".repeat(40_000)), ..Default::default() };
+        let refused = forwarded(&long, &user, Method::GET, HeaderMap::new(), body::full(""));
+        assert!(refused.is_err(), "it is not the request for another path");
+    }
+}

@@ -1,0 +1,122 @@
+//! The APIServices of what this server serves itself.
+//!
+//! Owns: their priorities, which are Kubernetes', and that they come and go with custom resources. Must
+//! not know: extensions. Several servers do this at the same time; what they write is the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use kijabi_meta::catalogue::Catalogue;
+use serde_json::{Value, json};
+
+use super::{Aggregation, GROUP, PATH, PLURAL, Published, authentication};
+use crate::backend::cache::Selection;
+use crate::backend::registry::Registry;
+use crate::backend::storage::Revision;
+use crate::base::limits::BOOTSTRAP_WRITES;
+use crate::base::loopback::{Loopback, PROGRAM};
+use crate::base::status::ApiError;
+use crate::controllers::seed::Seed;
+use crate::endpoints::discovery::priority;
+
+const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+const RETRY: Duration = Duration::from_millis(500);
+/// How often it is looked whether somebody has deleted one.
+const PERIOD: Duration = Duration::from_secs(30);
+
+/// The upkeep of these objects.
+pub(super) struct Registration {
+    aggregation: Aggregation,
+    client: Loopback,
+    published: Published,
+}
+
+impl Registration {
+    pub(super) fn new(aggregation: &Aggregation, client: &Loopback, published: Published) -> Self {
+        Self { aggregation: aggregation.clone(), client: client.clone(), published }
+    }
+
+    pub(super) async fn run(self) {
+        let mut kinds = self.registry().served();
+        loop {
+            kinds.borrow_and_update();
+            let pause = match self.once().await {
+                Ok(()) => PERIOD,
+                Err(why) => {
+                    tracing::debug!(why, "the APIServices are not in place yet");
+                    RETRY
+                }
+            };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                // The sender lives as long as the registry, which this holds.
+                _ = kinds.changed() => {}
+            }
+        }
+    }
+
+    fn registry(&self) -> &Registry {
+        &self.aggregation.0.registry
+    }
+
+    async fn once(&self) -> Result<(), String> {
+        let text = |error: ApiError| error.to_string();
+        let refused = |error: crate::base::loopback::Refused| error.to_string();
+        let kind = Registry::kind(GROUP, "v1", PLURAL).ok_or("APIServices are not served")?;
+        let cache = self.registry().cache(kind).map_err(text)?;
+        cache.wait_fresh(Revision(0)).await.map_err(text)?;
+        authentication::ensure(&self.client, &self.published).await.map_err(refused)?;
+        let wanted = wanted(&self.registry().catalogue());
+        let there = cache.snapshot(&Selection::default()).map_err(|error| error.to_string())?;
+        let present: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();
+        if present.is_empty()
+            && let Some(seed) = Seed::new(PROGRAM, wanted.values().map(|one| (kind, one.clone())))
+            && seed.write(self.registry().client()).await
+        {
+            return Ok(());
+        }
+        let missing = wanted.iter().filter(|(name, _)| !present.contains(name.as_str()));
+        let writes: Vec<_> = missing.map(|(_, object)| self.client.ensure(PATH, object)).collect();
+        let written: Vec<_> = stream::iter(writes).buffered(BOOTSTRAP_WRITES).collect().await;
+        written.into_iter().collect::<Result<(), _>>().map_err(refused)?;
+        // Before the definitions are read it is not known which custom resources there are.
+        if *self.registry().served().borrow() == 0 {
+            return Ok(());
+        }
+        for entry in &there.entries {
+            if entry.label(MANAGED) == Some("true") && !wanted.contains_key(entry.name()) {
+                self.client.delete(&format!("{PATH}/{}", entry.name())).await.map_err(refused)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The objects of what is served, by name.
+fn wanted(kinds: &Catalogue) -> BTreeMap<String, Value> {
+    let mut all = BTreeMap::new();
+    // The name for resource metrics stays free: metrics-server and prometheus-adapter create it.
+    for kind in kinds.kinds().iter().filter(|kind| ![GROUP, "metrics.k8s.io"].contains(&kind.group))
+    {
+        let (group, version) = (kind.group, kind.version);
+        let name = format!("{version}.{group}");
+        let is_custom = kind.custom.is_some();
+        let (of_group, of_version) = priority(kind);
+        all.entry(name).or_insert_with_key(|name| {
+            json!({
+                "metadata": {
+                    "name": name,
+                    "labels": {MANAGED: if is_custom { "true" } else { "onstart" }},
+                },
+                "spec": {
+                    "group": group,
+                    "version": version,
+                    "groupPriorityMinimum": of_group,
+                    "versionPriority": of_version,
+                },
+            })
+        });
+    }
+    all
+}

@@ -1,0 +1,248 @@
+//! Ways into a pod: `exec`, `attach` and `portforward`, from a client to the agent of the pod's node; and
+//! `proxy`, to whatever listens in a pod, behind a service or on a node.
+//!
+//! Owns: who may connect to what, and which of the ways a client's protocol takes. Must not know: what is said.
+//! A newcomer's trap: a WebSocket client has to begin with GET, so the right to `get` would suffice to change
+//! what runs in a pod; the right to `create` is asked for as well.
+
+mod links;
+mod options;
+mod proxy;
+mod session;
+pub mod spdy;
+pub(crate) mod websocket;
+
+use std::sync::Arc;
+
+use http::header::{self, HeaderMap, HeaderValue};
+use http::{Method, Request, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use kijabi_common::tasks;
+use kijabi_meta::kind::KindRef;
+use kijabi_net::shares::{Shares, Slot};
+use serde_json::Value;
+
+use crate::backend::registry::Registry;
+use crate::base::body;
+use crate::base::exchange::{self, ApiRequest, Response, Warnings, websocket_protocols};
+use crate::base::limits::STREAMS_MAX;
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::User;
+use crate::endpoints::forward;
+use crate::endpoints::nodes::{Agent, Nodes};
+use crate::security::admission::{Attributes, Chain, Operation};
+use crate::security::authz::Authorizer;
+use session::Session;
+
+/// What stands before the protocol of a port's streams when SPDY travels in WebSocket messages.
+const TUNNEL: &str = "SPDY/3.1+";
+/// Names the protocols of SPDY's streams.
+const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
+
+/// Connects clients with pods.
+#[derive(Debug)]
+pub struct Connections {
+    registry: Arc<Registry>,
+    nodes: Nodes,
+    admission: Chain,
+    authorizer: Authorizer,
+    room: Arc<Shares<String>>,
+}
+
+/// A request for another protocol, with all that the answer depends on.
+struct UpgradeRequest {
+    headers: HeaderMap,
+    client: OnUpgrade,
+    agent: Agent,
+    /// Path and query of the request to the agent.
+    target: String,
+    room: Slot<String>,
+}
+
+impl Connections {
+    /// Those with the pods of a registry.
+    pub fn new(
+        registry: Arc<Registry>,
+        nodes: Nodes,
+        admission: Chain,
+        authorizer: Authorizer,
+    ) -> Self {
+        let room = Shares::new(STREAMS_MAX);
+        Self { registry, nodes, admission, authorizer, room }
+    }
+
+    /// Whether a request for a served resource is one of these.
+    pub fn answers(info: &RequestInfo) -> bool {
+        let streams = ["attach", "exec", "portforward", "proxy"];
+        info.api_group.is_empty() && streams.contains(&info.subresource.as_str())
+    }
+
+    /// Answers such a request.
+    pub async fn answer(&self, request: ApiRequest) -> Response {
+        if request.info.subresource == "proxy" {
+            return self.proxy(request).await;
+        }
+        // The body, which has nothing in it, is not shared between threads.
+        let ApiRequest { info, user, method, headers, warnings, upgrade, .. } = request;
+        if info.parts.len() > 3 {
+            return exchange::error(&ApiError::unknown_resource());
+        }
+        if !matches!(method, Method::GET | Method::POST) {
+            return exchange::error(&ApiError::method_not_allowed());
+        }
+        let connected = self.connect(&info, &user, warnings, headers, upgrade).await;
+        connected.unwrap_or_else(|error| exchange::error(&error))
+    }
+
+    async fn connect(
+        &self,
+        info: &RequestInfo,
+        user: &User,
+        notes: Warnings,
+        headers: HeaderMap,
+        upgrade: Option<OnUpgrade>,
+    ) -> Result<Response, ApiError> {
+        let options = self.admitted(info, user, notes).await?;
+        if info.verb != "create" {
+            let as_create = RequestInfo { verb: "create", ..info.clone() };
+            self.authorizer.authorize(user, &as_create).await?;
+        }
+        let (namespace, name) = (&info.namespace, &info.name);
+        let pod = self.nodes.object("pods", namespace, name).await?;
+        let path = if info.subresource == "portforward" {
+            format!("/portForward/{namespace}/{name}")
+        } else {
+            let asked = options["container"].as_str().unwrap_or_default();
+            let container = options::container(&pod, asked)?;
+            format!("/{}/{namespace}/{name}/{container}", info.subresource)
+        };
+        let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        if node.is_empty() {
+            let text = format!("pod {name} does not have a host assigned");
+            return Err(ApiError::bad_request(text));
+        }
+        let agent = self.nodes.agent(node).await?;
+        let client = upgrade.filter(|_| headers.contains_key(header::UPGRADE));
+        let client = client.ok_or_else(|| ApiError::bad_request("Upgrade request required"))?;
+        let room = self.room.take(namespace.clone()).ok_or_else(|| {
+            ApiError::too_many_requests("too many connections to pods, please try again later", 1)
+        })?;
+        let target = format!("{path}?{}", options::for_node(&options));
+        let change = UpgradeRequest { headers, client, agent, target, room };
+        let offered = websocket_protocols(&change.headers);
+        if info.subresource != "portforward" && offered.contains(&session::PROTOCOL) {
+            return self.translate(change, options);
+        }
+        if offered.iter().any(|protocol| protocol.starts_with(TUNNEL)) {
+            return self.tunnel(change).await;
+        }
+        self.pass_on(change).await
+    }
+
+    /// The options of a request, after admission.
+    async fn admitted(
+        &self,
+        info: &RequestInfo,
+        user: &User,
+        notes: Warnings,
+    ) -> Result<Value, ApiError> {
+        let catalogue = self.registry.catalogue();
+        let kind = catalogue.lookup(&info.api_group, &info.api_version, &info.resource);
+        let kind: KindRef = kind.cloned().ok_or_else(ApiError::unknown_resource)?;
+        // What is authorized in a namespace must be there.
+        if kind.namespaced == info.namespace.is_empty() {
+            return Err(ApiError::unknown_resource());
+        }
+        let (_, _, options_kind) = kind.object_kind(&info.subresource);
+        let mut options = options::of_query(options_kind, &info.query, &info.proxied.path)?;
+        let attributes = Attributes {
+            subresource: &info.subresource,
+            namespace: &info.namespace,
+            name: &info.name,
+            notes,
+            ..Attributes::new(user, Operation::Connect, &kind)
+        };
+        self.admission.connect(&attributes, &mut options).await?;
+        Ok(options)
+    }
+
+    /// Speaks WebSocket with the client and SPDY with the node.
+    fn translate(&self, change: UpgradeRequest, options: Value) -> Result<Response, ApiError> {
+        let UpgradeRequest { headers, client, agent, target, room } = change;
+        let response = websocket::accept(&headers, session::PROTOCOL)?;
+        let session = Session { nodes: self.nodes.clone(), agent, target, options };
+        tasks::spawn_isolated("pod-session", self.registry.shutdown().clone(), async move {
+            let _room = room;
+            session.run(client).await;
+        });
+        Ok(response)
+    }
+
+    /// Takes the client's SPDY out of its WebSocket messages.
+    async fn tunnel(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
+        let mut headers = HeaderMap::new();
+        let offered = websocket_protocols(&change.headers);
+        for protocol in offered.iter().filter_map(|one| one.strip_prefix(TUNNEL)) {
+            let protocol = HeaderValue::from_str(protocol);
+            headers.append(STREAM_PROTOCOL, protocol.map_err(ApiError::internal)?);
+        }
+        forward::ask_for(&mut headers, HeaderValue::from_static("SPDY/3.1"));
+        let mut answer = self.ask(&change, Method::POST, headers).await?;
+        if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(forward::answer(answer));
+        }
+        let agreed = answer.headers().get(STREAM_PROTOCOL).and_then(|one| one.to_str().ok());
+        let protocol = format!("{TUNNEL}{}", agreed.unwrap_or_default());
+        let response = websocket::accept(&change.headers, &protocol)?;
+        let (client, room) = (change.client, change.room);
+        tasks::spawn_isolated("pod-tunnel", self.registry.shutdown().clone(), async move {
+            let _room = room;
+            if let Ok(node) = hyper::upgrade::on(&mut answer).await {
+                websocket::tunnel(client, TokioIo::new(node)).await;
+            }
+        });
+        Ok(response)
+    }
+
+    /// Lets client and node find out themselves what they speak.
+    async fn pass_on(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
+        let mut headers = change.headers.clone();
+        let protocol = headers.get(header::UPGRADE).cloned();
+        forward::strip(&mut headers);
+        headers.remove(header::CONTENT_LENGTH);
+        if let Some(protocol) = protocol {
+            forward::ask_for(&mut headers, protocol);
+        }
+        // A WebSocket client is only understood if it asks with GET.
+        let is_websocket = headers.contains_key(header::SEC_WEBSOCKET_KEY);
+        let method = if is_websocket { Method::GET } else { Method::POST };
+        let answer = self.ask(&change, method, headers).await?;
+        match answer.status() {
+            StatusCode::SWITCHING_PROTOCOLS => {
+                let shutdown = self.registry.shutdown();
+                Ok(forward::join(change.client, answer, shutdown, change.room))
+            }
+            status if status.as_u16() < 400 => {
+                let text = format!("invalid upgrade response: status code {}", status.as_u16());
+                Err(ApiError::generic(text))
+            }
+            _ => Ok(forward::answer(answer)),
+        }
+    }
+
+    async fn ask(
+        &self,
+        change: &UpgradeRequest,
+        method: Method,
+        headers: HeaderMap,
+    ) -> Result<http::Response<hyper::body::Incoming>, ApiError> {
+        let mut request = Request::new(body::full(""));
+        *request.method_mut() = method;
+        *request.uri_mut() = change.target.parse().map_err(ApiError::internal)?;
+        *request.headers_mut() = headers;
+        let answer = self.nodes.ask(&change.agent, request).await;
+        answer.map_err(|error| ApiError::generic(format!("error dialing backend: {error}")))
+    }
+}

@@ -1,0 +1,49 @@
+//! DELETE of a collection: each selected object as if it were deleted alone.
+//!
+//! Owns: the selection and how many go at once. Must not know: what a deletion does. A newcomer's
+//! trap: an object that is already gone is no error, and objects made meanwhile stay.
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use kijabi_meta::field::FieldError;
+
+use super::options::{ListOptions, UNSAFE_DELETE};
+use super::{Call, Handlers, delete, meta};
+use crate::base::body::RequestBody;
+use crate::base::exchange::Response;
+use crate::base::limits::DELETE_COLLECTION_WORKERS;
+use crate::base::status::ApiError;
+use crate::endpoints::negotiate::ListWriter;
+
+impl Handlers {
+    pub(super) async fn delete_collection(
+        &self,
+        call: &Call,
+        body: RequestBody,
+    ) -> Result<Response, ApiError> {
+        let list = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, false)?;
+        let options = delete::delete_options(call, body).await?;
+        if options.is_unsafe {
+            let detail =
+                "is not allowed with DELETECOLLECTION, try again after removing the option";
+            return Err(ApiError::invalid_options(
+                "DeleteOptions",
+                &[FieldError::invalid(UNSAFE_DELETE, &true.into(), detail)],
+            ));
+        }
+        let page = self.page(&call.kind, &list).await?;
+        let objects = self.shown_page(&call.kind, &list, &page).await?;
+        let names: Vec<String> = objects.iter().map(|one| meta(one, "name").to_owned()).collect();
+        let options = &options;
+        futures::stream::iter(names)
+            .map(|name| async move {
+                match self.remove(call, &name, options).await {
+                    Err(error) if error.reason() == "NotFound" => Ok(()),
+                    other => other.map(|_| ()),
+                }
+            })
+            .buffer_unordered(DELETE_COLLECTION_WORKERS)
+            .try_collect::<Vec<()>>()
+            .await?;
+        call.output.list(&call.kind, &page.meta, ListWriter::Objects(objects))
+    }
+}

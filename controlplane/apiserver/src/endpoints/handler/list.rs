@@ -1,0 +1,321 @@
+//! LIST: from the cache, or from the store for a version that the cache no longer knows.
+//!
+//! Owns: what `resourceVersion`, `limit` and `continue` mean together. Must not know: output forms.
+//! A newcomer's trap: a page's token carries the revision of the first page; the later pages are
+//! of that revision, whatever the cache has become, and expire when the store compacts it.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kijabi_meta::kind::Kind;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::options::{ListOptions, Match, resource_version};
+use super::{Call, Handlers, converted_fields};
+use crate::backend::cache::{EarlierPage, Entry, Selection, WatchCache};
+use crate::backend::storage::{Client, Pages, Revision, StoreError, parse};
+use crate::base::exchange::Response;
+use crate::base::status::ApiError;
+use crate::endpoints::negotiate::{ListMeta, ListWriter, Shape};
+
+const TOKEN_VERSION: &str = "meta.k8s.io/v1";
+const INVALID_TOKEN: &str = "invalid continue token";
+
+/// One page of a list.
+#[derive(Debug)]
+pub(super) struct Page {
+    pub(super) entries: Vec<Arc<Entry>>,
+    pub(super) meta: ListMeta,
+}
+
+/// Where a page goes on.
+#[derive(Debug, Serialize, Deserialize)]
+struct Token {
+    #[serde(rename = "v", default)]
+    version: String,
+    #[serde(rename = "rv", default)]
+    revision: i64,
+    #[serde(default)]
+    start: String,
+}
+
+impl Handlers {
+    pub(super) async fn list(&self, call: &Call) -> Result<Response, ApiError> {
+        let options = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, false)?;
+        if let Some(version) = call.info.query.get("changedAfter") {
+            return Box::pin(self.list_changed(call, options, resource_version(version)?)).await;
+        }
+        let page = self.page(&call.kind, &options).await?;
+        let items = if call.kind.is_storage_form() {
+            ListWriter::Cached(page.entries)
+        } else {
+            ListWriter::Objects(self.shown_page(&call.kind, &options, &page).await?)
+        };
+        call.output.list(&call.kind, &page.meta, items)
+    }
+
+    /// The stored metadata of the objects that were written after `version`, in one page. No
+    /// conversion webhook is asked.
+    // Differs from Kubernetes: it ignores the parameter, and lists all objects.
+    async fn list_changed(
+        &self,
+        call: &Call,
+        mut options: ListOptions,
+        version: Revision,
+    ) -> Result<Response, ApiError> {
+        let form = call.output.form;
+        if !matches!(form.shape, Shape::MetadataList(_)) || !options.converted_fields.is_empty() {
+            let text = "changedAfter needs a PartialObjectMetadataList, and no field selector \
+                that depends on a conversion";
+            return Err(ApiError::bad_request(text));
+        }
+        options.limit = 0;
+        let Page { mut entries, meta } = self.page(&call.kind, &options).await?;
+        // A version from the future is from before a restore, and says nothing.
+        entries.retain(|entry| entry.revision > version || version > meta.revision);
+        let objects = entries.iter().map(|entry| {
+            parse(&entry.encoded.metadata(form.managed).concat()).map(|it| json!({"metadata": it}))
+        });
+        let objects = objects.collect::<Result<Vec<_>, _>>();
+        let objects = objects.map_err(|error| ApiError::generic(error.to_string()))?;
+        call.output.list(&call.kind, &meta, ListWriter::Objects(objects))
+    }
+
+    /// The objects of a page as objects of `kind`.
+    pub(super) async fn shown_page(
+        &self,
+        kind: &Kind,
+        options: &ListOptions,
+        page: &Page,
+    ) -> Result<Vec<Value>, ApiError> {
+        let stored = page.entries.iter().map(|entry| entry.object()).collect();
+        let mut objects = self.registry().shown_all(kind, stored).await?;
+        let fields = &options.converted_fields;
+        if !fields.is_empty() {
+            objects.retain(|object| converted_fields::select(kind, fields, object));
+        }
+        Ok(objects)
+    }
+
+    /// The asked page, in the stored form.
+    pub(super) async fn page(&self, kind: &Kind, options: &ListOptions) -> Result<Page, ApiError> {
+        let cache = self.registry().cache(kind)?;
+        let cache = &*cache;
+        let store = StoreList { client: self.registry().client(), cache, options };
+        if !options.continue_token.is_empty() {
+            return store.continued().await;
+        }
+        let exact = match options.version_match {
+            Some(Match::Exact) => true,
+            Some(Match::NotOlderThan) => false,
+            // Without a match, a limit makes a version exact, as it always has.
+            None => options.limit > 0,
+        };
+        match options.resource_version {
+            Some(version) if exact && version > Revision(0) => return store.exact(version).await,
+            version if !cache.serves_reads() => return store.not_older_than(version).await,
+            Some(version) => cache.wait_fresh(version).await?,
+            None => {
+                if !cache.wait_consistent().await? {
+                    return store.current().await;
+                }
+            }
+        }
+        let page = first_page(cache, options);
+        if cache.is_closed() { store.current().await } else { page }
+    }
+}
+
+/// The first page of a snapshot of the cache.
+fn first_page(cache: &WatchCache, options: &ListOptions) -> Result<Page, ApiError> {
+    let snapshot = cache.snapshot(&options.selection)?;
+    let mut entries = snapshot.entries;
+    let mut meta = ListMeta { revision: snapshot.revision, ..ListMeta::default() };
+    // A list at any version comes whole: there is nothing to gain from pages of memory.
+    let limit = if options.resource_version == Some(Revision(0)) { 0 } else { options.limit };
+    if limit > 0 && entries.len() > limit {
+        if options.is_unfiltered() {
+            meta.remaining = i64::try_from(entries.len() - limit).ok();
+        }
+        entries.truncate(limit);
+        meta.next = entries
+            .last()
+            .map_or_else(String::new, |last| token_after(options, last, meta.revision));
+    }
+    Ok(Page { entries, meta })
+}
+
+/// The token for the page after `last`; its start is relative to what is listed.
+fn token_after(options: &ListOptions, last: &Entry, at: Revision) -> String {
+    let place = match options.selection.namespace.as_str() {
+        "" => &*last.place,
+        _ => last.name(),
+    };
+    let token =
+        Token { version: TOKEN_VERSION.into(), revision: at.0, start: format!("{place}\0") };
+    let text = serde_json::to_vec(&token).expect("a token is plain text and a number");
+    URL_SAFE_NO_PAD.encode(text)
+}
+
+fn read_token(text: &str) -> Result<Token, ApiError> {
+    let bad = |why: String| ApiError::bad_request(format!("{INVALID_TOKEN}: {why}"));
+    let bytes = URL_SAFE_NO_PAD
+        .decode(text.trim_end_matches('='))
+        .map_err(|error| bad(format!("continue key is not valid: {error}")))?;
+    // The text of the error is Go's, which the codec has.
+    if let Err(why) = kijabi_meta::codec::json::parse(&bytes) {
+        return Err(bad(format!("continue key is not valid: {why}")));
+    }
+    let token: Token = serde_json::from_slice(&bytes)
+        .map_err(|error| bad(format!("continue key is not valid: {error}")))?;
+    if token.version != TOKEN_VERSION {
+        let why = format!("server does not recognize this encoded version {:?}", token.version);
+        return Err(bad(format!("continue key is not valid: {why}")));
+    }
+    let clean = !token.start.starts_with('/') && !token.start.split('/').any(|part| part == "..");
+    if token.start.is_empty() || !clean {
+        let why = "continue key is not valid: encoded start key empty or outside of the prefix";
+        return Err(bad(why.into()));
+    }
+    Ok(token)
+}
+
+/// A list that the store may have to answer.
+struct StoreList<'a> {
+    client: &'a Client,
+    cache: &'a WatchCache,
+    options: &'a ListOptions,
+}
+
+impl StoreList<'_> {
+    async fn current(&self) -> Result<Page, ApiError> {
+        self.read("", None).await.map_err(ApiError::from)
+    }
+
+    async fn not_older_than(&self, version: Option<Revision>) -> Result<Page, ApiError> {
+        let page = self.current().await?;
+        match version.filter(|version| *version > page.meta.revision) {
+            Some(asked) => Err(ApiError::resource_version_too_large(asked.0, page.meta.revision.0)),
+            None => Ok(page),
+        }
+    }
+
+    async fn exact(&self, version: Revision) -> Result<Page, ApiError> {
+        match self.read("", Some(version)).await {
+            Err(StoreError::FutureRevision) => {
+                let current = self.client.current_revision(self.cache.range()).await?;
+                Err(ApiError::resource_version_too_large(version.0, current.0))
+            }
+            Err(StoreError::Compacted) => {
+                Err(ApiError::expired("The resourceVersion for the provided list is too old."))
+            }
+            other => Ok(other?),
+        }
+    }
+
+    async fn continued(&self) -> Result<Page, ApiError> {
+        let token = read_token(&self.options.continue_token)?;
+        if self.options.resource_version.is_some_and(|version| version > Revision(0)) {
+            let text = "specifying resource version is not allowed when using continue";
+            return Err(ApiError::bad_request(text));
+        }
+        // A negative revision goes on at the present, losing the consistency of the pages.
+        let at = (token.revision >= 0).then_some(Revision(token.revision));
+        match self.read(&token.start, at).await {
+            Err(StoreError::Compacted) => Err(offer_inconsistent(&token.start)),
+            other => Ok(other?),
+        }
+    }
+
+    /// Reads until the limit is full or the range ends.
+    async fn read(&self, start: &str, at: Option<Revision>) -> Result<Page, StoreError> {
+        let Selection { namespace, .. } = &self.options.selection;
+        let range = crate::backend::storage::KeyRange::resource(
+            self.cache.kind().storage_prefix,
+            namespace,
+        )?;
+        let limit = if self.options.limit == 0 { usize::MAX } else { self.options.limit };
+        if let Some(at) = at.filter(|at| *at > Revision(0))
+            && let Some(EarlierPage { entries, behind }) =
+                self.cache.page_at(at, &self.options.selection, start, limit)
+        {
+            self.client.check_kept(&range, at).await?;
+            return Ok(self.cut(entries, at, behind as i64));
+        }
+        let mut pages =
+            Pages::new(self.client, &range).starting_at(range.key_at(start)).at(at).wanting(limit);
+        let (mut revision, mut entries) = (at.unwrap_or_default(), Vec::new());
+        while let Some(page) = pages.next().await? {
+            revision = page.revision;
+            for (seen, record) in (1..).zip(&page.records) {
+                let Some(place) = self.cache.range().rest_of(&record.key) else { continue };
+                let entry = Entry::read(self.cache.kind(), place, record)?;
+                if self.options.selection.matches(&entry) {
+                    entries.push(Arc::new(entry));
+                }
+                if entries.len() == limit && seen < page.count {
+                    return Ok(self.cut(entries, revision, page.count - seen));
+                }
+            }
+        }
+        Ok(self.cut(entries, revision, 0))
+    }
+
+    /// A page with so many objects behind it.
+    fn cut(&self, entries: Vec<Arc<Entry>>, revision: Revision, behind: i64) -> Page {
+        if behind == 0 {
+            return Page { entries, meta: ListMeta { revision, ..ListMeta::default() } };
+        }
+        let unfiltered = self.options.is_unfiltered();
+        let next = entries
+            .last()
+            .map_or_else(String::new, |last| token_after(self.options, last, revision));
+        let meta = ListMeta { revision, next, remaining: unfiltered.then_some(behind) };
+        Page { entries, meta }
+    }
+}
+
+/// 410 with a token that goes on at the present.
+fn offer_inconsistent(start: &str) -> ApiError {
+    let token = Token { version: TOKEN_VERSION.into(), revision: -1, start: start.into() };
+    let text = serde_json::to_vec(&token).expect("a token is plain text and a number");
+    ApiError::expired(
+        "The provided continue parameter is too old to display a consistent list result. You \
+         can start a new list without the continue parameter, or use the continue token in \
+         this response to retrieve the remainder of the results. Continuing with the provided \
+         token results in an inconsistent list - objects that were created, modified, or \
+         deleted between the time the first chunk was returned and now may show up in the list.",
+    )
+    .with_continue(URL_SAFE_NO_PAD.encode(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_that_were_not_given_out_are_refused() {
+        let token = |text: &str| URL_SAFE_NO_PAD.encode(text);
+        for (text, want) in [
+            (
+                "nonsense".into(),
+                "invalid continue token: continue key is not valid: invalid character '\\x9e' looking for beginning of value",
+            ),
+            (
+                token(r#"{"v":"x","rv":1,"start":"a"}"#),
+                "invalid continue token: continue key is not valid: server does not recognize this encoded version \"x\"",
+            ),
+            (
+                token(r#"{"v":"meta.k8s.io/v1","rv":1,"start":"../secrets/a"}"#),
+                "invalid continue token: continue key is not valid: encoded start key empty or outside of the prefix",
+            ),
+        ] {
+            assert_eq!(read_token(&text).unwrap_err().to_string(), want);
+        }
+        let good = token(r#"{"v":"meta.k8s.io/v1","rv":7,"start":"g/a\u0000"}"#);
+        let read = read_token(&good).unwrap();
+        assert_eq!((read.revision, read.start.as_str()), (7, "g/a\0"));
+    }
+}

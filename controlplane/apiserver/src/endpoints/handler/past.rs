@@ -1,0 +1,157 @@
+//! Get, list and watch below `/history/at/<time>`: the API as it was, in all of its output forms.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::StreamExt as _;
+use http::StatusCode;
+use kijabi_history::{ObjectId, Past};
+
+use super::list::Page;
+use super::options::ListOptions;
+use super::watch_frame::EventWriter;
+use super::{Call, Handlers, watch};
+use crate::backend::cache::{Entry, Selection};
+use crate::backend::storage::{Record, Revision};
+use crate::base::exchange::{self, Response};
+use crate::base::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
+use crate::base::status::{ApiError, GroupResource};
+use crate::base::streamed::{self, Part};
+use crate::endpoints::negotiate::{ListMeta, ListWriter};
+use crate::history::{self, Reach, Reading, key_of};
+
+impl Handlers {
+    /// Answers a read of the time `at`.
+    pub(super) async fn past(&self, mut call: Call, at: u64) -> Result<Response, ApiError> {
+        history::refuse_if_not_kept(&call.kind)?;
+        call.output.now = Some(at);
+        let is_watch = call.info.verb == "watch";
+        let mut options =
+            ListOptions::parse(&call.kind, &call.namespace, &call.info.query, is_watch)?;
+        if call.info.verb == "get" {
+            options.selection = Selection::all_in(&call.namespace);
+        }
+        if call.info.verb != "list" {
+            (options.limit, options.continue_token) = (0, String::new());
+        }
+        let page = self.past_page(&call, &options, at).await?;
+        let objects = self.shown_page(&call.kind, &options, &page).await?;
+        match call.info.verb {
+            "list" => call.output.list(&call.kind, &page.meta, ListWriter::Objects(objects)),
+            "get" => {
+                let object = objects.first().ok_or_else(|| call.not_found())?;
+                call.output.object(StatusCode::OK, &call.kind, object)
+            }
+            _ => {
+                let content_type = watch::content_type(&call)?;
+                let slot = self.watch_slot(&call.user)?;
+                let mut writer = EventWriter::new(call.kind.clone(), call.output.clone());
+                let is_new = options.resource_version.is_none_or(|version| version == Revision(0));
+                let initial =
+                    objects.iter().filter(|_| options.send_initial_events.unwrap_or(is_new));
+                let mut events: Vec<_> = initial.map(|object| writer.added(object)).collect();
+                if options.send_initial_events == Some(true) && options.bookmarks {
+                    events.push(writer.bookmark(page.meta.revision, true));
+                }
+                // The past does not change.
+                let seconds = options.timeout_seconds.unwrap_or(WATCH_SECONDS_MIN);
+                let end = async move {
+                    tokio::time::sleep(Duration::from_secs(seconds.min(WATCH_SECONDS_MAX))).await;
+                    drop(slot);
+                };
+                let events = futures::stream::iter(events).map(|event| Ok(Part::Data(event)));
+                let events = events.chain(futures::stream::pending()).take_until(end);
+                let events = streamed::body(events.chain(streamed::finished()));
+                Ok(exchange::with_type(StatusCode::OK, content_type, "").map(|_| events))
+            }
+        }
+    }
+
+    /// The history, if the right by which the request was authorized reaches back to `at`.
+    async fn reading_for(&self, call: &Call, at: u64) -> Result<Reading, ApiError> {
+        let recording = self.history().ok_or_else(history::turned_off)?;
+        let Some(authorizer) = self.authorizer() else { return recording.read().await };
+        let reading = recording.read_as(authorizer, &call.user).await?;
+        if reading.is_local {
+            call.warnings.add(history::LOCAL);
+        }
+        let mut reach = Reach::new(recording, &reading, authorizer, &call.user);
+        if reach.since(&call.info).await?.is_some_and(|since| at < since) {
+            let namespace = &call.info.namespace;
+            let why = format!("rights in namespace {namespace:?} reach back only to its creation");
+            return Err(ApiError::forbidden(GroupResource::of(&call.kind), &call.name, &why));
+        }
+        Ok(reading)
+    }
+
+    async fn past_page(
+        &self,
+        call: &Call,
+        options: &ListOptions,
+        at: u64,
+    ) -> Result<Page, ApiError> {
+        let reading = self.reading_for(call, at).await?;
+        let is_one_namespace = !call.kind.namespaced || !call.namespace.is_empty();
+        if let Some(warning) = reading.check(at, is_one_namespace.then_some(&call.namespace))? {
+            call.warnings.add(warning);
+        }
+        let (kind, warnings, namespace) =
+            (call.kind.clone(), call.warnings.clone(), call.namespace.clone());
+        // The name that was authorized, be it of the path or of the selector, is all that may be seen.
+        let (name, selection, limit) =
+            (call.info.name.clone(), options.selection.clone(), options.limit);
+        let after = read_token(kind.storage_prefix, &options.continue_token)?;
+        reading.with(move |history| {
+            let mut parts = vec![kind.storage_prefix];
+            if is_one_namespace {
+                parts.push(&namespace);
+                parts.extend(Some(name.as_str()).filter(|name| !name.is_empty()));
+            }
+            let mut page = Page { entries: Vec::new(), meta: ListMeta { revision: Revision(1), ..ListMeta::default() } };
+            history.visit_at(&parts, after.as_ref(), at, &mut |Past { id, state, is_uncertain }| {
+                if !name.is_empty() && id.name != name {
+                    return true;
+                }
+                if history.begins_in(&id.namespace) > at {
+                    warnings.add(format!("namespace {} is left out: its history begins later", id.namespace));
+                    return true;
+                }
+                let (key, revision) = (key_of(&id), Revision(state.revision));
+                let place = if kind.namespaced { format!("{}/{}", id.namespace, id.name) } else { id.name };
+                let record = Record { key, value: state.object.into(), revision, lease: 0, is_stale: false };
+                let Ok(entry) = Entry::read(&kind, &place, &record) else {
+                    warnings.add(format!("{place} is left out: it cannot be decrypted"));
+                    return true;
+                };
+                if !selection.matches(&entry) {
+                    return true;
+                }
+                if let Some(last) = page.entries.last().filter(|_| page.entries.len() == limit) {
+                    page.meta.next = URL_SAFE_NO_PAD.encode(&*last.place);
+                    return false;
+                }
+                if is_uncertain {
+                    warnings.add(format!("changes of {place} are missing around that time: this is an earlier state"));
+                }
+                page.meta.revision = page.meta.revision.max(revision);
+                page.entries.push(Arc::new(entry));
+                true
+            })?;
+            Ok(page)
+        }).await
+    }
+}
+
+/// The last object of the page before.
+fn read_token(resource: &str, token: &str) -> Result<Option<ObjectId>, ApiError> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    let place = URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let place = place.filter(|place| !place.contains('\0'));
+    let place = place.ok_or_else(|| ApiError::bad_request("invalid continue token"))?;
+    let (namespace, name) = place.split_once('/').unwrap_or(("", &place));
+    Ok(Some(ObjectId { resource: resource.into(), namespace: namespace.into(), name: name.into() }))
+}

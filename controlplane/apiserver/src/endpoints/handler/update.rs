@@ -1,0 +1,58 @@
+//! PUT: the object, its status or a namespace's finalizers.
+//!
+//! Owns: nothing but the way from the body to the change. Must not know: how a change is stored. A
+//! newcomer's trap: a PUT may create the object for a few kinds (such as leases).
+
+use http::StatusCode;
+use serde_json::Value;
+
+use super::change::{GuaranteedUpdate, Rules};
+use super::managed::{self, Tracking};
+use super::options::WriteOptions;
+use super::{Call, Handlers, decode};
+use crate::base::body::RequestBody;
+use crate::base::exchange::Response;
+use crate::base::status::ApiError;
+
+impl Handlers {
+    pub(super) async fn put(&self, call: &Call, body: RequestBody) -> Result<Response, ApiError> {
+        let options = WriteOptions::parse(&call.info.query, "UpdateOptions", false)?;
+        let expected = decode::expected(&call.kind);
+        let mut object = decode::read(call, body, expected, options.field_validation).await?;
+        decode::match_namespace(call, &mut object)?;
+        decode::match_name(call, &object)?;
+        let had_labels = super::create::has_labels(&object);
+        call.kind.default_at(&mut object, call.level);
+        let rules = rules_of(call.subresource());
+        let mut wish = |_: &Value| Ok(object.clone());
+        let change = GuaranteedUpdate {
+            call,
+            options: &options,
+            rules,
+            tracking: Tracking::Update,
+            wish: &mut wish,
+        };
+        if let Some(changed) = self.change(change).await? {
+            return changed.response(call, StatusCode::OK);
+        }
+        if rules != Rules::Object || !call.kind.rules().may_create_on_update() {
+            return Err(call.not_found());
+        }
+        managed::created(call, &options, &mut object);
+        self.authorize_create(call).await?;
+        let created = self.insert(call, &options, object, had_labels).await?;
+        created.response(call, StatusCode::CREATED)
+    }
+}
+
+/// The rules that a subresource's update is under.
+pub(super) fn rules_of(subresource: &str) -> Rules {
+    match subresource {
+        "status" => Rules::Status,
+        "approval" => Rules::Approval,
+        "ephemeralcontainers" => Rules::Ephemeral,
+        "resize" => Rules::Resize,
+        "finalize" => Rules::Finalize,
+        _ => Rules::Object,
+    }
+}

@@ -1,0 +1,125 @@
+//! WATCH: where a watch begins, and how long it lives.
+//!
+//! Owns: the meaning of `resourceVersion` and `sendInitialEvents`. Must not know: how events are
+//! written. A newcomer's trap: no version means "consistent, then changes"; 0 means "whatever the
+//! cache has, then changes"; any other means "only changes after it".
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use http::{HeaderValue, StatusCode, header};
+use kijabi_common::{clock, rng};
+use kijabi_meta::selector::FieldTerm;
+use kijabi_net::shares::{Shares, Slot};
+
+use super::options::ListOptions;
+use super::watch_frame::EventWriter;
+use super::watch_stream::WatchStream;
+use super::{Call, Handlers};
+use crate::backend::cache::{Start, WatchCache};
+use crate::backend::storage::Revision;
+use crate::base::exchange::Response;
+use crate::base::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN, WATCHES_MAX};
+use crate::base::status::ApiError;
+use crate::base::streamed;
+use crate::base::user::{MASTERS, SERVICE_ACCOUNT_PREFIX, User};
+use crate::endpoints::negotiate::{Format, Shape};
+
+const STREAM_FORMATS: &[&str] =
+    &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
+
+pub(super) fn slots() -> Arc<Shares<String>> {
+    Shares::new(WATCHES_MAX)
+}
+
+impl Handlers {
+    /// The service accounts of a namespace count as one user, because its owner can create more.
+    pub(super) fn watch_slot(&self, user: &User) -> Result<Option<Slot<String>>, ApiError> {
+        if user.is_in(MASTERS) {
+            return Ok(None);
+        }
+        let holder = match user.service_account() {
+            Some((namespace, _)) => format!("{SERVICE_ACCOUNT_PREFIX}{namespace}"),
+            None => user.name.clone(),
+        };
+        let refused = || ApiError::too_many_requests("too many open watches for this user", 5);
+        self.0.watches.take(holder).map(Some).ok_or_else(refused)
+    }
+
+    pub(super) async fn watch(&self, call: &Call) -> Result<Response, ApiError> {
+        let mut options = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, true)?;
+        // The name that was authorized, be it of the path (`/watch/pods/p`) or of the selector,
+        // is all that may be seen.
+        if !call.info.name.is_empty() {
+            options.selection.fields.terms.push(FieldTerm {
+                field: "metadata.name".into(),
+                value: call.info.name.clone(),
+                negated: false,
+            });
+        }
+        let content_type = content_type(call)?;
+        let slot = self.watch_slot(&call.user)?;
+        let cache = self.registry().cache(&call.kind)?;
+        let start = start(&cache, &options).await?;
+        let watcher = cache.watch(start, options.selection.clone())?;
+        let seconds = options
+            .timeout_seconds
+            .unwrap_or_else(|| WATCH_SECONDS_MIN + rng::below(WATCH_SECONDS_MIN));
+        let deadline = clock::now() + Duration::from_secs(seconds.min(WATCH_SECONDS_MAX));
+        let marks_initial_end = options.send_initial_events == Some(true) && options.bookmarks;
+        let writer = EventWriter::new(call.kind.clone(), call.output.clone());
+        let stream = WatchStream::new(self.0.registry.clone(), watcher, writer, deadline)
+            .with_converted_fields(options.converted_fields)
+            .with_bookmarks(options.bookmarks)
+            .with_initial_end(marks_initial_end);
+        // The closure owns the slot for as long as the body lives.
+        let pieces = stream.into_parts().inspect(move |_| {
+            let _ = &slot;
+        });
+        let mut response = http::Response::new(streamed::body(pieces));
+        *response.status_mut() = StatusCode::OK;
+        let content_type = HeaderValue::from_static(content_type);
+        response.headers_mut().insert(header::CONTENT_TYPE, content_type);
+        Ok(response)
+    }
+}
+
+/// The media type of a watch's events.
+pub(super) fn content_type(call: &Call) -> Result<&'static str, ApiError> {
+    let form = call.output.form;
+    match form.format {
+        Format::Yaml => Err(ApiError::not_acceptable_types(STREAM_FORMATS)),
+        _ if matches!(form.shape, Shape::MetadataList(_)) => Err(ApiError::not_acceptable()),
+        Format::Json => Ok("application/json"),
+        Format::Protobuf => Ok("application/vnd.kubernetes.protobuf;stream=watch"),
+    }
+}
+
+async fn start(cache: &WatchCache, options: &ListOptions) -> Result<Start, ApiError> {
+    let fresh = |version: Option<Revision>| async move {
+        match version {
+            Some(version) => cache.wait_fresh(version).await,
+            None => cache.wait_latest().await,
+        }
+    };
+    let version = options.resource_version;
+    match options.send_initial_events {
+        Some(true) => {
+            fresh(version).await?;
+            Ok(Start::Existing)
+        }
+        None if version.is_none_or(|version| version == Revision(0)) => {
+            fresh(version).await?;
+            Ok(Start::Existing)
+        }
+        Some(false) if version.is_none_or(|version| version == Revision(0)) => {
+            fresh(version).await?;
+            Ok(Start::Now)
+        }
+        _ => {
+            cache.wait_fresh(Revision(0)).await?;
+            Ok(Start::After(version.unwrap_or_default()))
+        }
+    }
+}

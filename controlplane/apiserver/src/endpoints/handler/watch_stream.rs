@@ -1,0 +1,221 @@
+//! The body of a watch: what is sent, and when.
+//!
+//! Owns: the order of events and bookmarks, and the end of a watch. Must not know: where it began, or how
+//! an event is written. An error after the first byte cannot change the status code, so it is an `ERROR`
+//! event. All that ends a watch is waited for by futures that live as long as it: made anew for each
+//! event, they would cost more than the event.
+
+use std::io::Error;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use futures::future::BoxFuture;
+use kijabi_common::clock::{self, Instant};
+use kijabi_meta::selector::FieldSelector;
+use tokio::time::{Sleep, sleep_until};
+
+use super::watch_frame::EventWriter;
+use crate::backend::cache::{WatchItem, Watcher};
+use crate::backend::registry::Registry;
+use crate::backend::storage::Revision;
+use crate::base::limits::{
+    BOOKMARK_BEFORE_END, BOOKMARK_PERIOD, WATCH_WRITE_INTERVAL, WATCH_WRITES_BURST,
+};
+use crate::base::streamed::Part;
+
+/// A watch that is being sent.
+pub(super) struct WatchStream {
+    registry: Arc<Registry>,
+    watcher: Watcher,
+    writer: EventWriter,
+    end: Pin<Box<Sleep>>,
+    shutdown: BoxFuture<'static, ()>,
+    /// When the next bookmark is due, if the client wants any.
+    bookmark: Option<Pin<Box<Sleep>>>,
+    /// What the last bookmark said; it is not said twice.
+    bookmarked: Option<Revision>,
+    marks_initial_end: bool,
+    converted_fields: FieldSelector,
+    pace: Pace,
+    ended: bool,
+}
+
+/// A token bucket on the writes of one watch. A write costs a system call and a TLS record at both ends,
+/// far more than an event, so a busy watch collects events between writes.
+// Differs from Kubernetes: it writes as soon as no further event is waiting.
+struct Pace {
+    refilled_at: Instant,
+}
+
+impl Pace {
+    /// Takes a token; returns how long to wait for it.
+    fn take(&mut self, now: Instant) -> Duration {
+        self.refilled_at = self.refilled_at.max(now) + WATCH_WRITE_INTERVAL;
+        (self.refilled_at - now).saturating_sub(WATCH_WRITE_INTERVAL * WATCH_WRITES_BURST)
+    }
+}
+
+impl WatchStream {
+    pub(super) fn new(
+        registry: Arc<Registry>,
+        watcher: Watcher,
+        writer: EventWriter,
+        deadline: Instant,
+    ) -> Self {
+        let shutdown = registry.shutdown().clone();
+        Self {
+            registry,
+            watcher,
+            writer,
+            end: Box::pin(sleep_until(deadline)),
+            shutdown: Box::pin(async move { shutdown.wait().await }),
+            bookmark: None,
+            bookmarked: None,
+            marks_initial_end: false,
+            converted_fields: FieldSelector::default(),
+            pace: Pace { refilled_at: clock::now() },
+            ended: false,
+        }
+    }
+
+    pub(super) fn with_bookmarks(mut self, wanted: bool) -> Self {
+        self.bookmark = wanted.then(|| Box::pin(sleep_until(self.next_bookmark())));
+        self
+    }
+
+    pub(super) fn with_initial_end(mut self, wanted: bool) -> Self {
+        self.marks_initial_end = wanted;
+        self
+    }
+
+    pub(super) fn with_converted_fields(mut self, fields: FieldSelector) -> Self {
+        self.converted_fields = fields;
+        self
+    }
+
+    /// A period on, but once more shortly before the end.
+    fn next_bookmark(&self) -> Instant {
+        let now = clock::now();
+        let last = self.end.deadline().checked_sub(BOOKMARK_BEFORE_END).filter(|last| *last > now);
+        (now + BOOKMARK_PERIOD).min(last.unwrap_or(now + BOOKMARK_PERIOD))
+    }
+
+    /// A watch is finished at its timeout, at a stop, when its cache ends, and after an `ERROR` event.
+    pub(super) fn into_parts(self) -> impl Stream<Item = Result<Part, Error>> + Send {
+        futures::stream::unfold(Box::new(self), |mut watch| async move {
+            let part = watch.next().await.map_or(Part::Finished, Part::Data);
+            Some((Ok(part), watch))
+        })
+    }
+
+    async fn next(&mut self) -> Option<Bytes> {
+        if !self.watcher.has_backlog() {
+            let wait = self.pace.take(clock::now());
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
+        }
+        while !self.ended {
+            let piece = tokio::select! {
+                // Events most of all; a watch that always has some ends in time all the same.
+                biased;
+                step = self.watcher.next() => {
+                    self.ended = self.end.deadline() <= clock::now();
+                    let fields = &self.converted_fields;
+                    let step = converted(&self.registry, &self.writer, fields, step).await;
+                    self.step(step)
+                }
+                () = due(&mut self.bookmark) => self.periodic_bookmark(),
+                () = &mut self.end => {
+                    self.ended = true;
+                    None
+                }
+                () = &mut self.shutdown => {
+                    self.ended = true;
+                    None
+                }
+            };
+            if piece.is_some() {
+                return piece;
+            }
+        }
+        None
+    }
+
+    fn step(&mut self, step: WatchItem) -> Option<Bytes> {
+        match step {
+            WatchItem::Events(events) if events.is_empty() => None,
+            WatchItem::Events(events) => Some(self.writer.events(&events)),
+            WatchItem::InitialEnd if self.marks_initial_end => self.bookmark(true),
+            WatchItem::InitialEnd => None,
+            WatchItem::Failed(error) => {
+                self.ended = true;
+                Some(self.writer.error(&error))
+            }
+            WatchItem::Ended => {
+                self.ended = true;
+                None
+            }
+        }
+    }
+
+    fn periodic_bookmark(&mut self) -> Option<Bytes> {
+        let next = self.next_bookmark();
+        if let Some(bookmark) = &mut self.bookmark {
+            bookmark.as_mut().reset(next);
+        }
+        // The next one will be fresher for it.
+        self.watcher.request_progress();
+        if self.bookmarked == self.watcher.revision() { None } else { self.bookmark(false) }
+    }
+
+    fn bookmark(&mut self, initial_end: bool) -> Option<Bytes> {
+        self.bookmarked = self.watcher.revision();
+        self.bookmarked.map(|revision| self.writer.bookmark(revision, initial_end))
+    }
+}
+
+/// Events with their objects in the version of the watch, as far as a webhook is needed for it.
+async fn converted(
+    registry: &Registry,
+    writer: &EventWriter,
+    fields: &FieldSelector,
+    step: WatchItem,
+) -> WatchItem {
+    let WatchItem::Events(mut events) = step else { return step };
+    let outcome = if fields.is_empty() {
+        let entries = events.iter_mut().map(|event| &mut event.entry).collect();
+        registry.convert_entries(writer.kind(), entries).await.map(|()| events)
+    } else {
+        registry.select_events(writer.kind(), fields, events).await
+    };
+    outcome.map_or_else(WatchItem::Failed, WatchItem::Events)
+}
+
+/// Resolves when the time has come; never if there is none.
+async fn due(time: &mut Option<Pin<Box<Sleep>>>) {
+    match time {
+        Some(sleep) => sleep.await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_busy_watch_waits_and_never_longer_than_one_interval() {
+        let mut now = clock::now();
+        let mut pace = Pace { refilled_at: now };
+        assert!((0..WATCH_WRITES_BURST).all(|_| pace.take(now).is_zero()));
+        for _ in 0..100 {
+            assert_eq!(pace.take(now), WATCH_WRITE_INTERVAL);
+            now += WATCH_WRITE_INTERVAL;
+        }
+        assert!(pace.take(now + WATCH_WRITE_INTERVAL).is_zero());
+    }
+}

@@ -1,0 +1,190 @@
+//! Which form of the answer a client asked for, and that form made.
+//!
+//! Owns: the `Accept` header, tables, metadata-only objects, JSON, YAML and protobuf output. Must not
+//! know: where objects come from. A client lists several forms and takes the first that the server has,
+//! so a form that is not had (a table in protobuf) is passed over, not an error.
+
+mod accept;
+mod list;
+mod table;
+
+pub use accept::{Format, Negotiated, Offer, Shape};
+pub use list::{ListMeta, ListWriter};
+pub use table::{IncludeObject, partial_metadata};
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use kijabi_meta::codec::protobuf;
+use kijabi_meta::kind::Kind;
+use serde_json::{Value, json};
+
+use crate::backend::cache::Entry;
+use crate::backend::storage::ManagedFields;
+use crate::base::exchange::{self, Response};
+use crate::base::request::Query;
+use crate::base::status::ApiError;
+
+const FORMATS: &[&str] = &["application/json", "application/yaml", protobuf::MEDIA_TYPE];
+
+/// What a response is made with.
+#[derive(Clone, Debug)]
+pub struct Output {
+    /// The negotiated form.
+    pub form: Negotiated,
+    /// What stands in the rows of a table.
+    pub include: IncludeObject,
+    /// Whether JSON is indented.
+    pub pretty: bool,
+    /// The time up to which tables count ages, in milliseconds since 1970, if it is not the present.
+    pub now: Option<u64>,
+}
+
+impl Output {
+    /// The output for a request about objects of a kind, or about one of their subresources.
+    pub fn negotiate(
+        headers: &HeaderMap,
+        query: &Query,
+        kind: &Kind,
+        subresource: &str,
+    ) -> Result<Self, ApiError> {
+        let accept: Vec<&str> =
+            headers.get_all(header::ACCEPT).iter().filter_map(|one| one.to_str().ok()).collect();
+        let accept = accept.join(",");
+        let custom = kind.custom.is_some();
+        let offer = Offer {
+            // The scale of a custom resource is a built-in kind.
+            protobuf: !custom || subresource == "scale",
+            tables: custom || !kind.columns.is_empty(),
+            metadata: true,
+        };
+        let form = Negotiated::from_accept(&accept, offer).ok_or_else(|| {
+            let known = custom || accept::names_a_format(&accept);
+            if known { ApiError::not_acceptable_types(FORMATS) } else { ApiError::not_acceptable() }
+        })?;
+        let include = query.get("includeObject").filter(|_| matches!(form.shape, Shape::Table(_)));
+        let include = IncludeObject::parse(include.unwrap_or_default())?;
+        let agent = headers.get(header::USER_AGENT).and_then(|one| one.to_str().ok());
+        Ok(Self { form, include, pretty: is_pretty(query, agent.unwrap_or_default()), now: None })
+    }
+
+    /// What names this form: equal words, equal bytes.
+    pub fn words(&self) -> String {
+        format!("{:?} {:?}", self.form, self.include)
+    }
+
+    /// An answer with one object.
+    pub fn object(
+        &self,
+        status: StatusCode,
+        kind: &Kind,
+        object: &Value,
+    ) -> Result<Response, ApiError> {
+        let shaped = self.shaped(kind, object, true)?;
+        Ok(self.respond(status, &shaped))
+    }
+
+    /// Whether the cached bytes of an object of `kind` are in the form asked for.
+    pub fn is_verbatim(&self, kind: &Kind) -> bool {
+        self.form.shape == Shape::Object
+            && self.form.format == Format::Json
+            && !self.pretty
+            && kind.is_storage_form()
+    }
+
+    /// An answer with those bytes.
+    pub fn verbatim(&self, status: StatusCode, entry: &Entry) -> Response {
+        let [head, tail] = entry.encoded.object(self.form.managed);
+        exchange::with_type(status, Format::Json.content_type(), [head, tail, b"\n"].concat())
+    }
+
+    /// An answer with an object that is neither a table's row nor of the resource's kind.
+    pub fn plain(&self, status: StatusCode, object: &Value) -> Response {
+        self.respond(status, object)
+    }
+
+    /// One object in the asked shape.
+    pub fn shaped<'a>(
+        &self,
+        kind: &Kind,
+        object: &'a Value,
+        headers: bool,
+    ) -> Result<Cow<'a, Value>, ApiError> {
+        match self.form.shape {
+            Shape::Object if self.form.managed == ManagedFields::Keep => Ok(Cow::Borrowed(object)),
+            Shape::Object => Ok(Cow::Owned(self.trimmed(object.clone()))),
+            Shape::Table(version) => {
+                let mut table = table::table(kind, version, headers, self, [object]);
+                table["metadata"] =
+                    json!({"resourceVersion": object["metadata"]["resourceVersion"]});
+                Ok(Cow::Owned(table))
+            }
+            Shape::Metadata(version) => {
+                Ok(Cow::Owned(self.trimmed(partial_metadata(object, version))))
+            }
+            Shape::MetadataList(_) => Err(ApiError::not_acceptable_transform(
+                "you requested PartialObjectMetadataList, but the requested object is not a list",
+            )),
+        }
+    }
+
+    /// The object without what the client asked to drop.
+    fn trimmed(&self, mut object: Value) -> Value {
+        if self.form.managed == ManagedFields::Drop
+            && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
+        {
+            metadata.remove("managedFields");
+        }
+        object
+    }
+
+    fn respond(&self, status: StatusCode, value: &Value) -> Response {
+        if self.form.format == Format::Protobuf
+            && let Some(bytes) = protobuf::encode_named(value)
+        {
+            return exchange::with_type(status, protobuf::MEDIA_TYPE, bytes);
+        }
+        let format = if self.form.format == Format::Yaml { Format::Yaml } else { Format::Json };
+        exchange::with_type(status, format.content_type(), self.text(value))
+    }
+
+    /// A whole answer in YAML if that is asked for, else in JSON.
+    fn text(&self, value: &Value) -> Bytes {
+        const ALWAYS: &str = "a JSON value always has a JSON form";
+        if self.form.format == Format::Yaml {
+            return kijabi_meta::codec::yaml_write::write(value).into();
+        }
+        let mut out = Vec::with_capacity(crate::base::limits::TYPICAL_OBJECT_BYTES);
+        if self.pretty {
+            serde_json::to_writer_pretty(&mut out, value).expect(ALWAYS);
+        } else {
+            serde_json::to_writer(&mut out, value).expect(ALWAYS);
+        }
+        out.push(b'\n');
+        out.into()
+    }
+}
+
+/// An error answer in the form that the client accepts, if errors have it; any other as it is.
+pub fn error_as_accepted(mut response: Response, accept: Option<&HeaderValue>) -> Response {
+    let Some(error) = response.extensions_mut().remove::<ApiError>() else { return response };
+    let accept = accept.and_then(|one| one.to_str().ok()).unwrap_or_default();
+    let form = Negotiated::from_accept(accept, Offer::ERRORS).unwrap_or_default();
+    if form.format == Format::Json {
+        return response;
+    }
+    let output = Output { form, include: IncludeObject::default(), pretty: false, now: None };
+    let status = serde_json::to_value(error.status()).unwrap_or_default();
+    let (parts, body) = output.respond(response.status(), &status).into_parts();
+    response.headers_mut().extend(parts.headers);
+    response.map(|_| body)
+}
+
+/// Whether the answer is indented: asked for, or the client is one a person reads.
+fn is_pretty(query: &Query, agent: &str) -> bool {
+    match query.get("pretty") {
+        Some(_) => query.flag("pretty"),
+        None => ["curl", "Wget", "Mozilla/5.0"].iter().any(|known| agent.starts_with(known)),
+    }
+}

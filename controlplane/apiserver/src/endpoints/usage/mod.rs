@@ -1,0 +1,224 @@
+//! What nodes and pods use, as far as their nodes have said it lately.
+//!
+//! Owns: asking the nodes, all of them at one time, at most every 15 seconds, and only when somebody
+//! wants to know. Must not know: the form of answers. A node that does not answer keeps its last figures
+//! for a minute.
+
+mod reading;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use http_body_util::{BodyExt as _, Limited};
+use kijabi_common::clock::{self, Instant};
+use kijabi_common::tasks;
+use kijabi_meta::quantity::{Format, Quantity};
+use serde_json::{Value, json};
+
+use self::reading::{Figures, Reading};
+use crate::backend::cache::Selection;
+use crate::backend::registry::Registry;
+use crate::base::limits::{NODES_ASKED_MAX, SUMMARY_BYTES_MAX};
+use crate::base::status::ApiError;
+use crate::endpoints::nodes::Nodes;
+
+/// How long what was said is believed.
+const FRESH: Duration = Duration::from_secs(15);
+/// How long a node has to answer.
+const PATIENCE: Duration = Duration::from_secs(4);
+/// How long the figures of a node that does not answer are shown.
+const STALE_MAX: Duration = Duration::from_secs(60);
+const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
+
+/// What nodes have said, by name, and when.
+type Readings = BTreeMap<String, (Instant, Arc<Reading>)>;
+
+/// When all nodes were asked, and the result.
+type Round = (Instant, Arc<Readings>);
+
+/// Gives the summary of a node that runs in this process, and has no address to be asked at.
+#[allow(clippy::type_complexity, reason = "this is its name")]
+pub(crate) struct SummaryOf(pub(crate) Box<dyn Fn(&str) -> Option<Vec<u8>> + Send + Sync>);
+
+pub(crate) type LocalNodes = Arc<OnceLock<SummaryOf>>;
+
+/// The figures of the cluster.
+#[derive(Clone, Debug)]
+pub struct Usage {
+    registry: Arc<Registry>,
+    nodes: Nodes,
+    local: LocalNodes,
+    last: Arc<tokio::sync::Mutex<Option<Round>>>,
+}
+
+impl std::fmt::Debug for SummaryOf {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SummaryOf")
+    }
+}
+
+impl Usage {
+    /// Figures of the nodes in a registry.
+    pub fn new(registry: Arc<Registry>, nodes: Nodes) -> Self {
+        Self { registry, nodes, local: Arc::default(), last: Arc::default() }
+    }
+
+    pub(crate) fn local_nodes(&self) -> LocalNodes {
+        self.local.clone()
+    }
+
+    /// What these nodes use, as NodeMetrics. Those without figures are left out.
+    pub async fn of_nodes(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+        let readings = self.readings().await?;
+        let now = timestamp();
+        let items = self.objects("nodes", selection)?;
+        let items = items.iter().filter_map(|node| {
+            let figures = readings.get(node["metadata"]["name"].as_str()?)?.1.node?;
+            let mut item = item("NodeMetrics", node, &figures, now);
+            item["usage"] = usage(&figures);
+            Some(item)
+        });
+        Ok(items.collect())
+    }
+
+    /// What these pods use, as PodMetrics. Those that have not been measured whole are left out.
+    pub async fn of_pods(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+        let readings = self.readings().await?;
+        let now = timestamp();
+        let items = self.objects("pods", selection)?;
+        let items = items.iter().filter(|pod| pod["status"]["phase"] == "Running");
+        let items = items.filter_map(|pod| {
+            let node = pod["spec"]["nodeName"].as_str()?;
+            let uid = pod["metadata"]["uid"].as_str()?;
+            let known = readings.get(node).and_then(|(_, reading)| reading.pods.get(uid));
+            let parts: Option<Vec<(&Value, Figures)>> = containers(pod)
+                .map(|it| Some((&it["name"], *known?.get(it["name"].as_str()?)?)))
+                .collect();
+            let parts = parts.filter(|parts| !parts.is_empty())?;
+            let (_, first) = parts.first()?;
+            let mut item = item("PodMetrics", pod, first, now);
+            let containers =
+                parts.iter().map(|(name, it)| json!({"name": name, "usage": usage(it)}));
+            item["containers"] = containers.collect();
+            Some(item)
+        });
+        Ok(items.collect())
+    }
+
+    fn objects(&self, plural: &str, selection: &Selection) -> Result<Vec<Value>, ApiError> {
+        let kind = Registry::kind("", "v1", plural).ok_or_else(ApiError::unknown_resource)?;
+        let snapshot = self.registry.cache(kind)?.snapshot(selection)?;
+        Ok(snapshot.entries.iter().map(|entry| entry.object()).collect())
+    }
+
+    /// What the nodes say, asked anew if it is too long ago. Who comes meanwhile waits for the same.
+    async fn readings(&self) -> Result<Arc<Readings>, ApiError> {
+        let mut last = self.last.clone().lock_owned().await;
+        if let Some((_, readings)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
+            return Ok(readings.clone());
+        }
+        let before = last.as_ref().map(|(_, readings)| readings.clone()).unwrap_or_default();
+        let nodes = self.objects("nodes", &Selection::default())?;
+        // It goes on if this client leaves, or one silent node would starve all impatient clients.
+        let this = self.clone();
+        let round = tasks::detach("node-usage", async move {
+            let readings = Arc::new(this.ask_all(nodes, &before).await);
+            *last = Some((clock::now(), readings.clone()));
+            readings
+        });
+        round.await.map_err(ApiError::internal)
+    }
+
+    async fn ask_all(&self, nodes: Vec<Value>, before: &Readings) -> Readings {
+        let asked = futures::stream::iter(nodes).map(|node| {
+            let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+            let before = before.get(&name).cloned();
+            async move {
+                let known = before.as_ref().map(|(_, reading)| &**reading);
+                match self.ask(&name, &node, known).await {
+                    Ok(reading) => Some((name, (clock::now(), Arc::new(reading)))),
+                    Err(why) => {
+                        tracing::debug!(node = name, why, "a node does not say what it uses");
+                        Some((name, before.filter(|(at, _)| at.elapsed() < STALE_MAX)?))
+                    }
+                }
+            }
+        });
+        let asked = asked.buffer_unordered(NODES_ASKED_MAX).filter_map(std::future::ready);
+        asked.collect().await
+    }
+
+    async fn ask(
+        &self,
+        name: &str,
+        node: &Value,
+        before: Option<&Reading>,
+    ) -> Result<Reading, String> {
+        if let Some(summary) = self.local.get().and_then(|summary_of| summary_of.0(name)) {
+            return Reading::parse(&summary, None).map_err(|error| error.to_string());
+        }
+        if node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().unwrap_or(0) == 0 {
+            return Err("it names no port".into());
+        }
+        let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+        let mut ready = conditions.filter(|it| it["type"] == "Ready");
+        if ready.any(|it| it["status"] == "Unknown") {
+            return Err("nobody hears of it".into());
+        }
+        let asking = async {
+            let agent = self.nodes.agent_of(node, name).map_err(|error| error.to_string())?;
+            let answer =
+                self.nodes.get(&agent, SUMMARY).await.map_err(|error| error.to_string())?;
+            if !answer.status().is_success() {
+                return Err(answer.status().to_string());
+            }
+            let body = Limited::new(answer.into_body(), SUMMARY_BYTES_MAX);
+            let body = body.collect().await.map_err(|error| error.to_string())?;
+            Reading::parse(&body.to_bytes(), before).map_err(|error| error.to_string())
+        };
+        tokio::time::timeout(PATIENCE, asking).await.map_err(|_| "it does not answer".to_owned())?
+    }
+}
+
+fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    let spec = &pod["spec"];
+    let beside = spec["initContainers"].as_array().into_iter().flatten();
+    let beside = beside.filter(|it| it["restartPolicy"] == "Always");
+    spec["containers"].as_array().into_iter().flatten().chain(beside)
+}
+
+/// What all items have, with the labels of what was measured.
+fn item(kind: &str, object: &Value, figures: &Figures, now: jiff::Timestamp) -> Value {
+    let second = |at: jiff::Timestamp| {
+        jiff::Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
+    };
+    let mut metadata = json!({"creationTimestamp": second(now)});
+    for field in ["name", "namespace", "labels"] {
+        if let Some(value) = object["metadata"].get(field) {
+            metadata[field] = value.clone();
+        }
+    }
+    json!({
+        "kind": kind,
+        "apiVersion": "metrics.k8s.io/v1beta1",
+        "metadata": metadata,
+        "timestamp": second(figures.at),
+        "window": format!("{}s", figures.window.as_millis() as f64 / 1e3),
+    })
+}
+
+fn usage(figures: &Figures) -> Value {
+    let cpu = format!("{}n", figures.nano_cores);
+    // Whole kibibytes, or the figure would be shown to the byte.
+    let memory = i64::try_from(figures.memory_bytes / 1_024 * 1_024).unwrap_or(i64::MAX);
+    json!({
+        "cpu": Quantity::parse(&cpu).map_or(cpu, |it| it.to_string()),
+        "memory": Quantity::from_units(memory, Format::Binary).to_string(),
+    })
+}
+
+fn timestamp() -> jiff::Timestamp {
+    jiff::Timestamp::from_millisecond(clock::wall_ms() as i64).unwrap_or_default()
+}

@@ -1,0 +1,124 @@
+//! Requests as the expressions of policies and webhooks see them.
+//!
+//! Owns: the variable `request`, and what `authorizer` answers. A newcomer's trap: an evaluation cannot wait.
+//! What it wants to know of somebody's rights is noted, found out, and the evaluation done again.
+
+use kijabi_meta::cel::{self, Decision, Question};
+use kijabi_meta::kind::Kind;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::Attributes;
+use crate::base::status::ApiError;
+use crate::base::user::{User, user_info};
+use crate::security::authz::{Authorizer, access_question};
+
+/// The variable `request`. The objects have the form of `kind`; `resource` is what a rule took the request
+/// for.
+pub(super) fn request(attributes: &Attributes<'_>, kind: &Kind, resource: &Kind) -> Value {
+    let subresource = attributes.subresource;
+    let named = |(group, version, kind): (&str, &str, &str)| json!({"group": group, "version": version, "kind": kind});
+    let place = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
+    let mut request = json!({
+        "kind": named(kind.object_kind(subresource)),
+        "resource": place(resource),
+        "requestKind": named(attributes.object_kind()),
+        "requestResource": place(attributes.kind),
+        "operation": attributes.operation.as_str(),
+        "userInfo": user_info(attributes.user),
+        "dryRun": attributes.dry_run,
+        "options": attributes.options,
+    });
+    // What is empty is not there.
+    for (field, text) in [
+        ("subResource", subresource),
+        ("requestSubResource", subresource),
+        ("name", attributes.name),
+        ("namespace", attributes.effective_namespace()),
+    ] {
+        if !text.is_empty() {
+            request[field] = text.into();
+        }
+    }
+    request
+}
+
+/// What `authorizer.requestResource` asks about.
+pub(super) fn resource(attributes: &Attributes<'_>) -> Question {
+    Question {
+        group: attributes.kind.group.into(),
+        resource: attributes.kind.plural.into(),
+        subresource: attributes.subresource.into(),
+        namespace: attributes.effective_namespace().into(),
+        name: attributes.name.into(),
+        ..Question::default()
+    }
+}
+
+/// What somebody may do, as far as an expression has asked.
+#[derive(Debug)]
+pub(super) struct Rights<'a> {
+    authorizer: &'a Authorizer,
+    user: &'a User,
+    known: Mutex<Vec<(Question, Decision)>>,
+    asked: Mutex<Vec<Question>>,
+}
+
+impl cel::Authorizer for Rights<'_> {
+    fn decide(&self, question: &Question) -> Decision {
+        if let Some((_, decision)) = self.known.lock().iter().find(|(one, _)| one == question) {
+            return decision.clone();
+        }
+        self.asked.lock().push(question.clone());
+        Decision::default()
+    }
+}
+
+impl<'a> Rights<'a> {
+    pub(super) fn new(authorizer: &'a Authorizer, user: &'a User) -> Self {
+        Self { authorizer, user, known: Mutex::default(), asked: Mutex::default() }
+    }
+
+    /// Evaluates until nothing was asked that is not known. Each round knows more than the last, and what
+    /// an expression can ask is bounded by its cost.
+    pub(super) async fn settle<T: Send>(
+        &self,
+        evaluate: impl Fn(&dyn cel::Authorizer) -> T + Send,
+    ) -> T {
+        loop {
+            let outcome = evaluate(self);
+            let asked = std::mem::take(&mut *self.asked.lock());
+            if asked.is_empty() {
+                return outcome;
+            }
+            for question in asked {
+                let decision = self.find_out(&question).await;
+                self.known.lock().push((question, decision));
+            }
+        }
+    }
+
+    async fn find_out(&self, question: &Question) -> Decision {
+        let account = question.service_account.as_ref();
+        let account = account.map(|(namespace, name)| User::of_account(namespace, name, ""));
+        let verb = &question.verb;
+        let spec = if question.path.is_empty() {
+            json!({"resourceAttributes": {"verb": verb, "group": question.group, "version": "*",
+                "resource": question.resource, "subresource": question.subresource,
+                "namespace": question.namespace, "name": question.name}})
+        } else {
+            json!({"nonResourceAttributes": {"verb": verb, "path": question.path}})
+        };
+        let (verb, info) = access_question(&spec);
+        let user = account.as_ref().unwrap_or(self.user);
+        let found: Result<Value, ApiError> = self.authorizer.review(user, verb, &info).await;
+        match found {
+            Ok(status) => Decision {
+                is_allowed: status["allowed"] == true,
+                reason: status["reason"].as_str().unwrap_or_default().to_owned(),
+                error: String::new(),
+            },
+            Err(error) => Decision { error: error.to_string(), ..Decision::default() },
+        }
+    }
+}

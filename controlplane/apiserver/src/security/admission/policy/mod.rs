@@ -1,0 +1,236 @@
+//! Admission policies: expressions have a say in what is stored.
+//!
+//! Owns: which policies are evaluated on a request, and with which parameters. Must not know: the language. A
+//! newcomer's trap: a policy does nothing without a binding, and none is ever asked about objects of its own
+//! group, or a wrong one could not be removed.
+
+mod mutating;
+mod params;
+mod validating;
+mod view;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use kijabi_meta::cel;
+use kijabi_meta::kind::KindRef;
+use kijabi_meta::policy::Subject;
+use serde_json::Value;
+
+use super::expressions::{request, resource};
+use super::matching::{Form, Question, namespace_named};
+use super::webhook::GROUP;
+use super::{Attributes, Objects};
+use crate::base::status::ApiError;
+use crate::security::authz::Authorizer;
+pub(crate) use mutating::Mutating;
+pub(crate) use params::ParamRights;
+pub(crate) use validating::Validating;
+pub(crate) use view::{Binding, FromFiles, Held, Policy};
+
+/// The policies of one kind with their bindings.
+pub(crate) struct Source<P> {
+    /// The resources of the policies and of the bindings.
+    pub(crate) plurals: [&'static str; 2],
+    pub(crate) policies: Arc<Held<Policy<P>>>,
+    pub(crate) bindings: Arc<Held<Binding>>,
+    pub(crate) files: Arc<FromFiles<P>>,
+    pub(crate) objects: Arc<dyn Objects>,
+    pub(crate) authorizer: Authorizer,
+}
+
+/// One evaluation of a policy.
+struct Task<P> {
+    policy: Arc<Policy<P>>,
+    /// None if something is wrong with the policy itself.
+    binding: Option<Arc<Binding>>,
+    /// The form in which the policy wants the object, and its parameters; or why it cannot be evaluated.
+    work: Result<(Form, Value), String>,
+}
+
+impl<P> Source<P> {
+    /// Whether there is known to be no binding, as in most clusters.
+    fn is_unused(&self) -> bool {
+        self.bindings.all().is_some_and(|bindings| bindings.is_empty()) && self.files.is_empty()
+    }
+
+    /// All policies and bindings, once the store has said which there are.
+    async fn all(&self) -> Result<view::Bound<P>, ApiError> {
+        if self.policies.all().is_none() {
+            self.objects.list_live(GROUP, self.plurals[0]).await?;
+        }
+        if self.bindings.all().is_none() {
+            self.objects.list_live(GROUP, self.plurals[1]).await?;
+        }
+        let policies = self.policies.all().unwrap_or_else(|| Arc::new([]));
+        Ok((policies, self.bindings.all().unwrap_or_else(|| Arc::new([]))))
+    }
+
+    /// What there is to evaluate for a request.
+    async fn tasks(
+        &self,
+        question: &Question<'_>,
+        object: &Value,
+    ) -> Result<Vec<Task<P>>, ApiError> {
+        let mut tasks = self.tasks_of(self.files.all(), question, object).await?;
+        // Only a policy from a file may guard the admission objects: it can be repaired without the API.
+        if question.attributes.kind.group != GROUP {
+            tasks.extend(self.tasks_of(self.all().await?, question, object).await?);
+        }
+        Ok(tasks)
+    }
+
+    async fn tasks_of(
+        &self,
+        (policies, bindings): view::Bound<P>,
+        question: &Question<'_>,
+        object: &Value,
+    ) -> Result<Vec<Task<P>>, ApiError> {
+        let mut tasks = Vec::new();
+        for policy in policies.iter() {
+            let bindings = bindings_of(&bindings, &policy.name);
+            if bindings.is_empty() {
+                continue;
+            }
+            let (form, kind) = match self.reached(policy, question, object).await? {
+                Ok(Some(found)) => found,
+                Ok(None) => continue,
+                Err(why) => {
+                    tasks.push(Task { policy: policy.clone(), binding: None, work: Err(why) });
+                    continue;
+                }
+            };
+            for binding in &bindings {
+                let task = |work| {
+                    let (policy, binding) = (policy.clone(), Some(binding.clone()));
+                    Task { policy, binding, work }
+                };
+                match self.params(kind.as_ref(), binding, question, object).await? {
+                    Ok(all) => {
+                        tasks
+                            .extend(all.into_iter().map(|params| task(Ok((form.clone(), params)))));
+                    }
+                    Err(why) => tasks.push(task(Err(why))),
+                }
+            }
+        }
+        Ok(tasks)
+    }
+
+    /// The form in which a policy wants the object and the kind of its parameters, if the request is for it.
+    /// The inner error says what is wrong with the policy.
+    async fn reached(
+        &self,
+        policy: &Policy<P>,
+        question: &Question<'_>,
+        object: &Value,
+    ) -> Result<Result<Option<(Form, Option<KindRef>)>, String>, ApiError> {
+        let reach = match &policy.reach {
+            Ok(reach) => reach,
+            Err(why) => return Ok(Err(why.clone())),
+        };
+        let Some(form) = reach.form(question, object).await? else { return Ok(Ok(None)) };
+        let Some(wanted) = &policy.params else { return Ok(Ok(Some((form, None)))) };
+        let kind = params::kind(&*self.objects, wanted);
+        Ok(kind.map(|kind| Some((form, Some(kind)))).ok_or_else(|| {
+            let (group, version, kind) = (&wanted.group, &wanted.version, &wanted.kind);
+            format!(
+                "failed to find resource referenced by paramKind: '{group}/{version}, Kind={kind}'"
+            )
+        }))
+    }
+
+    /// The parameters for which a binding wants its policy evaluated, none if the request is not for it. The
+    /// inner error says what is wrong with the binding.
+    async fn params(
+        &self,
+        kind: Option<&KindRef>,
+        binding: &Binding,
+        question: &Question<'_>,
+        object: &Value,
+    ) -> Result<Result<Vec<Value>, String>, ApiError> {
+        match &binding.reach {
+            Ok(None) => {}
+            Ok(Some(reach)) => {
+                if reach.form(question, object).await?.is_none() {
+                    return Ok(Ok(Vec::new()));
+                }
+            }
+            Err(why) => return Ok(Err(why.clone())),
+        }
+        Ok(match kind {
+            Some(kind) if !binding.params.is_null() => {
+                let namespace = question.attributes.effective_namespace();
+                params::find(&*self.objects, kind, &binding.params, namespace).await
+            }
+            _ => Ok(vec![Value::Null]),
+        })
+    }
+
+    /// The variable `namespaceObject`: null for what is in no namespace, and for namespaces.
+    async fn namespace(&self, attributes: &Attributes<'_>) -> Result<Value, ApiError> {
+        if attributes.namespace.is_empty() || attributes.is_object("", "namespaces") {
+            return Ok(Value::Null);
+        }
+        let found = namespace_named(&*self.objects, attributes.namespace).await?;
+        let mut namespace = Arc::unwrap_or_clone(found);
+        if let Some(metadata) = namespace["metadata"].as_object_mut() {
+            metadata.remove("managedFields");
+            metadata.remove("ownerReferences");
+        }
+        Ok(namespace)
+    }
+}
+
+/// The bindings of a policy.
+fn bindings_of(all: &[Arc<Binding>], policy: &str) -> Vec<Arc<Binding>> {
+    all.iter().filter(|one| one.policy == policy).cloned().collect()
+}
+
+/// A request as one policy sees it.
+struct Scene<'a> {
+    request: Value,
+    resource: cel::Question,
+    object: Cow<'a, Value>,
+    old: Option<Cow<'a, Value>>,
+    namespace: &'a Value,
+}
+
+impl<'a> Scene<'a> {
+    async fn new(
+        question: &'a Question<'_>,
+        form: &Form,
+        object: &'a Value,
+        namespace: &'a Value,
+    ) -> Result<Self, ApiError> {
+        let attributes = question.attributes;
+        let kind = question.kind(form);
+        let old = match attributes.old {
+            Some(old) => Some(question.shown(form, old).await?),
+            None => None,
+        };
+        Ok(Self {
+            request: request(attributes, kind, kind),
+            resource: resource(attributes),
+            object: question.shown(form, object).await?,
+            old,
+            namespace,
+        })
+    }
+
+    fn subject<'s>(
+        &'s self,
+        params: &'s Value,
+        authorizer: &'s dyn cel::Authorizer,
+    ) -> Subject<'s> {
+        Subject {
+            object: &self.object,
+            old: self.old.as_deref().unwrap_or(&Value::Null),
+            params,
+            request: &self.request,
+            namespace: self.namespace,
+            authorizer,
+            resource: self.resource.clone(),
+        }
+    }
+}

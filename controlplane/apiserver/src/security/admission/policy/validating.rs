@@ -1,0 +1,160 @@
+//! ValidatingAdmissionPolicy: what follows from the verdicts of policies.
+//!
+//! Owns: refusals, warnings and the audit log's annotations. All policies are evaluated, whatever the others
+//! say; the first refusal is the answer.
+
+use std::collections::BTreeMap;
+
+use futures::future::BoxFuture;
+use kijabi_meta::policy::{Refusal, ValidatingPolicy, Verdict};
+use serde_json::{Value, json};
+
+use super::{Binding, Policy, Scene, Source};
+use crate::base::status::ApiError;
+use crate::security::admission::expressions::Rights;
+use crate::security::admission::matching::Question;
+use crate::security::admission::{Attributes, Operation, Plugin};
+
+/// Refusals of one request that the audit log gets.
+const FAILURES_MAX: usize = 50;
+/// Bytes of an audit annotation.
+const ANNOTATION_MAX: usize = 10 * 1024;
+
+/// The plugin.
+pub(crate) struct Validating(pub(crate) Source<ValidatingPolicy>);
+
+/// What all policies say to a request.
+#[derive(Default)]
+struct Report {
+    /// The first refusal, as the client is told of it, and its reason.
+    denied: Option<(String, String)>,
+    /// For the audit log.
+    failures: Vec<Value>,
+    annotations: BTreeMap<String, Vec<String>>,
+}
+
+impl Report {
+    fn deny(&mut self, policy: &str, binding: Option<&Binding>, why: &str, reason: &str) {
+        let binding = binding.map(|one| format!(" with binding '{}'", one.name));
+        let binding = binding.unwrap_or_default();
+        let text = format!("ValidatingAdmissionPolicy '{policy}'{binding} denied request: {why}");
+        self.denied.get_or_insert_with(|| (text, reason.to_owned()));
+    }
+
+    /// A policy or binding that cannot be applied as it is.
+    fn misconfigured(
+        &mut self,
+        policy: &Policy<ValidatingPolicy>,
+        binding: Option<&Binding>,
+        why: &str,
+    ) {
+        if !policy.fails_open {
+            let what = if binding.is_some() { "binding" } else { "policy" };
+            self.deny(&policy.name, binding, &format!("failed to configure {what}: {why}"), "");
+        }
+    }
+
+    fn add(
+        &mut self,
+        attributes: &Attributes<'_>,
+        policy: &str,
+        binding: &Binding,
+        verdict: Verdict,
+    ) {
+        let name = &binding.name;
+        for Refusal { index, message, reason } in &verdict.refusals {
+            for action in &binding.actions {
+                match action.as_str() {
+                    "Deny" => self.deny(policy, Some(binding), message, reason),
+                    "Warn" => attributes.notes.add(format!(
+                        "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding \
+                         '{name}': {message}"
+                    )),
+                    _ => self.failures.push(json!({"message": message, "policy": policy,
+                        "binding": name, "expressionIndex": index,
+                        "validationActions": binding.actions})),
+                }
+            }
+        }
+        for why in &verdict.broken {
+            self.deny(policy, Some(binding), why, "");
+        }
+        for (key, mut value) in verdict.annotations {
+            let is_whole = |end: &usize| value.is_char_boundary(*end);
+            let end = (0..=ANNOTATION_MAX).rev().find(is_whole).unwrap_or_default();
+            value.truncate(end);
+            let values = self.annotations.entry(format!("{policy}/{key}")).or_default();
+            if !values.contains(&value) {
+                values.push(value);
+            }
+        }
+    }
+
+    fn finish(mut self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        for (key, values) in self.annotations {
+            attributes.notes.annotate(key, values.join(", "));
+        }
+        self.failures.truncate(FAILURES_MAX);
+        if !self.failures.is_empty() {
+            let key = "validation.policy.admission.k8s.io/validation_failure";
+            attributes.notes.annotate(key, Value::from(self.failures).to_string());
+        }
+        let Some((text, reason)) = self.denied else { return Ok(()) };
+        let reason = if reason.is_empty() { "Invalid" } else { &reason };
+        Err(attributes.refused(object, &text).with_reason(reason).with_cause("", &text, ""))
+    }
+}
+
+impl Validating {
+    async fn check(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        let Self(source) = self;
+        let question = Question::new(attributes, &*source.objects);
+        let tasks = source.tasks(&question, object).await?;
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        let namespace = source.namespace(attributes).await?;
+        let rights = Rights::new(&source.authorizer, attributes.user);
+        let mut report = Report::default();
+        for task in tasks {
+            let (policy, binding) = (&*task.policy, task.binding.as_deref());
+            let (form, params) = match task.work {
+                Ok(work) => work,
+                Err(why) => {
+                    report.misconfigured(policy, binding, &why);
+                    continue;
+                }
+            };
+            let scene = Scene::new(&question, &form, object, &namespace).await?;
+            let judge = |authorizer: &dyn kijabi_meta::cel::Authorizer| {
+                policy.program.judge(&scene.subject(&params, authorizer))
+            };
+            let verdict = rights.settle(judge).await;
+            if let Some(binding) = binding {
+                report.add(attributes, &policy.name, binding, verdict);
+            }
+        }
+        report.finish(attributes, object)
+    }
+}
+
+impl Plugin for Validating {
+    fn name(&self) -> &'static str {
+        "ValidatingAdmissionPolicy"
+    }
+
+    fn handles(&self, _operation: Operation) -> bool {
+        true
+    }
+
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'a>,
+        object: Option<&'a Value>,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        if self.0.is_unused() {
+            return Box::pin(std::future::ready(Ok(())));
+        }
+        Box::pin(self.check(attributes, object.unwrap_or(&Value::Null)))
+    }
+}

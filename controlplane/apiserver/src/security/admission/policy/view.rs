@@ -1,0 +1,246 @@
+//! Policies and bindings, compiled, as the caches of their kinds have them.
+//!
+//! Owns: their order, which is that of their names. Must not know: requests. One that cannot be compiled is
+//! kept all the same, so that its failure policy decides.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use kijabi_meta::policy::{MutatingPolicy, ValidatingPolicy};
+use parking_lot::RwLock;
+use serde_json::Value;
+
+use crate::backend::cache::View;
+use crate::base::status::ApiError;
+use crate::security::admission::manifests::Loaded;
+use crate::security::admission::matching::{Form, Matching, Question};
+
+/// Something that is made of an object of the store.
+pub(crate) trait Compiled: Debug + Send + Sync + Sized {
+    fn new(name: &str, spec: &Value) -> Self;
+}
+
+/// All objects of a kind, compiled.
+#[derive(Debug)]
+pub(crate) struct Held<T>(RwLock<State<T>>);
+
+#[derive(Debug)]
+struct State<T> {
+    by_name: BTreeMap<String, Arc<T>>,
+    all: Arc<[Arc<T>]>,
+    is_filled: bool,
+}
+
+impl<T> Default for Held<T> {
+    fn default() -> Self {
+        Self(RwLock::new(State::new(false)))
+    }
+}
+
+impl<T> State<T> {
+    fn new(is_filled: bool) -> Self {
+        Self { by_name: BTreeMap::new(), all: Arc::new([]), is_filled }
+    }
+}
+
+impl<T: Compiled> State<T> {
+    fn put(&mut self, name: &str, object: Option<&Value>) {
+        match object {
+            Some(object) => {
+                self.by_name.insert(name.to_owned(), Arc::new(T::new(name, &object["spec"])));
+            }
+            None => {
+                self.by_name.remove(name);
+            }
+        }
+    }
+
+    fn list(&mut self) {
+        self.all = self.by_name.values().cloned().collect();
+    }
+}
+
+impl<T> Held<T> {
+    /// All of them; `None` before they have been read from the store.
+    pub(super) fn all(&self) -> Option<Arc<[Arc<T>]>> {
+        let state = self.0.read();
+        state.is_filled.then(|| state.all.clone())
+    }
+}
+
+impl<T: Compiled> View for Held<T> {
+    fn replace(&self, objects: &[(&str, Value)]) {
+        let mut state = State::new(true);
+        for (name, object) in objects {
+            state.put(name, Some(object));
+        }
+        state.list();
+        *self.0.write() = state;
+    }
+
+    fn change(&self, place: &str, object: Option<&Value>) {
+        let mut state = self.0.write();
+        state.put(place, object);
+        state.list();
+    }
+}
+
+/// Which requests a policy or binding is for.
+#[derive(Debug)]
+pub(super) struct Reach {
+    wanted: Matching,
+    excluded: Matching,
+    /// Without rules all resources are meant.
+    has_rules: bool,
+}
+
+impl Reach {
+    fn new(source: &Value) -> Result<Self, String> {
+        let read = |rules: &str| Matching::new(source, rules).map_err(|error| error.0);
+        let has_rules = source["resourceRules"].as_array().is_some_and(|all| !all.is_empty());
+        Ok(Self {
+            wanted: read("resourceRules")?,
+            excluded: read("excludeResourceRules")?,
+            has_rules,
+        })
+    }
+
+    /// The form in which the object is wanted, if the request is meant.
+    pub(super) async fn form(
+        &self,
+        question: &Question<'_>,
+        object: &Value,
+    ) -> Result<Option<Form>, ApiError> {
+        if self.excluded.form(question).is_some() {
+            return Ok(None);
+        }
+        let form = if self.has_rules { self.wanted.form(question) } else { Some(Form::Own) };
+        let Some(form) = form else { return Ok(None) };
+        Ok(self.wanted.selects(question, object).await?.then_some(form))
+    }
+}
+
+/// Group, version and kind of the objects that a policy has as parameters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ParamKind {
+    pub(super) group: String,
+    pub(super) version: String,
+    pub(super) kind: String,
+}
+
+impl ParamKind {
+    /// What the field `paramKind` says.
+    pub(super) fn new(source: &Value) -> Option<Self> {
+        let (version, kind) = (source["apiVersion"].as_str()?, source["kind"].as_str()?);
+        let (group, version) = version.split_once('/').unwrap_or(("", version));
+        Some(Self { group: group.into(), version: version.into(), kind: kind.into() })
+    }
+}
+
+/// The expressions of a policy.
+pub(crate) trait Program: Debug + Send + Sync {
+    fn compile(spec: &Value) -> Self;
+}
+
+impl Program for ValidatingPolicy {
+    fn compile(spec: &Value) -> Self {
+        Self::new(spec)
+    }
+}
+
+impl Program for MutatingPolicy {
+    fn compile(spec: &Value) -> Self {
+        Self::new(spec)
+    }
+}
+
+/// A policy.
+#[derive(Debug)]
+pub(crate) struct Policy<P> {
+    pub(super) name: String,
+    pub(super) reach: Result<Reach, String>,
+    pub(super) params: Option<ParamKind>,
+    pub(super) fails_open: bool,
+    /// Whether it is evaluated again if others change the object after it.
+    pub(super) is_asked_again: bool,
+    pub(super) program: P,
+}
+
+impl<P: Program> Compiled for Policy<P> {
+    fn new(name: &str, spec: &Value) -> Self {
+        Self {
+            name: name.to_owned(),
+            reach: Reach::new(&spec["matchConstraints"]),
+            params: ParamKind::new(&spec["paramKind"]),
+            fails_open: spec["failurePolicy"] == "Ignore",
+            is_asked_again: spec["reinvocationPolicy"] == "IfNeeded",
+            program: P::compile(spec),
+        }
+    }
+}
+
+/// A binding of a policy.
+#[derive(Debug)]
+pub(crate) struct Binding {
+    pub(super) name: String,
+    pub(super) policy: String,
+    /// Nothing if it is for all that the policy is for.
+    pub(super) reach: Result<Option<Reach>, String>,
+    /// Null if it names no parameters.
+    pub(super) params: Value,
+    /// What follows from a refusal: `Deny`, `Warn`, `Audit`.
+    pub(super) actions: Vec<String>,
+}
+
+impl Compiled for Binding {
+    fn new(name: &str, spec: &Value) -> Self {
+        let resources = &spec["matchResources"];
+        let actions = spec["validationActions"].as_array().into_iter().flatten();
+        Self {
+            name: name.to_owned(),
+            policy: spec["policyName"].as_str().unwrap_or_default().to_owned(),
+            reach: (!resources.is_null()).then(|| Reach::new(resources)).transpose(),
+            params: spec["paramRef"].clone(),
+            actions: actions.filter_map(|one| one.as_str().map(str::to_owned)).collect(),
+        }
+    }
+}
+
+/// Policies and the bindings that may name them.
+pub(super) type Bound<P> = (Arc<[Arc<Policy<P>>]>, Arc<[Arc<Binding>]>);
+
+/// The policies and bindings of a directory of manifests, which change together.
+#[derive(Debug)]
+pub(crate) struct FromFiles<P>(RwLock<Bound<P>>);
+
+impl<P> Default for FromFiles<P> {
+    fn default() -> Self {
+        Self(RwLock::default())
+    }
+}
+
+impl<P> FromFiles<P> {
+    pub(super) fn all(&self) -> Bound<P> {
+        self.0.read().clone()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.read().1.is_empty()
+    }
+}
+
+impl<P: Program> Loaded for FromFiles<P> {
+    fn load(&self, objects: &[Value]) {
+        fn compiled<T: Compiled>(object: &Value) -> Arc<T> {
+            Arc::new(T::new(crate::base::stamps::meta(object, "name"), &object["spec"]))
+        }
+        let (bindings, policies): (Vec<_>, Vec<_>) =
+            objects.iter().partition(|it| it["spec"]["policyName"].is_string());
+        let bound = (
+            policies.into_iter().map(compiled).collect(),
+            bindings.into_iter().map(compiled).collect(),
+        );
+        *self.0.write() = bound;
+    }
+}

@@ -1,0 +1,52 @@
+//! Whether a namespace without any policy of a kind really has none: the caches may be a moment behind.
+//!
+//! Owns: when it is asked again. Must not know: the policies. A newcomer's trap: what this server wrote
+//! itself is in the caches before its client has the answer; this is about what others have written.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kijabi_common::clock::{self, Instant};
+use parking_lot::Mutex;
+
+use super::Objects;
+use crate::base::status::ApiError;
+
+/// How long an answer counts, as in Kubernetes.
+const GOOD_FOR: Duration = Duration::from_secs(30);
+/// Most namespaces that are remembered.
+const NAMESPACES_MAX: usize = 10_000;
+
+/// When the cache of a kind was last known to be complete, by namespace.
+pub(super) struct Recent {
+    objects: Arc<dyn Objects>,
+    resource: (&'static str, &'static str),
+    looked: Mutex<HashMap<Box<str>, Instant>>,
+}
+
+impl Recent {
+    /// For a group and plural.
+    pub(super) fn new(objects: Arc<dyn Objects>, resource: (&'static str, &'static str)) -> Self {
+        Self { objects, resource, looked: Mutex::default() }
+    }
+
+    /// Brings the cache up to date if that was not done lately for this namespace, and tells whether
+    /// it did. The namespace is empty for what is in none.
+    pub(super) async fn catch_up(&self, namespace: &str) -> Result<bool, ApiError> {
+        let now = clock::now();
+        let is_good = |at: &Instant| now.duration_since(*at) < GOOD_FOR;
+        if self.looked.lock().get(namespace).is_some_and(is_good) {
+            return Ok(false);
+        }
+        self.objects.catch_up(self.resource.0, self.resource.1).await?;
+        let mut looked = self.looked.lock();
+        if looked.len() >= NAMESPACES_MAX {
+            looked.retain(|_, at| is_good(at));
+        }
+        if looked.len() < NAMESPACES_MAX {
+            looked.insert(namespace.into(), now);
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,147 @@
+//! ResourceQuota: a namespace gets no more than its quotas allow, whoever creates there at the same time.
+//!
+//! Owns: which requests are charged. Must not know: how a charge is written (`ledger.rs`) or what an
+//! object counts for (`kijabi_meta::quota`). A newcomer's trap: what was charged for an object that was
+//! not stored after all is given back by the controller, not here.
+
+mod ledger;
+mod view;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use kijabi_common::clock;
+use kijabi_meta::quota::{Charge, Sort, extended_claim_owner};
+use serde_json::Value;
+
+use self::ledger::{Asked, Ledger, Refused};
+use super::recent::Recent;
+use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
+use crate::base::status::ApiError;
+
+pub(crate) use view::Quotas;
+
+/// The plugin.
+pub(super) struct ResourceQuota {
+    quotas: Arc<Quotas>,
+    ledger: Ledger,
+    recent: Recent,
+    objects: Arc<dyn Objects>,
+}
+
+impl ResourceQuota {
+    pub(super) fn new(quotas: Arc<Quotas>, objects: Arc<dyn Objects>) -> Self {
+        let recent = Recent::new(objects.clone(), ("", "resourcequotas"));
+        Self { ledger: Ledger::new(quotas.clone(), objects.clone()), quotas, recent, objects }
+    }
+
+    async fn check(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        let namespace = attributes.namespace;
+        if self.quotas.has_none(namespace) {
+            self.recent.catch_up(namespace).await?;
+        }
+        for limited in &self.quotas.limited {
+            if limited.applies_to(attributes.kind.group, attributes.kind.plural)
+                && let Some(asked) = asked(attributes, object)
+            {
+                let books = self.quotas.of(namespace);
+                let quotas: Vec<_> = books.iter().map(|book| &book.quota).collect();
+                limited.check(&quotas, &asked.now).map_err(|why| attributes.forbidden(&why))?;
+            }
+        }
+        let sort = Sort::of(attributes.kind.group, attributes.kind.plural);
+        let is_limited = self.quotas.limit(namespace, &sort);
+        match is_limited.then(|| asked(attributes, object)).flatten() {
+            Some(asked) if sort == Sort::ResourceClaim => {
+                let now = Box::pin(self.of_claim(attributes, object)).await?;
+                self.charge(attributes, Asked { now, ..asked }).await
+            }
+            Some(asked) => self.charge(attributes, asked).await,
+            None => Ok(()),
+        }
+    }
+
+    /// A claim's devices also count as the extended resources of their classes.
+    async fn of_claim(
+        &self,
+        attributes: &Attributes<'_>,
+        claim: &Value,
+    ) -> Result<Charge, ApiError> {
+        let (group, plural, namespace) =
+            (attributes.kind.group, attributes.kind.plural, attributes.namespace);
+        let classes = self.objects.list_live(group, "deviceclasses").await?;
+        let (mut pod, mut claims) = (None, Vec::new());
+        if let Some(name) = extended_claim_owner(claim).and_then(|it| it["name"].as_str()) {
+            pod = self
+                .objects
+                .get_live(ObjectAt { group: "", plural: "pods", namespace, name })
+                .await?;
+            claims = self.objects.list_in(group, plural, namespace).await?;
+        }
+        Ok(Charge::of_resource_claim(
+            claim,
+            &classes,
+            &claims,
+            pod.as_deref(),
+            crate::base::stamps::now(),
+        ))
+    }
+
+    async fn charge(&self, attributes: &Attributes<'_>, asked: Asked) -> Result<(), ApiError> {
+        match self.ledger.charge(attributes.namespace, asked).await {
+            Ok(()) => Ok(()),
+            Err(Refused::Quota(why)) => Err(attributes.forbidden(&why)),
+            Err(Refused::Error(error)) => Err(error),
+        }
+    }
+}
+
+impl Plugin for ResourceQuota {
+    fn name(&self) -> &'static str {
+        "ResourceQuota"
+    }
+
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'a>,
+        object: Option<&'a Value>,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        let (group, plural) = (attributes.kind.group, attributes.kind.plural);
+        let may_use_more = attributes.operation == Operation::Create
+            || !matches!(Sort::of(group, plural), Sort::Other(..));
+        let may_be_limited = !attributes.namespace.is_empty()
+            && matches!(attributes.subresource, "" | "resize")
+            && !attributes.kind.storage_prefix.is_empty()
+            && plural != "events"
+            && may_use_more;
+        match object.filter(|_| may_be_limited) {
+            Some(object) => Box::pin(self.check(attributes, object)),
+            None => Box::pin(std::future::ready(Ok(()))),
+        }
+    }
+}
+
+/// What a request is charged for, if it can change what is used.
+fn asked(attributes: &Attributes<'_>, object: &Value) -> Option<Asked> {
+    let (group, plural) = (attributes.kind.group, attributes.kind.plural);
+    let now = Timestamp::from_millisecond(clock::wall_ms() as i64).unwrap_or_default();
+    let charge = |object: &Value| Charge::of(group, plural, object, now);
+    let before = match (attributes.operation, Sort::of(group, plural)) {
+        (Operation::Create, _) => None,
+        (Operation::Update, Sort::Pod) if attributes.subresource == "resize" => {
+            attributes.old.map(charge)
+        }
+        (Operation::Update, Sort::Pod) => {
+            // Its resources stay as they are, but it may come into another scope.
+            let ends = |pod: &Value| pod["spec"]["activeDeadlineSeconds"].is_number();
+            attributes.old.filter(|old| ends(old) != ends(object)).map(charge).map(Some)?
+        }
+        (Operation::Update, Sort::Service | Sort::Claim) => attributes.old.map(charge),
+        _ => return None,
+    };
+    Some(Asked { now: charge(object), before, dry_run: attributes.dry_run })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,121 @@
+//! ResourceQuotas, compiled, by namespace.
+//!
+//! Owns: the newest state that this server knows, be it from the cache or its own writes. Must not know:
+//! requests. A newcomer's trap: the cache may be behind what this server has just written; of two states
+//! the one of the later revision counts.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use kijabi_meta::quota::{LimitedResource, Quota, Sort};
+use parking_lot::RwLock;
+use serde_json::Value;
+
+use crate::backend::cache::View;
+
+/// All quotas.
+#[derive(Debug, Default)]
+pub(crate) struct Quotas {
+    by_namespace: RwLock<HashMap<Box<str>, ByName>>,
+    /// What may be used only where a quota covers it.
+    pub(super) limited: Vec<LimitedResource>,
+}
+
+type ByName = BTreeMap<Box<str>, Arc<Book>>;
+
+/// A quota as it was stored at a revision.
+#[derive(Debug)]
+pub(super) struct Book {
+    pub(super) revision: i64,
+    pub(super) object: Value,
+    pub(super) quota: Quota,
+}
+
+impl Book {
+    pub(super) fn of(object: Value) -> Self {
+        let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+        Self { revision: version.parse().unwrap_or(0), quota: Quota::of(&object), object }
+    }
+}
+
+impl Quotas {
+    pub(crate) fn new(limited: Vec<LimitedResource>) -> Self {
+        Self { by_namespace: RwLock::default(), limited }
+    }
+
+    /// Whether any quota of the namespace limits objects of this sort.
+    pub(super) fn limit(&self, namespace: &str, sort: &Sort) -> bool {
+        let all = self.by_namespace.read();
+        let quotas = all.get(namespace).into_iter().flat_map(BTreeMap::values);
+        quotas.flat_map(|book| book.quota.hard.keys()).any(|name| sort.counts(name))
+    }
+
+    /// Whether no quota of the namespace is known.
+    pub(super) fn has_none(&self, namespace: &str) -> bool {
+        !self.by_namespace.read().contains_key(namespace)
+    }
+
+    /// The quotas of a namespace, by name.
+    pub(super) fn of(&self, namespace: &str) -> Vec<Arc<Book>> {
+        self.by_namespace
+            .read()
+            .get(namespace)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .cloned()
+            .collect()
+    }
+
+    /// Takes in what a write has found, unless a later state is known. A quota that is not known may be
+    /// gone since: only the cache says that there is one.
+    pub(super) fn learn(&self, namespace: &str, book: Arc<Book>) {
+        let mut all = self.by_namespace.write();
+        let there = all.get_mut(namespace).and_then(|all| all.get_mut(book.quota.name.as_str()));
+        if let Some(known) = there.filter(|known| known.revision < book.revision) {
+            *known = book;
+        }
+    }
+
+    /// The quota is gone.
+    pub(super) fn forget(&self, namespace: &str, name: &str) {
+        let mut all = self.by_namespace.write();
+        let Some(there) = all.get_mut(namespace) else { return };
+        there.remove(name);
+        if there.is_empty() {
+            all.remove(namespace);
+        }
+    }
+}
+
+impl View for Quotas {
+    fn replace(&self, objects: &[(&str, Value)]) {
+        let mut fresh: HashMap<Box<str>, ByName> = HashMap::new();
+        for (place, object) in objects {
+            let Some((namespace, name)) = place.split_once('/') else { continue };
+            let book = Arc::new(Book::of(object.clone()));
+            fresh.entry(namespace.into()).or_default().insert(name.into(), book);
+        }
+        let mut all = self.by_namespace.write();
+        for (namespace, there) in &mut fresh {
+            let Some(known) = all.get(namespace) else { continue };
+            for (name, book) in there {
+                // This server has written since.
+                if let Some(later) = known.get(name).filter(|one| one.revision > book.revision) {
+                    *book = later.clone();
+                }
+            }
+        }
+        *all = fresh;
+    }
+
+    fn change(&self, place: &str, object: Option<&Value>) {
+        let Some((namespace, name)) = place.split_once('/') else { return };
+        let Some(object) = object else { return self.forget(namespace, name) };
+        let book = Arc::new(Book::of(object.clone()));
+        let mut all = self.by_namespace.write();
+        let there = all.entry(namespace.into()).or_default();
+        if there.get(name).is_none_or(|known| known.revision < book.revision) {
+            there.insert(name.into(), book);
+        }
+    }
+}

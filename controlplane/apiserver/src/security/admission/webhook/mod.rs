@@ -1,0 +1,422 @@
+//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: other servers have a say in what is stored.
+//!
+//! Owns: which webhooks are asked in which order, what their patches do, and what follows when one cannot
+//! be asked. Must not know: connections. A newcomer's trap: webhooks are never asked about their own
+//! configurations, or a broken one could not be removed.
+
+mod configuration;
+mod review;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use kijabi_meta::kind::Kind;
+use kijabi_meta::patch::{self, PatchError};
+use kijabi_meta::policy::Subject;
+use kijabi_meta::schema;
+use serde_json::{Value, json};
+
+use super::expressions::{self, Rights};
+use super::matching::{Form, Question};
+use super::{Attributes, Objects, Operation, Plugin};
+use crate::base::failures::{self, Failures, Source};
+use crate::base::status::ApiError;
+use crate::security::authz::Authorizer;
+pub(super) use configuration::Configurations;
+use configuration::Hook;
+
+/// The group of everything that configures admission.
+pub(super) const GROUP: &str = "admissionregistration.k8s.io";
+const MUTATING: &str = "MutatingAdmissionWebhook";
+
+/// One of the two plugins.
+pub(super) struct Webhooks {
+    is_mutating: bool,
+    configurations: Arc<Configurations>,
+    objects: Arc<dyn Objects>,
+    authorizer: Authorizer,
+    failures: Arc<Failures>,
+}
+
+/// Why a request does not pass a webhook.
+enum Failure {
+    /// The webhook could not be asked: its failure policy decides.
+    Calling(String),
+    /// It refused, or the request cannot go on whatever its policy is.
+    Refused(ApiError),
+}
+
+/// What is kept between the two mutating passes.
+#[derive(Default)]
+struct Memory {
+    /// The object after the last webhook.
+    output: Option<Value>,
+    /// The webhooks that were asked and want to be asked again if others change the object.
+    asked: BTreeSet<String>,
+    /// Those that are to be asked again.
+    again: BTreeSet<String>,
+}
+
+impl Memory {
+    fn object_changed(&mut self) {
+        self.again.append(&mut self.asked);
+    }
+}
+
+impl Webhooks {
+    pub(super) fn new(
+        is_mutating: bool,
+        configurations: Arc<Configurations>,
+        objects: Arc<dyn Objects>,
+        authorizer: Authorizer,
+        failures: Arc<Failures>,
+    ) -> Self {
+        Self { is_mutating, configurations, objects, authorizer, failures }
+    }
+
+    fn plural(&self) -> &'static str {
+        if self.is_mutating {
+            "mutatingwebhookconfigurations"
+        } else {
+            "validatingwebhookconfigurations"
+        }
+    }
+
+    /// Counts a failed call, and the first answer after it.
+    fn count(&self, hook: &Hook, failure: Option<&Failure>) {
+        let why = if let Some(Failure::Calling(why)) = failure { Some(why) } else { None };
+        if why.is_none() && hook.has_answered.load(Ordering::Relaxed) {
+            return;
+        }
+        hook.has_answered.store(why.is_none(), Ordering::Relaxed);
+        self.failures.add(failures::Failure {
+            source: Source::Webhook,
+            resource: format!("{}.{GROUP}", self.plural()),
+            name: hook.configuration.clone(),
+            key: hook.name.clone(),
+            message: why.map_or("", |it| without_response(it)).into(),
+            count: why.is_some().into(),
+            ..Default::default()
+        });
+    }
+
+    async fn hooks(&self, attributes: &Attributes<'_>) -> Result<Arc<[Arc<Hook>]>, ApiError> {
+        if attributes.kind.group == GROUP {
+            return Ok(self.configurations.hooks_of_files());
+        }
+        if let Some(hooks) = self.configurations.hooks() {
+            return Ok(hooks);
+        }
+        // Nothing is let past before it is known who wants to be asked.
+        self.objects.list_live(GROUP, self.plural()).await?;
+        Ok(self.configurations.hooks().unwrap_or_default())
+    }
+
+    /// Whether there is known to be no webhook, as in most clusters.
+    fn is_unused(&self) -> bool {
+        self.configurations.hooks().is_some_and(|hooks| hooks.is_empty())
+    }
+
+    async fn mutate(
+        &self,
+        attributes: &Attributes<'_>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        let hooks = self.hooks(attributes).await?;
+        if hooks.is_empty() {
+            return Ok(());
+        }
+        let question = Question::new(attributes, &*self.objects);
+        let rights = Rights::new(&self.authorizer, attributes.user);
+        let passes = &attributes.passes;
+        let is_second = passes.is_second();
+        passes.remember(MUTATING, |memory: &mut Memory| {
+            if is_second && memory.output.as_ref() != Some(&*object) {
+                memory.object_changed();
+            }
+        });
+        for (index, hook) in hooks.iter().enumerate() {
+            let form = form_for(hook, &question, object, &rights).await?;
+            let Some(form) = form else { continue };
+            let is_due = |memory: &mut Memory| !is_second || memory.again.contains(&hook.id);
+            if !passes.remember(MUTATING, is_due) {
+                continue;
+            }
+            let outcome = self.patch(hook, &question, &form, object).await;
+            self.count(hook, outcome.as_ref().err());
+            let is_changed = matches!(outcome, Ok(true));
+            if is_changed {
+                passes.ask_again();
+            }
+            passes.remember(MUTATING, |memory: &mut Memory| {
+                if is_changed {
+                    memory.object_changed();
+                }
+                if hook.is_asked_again {
+                    memory.asked.insert(hook.id.clone());
+                }
+            });
+            let place = format!("round_{}_index_{index}", u8::from(is_second));
+            let mutation = json!({"configuration": hook.configuration, "webhook": hook.name,
+                "mutated": is_changed});
+            let key = format!("mutation.webhook.admission.k8s.io/{place}");
+            attributes.notes.annotate(key, mutation.to_string());
+            let open = format!("failed-open.mutation.webhook.admission.k8s.io/{place}");
+            settle(hook, attributes, &open, outcome.map(|_| ()))?;
+        }
+        passes.remember(MUTATING, |memory: &mut Memory| {
+            memory.output = (!memory.asked.is_empty()).then(|| object.clone());
+        });
+        Ok(())
+    }
+
+    /// Lets a webhook change the object; says whether it did.
+    async fn patch(
+        &self,
+        hook: &Hook,
+        question: &Question<'_>,
+        form: &Form,
+        object: &mut Value,
+    ) -> Result<bool, Failure> {
+        let attributes = question.attributes;
+        let patch = self.ask(hook, question, form, object).await?;
+        if matches!(patch.trim_ascii(), b"" | b"[]" | b"null") {
+            return Ok(false);
+        }
+        let refused = |why: String| Failure::Refused(ApiError::internal(why));
+        if object.is_null() {
+            return Err(refused(format!(
+                "admission webhook {:?} attempted to modify the object, which is not supported for \
+                 this operation",
+                hook.name
+            )));
+        }
+        let before = question.shown(form, object).await.map_err(Failure::Refused)?.into_owned();
+        let kind = question.kind(form);
+        let after = patched(kind, attributes.subresource, &before, &patch);
+        let after = after.map_err(|error| refused(error.to_string()))?;
+        if after == before {
+            return Ok(false);
+        }
+        *object = question.restored(form, after).await.map_err(Failure::Refused)?;
+        Ok(true)
+    }
+
+    async fn check(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+        let hooks = self.hooks(attributes).await?;
+        if hooks.is_empty() {
+            return Ok(());
+        }
+        let question = Question::new(attributes, &*self.objects);
+        let rights = Rights::new(&self.authorizer, attributes.user);
+        let mut wanted = Vec::new();
+        for hook in hooks.iter() {
+            let form = form_for(hook, &question, object, &rights).await?;
+            wanted.extend(form.map(|form| (hook, form)));
+        }
+        let question = &question;
+        let calls = wanted.iter().enumerate().map(|(index, (hook, form))| async move {
+            let outcome = self.ask(hook, question, form, object).await;
+            self.count(hook, outcome.as_ref().err());
+            let open =
+                format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{index}");
+            settle(hook, attributes, &open, outcome.map(|_| ()))
+        });
+        // All are asked, whatever the others say; the first refusal is the answer.
+        let mut calls: FuturesUnordered<_> = calls.collect();
+        let mut verdict = Ok(());
+        while let Some(one) = calls.next().await {
+            verdict = verdict.and(one);
+        }
+        verdict
+    }
+
+    /// Asks a webhook; the answer is its patch, empty if there is none.
+    async fn ask(
+        &self,
+        hook: &Hook,
+        question: &Question<'_>,
+        form: &Form,
+        object: &Value,
+    ) -> Result<Vec<u8>, Failure> {
+        let attributes = question.attributes;
+        if attributes.dry_run && !hook.takes_dry_runs {
+            let text = format!("admission webhook {:?} does not support dry run", hook.name);
+            return Err(Failure::Refused(ApiError::bad_request(text)));
+        }
+        let version = hook.review_version.ok_or_else(|| {
+            let why = "webhook does not accept known AdmissionReview versions (v1, v1beta1)";
+            Failure::Calling(format!("could not create admission objects: {why}"))
+        })?;
+        let unreachable =
+            |why: &String| Failure::Calling(format!("could not get REST client: {why}"));
+        let destination = hook.destination.as_ref().map_err(unreachable)?;
+        let uid = uuid::Uuid::new_v4().to_string();
+        let old = match attributes.old {
+            Some(old) => Some(question.shown(form, old).await.map_err(Failure::Refused)?),
+            None => None,
+        };
+        let object = question.shown(form, object).await.map_err(Failure::Refused)?;
+        let kind = question.kind(form);
+        let body = review::question(&uid, version, attributes, kind, &object, old.as_deref());
+        let failed = |why: String| Failure::Calling(format!("failed to call webhook: {why}"));
+        let call = destination.post(&*self.objects, &body, hook.timeout);
+        let reply = attributes.notes.wait(call).await.map_err(failed)?;
+        let bytes = reply.success().map_err(failed)?;
+        let verdict = review::answer(bytes, &uid, version, self.is_mutating);
+        let verdict = verdict.map_err(Failure::Calling)?;
+        for (key, value) in verdict.annotations {
+            attributes.notes.annotate(format!("{}/{key}", hook.name), value);
+        }
+        verdict.warnings.into_iter().for_each(|warning| attributes.notes.add(warning));
+        if !verdict.is_allowed {
+            return Err(Failure::Refused(ApiError::denied_by(&hook.name, &verdict.status)));
+        }
+        Ok(verdict.patch)
+    }
+}
+
+/// Why a call failed, but not what the webhook said: that may quote the object, such as a Secret.
+fn without_response(why: &str) -> &str {
+    let cause = why.trim_start_matches("failed to call webhook: ");
+    if ["Post \"", "the server ", "could not "].iter().any(|own| cause.starts_with(own)) {
+        cause
+    } else {
+        "it answered with an error, or with no valid AdmissionReview"
+    }
+}
+
+/// The form in which a webhook wants to be asked about a request, if it does.
+async fn form_for(
+    hook: &Hook,
+    question: &Question<'_>,
+    object: &Value,
+    rights: &Rights<'_>,
+) -> Result<Option<Form>, ApiError> {
+    let matching = hook.matching.as_ref().map_err(ApiError::internal)?;
+    let Some(form) = matching.form(question) else { return Ok(None) };
+    let is_wanted = matching.selects(question, object).await?
+        && conditions_hold(hook, question, &form, object, rights).await?;
+    Ok(is_wanted.then_some(form))
+}
+
+/// Whether the match conditions of a webhook hold. If they cannot be evaluated, its failure policy decides.
+async fn conditions_hold(
+    hook: &Hook,
+    question: &Question<'_>,
+    form: &Form,
+    object: &Value,
+    rights: &Rights<'_>,
+) -> Result<bool, ApiError> {
+    if hook.conditions.is_empty() {
+        return Ok(true);
+    }
+    let attributes = question.attributes;
+    let request = expressions::request(attributes, question.kind(form), attributes.kind);
+    let old = match attributes.old {
+        Some(old) => Some(question.shown(form, old).await?),
+        None => None,
+    };
+    let object = question.shown(form, object).await?;
+    let holds = rights.settle(|authorizer| {
+        let subject = Subject {
+            object: &object,
+            old: old.as_deref().unwrap_or(&Value::Null),
+            params: &Value::Null,
+            request: &request,
+            namespace: &Value::Null,
+            authorizer,
+            resource: expressions::resource(attributes),
+        };
+        hook.conditions.hold(&subject, hook.fails_open)
+    });
+    holds.await.map_err(|why| attributes.forbidden(&why))
+}
+
+/// What follows from a webhook's answer, or from none. Under the key `open` it is noted that a request
+/// went on without one.
+fn settle(
+    hook: &Hook,
+    attributes: &Attributes<'_>,
+    open: &str,
+    outcome: Result<(), Failure>,
+) -> Result<(), ApiError> {
+    let why = match outcome {
+        Ok(()) => return Ok(()),
+        Err(Failure::Refused(error)) => return Err(error),
+        Err(Failure::Calling(why)) => why,
+    };
+    let text = format!("failed calling webhook {:?}: {why}", hook.name);
+    if !hook.fails_open {
+        return Err(ApiError::internal(text));
+    }
+    tracing::warn!(configuration = %hook.configuration, "webhook failed open: {text}");
+    attributes.notes.annotate(open, &hook.name);
+    Ok(())
+}
+
+/// An object with a JSON patch, in the normal form of its type.
+pub(super) fn patched(
+    kind: &Kind,
+    subresource: &str,
+    object: &Value,
+    body: &[u8],
+) -> Result<Value, PatchError> {
+    let target = type_of(kind, subresource);
+    let decoded = patch::applied(patch::PatchFormat::Json, object, body, target, true)?;
+    Ok(tidied(kind, subresource, object, decoded.object))
+}
+
+/// The type of the objects that a subresource takes, or the resource itself if it is empty.
+pub(super) fn type_of(kind: &Kind, subresource: &str) -> &'static schema::Type {
+    let (group, version, name) = kind.object_kind(subresource);
+    schema::type_of_kind(group, version, name).unwrap_or_else(schema::custom_object)
+}
+
+/// What an object was changed to, without what its kind does not know.
+pub(super) fn tidied(kind: &Kind, subresource: &str, before: &Value, mut after: Value) -> Value {
+    for field in ["kind", "apiVersion"] {
+        after[field] = before[field].clone();
+    }
+    let is_own = kind.object_kind(subresource).2 == kind.kind;
+    if let Some(custom) = kind.custom.as_ref().filter(|_| is_own) {
+        custom.prune(&mut after);
+    }
+    after
+}
+
+impl Plugin for Webhooks {
+    fn name(&self) -> &'static str {
+        if self.is_mutating { MUTATING } else { "ValidatingAdmissionWebhook" }
+    }
+
+    fn handles(&self, _operation: Operation) -> bool {
+        true
+    }
+
+    fn admit<'a>(
+        &'a self,
+        attributes: &'a Attributes<'a>,
+        object: &'a mut Value,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        if self.is_mutating && !self.is_unused() {
+            return Box::pin(self.mutate(attributes, object));
+        }
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn validate<'a>(
+        &'a self,
+        attributes: &'a Attributes<'a>,
+        object: Option<&'a Value>,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        if self.is_mutating || self.is_unused() {
+            return Box::pin(std::future::ready(Ok(())));
+        }
+        Box::pin(self.check(attributes, object.unwrap_or(&Value::Null)))
+    }
+}

@@ -1,0 +1,230 @@
+//! The events of one request.
+//!
+//! Owns: their fields, and the moment of each stage.
+
+use std::sync::Arc;
+
+use http::StatusCode;
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
+use kijabi_common::clock;
+use kijabi_meta::codec::{self, protobuf};
+use serde_json::{Map, Value, json};
+
+use super::policy::{Level, Scope, Stage};
+use super::{Asked, Audit};
+use crate::base::body;
+use crate::base::exchange::{self, Response, Warnings};
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::streamed;
+use crate::base::user::{User, user_info};
+
+/// The record of a request.
+#[derive(Debug)]
+pub(crate) struct Record {
+    audit: Arc<Audit>,
+    scope: Scope,
+    event: Map<String, Value>,
+}
+
+fn time(micros: u64) -> Value {
+    let at = jiff::Timestamp::from_microsecond(micros as i64).unwrap_or_default();
+    at.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string().into()
+}
+
+fn object_ref(info: &RequestInfo) -> Value {
+    let fields = [
+        ("resource", &info.resource),
+        ("namespace", &info.namespace),
+        ("name", &info.name),
+        ("apiGroup", &info.api_group),
+        ("apiVersion", &info.api_version),
+        ("subresource", &info.subresource),
+    ];
+    let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
+    fields.map(|(field, value)| (field.to_owned(), Value::from(value.as_str()))).collect()
+}
+
+impl Record {
+    pub(super) fn begin(
+        audit: Arc<Audit>,
+        scope: Scope,
+        asked: &Asked,
+        info: &RequestInfo,
+        user: &User,
+    ) -> Self {
+        let Value::Object(mut event) = json!({
+            "kind": "Event",
+            "apiVersion": "audit.k8s.io/v1",
+            "level": format!("{:?}", scope.level),
+            "auditID": asked.id,
+            "requestURI": asked.uri,
+            "verb": info.verb,
+            "user": user_info(user),
+            "requestReceivedTimestamp": time(asked.received_us),
+        }) else {
+            unreachable!("an object was written above")
+        };
+        if !asked.sources.is_empty() {
+            event.insert("sourceIPs".into(), asked.sources.clone().into());
+        }
+        if !asked.agent.is_empty() {
+            event.insert("userAgent".into(), asked.agent.as_str().into());
+        }
+        if info.is_resource {
+            event.insert("objectRef".into(), object_ref(info));
+        }
+        let mut record = Self { audit, scope, event };
+        record.log(Stage::RequestReceived);
+        record
+    }
+
+    /// The request is treated as another user's.
+    pub(crate) fn impersonated(&mut self, user: &User) {
+        self.event.insert("impersonatedUser".into(), user_info(user));
+    }
+
+    /// Whether the body of the request is logged.
+    pub(crate) fn wants_request(&self) -> bool {
+        self.scope.level >= Level::Request
+    }
+
+    fn log(&mut self, stage: Stage) {
+        if self.scope.omitted.contains(&stage) {
+            return;
+        }
+        self.event.insert("stage".into(), stage.as_str().into());
+        self.event.insert("stageTimestamp".into(), time(clock::wall_us()));
+        let mut line =
+            serde_json::to_vec(&self.event).expect("a JSON value always has a JSON form");
+        line.push(b'\n');
+        self.audit.log.write(&line);
+    }
+
+    /// A handler has panicked.
+    pub(crate) fn panicked(mut self, why: &str) {
+        let status = json!({"metadata": {}, "status": "Failure", "reason": "InternalError",
+            "message": format!("APIServer panic'd: {why}"), "code": 500});
+        self.event.insert("responseStatus".into(), status);
+        self.log(Stage::Panic);
+    }
+
+    /// Takes in what was remarked about the request.
+    fn remarks(&mut self, notes: &Warnings) {
+        let annotations = notes.take_annotations();
+        if !annotations.is_empty() {
+            self.event.insert("annotations".into(), json!(annotations));
+        }
+        let Some(requested) = notes.take_requested() else { return };
+        if let Some(of) = self.event.get_mut("objectRef") {
+            for field in ["namespace", "name", "uid", "resourceVersion"] {
+                let value = &requested["metadata"][field];
+                if of[field].is_null() && value.as_str().is_some_and(|value| !value.is_empty()) {
+                    of[field] = value.clone();
+                }
+            }
+            if let Some(of) = of.as_object_mut() {
+                of.retain(|_, value| !value.is_null());
+            }
+        }
+        if self.wants_request() {
+            let requested = self.shown(requested);
+            self.event.insert("requestObject".into(), requested);
+        }
+    }
+
+    fn shown(&self, mut object: Value) -> Value {
+        if self.scope.without_managed_fields {
+            remove_managed_fields(&mut object);
+            let items = object.get_mut("items").and_then(Value::as_array_mut);
+            items.into_iter().flatten().for_each(remove_managed_fields);
+        }
+        object
+    }
+
+    /// The client has left before the answer. What it asked for may have been done.
+    pub(crate) fn abandoned(mut self, notes: &Warnings) {
+        self.remarks(notes);
+        let why = "request did not complete within requested timeout - context canceled";
+        self.set_status(&exchange::error(&ApiError::timeout(why, 0)));
+        self.log(Stage::ResponseComplete);
+    }
+
+    fn set_status(&mut self, response: &Response) {
+        let mut status = json!({"metadata": {}, "code": response.status().as_u16()});
+        if let Some(error) = response.extensions().get::<ApiError>() {
+            status = serde_json::to_value(error.status()).unwrap_or(status);
+            if let Some(fields) = status.as_object_mut() {
+                fields.remove("kind");
+                fields.remove("apiVersion");
+            }
+        }
+        self.event.insert("responseStatus".into(), status);
+    }
+
+    /// Logs the answer; of a stream its beginning, and its end when it is there.
+    pub(crate) async fn answered(
+        mut self,
+        notes: &Warnings,
+        is_stream: bool,
+        mut response: Response,
+    ) -> Response {
+        self.remarks(notes);
+        self.set_status(&response);
+        if is_stream && response.status().is_success() {
+            self.log(Stage::ResponseStarted);
+            let end = End(self, Stage::ResponseComplete);
+            return response.map(|body| {
+                streamed::body(futures::StreamExt::inspect(streamed::parts(body), move |_| {
+                    let _logged_at_the_end = &end;
+                }))
+            });
+        }
+        let is_unknown = response.status() == StatusCode::UNAUTHORIZED;
+        let mut end =
+            End(self, if is_unknown { Stage::ResponseStarted } else { Stage::ResponseComplete });
+        if end.0.scope.level == Level::RequestResponse
+            && response.extensions().get::<crate::base::exchange::Confidential>().is_none()
+            && response.body().size_hint().exact().is_some()
+        {
+            let object;
+            (response, object) = read(response).await;
+            if let Some(object) = object {
+                let object = end.0.shown(object);
+                end.0.event.insert("responseObject".into(), object);
+            }
+        }
+        response
+    }
+}
+
+fn remove_managed_fields(object: &mut Value) {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("managedFields");
+    }
+}
+
+/// The object of a whole answer, which is put together again.
+async fn read(response: Response) -> (Response, Option<Value>) {
+    let (parts, content) = response.into_parts();
+    let Ok(bytes) = content.collect().await.map(http_body_util::Collected::to_bytes) else {
+        return (http::Response::from_parts(parts, body::full("")), None);
+    };
+    let content_type = parts.headers.get(http::header::CONTENT_TYPE);
+    let object = match content_type.and_then(|one| one.to_str().ok()) {
+        Some(protobuf::MEDIA_TYPE) => codec::decode_stored(&bytes).ok(),
+        Some(json) if json.starts_with("application/json") => serde_json::from_slice(&bytes).ok(),
+        _ => None,
+    };
+    (http::Response::from_parts(parts, body::full(bytes)), object)
+}
+
+/// Logs the last stage when it is dropped.
+struct End(Record, Stage);
+
+impl Drop for End {
+    fn drop(&mut self) {
+        self.0.log(self.1);
+    }
+}

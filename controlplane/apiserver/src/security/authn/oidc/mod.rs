@@ -1,0 +1,130 @@
+//! Tokens of other issuers, by OpenID Connect.
+//!
+//! Owns: which issuers are believed, and what of a token's claims makes a user. Must not know: the tokens of
+//! service accounts. A token is looked at only if it says that one of these issuers has signed it.
+
+mod claims;
+mod distributed;
+pub(crate) mod file;
+mod keys;
+
+use std::sync::Arc;
+
+use kijabi_common::clock;
+use serde_json::Value;
+
+use self::claims::Mapping;
+use self::file::{Issuer, Jwt};
+use self::keys::Keys;
+use crate::backend::objects::Objects;
+use crate::base::user::User;
+use crate::pki::jws::Token;
+
+/// No token is longer.
+const TOKEN_BYTES_MAX: usize = 64 * 1024;
+/// How far the clocks of issuer and reader may differ, in seconds, for the beginning of a token.
+const LEEWAY_SECONDS: i64 = 300;
+
+/// One issuer.
+pub(crate) struct Authenticator {
+    issuer: Issuer,
+    mapping: Mapping,
+    keys: Arc<Keys>,
+    algorithms: Vec<String>,
+    /// Empty if groups come from an expression, or there are none.
+    groups_claim: String,
+    objects: Arc<dyn Objects>,
+}
+
+impl Authenticator {
+    /// The authenticator that `settings` describe, or what is wrong with them.
+    pub(crate) fn new(
+        settings: Jwt,
+        algorithms: Vec<String>,
+        objects: Arc<dyn Objects>,
+    ) -> Result<Self, String> {
+        settings.issuer.check()?;
+        let mapping = Mapping::new(&settings)?;
+        let keys = Arc::new(Keys::new(&settings.issuer, objects.clone())?);
+        let groups_claim = settings.claim_mappings.groups.claim;
+        Ok(Self { issuer: settings.issuer, mapping, keys, algorithms, groups_claim, objects })
+    }
+
+    /// The keys, which are asked for when the server starts.
+    pub(crate) fn keys(&self) -> &Arc<Keys> {
+        &self.keys
+    }
+
+    /// Whether a token says that it is of this issuer.
+    pub(crate) fn is_issuer_of(&self, token: &str) -> bool {
+        let token = Some(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).and_then(Token::parse);
+        token
+            .and_then(|token| token.claims())
+            .is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
+    }
+
+    /// Whose token this is, or why it does not hold.
+    pub(crate) async fn authenticate(&self, token: &str) -> Result<User, String> {
+        let token = Token::parse(token).ok_or("oidc: malformed jwt")?;
+        let mut claims = self.verify(&token, &self.keys).await?;
+        // Boxed, or every request's future would have room for a TLS handshake.
+        let groups = Box::pin(self.distributed_groups(&claims)).await;
+        let failed = |why| format!("oidc: could not expand distributed claims: {why}");
+        if let Some(groups) = groups.map_err(failed)? {
+            claims[&self.groups_claim] = groups;
+        }
+        self.mapping.user(&claims)
+    }
+
+    /// The claims of a token that is valid and signed by one of `keys`.
+    async fn verify(&self, token: &Token<'_>, keys: &Arc<Keys>) -> Result<Value, String> {
+        let algorithm = token.header["alg"].as_str().unwrap_or_default();
+        if !self.algorithms.iter().any(|one| one == algorithm) {
+            return Err(format!("oidc: id token signed with unsupported algorithm {algorithm:?}"));
+        }
+        if !keys.verify(token).await? {
+            return Err("oidc: failed to verify signature".into());
+        }
+        let claims = token.claims().ok_or("oidc: malformed jwt payload")?;
+        self.check(&claims)?;
+        Ok(claims)
+    }
+
+    fn check(&self, claims: &Value) -> Result<(), String> {
+        let named = |audience: &String| {
+            let mut all = claims["aud"].as_array().into_iter().flatten();
+            claims["aud"] == audience.as_str() || all.any(|one| one == audience.as_str())
+        };
+        if !self.issuer.audiences.iter().any(named) {
+            return Err(format!(
+                "oidc: expected audience in {:?} got {}",
+                self.issuer.audiences, claims["aud"]
+            ));
+        }
+        let now = (clock::wall_ms() / 1_000) as i64;
+        if !claims["sub"].is_string() && !claims["sub"].is_null() {
+            return Err("oidc: failed to unmarshal claims: sub is not a string".into());
+        }
+        // Go reads a number in quotes, too.
+        let time = |claim: &str| {
+            let seconds = match &claims[claim] {
+                Value::Null => return Ok(None),
+                Value::String(text) => serde_json::from_str::<f64>(text).ok(),
+                other => other.as_f64(),
+            };
+            let wrong = || format!("oidc: failed to unmarshal claims: {claim} is not a number");
+            seconds.map(|it| Some(it as i64)).ok_or_else(wrong)
+        };
+        time("iat")?;
+        if time("exp")?.is_none_or(|end| end < now) {
+            return Err("oidc: token is expired".into());
+        }
+        if time("nbf")?.is_some_and(|start| start > now + LEEWAY_SECONDS) {
+            return Err("oidc: current time before the nbf (not before) time".into());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

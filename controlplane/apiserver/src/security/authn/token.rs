@@ -1,0 +1,335 @@
+//! Bearer tokens: those of service accounts, what their claims mean and whether they still hold, and the
+//! way to bootstrap tokens.
+//!
+//! Owns: the claims, for those who issue tokens too. Must not know: HTTP. A newcomer's trap: a
+//! token outlives its signature check: the account, and the pod it is bound to, must still be there
+//! with the same uid.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use kijabi_common::clock;
+use kijabi_credentials::BootstrapToken;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::jwt::TokenKeys;
+use super::{bootstrap, legacy};
+use crate::backend::objects::{ObjectAt, Objects};
+use crate::base::limits::VERIFIED_TOKENS_MAX;
+use crate::base::status::ApiError;
+use crate::base::user::{SERVICE_ACCOUNT_PREFIX, User};
+
+/// How far the clocks of issuer and reader may differ.
+const LEEWAY_SECONDS: i64 = 10;
+/// The lifetime that the ServiceAccount admission plugin asks for, and what it is extended to.
+const INJECTED_SECONDS: i64 = 3_607;
+const EXTENDED_SECONDS: i64 = 365 * 24 * 3_600;
+const PRIVATE: &str = "kubernetes.io";
+
+/// What a token is issued for.
+#[derive(Debug)]
+pub struct Subject<'a> {
+    /// The account's namespace.
+    pub namespace: &'a str,
+    /// The account's name.
+    pub name: &'a str,
+    /// The account's uid.
+    pub uid: &'a str,
+    /// What the token is bound to.
+    pub bound: Bound,
+    /// Who may take it.
+    pub audiences: &'a [String],
+    /// How long it holds.
+    pub seconds: i64,
+}
+
+/// What a token is bound to: names and uids. It holds while those objects are there.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bound {
+    /// The pod.
+    pub pod: Option<(String, String)>,
+    /// The node, or the node of the pod.
+    pub node: Option<(String, String)>,
+    /// The secret.
+    pub secret: Option<(String, String)>,
+}
+
+/// Whose tokens are issued and taken here.
+#[derive(Clone, Debug)]
+pub struct Issuers {
+    /// Who issues them; others after the first one did so earlier.
+    pub names: Vec<String>,
+    /// What the API server is called in tokens for it.
+    pub audiences: Vec<String>,
+}
+
+/// Issues and checks tokens.
+pub struct Tokens {
+    keys: Arc<TokenKeys>,
+    issuers: Issuers,
+    objects: Arc<dyn Objects>,
+    extends_expiration: bool,
+    has_bootstrap_auth: bool,
+    /// Claims of tokens whose signature has been verified, by the token's SHA-256.
+    verified: Mutex<HashMap<[u8; 32], Arc<Value>>>,
+}
+
+impl std::fmt::Debug for Tokens {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tokens").field("issuers", &self.issuers).finish_non_exhaustive()
+    }
+}
+
+impl Tokens {
+    /// Tokens of `issuers`, signed with `keys`.
+    pub fn new(keys: Arc<TokenKeys>, issuers: Issuers, objects: Arc<dyn Objects>) -> Self {
+        Self {
+            keys,
+            issuers,
+            objects,
+            extends_expiration: false,
+            has_bootstrap_auth: true,
+            verified: Mutex::default(),
+        }
+    }
+
+    /// Whether the token injected into pods stays valid for a year, for as long as its pod exists,
+    /// because many clients read it only once (KEP-1205). Nodes still replace it within the hour.
+    pub fn extending_expiration(self, extends_expiration: bool) -> Self {
+        Self { extends_expiration, ..self }
+    }
+
+    /// Whether bootstrap tokens authenticate.
+    pub fn taking_bootstrap_tokens(self, has_bootstrap_auth: bool) -> Self {
+        Self { has_bootstrap_auth, ..self }
+    }
+
+    /// Who issues tokens here.
+    pub(crate) fn issuers(&self) -> &[String] {
+        &self.issuers.names
+    }
+
+    /// What the API server is called in tokens for it.
+    pub fn audiences(&self) -> &[String] {
+        &self.issuers.audiences
+    }
+
+    /// A new token and when it ends, in seconds since the epoch.
+    pub fn issue(&self, subject: &Subject<'_>) -> Result<(String, i64), ApiError> {
+        let now = now_seconds();
+        let expires = now + subject.seconds;
+        let account = json!({"name": subject.name, "uid": subject.uid});
+        let mut private = json!({"namespace": subject.namespace, "serviceaccount": account});
+        let Bound { pod, node, secret } = &subject.bound;
+        for (what, bound) in [("pod", pod), ("node", node), ("secret", secret)] {
+            if let Some((name, uid)) = bound {
+                private[what] = json!({"name": name, "uid": uid});
+            }
+        }
+        let mut valid_until = expires;
+        if self.extends_expiration
+            && pod.is_some()
+            && subject.seconds == INJECTED_SECONDS
+            && subject.audiences.iter().all(|audience| self.audiences().contains(audience))
+        {
+            private["warnafter"] = expires.into();
+            valid_until = now + EXTENDED_SECONDS;
+        }
+        let claims = json!({
+            "aud": subject.audiences,
+            "exp": valid_until,
+            "iat": now,
+            "iss": self.issuers.names.first(),
+            "jti": uuid::Uuid::new_v4().to_string(),
+            PRIVATE: private,
+            "nbf": now,
+            "sub": format!("{SERVICE_ACCOUNT_PREFIX}{}:{}", subject.namespace, subject.name),
+        });
+        let token = self.keys.sign(&claims).map_err(ApiError::internal)?;
+        Ok((token, expires))
+    }
+
+    /// Whose token this is; `None` if it does not hold here.
+    pub async fn authenticate(&self, token: &str) -> Result<Option<User>, ApiError> {
+        Ok(self.authenticate_for(token, self.audiences()).await?.map(|(user, _)| user))
+    }
+
+    /// Whose token this is, and for which of `audiences`; `None` if for none or it does not hold.
+    pub async fn authenticate_for(
+        &self,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<Option<(User, Vec<String>)>, ApiError> {
+        let here = || -> Vec<String> {
+            let here = audiences.iter().filter(|one| self.audiences().contains(one));
+            here.cloned().collect()
+        };
+        if let Ok(presented) = token.parse::<BootstrapToken>() {
+            let here = here();
+            if here.is_empty() || !self.has_bootstrap_auth {
+                return Ok(None);
+            }
+            let now = Timestamp::from_second(now_seconds()).unwrap_or(Timestamp::MAX);
+            let user = bootstrap::user_of(&*self.objects, &presented, now).await?;
+            return Ok(user.map(|user| (user, here)));
+        }
+        let Some(claims) = self.verify(token) else { return Ok(None) };
+        if claims["iss"] == legacy::ISSUER {
+            let here = here();
+            let user = legacy::user_of(&*self.objects, token, &claims).await?;
+            return Ok(user.filter(|_| !here.is_empty()).map(|user| (user, here)));
+        }
+        if !self.is_timely(&claims) {
+            return Ok(None);
+        }
+        let named = |one: &&String| {
+            let mut all = claims["aud"].as_array().into_iter().flatten();
+            claims["aud"] == one.as_str() || all.any(|aud| aud == one.as_str())
+        };
+        let fitting: Vec<String> = audiences.iter().filter(named).cloned().collect();
+        if fitting.is_empty() {
+            return Ok(None);
+        }
+        Ok(self.account_of(&claims).await?.map(|user| (user, fitting)))
+    }
+
+    /// The service account of verified claims, if it and the objects that they are bound to exist.
+    async fn account_of(&self, claims: &Value) -> Result<Option<User>, ApiError> {
+        let private = &claims[PRIVATE];
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (namespace, account) = (text(&private["namespace"]), &private["serviceaccount"]);
+        let (name, uid) = (text(&account["name"]), text(&account["uid"]));
+        let subject = format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}");
+        if claims["sub"] != subject.as_str() || namespace.is_empty() || name.is_empty() {
+            return Ok(None);
+        }
+        if !self.exists("serviceaccounts", &namespace, &name, &uid).await? {
+            return Ok(None);
+        }
+        let mut extra = BTreeMap::new();
+        let mut add = |key: &str, value: String| {
+            extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value]);
+        };
+        add("credential-id", format!("JTI={}", text(&claims["jti"])));
+        for what in ["pod", "node"] {
+            let bound = &private[what];
+            if bound.is_object() {
+                add(&format!("{what}-name"), text(&bound["name"]));
+                add(&format!("{what}-uid"), text(&bound["uid"]));
+            }
+        }
+        // A pod's node may go before the pod; a node counts only when it is what the token is for.
+        let by_node = private["pod"].is_null();
+        for (what, plural, place) in [
+            ("pod", "pods", namespace.as_str()),
+            ("secret", "secrets", &namespace),
+            ("node", "nodes", ""),
+        ] {
+            let bound = &private[what];
+            if bound.is_object()
+                && (what != "node" || by_node)
+                && !self.exists(plural, place, &text(&bound["name"]), &text(&bound["uid"])).await?
+            {
+                return Ok(None);
+            }
+        }
+        Ok(Some(User { extra, ..User::of_account(&namespace, &name, &uid) }))
+    }
+
+    /// Verifying a signature costs as much as serving a request, so it is done once for a token.
+    /// Expiry and bound objects are still checked on every request.
+    fn verify(&self, token: &str) -> Option<Arc<Value>> {
+        let digest: [u8; 32] = Sha256::digest(token).into();
+        if let Some(claims) = self.verified.lock().get(&digest) {
+            return Some(claims.clone());
+        }
+        let claims = Arc::new(self.keys.verify(token)?);
+        let mut verified = self.verified.lock();
+        if verified.len() >= VERIFIED_TOKENS_MAX {
+            verified.clear();
+        }
+        verified.insert(digest, claims.clone());
+        Some(claims)
+    }
+
+    fn is_timely(&self, claims: &Value) -> bool {
+        let now = now_seconds();
+        let seconds = |claim: &str| claims[claim].as_i64();
+        self.issuers.names.iter().any(|issuer| claims["iss"] == issuer.as_str())
+            && seconds("exp").is_some_and(|end| now < end + LEEWAY_SECONDS)
+            && seconds("nbf").is_none_or(|start| start <= now + LEEWAY_SECONDS)
+    }
+
+    async fn exists(
+        &self,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+        uid: &str,
+    ) -> Result<bool, ApiError> {
+        let at = ObjectAt { group: "", plural, namespace, name };
+        let is_same = |found: Option<Arc<Value>>| {
+            found.is_some_and(|object| object["metadata"]["uid"] == uid)
+        };
+        // The cache may be behind for an object just made: only the store can say no.
+        Ok(is_same(self.objects.get(at).await?) || is_same(self.objects.get_live(at).await?))
+    }
+}
+
+fn now_seconds() -> i64 {
+    (clock::wall_ms() / 1_000) as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::objects::fixture::Fixture;
+
+    fn tokens(objects: Vec<Value>) -> Tokens {
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let keys = TokenKeys::new(&pair.serialize_pem()).unwrap();
+        let names = vec!["https://issuer".to_owned()];
+        let issuers = Issuers { audiences: names.clone(), names };
+        Tokens::new(Arc::new(keys), issuers, Arc::new(Fixture::new(objects)))
+    }
+
+    fn account(uid: &str) -> Value {
+        json!({"kind": "serviceaccounts", "metadata": {"namespace": "g", "name": "a", "uid": uid}})
+    }
+
+    fn subject(audiences: &[String], seconds: i64) -> Subject<'_> {
+        let (namespace, name, uid) = ("g", "a", "u1");
+        Subject { namespace, name, uid, bound: Bound::default(), audiences, seconds }
+    }
+
+    #[tokio::test]
+    async fn a_token_names_its_account_while_the_account_is_the_same() {
+        let ours = vec!["https://issuer".to_owned()];
+        let tokens = tokens(vec![account("u1")]);
+        let (token, _) = tokens.issue(&subject(&ours, 600)).unwrap();
+        let user = tokens.authenticate(&token).await.unwrap().unwrap();
+        assert_eq!(user.name, "system:serviceaccount:g:a");
+        assert_eq!(user.groups, ["system:serviceaccounts", "system:serviceaccounts:g"]);
+
+        let reborn = Tokens { objects: Arc::new(Fixture::new(vec![account("u2")])), ..tokens };
+        assert_eq!(reborn.authenticate(&token).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn expired_foreign_and_orphaned_tokens_do_not_hold() {
+        let ours = vec!["https://issuer".to_owned()];
+        let theirs = vec!["vault".to_owned()];
+        let tokens = tokens(vec![account("u1")]);
+        let (expired, _) = tokens.issue(&subject(&ours, -60)).unwrap();
+        let (foreign, _) = tokens.issue(&subject(&theirs, 600)).unwrap();
+        let gone = Bound { pod: Some(("gone".into(), "p1".into())), ..Bound::default() };
+        let bound = Subject { bound: gone, ..subject(&ours, 600) };
+        let (orphaned, _) = tokens.issue(&bound).unwrap();
+        for (why, token) in [("expired", expired), ("audience", foreign), ("pod", orphaned)] {
+            assert_eq!(tokens.authenticate(&token).await.unwrap(), None, "{why}");
+        }
+    }
+}

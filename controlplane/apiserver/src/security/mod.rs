@@ -1,0 +1,7 @@
+//! Authentication, impersonation, authorization, admission and audit.
+
+pub mod admission;
+pub mod audit;
+pub mod authn;
+pub mod authz;
+pub mod impersonation;

@@ -1,0 +1,287 @@
+//! The filter chain: everything that happens to a request before a handler sees it, in order.
+//!
+//! Owns: that order, which is kube-apiserver's: panic guard, request info, authentication,
+//! impersonation, priority and fairness, authorization, time limit. Must not know: what handlers do. A
+//! newcomer's trap: answers made here (400, 401, 403, 429) pass through the same decoration as
+//! handlers' answers, so every answer has an audit id.
+
+mod compress;
+mod decorate;
+mod inflight;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header;
+use http::{Method, StatusCode};
+use kijabi_common::clock;
+use kijabi_common::panics::{self, Panic};
+use kijabi_common::tasks::Shutdown;
+
+use crate::backend::metrics::Metrics;
+use crate::base::body::RequestBody;
+use crate::base::exchange::{self, ApiRequest, Audited, Response, Warnings};
+use crate::base::failures::Source;
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::{PeerIdentity, User};
+use crate::endpoints::negotiate;
+use crate::endpoints::router::Router;
+use crate::history::HistoryRoutes;
+use crate::security::audit::{Asked, Audit, ClientAddress, Record};
+use crate::security::authn::Authenticator;
+use crate::security::authz::Authorizer;
+use crate::security::impersonation;
+use crate::serve::flowcontrol::FlowControl;
+
+pub use inflight::InFlight;
+
+/// The chain.
+#[derive(Debug)]
+pub struct Filters {
+    /// Finds out who asks.
+    pub authenticator: Authenticator,
+    /// Decides whether he may.
+    pub authorizer: Authorizer,
+    /// Logs who asks for what, if that is wanted.
+    pub audit: Option<Arc<Audit>>,
+    /// Lets requests wait when the server is busy.
+    pub flow: FlowControl,
+    /// Counts those that are answered now.
+    pub in_flight: InFlight,
+    /// How long a request may take, unless it is long-running.
+    pub request_timeout: Duration,
+    /// Counts.
+    pub metrics: Arc<Metrics>,
+    /// Where requests go.
+    pub router: Router,
+    /// Ends open streams when the server stops.
+    pub shutdown: Shutdown,
+}
+
+/// HTTP/2 has the host in the URI, not in a header.
+fn fill_in_host(parts: &mut http::request::Parts) {
+    if let Some(authority) = parts.uri.authority()
+        && let Ok(host) = header::HeaderValue::from_str(authority.as_str())
+    {
+        parts.headers.entry(header::HOST).or_insert(host);
+    }
+}
+
+impl Filters {
+    /// Answers one request of a connection.
+    pub async fn serve(
+        &self,
+        peer: &PeerIdentity,
+        request: http::Request<RequestBody>,
+    ) -> Response {
+        let started = clock::now();
+        let (mut parts, body) = request.into_parts();
+        let audit_id = decorate::audit_id(&parts.headers);
+        let is_head = parts.method == Method::HEAD;
+        let accept = parts.headers.get(header::ACCEPT).cloned();
+        let takes_gzip = compress::accepts_gzip(&parts.headers);
+        let warnings = Warnings::default();
+        warnings.caller().address = parts.extensions.get::<ClientAddress>().map(|it| it.0);
+        fill_in_host(&mut parts);
+        let asked = self.audit.as_ref().map(|_| {
+            let id = audit_id.to_str().unwrap_or_default();
+            Asked::new(id, &parts.uri, &parts.headers, parts.extensions.get().copied())
+        });
+        let mut trail = Trail { asked, record: None, notes: warnings.clone() };
+        let parsed = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
+        let (response, info) = match parsed {
+            Ok(info) => {
+                let request = ApiRequest {
+                    info: info.clone(),
+                    user: User::anonymous(),
+                    method: parts.method,
+                    headers: parts.headers,
+                    body,
+                    warnings: warnings.clone(),
+                    upgrade: parts.extensions.remove(),
+                };
+                let admitted = self.check(peer, &info, request, &mut trail);
+                let response = match panics::catch_async("request", admitted).await {
+                    Ok(answer) => answer.unwrap_or_else(|error| exchange::error(&error)),
+                    Err(panic) => panicked(&panic, &info, &mut trail),
+                };
+                (response, info)
+            }
+            Err(error) => {
+                let refused = ApiError::bad_request(error.to_string());
+                (exchange::error(&refused), RequestInfo::default())
+            }
+        };
+        let response = match trail.record.take() {
+            Some(record) => record.answered(&warnings, info.is_long_running(), response).await,
+            None => response,
+        };
+        let annotations = warnings.take_annotations();
+        if !annotations.is_empty() {
+            tracing::debug!(?audit_id, path = %info.path, ?annotations, "audit annotations");
+        }
+        let served = self.router.serves(&info);
+        let took = started.elapsed();
+        self.metrics.finished(&info, served, response.status().as_u16(), took);
+        Metrics::worked(&info, served, took.saturating_sub(warnings.waiting()));
+        let response = negotiate::error_as_accepted(response, accept.as_ref());
+        let mut response = decorate::decorate(response, &audit_id, &warnings);
+        if takes_gzip {
+            response = compress::compressed(response).await;
+        }
+        if is_head {
+            response = decorate::without_body(response);
+        }
+        if info.is_long_running() && response.status().is_success() {
+            let open = self.metrics.open_stream(&info, served);
+            return decorate::end_with(response, self.shutdown.clone(), open, info.verb == "watch");
+        }
+        response
+    }
+
+    async fn check(
+        &self,
+        peer: &PeerIdentity,
+        info: &RequestInfo,
+        mut request: ApiRequest,
+        trail: &mut Trail,
+    ) -> Result<Response, ApiError> {
+        request.user = self.who(peer, &mut request, trail).await?;
+        if info.is_long_running() && info.verb != "watch" {
+            return self.answer(info, request).await;
+        }
+        let admitted = match request.warnings.wait(self.flow.enter(info, &request.user)).await {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                self.in_flight.count_dropped(info, &self.metrics);
+                return Ok(refusal);
+            }
+        };
+        let _counted = self.in_flight.enter(info, &self.metrics);
+        // A watch gives its seats back when its answer begins.
+        let client = (info.path == crate::endpoints::issuer::CA_PATH)
+            .then(|| request.warnings.caller().address);
+        let answer = self.answer(info, request).await;
+        let mut answer = answer.unwrap_or_else(|error| exchange::error(&error));
+        admitted.mark(&mut answer);
+        // A machine that joins learns from it whether it is behind NAT.
+        if let Some(seen) = client.flatten().and_then(|it| it.ip().to_string().parse().ok()) {
+            answer.headers_mut().insert("x-kijabi-client-address", seen);
+        }
+        Ok(answer)
+    }
+
+    /// Answers a request that has its turn, if its user may make it.
+    async fn answer(&self, info: &RequestInfo, request: ApiRequest) -> Result<Response, ApiError> {
+        // The history decides by the rights on each object.
+        let is_deferred = HistoryRoutes::answers(&request.info) && !request.user.is_anonymous();
+        // Nodes take a refusal of the CAs for an older server, so no role may be needed for those.
+        let is_open =
+            request.info.path == crate::endpoints::issuer::CA_PATH && !request.user.is_anonymous();
+        let allowed = if is_deferred || is_open {
+            Ok(())
+        } else {
+            self.authorizer.authorize(&request.user, &request.info).await
+        };
+        if request.warnings.is_audited() {
+            let reason = self.authorizer.reason(&request.user, &request.info);
+            if !is_deferred {
+                request.warnings.decided(allowed.is_ok());
+            }
+            request.warnings.annotate("authorization.k8s.io/reason", reason.unwrap_or_default());
+        }
+        if let Err(error) = allowed {
+            if error.code() == 403 {
+                self.router.history.failures.own.of_request(
+                    Source::Authorization,
+                    &request.user,
+                    info,
+                    &error.status().message,
+                );
+            }
+            return Err(error);
+        }
+        if info.is_long_running() {
+            return Ok(self.router.route(request).await);
+        }
+        let limit = asked_timeout(info)?.unwrap_or(Duration::MAX).min(self.request_timeout);
+        match tokio::time::timeout(limit, self.router.route(request)).await {
+            Ok(response) => Ok(response),
+            Err(_) => {
+                self.metrics.timed_out(info, self.router.serves(info));
+                Err(ApiError::timeout("request did not complete within the allotted timeout", 0))
+            }
+        }
+    }
+
+    async fn who(
+        &self,
+        peer: &PeerIdentity,
+        request: &mut ApiRequest,
+        trail: &mut Trail,
+    ) -> Result<User, ApiError> {
+        let (info, headers) = (&request.info, &mut request.headers);
+        let user = self.authenticator.authenticate(peer, info, headers).await;
+        if let Some((audit, asked)) = self.audit.as_ref().zip(trail.asked.as_ref()) {
+            let unknown = User::default();
+            let resource = self.router.history.audited_as(info, user.as_ref().ok()).await;
+            trail.record =
+                audit.begin(asked, info, resource.as_ref(), user.as_ref().unwrap_or(&unknown));
+        }
+        let user = user?;
+        let is_whole = trail.record.as_ref().map(Record::wants_request);
+        request.warnings.audit(match is_whole {
+            None => Audited::Not,
+            Some(false) => Audited::Metadata,
+            Some(true) => Audited::Object,
+        });
+        if headers.contains_key(impersonation::USER) {
+            request.warnings.caller().impersonator = Some(user.name.clone());
+        }
+        let own = trail.record.as_ref().map(|_| user.clone());
+        let user =
+            impersonation::impersonate_for(&self.authorizer, user, headers, Some(info)).await?;
+        if let Some(record) = trail.record.as_mut().filter(|_| own.as_ref() != Some(&user)) {
+            record.impersonated(&user);
+        }
+        Ok(user)
+    }
+}
+
+/// The parameter `timeout`. Zero is none.
+fn asked_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
+    let Some(text) = info.query.get("timeout").filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    let nanos = kijabi_common::duration::parse_nanos(text).map_err(|why| {
+        ApiError::bad_request(format!("invalid timeout specified in the request URL - {why}"))
+    })?;
+    Ok(u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos))
+}
+
+/// What the audit log has of a request while it is answered.
+struct Trail {
+    asked: Option<Asked>,
+    record: Option<Record>,
+    notes: Warnings,
+}
+
+impl Drop for Trail {
+    fn drop(&mut self) {
+        if let Some(record) = self.record.take() {
+            record.abandoned(&self.notes);
+        }
+    }
+}
+
+fn panicked(panic: &Panic, info: &RequestInfo, trail: &mut Trail) -> Response {
+    tracing::error!(verb = info.verb, path = %info.path, panic = panic.message(), "a handler panicked");
+    if let Some(record) = trail.record.take() {
+        record.panicked(panic.message());
+    }
+    exchange::text(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        "This request caused apiserver to panic. Look in the logs for details.\n",
+    )
+}

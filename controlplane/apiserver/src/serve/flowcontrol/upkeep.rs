@@ -1,0 +1,244 @@
+//! The objects that every cluster has, and the condition `Dangling` of FlowSchemas.
+//!
+//! Owns: what of a present object is changed. An administrator who changes a suggested object keeps it as it is
+//! by the annotation, or by having changed it before there was one. Several servers do this; what they write
+//! is the same.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kijabi_common::clock;
+use kijabi_common::tasks::Shutdown;
+use kijabi_meta::kinds::flowcontrol::defaults::{self, AUTOUPDATE, EXEMPT};
+use serde_json::{Value, json};
+
+use super::{GROUP, LEVELS, SCHEMAS};
+use crate::backend::cache::{Selection, Start, WatchCache, WatchItem, Watcher};
+use crate::backend::registry::Registry;
+use crate::backend::storage::{Client, Revision};
+use crate::base::loopback::{Loopback, Refused};
+use crate::base::status::ApiError;
+use crate::controllers::seed::Seed;
+
+/// How often it is looked whether somebody has changed or deleted one.
+const PERIOD: Duration = Duration::from_secs(60);
+/// The wait after something failed, and between two looks in any case.
+const RETRY: Duration = Duration::from_millis(500);
+/// The conditions of new objects wait so long, which leaves the processor to a server's start.
+const CONDITIONS_AFTER: Duration = Duration::from_millis(200);
+/// The field managers of the default objects and of the Dangling condition.
+const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
+const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
+
+pub(super) async fn run(registry: &Arc<Registry>, client: &Loopback, shutdown: Shutdown) {
+    let keep = async {
+        loop {
+            if let Err(error) = follow(registry, client).await {
+                tracing::debug!(%error, "priority levels cannot be followed, trying on");
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    };
+    tokio::select! {
+        () = shutdown.wait() => {}
+        () = keep => {}
+    }
+}
+
+/// Acts on every change until a watch ends.
+async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> {
+    let cache = |plural: &str| {
+        let kind = Registry::kind(GROUP, "v1", plural).ok_or_else(ApiError::unknown_resource)?;
+        registry.cache(kind)
+    };
+    let (schemas, levels) = (cache(SCHEMAS)?, cache(LEVELS)?);
+    schemas.wait_fresh(Revision(0)).await?;
+    levels.wait_fresh(Revision(0)).await?;
+    let mut of_schemas = schemas.watch(Start::Now, Selection::default())?;
+    let mut of_levels = levels.watch(Start::Now, Selection::default())?;
+    let mut looked = None;
+    loop {
+        if looked.is_none_or(|at| clock::now().duration_since(at) >= PERIOD) {
+            ensure(client, registry.client()).await.map_err(ApiError::internal)?;
+            tokio::time::sleep(CONDITIONS_AFTER).await;
+            looked = Some(clock::now());
+        }
+        tell(&schemas, &levels, client).await?;
+        // Another server may be behind: they must not answer each other at once.
+        tokio::time::sleep(RETRY).await;
+        let goes_on = tokio::select! {
+            goes_on = changed(&mut of_schemas) => goes_on?,
+            goes_on = changed(&mut of_levels) => goes_on?,
+            () = tokio::time::sleep(PERIOD) => true,
+        };
+        if !goes_on {
+            return Ok(());
+        }
+    }
+}
+
+/// Waits for a change; `false` if the watch has ended.
+async fn changed(watcher: &mut Watcher) -> Result<bool, ApiError> {
+    match watcher.next().await {
+        WatchItem::Events(_) | WatchItem::InitialEnd => Ok(true),
+        WatchItem::Failed(error) => Err(error),
+        WatchItem::Ended => Ok(false),
+    }
+}
+
+/// Makes the objects that are missing, and mends those that this server looks after.
+async fn ensure(client: &Loopback, store: &Client) -> Result<(), Refused> {
+    let levels = [(true, defaults::mandatory_levels()), (false, defaults::suggested_levels())];
+    let schemas = [(true, defaults::mandatory_schemas()), (false, defaults::suggested_schemas())];
+    // Levels first: a schema without its level is not obeyed.
+    for (plural, all) in [(LEVELS, levels), (SCHEMAS, schemas)] {
+        let collection = format!("/apis/{GROUP}/v1/{plural}");
+        let (collection, present) = (&collection, &client.list(&collection).await?);
+        let objects = all.iter().flat_map(|(_, wanted)| wanted);
+        if present.is_empty()
+            && let Some(kind) = Registry::kind(GROUP, "v1", plural)
+            && let Some(seed) = Seed::new(PRODUCER, objects.map(|one| (kind, one.clone())))
+            && seed.write(store).await
+        {
+            continue;
+        }
+        let writes = all.iter().flat_map(|(is_mandatory, wanted)| {
+            wanted.iter().map(|one| ensure_one(client, collection, present, one, *is_mandatory))
+        });
+        let writes: Vec<_> = writes.collect();
+        join_all(writes).await.into_iter().collect::<Result<(), _>>()?;
+    }
+    Ok(())
+}
+
+async fn ensure_one(
+    client: &Loopback,
+    collection: &str,
+    present: &[Value],
+    wanted: &Value,
+    is_mandatory: bool,
+) -> Result<(), Refused> {
+    let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
+    let Some(present) = present.iter().find(|one| one["metadata"]["name"] == name) else {
+        return client.ensure(&format!("{collection}?fieldManager={PRODUCER}"), wanted).await;
+    };
+    let Some(mended) = mended(present, wanted, is_mandatory) else { return Ok(()) };
+    match client.update(&format!("{collection}/{name}?fieldManager={PRODUCER}"), &mended).await {
+        // Who changes it meanwhile is looked at the next time.
+        Err(error) if !matches!(error.code, 404 | 409) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// What `present` should be, if it is something else and this server's affair.
+fn mended(present: &Value, wanted: &Value, is_mandatory: bool) -> Option<Value> {
+    let is_own = match present["metadata"]["annotations"][AUTOUPDATE].as_str() {
+        Some(said) => said == "true",
+        // Nobody has changed it since it was made.
+        None => present["metadata"]["generation"] == 1,
+    };
+    let mut mended = present.clone();
+    if is_mandatory || is_own {
+        mended["spec"] = wanted["spec"].clone();
+    }
+    if is_mandatory && !is_own && wanted["metadata"]["name"] == EXEMPT {
+        // What those who never wait may take is an administrator's choice.
+        mended["spec"]["exempt"] = present["spec"]["exempt"].clone();
+    }
+    let said = if is_own { "true" } else { "false" };
+    if !mended["metadata"]["annotations"].is_object() {
+        mended["metadata"]["annotations"] = json!({});
+    }
+    mended["metadata"]["annotations"][AUTOUPDATE] = said.into();
+    if let Some(spec) = mended["spec"].as_object_mut() {
+        spec.retain(|_, value| !value.is_null());
+    }
+    (mended != *present).then_some(mended)
+}
+
+/// Says of each schema whether its level exists.
+async fn tell(
+    schemas: &WatchCache,
+    levels: &WatchCache,
+    client: &Loopback,
+) -> Result<(), ApiError> {
+    let there = levels.snapshot(&Selection::default())?;
+    let there: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();
+    for entry in schemas.snapshot(&Selection::default())?.entries {
+        let mut schema = entry.object();
+        if !judge(&mut schema, &there) {
+            continue;
+        }
+        let path = format!("/apis/{GROUP}/v1/{SCHEMAS}/{}/status", entry.name());
+        let dangling = schema["status"]["conditions"].as_array().and_then(|all| all.last());
+        let config = json!({"apiVersion": schema["apiVersion"], "kind": "FlowSchema",
+            "metadata": {"name": entry.name()}, "status": {"conditions": [dangling]}});
+        if let Err(refused) = client.apply(&path, CONSUMER, &config).await {
+            // It may have been deleted meanwhile.
+            tracing::debug!(%refused, schema = entry.name(), "the condition stays as it was");
+        }
+    }
+    Ok(())
+}
+
+/// Writes the condition into the schema, as its last one; `false` if it was there.
+fn judge(schema: &mut Value, levels: &BTreeSet<&str>) -> bool {
+    let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
+    let head =
+        format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
+    let (status, reason, message) = if levels.contains(level) {
+        ("False", "Found", format!("{head} and it exists"))
+    } else {
+        ("True", "NotFound", format!("{head} but there is no such object"))
+    };
+    let mut all = schema["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    let same = |one: &Value| {
+        one["type"] == "Dangling"
+            && one["status"] == status
+            && one["reason"] == reason
+            && one["message"] == message
+    };
+    if all.iter().any(same) {
+        return false;
+    }
+    all.retain(|one| one["type"] != "Dangling");
+    let seconds = (clock::wall_ms() / 1_000) as i64;
+    let now = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
+    all.push(json!({"type": "Dangling", "status": status, "lastTransitionTime": now.to_string(),
+        "reason": reason, "message": message}));
+    schema["status"] = json!({"conditions": all});
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn administrators_keep_what_they_have_changed() {
+        let wanted = defaults::suggested_levels().remove(0);
+        assert_eq!(mended(&wanted, &wanted, false), None);
+        let mut present = wanted.clone();
+        present["spec"]["limited"]["nominalConcurrencyShares"] = 1.into();
+        assert_eq!(mended(&present, &wanted, false), Some(wanted.clone()));
+        present["metadata"] = json!({"name": "system", "generation": 2});
+        let kept = mended(&present, &wanted, false).unwrap();
+        assert_eq!(kept["spec"], present["spec"]);
+        assert_eq!(kept["metadata"]["annotations"][AUTOUPDATE], "false");
+        assert_eq!(mended(&kept, &wanted, false), None);
+    }
+
+    #[test]
+    fn schemas_know_whether_their_level_exists() {
+        let mut schema = json!({"spec": {"priorityLevelConfiguration": {"name": "x"}}});
+        assert!(judge(&mut schema, &BTreeSet::new()));
+        assert_eq!(schema["status"]["conditions"][0]["reason"], "NotFound");
+        assert!(!judge(&mut schema, &BTreeSet::new()));
+        assert!(judge(&mut schema, &BTreeSet::from(["x"])));
+        let text = "This FlowSchema references the PriorityLevelConfiguration object named \"x\" and \
+                    it exists";
+        assert_eq!(schema["status"]["conditions"][0]["message"], text);
+    }
+}
