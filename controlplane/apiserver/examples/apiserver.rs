@@ -1,8 +1,7 @@
-//! One API server on a given store, for trying it by hand:
-//! `cargo run -p kijabi-apiserver --example apiserver -- <listen> <etcd> <pki folder> [anonymous]`
+//! Runs one API server on a given store, for manual testing. The kubeconfig that it writes into the
+//! folder names the listening address.
 //!
-//! Owns: nothing; the product's binary is the crate `kijabi`. A newcomer's trap: the kubeconfig it
-//! writes into the folder names the advertised address, which is the listening one here.
+//! `cargo run -p kijabi-apiserver --example apiserver -- <listen> <etcd> <pki folder> [anonymous]`
 
 use std::path::PathBuf;
 

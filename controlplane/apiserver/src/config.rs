@@ -1,8 +1,7 @@
-//! What an API server is started with.
+//! The API server's settings, with kube-apiserver's defaults.
 //!
-//! Owns: the settings and their defaults, which are kube-apiserver's. Must not know: command
-//! lines. `listen` is where the socket is bound, `advertise_address` what the endpoints of the service
-//! `kubernetes` and certificates tell others.
+//! `listen` is the bound address. `advertise_address` goes into certificates and the endpoints of
+//! the `kubernetes` Service.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -56,14 +55,14 @@ pub struct Config {
     /// Whether a request without credentials is taken as `system:anonymous` (and then mostly
     /// answered 403); if not, it is answered 401. Health and version are open either way.
     pub anonymous_auth: bool,
-    /// Issuers of service-account tokens: the first one issues them, those of the others are taken, too.
-    /// If there is none, [`Config::issuers`] names the usual ones.
+    /// Service account token issuers. The first issues tokens, and all are accepted. If empty,
+    /// [`Config::issuers`] supplies defaults.
     pub service_account_issuers: Vec<String>,
-    /// What this server is called in tokens for it; the issuers if there is none.
+    /// The audiences that tokens for this server must name. Defaults to the issuers.
     pub api_audiences: Vec<String>,
     /// The private key that signs such tokens; `sa.key` among the certificates if not given.
     pub service_account_signing_key_file: Option<PathBuf>,
-    /// More public or private keys whose tokens are taken, besides those of `sa.key` and `sa.pub`.
+    /// Additional verification keys, besides `sa.key` and `sa.pub`.
     pub service_account_key_files: Vec<PathBuf>,
     /// Whether the token injected into a pod stays valid beyond its hour.
     pub extend_token_expiration: bool,
@@ -80,13 +79,13 @@ pub struct Config {
     pub read_only_in_flight_max: usize,
     /// Most mutating requests at a time.
     pub mutating_in_flight_max: usize,
-    /// How users are known, beside certificates and tokens of service accounts.
+    /// Authenticators besides client certificates and service account tokens.
     pub authentication: AuthenticationConfig,
     /// Which admission plugins run, and their configuration.
     pub admission: AdmissionConfig,
     /// The audit log.
     pub audit: AuditConfig,
-    /// Which objects are encrypted in the store, and with which keys: a file.
+    /// The `EncryptionConfiguration` file.
     pub encryption_provider_config: Option<PathBuf>,
     /// Whether that file is read again when it changes.
     pub encryption_provider_config_reloads: bool,
@@ -96,11 +95,11 @@ pub struct Config {
     pub cluster_defaults: ClusterDefaults,
     /// Certificates in place of those in `pki_dir`, and the versions and ciphers of TLS.
     pub tls: TlsConfig,
-    /// Which authorizers are asked.
+    /// The authorizer chain.
     pub authorization: AuthorizationConfig,
     /// Whether bootstrap tokens authenticate.
     pub bootstrap_token_auth: bool,
-    /// What all keys in the store begin with.
+    /// The prefix of all keys in the store.
     pub etcd_prefix: String,
     /// How long a request may take, unless it is a watch or a stream.
     pub request_timeout: Duration,
@@ -152,7 +151,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whose tokens are issued and taken.
+    /// The token issuers and audiences, with defaults applied.
     pub fn issuers(&self) -> Issuers {
         let mut names = self.service_account_issuers.clone();
         if names.is_empty() {
@@ -245,7 +244,7 @@ impl ServiceRanges {
         ip::nth(self.0.first(), 10)
     }
 
-    /// Whether a range gives addresses. With fewer than 4 it cannot hold the Service `kubernetes`.
+    /// Checks a range's size. Fewer than 4 addresses cannot hold the `kubernetes` Service.
     pub(crate) fn check(range: IpNet) -> Result<(), String> {
         let (longest, shortest) = (range.family().bits() - 2, range.family().pick(8, 64));
         match range.prefix_len() {
@@ -276,7 +275,7 @@ impl std::str::FromStr for ServiceRanges {
 pub struct Ipv4Cidr {
     /// The first address.
     pub address: Ipv4Addr,
-    /// How many bits are the network's.
+    /// The prefix length.
     pub prefix: u8,
 }
 
@@ -296,7 +295,7 @@ impl Ipv4Cidr {
         self.nth(10)
     }
 
-    /// Where `address` stands in the range, if it does.
+    /// The offset of `address`, if it is in the range.
     pub fn offset_of(self, address: Ipv4Addr) -> Option<u32> {
         let offset = u32::from(address).checked_sub(u32::from(self.address))?;
         (offset < self.size()).then_some(offset)
@@ -333,11 +332,11 @@ pub struct TlsConfig {
     pub serving: Option<PairFiles>,
     /// The CAs of clients, in place of the server's own.
     pub client_ca_file: Option<PathBuf>,
-    /// What node agents are shown.
+    /// The client certificate for kubelets.
     pub kubelet_client: Option<PairFiles>,
-    /// The CAs of node agents' servers.
+    /// The CA bundle for kubelets' serving certificates.
     pub kubelet_ca_file: Option<PathBuf>,
-    /// What extension API servers are shown.
+    /// The client certificate for extension API servers.
     pub proxy_client: Option<PairFiles>,
     /// Whether TLS 1.2 is refused.
     pub requires_tls13: bool,

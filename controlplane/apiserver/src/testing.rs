@@ -1,7 +1,5 @@
-//! A real etcd for this crate's tests: started on a free port with a folder of its own.
-//!
-//! Owns: its life and end. Must not know: what is tested. A newcomer's trap: a test that needs it
-//! fails where there is no etcd, it is never skipped.
+//! Test helpers: a real etcd on a free port, a TCP proxy and openssl. A test fails rather than
+//! skips if etcd is missing.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

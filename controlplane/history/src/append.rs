@@ -18,11 +18,11 @@ use crate::{Author, Error, Gap, History, ObjectId, Operation, Position, delta, k
 /// A new state of an object, or its removal.
 #[derive(Clone, Debug, Default)]
 pub struct Change<'a> {
-    /// Which object.
+    /// The object that changed.
     pub id: ObjectId,
-    /// When.
+    /// The time and revision of the change.
     pub at: Position,
-    /// Who asked for it, if anybody did.
+    /// The requester, if known.
     pub author: Option<&'a Author>,
     /// The new state, empty if the content is not to be kept; `None` for a removal.
     pub object: Option<&'a [u8]>,
@@ -35,13 +35,13 @@ pub struct Batch<'a> {
     pub(crate) history: &'a History,
     /// Its lock makes this the only writer.
     pub(crate) pending: MutexGuard<'a, Pending>,
-    /// What the database has, as far as it was read ahead.
+    /// Values prefetched from the database.
     pub(crate) known: HashMap<Key, Option<DBPinnableSlice<'a>>>,
-    /// For the next head that is read: the last one's buffer is still in the processor's cache.
+    /// Reused for the next head, because it is still in the CPU cache.
     pub(crate) spare: Cell<Vec<u8>>,
     namespaces: BTreeMap<String, Usage>,
     pub(crate) extent: Option<Extent>,
-    /// Whose erased records must leave the files, too.
+    /// Objects whose erased records must also be compacted out of the files.
     erased: Vec<ObjectId>,
 }
 
@@ -55,7 +55,7 @@ impl History {
     /// Begins a write.
     pub fn batch(&self) -> Batch<'_> {
         let mut pending = self.writer.lock();
-        // The batch before may have been given up.
+        // The previous batch may have been dropped without a commit.
         pending.clear();
         Batch {
             history: self,
@@ -70,7 +70,7 @@ impl History {
 }
 
 impl Batch<'_> {
-    /// Notes what an object is like when the history begins, which must be empty so far.
+    /// Records an object's initial state. The history must not have begun yet.
     pub fn baseline(&mut self, change: &Change<'_>) -> Result<(), Error> {
         let Position { time, revision } = change.at;
         self.set_head(&change.id, None, change.object, &Head { time, revision, ..Head::default() })
@@ -144,7 +144,7 @@ impl Batch<'_> {
         (self.history.settings.budget / OBJECT_SHARE).max(OBJECT_BURST_BYTES_MIN)
     }
 
-    /// Gives an object back what time has earned it, and says whether it has still spent too much.
+    /// Refills the object's token bucket. Returns whether it is still over its limit.
     fn refill(&self, head: &mut Head, time: u64) -> bool {
         let settings = self.history.settings;
         let burst = self.burst();
@@ -156,8 +156,8 @@ impl Batch<'_> {
         head.spent > burst
     }
 
-    /// Takes back the object's latest update, so that `record` stands for both. Returns the state
-    /// before that update.
+    /// Removes the object's latest update, so that `record` covers both. Returns the state before
+    /// that update.
     fn merge(
         &mut self,
         Change { id, author, .. }: &Change<'_>,
@@ -222,14 +222,14 @@ impl Batch<'_> {
         self.extent = Some(extent);
     }
 
-    /// Writes it all.
+    /// Writes the batch.
     pub fn commit(mut self) -> Result<(), Error> {
         self.write()?;
         self.erased.sort();
         for ids in
             self.erased.chunk_by(|a, b| a.resource == b.resource && a.namespace == b.namespace)
         {
-            // This also writes the memory table out, which ends the log that has them.
+            // Flushing the memtable also retires the WAL that holds the erased records.
             self.history.db.flush()?;
             let (from, to) = (ids.first().map(ObjectId::prefix), ids.last().map(ObjectId::end));
             self.history.db.compact_range(from, to);
@@ -263,7 +263,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Reads keys ahead, and says which are there.
+    /// Prefetches keys and returns which of them exist.
     pub(crate) fn read(&mut self, keys: Vec<Key>) -> Result<Vec<bool>, Error> {
         let values = self.history.get_all(&keys)?;
         let found = values.iter().map(Option::is_some).collect();
@@ -298,7 +298,7 @@ impl Batch<'_> {
         self.history.content.seal(id, delta::make(base, state))
     }
 
-    /// Adds a record after all of its namespace; returns where, and its size.
+    /// Appends a record after all others of its namespace. Returns its position and size.
     fn add(
         &mut self,
         Change { id, at, .. }: &Change<'_>,
@@ -306,7 +306,7 @@ impl Batch<'_> {
         author: Option<&Author>,
         begins_tail: bool,
     ) -> (Position, u64) {
-        // After a restore, revisions may have gone back; then the time must go on.
+        // A restore can lower revisions, so the time must advance to keep the order.
         let is_behind = at.revision <= record.revision_before;
         let time = at.time.max(self.usage(&id.namespace).latest + u64::from(is_behind));
         let at = Position { time, ..*at };

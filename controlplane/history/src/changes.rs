@@ -9,16 +9,16 @@ use crate::limits::{ANSWER_BYTES_MAX, SCANNED_CHANGES_MAX};
 use crate::stored::Record;
 use crate::{Author, Error, History, ObjectId, Operation, State, keys};
 
-/// The place of a change in the history.
+/// A change's position in the history's order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// When.
+    /// Milliseconds since 1970.
     pub time: u64,
     /// The revision of the store.
     pub revision: i64,
 }
 
-/// Which changes are asked for.
+/// Selects changes.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
     /// Those of this object alone.
@@ -29,7 +29,7 @@ pub struct Query {
     pub since: u64,
     /// Before this position.
     pub before: Position,
-    /// How many. Changes at one position stay together, so there may be more.
+    /// The page size. Changes at one position stay together, so a page may be larger.
     pub limit: usize,
     /// Whether the states before and after are wanted.
     pub with_states: bool,
@@ -38,13 +38,13 @@ pub struct Query {
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Of which object.
+    /// The object that changed.
     pub id: ObjectId,
-    /// When.
+    /// The time and revision of the change.
     pub at: Position,
     /// What it did.
     pub operation: Operation,
-    /// Who asked for it.
+    /// The requester, if known.
     pub author: Option<Author>,
     /// If not 0, it stands for all changes since this time.
     pub missing_since: u64,
@@ -76,7 +76,7 @@ impl History {
         self.changes_where(query, is_wanted, &|_| true)
     }
 
-    /// Of those, the ones for which `holds` is true. It sees them without their states.
+    /// Like `changes`, also filtered by `holds`, which sees each change without its states.
     pub fn changes_where(
         &self,
         query: &Query,

@@ -7,7 +7,7 @@ use crate::database::{below, in_order};
 use crate::limits::{CLOCK_AHEAD_MAX, CLOCK_BEHIND_MAX, CLOCK_DOUBT, DROPPED_RECORDS_MAX};
 use crate::{Error, History, ObjectId, Position, keys};
 
-/// The start of 2026. A clock that goes back further has lost its battery, and is never believed.
+/// The start of 2026. A clock that goes back further has lost its battery and is never trusted.
 const EARLIEST: u64 = 1_767_225_600_000;
 
 impl History {

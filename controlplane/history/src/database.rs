@@ -1,8 +1,8 @@
-//! The open database, and what is known of it without reading it.
+//! The RocksDB database and the totals that are cached in memory.
 //!
-//! Its log is written without a sync: what a power cut takes is the end of the history together with the
-//! revision that says how far it reaches, and is recorded again from the store. A crash takes the
-//! end of a burst in the same way, because its writes skip the log.
+//! The WAL is not synced. A power cut loses the newest records together with the revision that
+//! covers them, so they are recorded again from the store. A crash loses the end of a burst in the
+//! same way, because those writes skip the WAL.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -25,23 +25,23 @@ pub(crate) const DATABASE: &str = "db";
 
 pub(crate) type Cursor<'a> = rocksdb::DBRawIteratorWithThreadMode<'a, DB>;
 
-/// How much is kept.
+/// Retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// For how long, in milliseconds.
+    /// The maximum age of a change, in milliseconds.
     pub retention: u64,
     /// How many bytes of changes, before the database compresses them.
     pub budget: u64,
 }
 
-/// How far a history reaches.
+/// The range that a history covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The earliest time that can be asked for.
     pub begins: u64,
     /// The revision of the store up to which it was recorded.
     pub revision: i64,
-    /// When that was so.
+    /// When that revision was reached.
     pub time: u64,
     /// Where changes are missing, oldest first.
     pub gaps: Vec<Gap>,
@@ -88,7 +88,7 @@ impl History {
         content: Box<dyn Content>,
     ) -> Result<Self, Error> {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        // By its name, for only then it can be read in batches.
+        // Batched reads need a column family handle, so the family is opened by name.
         let (options, path) = (options(), directory.join(DATABASE));
         check_logs(&path)?;
         let db = DB::open_cf_with_opts(&options, path, [(FAMILY, options.clone())])?;
@@ -103,7 +103,8 @@ impl History {
         self.burst.load(Ordering::Relaxed) > BURST_LOGGED_BYTES
     }
 
-    /// Writes the end of a burst to the files, where it outlasts this process and others can read it.
+    /// Flushes a burst's unlogged writes, so that they survive a crash and other processes see
+    /// them.
     pub fn settle(&self) -> Result<(), Error> {
         let mut pending = self.writer.lock();
         if self.is_unsettled() {
@@ -114,7 +115,8 @@ impl History {
         Ok(())
     }
 
-    /// After a write that skipped the log all others do, or a crash could keep them and lose it.
+    /// Once a write has skipped the WAL, all later ones must, or a crash could keep them and lose
+    /// it.
     pub(crate) fn write(&self, batch: rocksdb::WriteBatch) -> Result<(), Error> {
         if self.is_unsettled() || batch.size_in_bytes() >= BURST_BATCH_BYTES {
             self.burst.fetch_add(batch.size_in_bytes(), Ordering::Relaxed);
@@ -126,7 +128,7 @@ impl History {
         Ok(self.db.write_opt(batch, &options)?)
     }
 
-    /// The values of keys, where they lie in the database's blocks.
+    /// Reads several keys without copying their values.
     pub(crate) fn get_all(
         &self,
         keys: &[keys::Key],
@@ -139,7 +141,7 @@ impl History {
             .collect::<Result<_, _>>()?)
     }
 
-    /// How far it reaches at the time `now`; `None` until it has been filled.
+    /// The range covered at `now`, or `None` before the initial fill.
     pub fn summary(&self, now: u64) -> Option<Summary> {
         let totals = self.totals.read();
         let mut summary = Summary { bytes: totals.bytes, ..totals.extent.clone()?.into() };
@@ -201,7 +203,7 @@ impl Totals {
 /// The rest of a key after a prefix, and its value.
 type Item<'a> = (&'a [u8], &'a [u8]);
 
-/// What the cursor is at, if that has this prefix.
+/// The cursor's current item, if its key has `prefix`.
 pub(crate) fn below<'a>(cursor: &'a Cursor<'_>, prefix: &[u8]) -> Result<Option<Item<'a>>, Error> {
     let Some((key, value)) = cursor.item() else {
         cursor.status()?;
@@ -210,7 +212,7 @@ pub(crate) fn below<'a>(cursor: &'a Cursor<'_>, prefix: &[u8]) -> Result<Option<
     Ok(key.strip_prefix(prefix).map(|rest| (rest, value)))
 }
 
-/// For every cursor: the filters are of no use to it, and would hide keys.
+/// Options for every cursor: a prefix seek would consult the Bloom filters and miss keys.
 pub(crate) fn in_order() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_total_order_seek(true);
@@ -222,8 +224,9 @@ pub(crate) fn options() -> Options {
     blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
     // Neighbours are alike, so larger blocks compress much better.
     blocks.set_block_size(16 << 10);
-    // So that the memory does not grow with the history, the index is in parts and the filters have only
-    // the keys of latest states. Each change asks the filter of each file; in parts that costs a third more.
+    // To keep memory constant, the index is partitioned and the filters hold only the keys of
+    // latest states. The filters are not partitioned: each change probes every file's, which would
+    // cost a third more.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_bloom_filter(10.0, false);
     blocks.set_whole_key_filtering(false);
@@ -243,7 +246,8 @@ pub(crate) fn options() -> Options {
     options.set_memtable_prefix_bloom_ratio(0.01);
     options.set_allow_concurrent_memtable_write(false);
     options.set_writable_file_max_buffer_size(256 << 10);
-    // Each merge of these small files rewrites a whole level. With 16, a list of 1,000 nearly takes 200 ms.
+    // Each compaction of these small files rewrites a whole level. With 16, listing 1,000 objects
+    // takes nearly 200 ms.
     options.set_level_zero_file_num_compaction_trigger(12);
     options.set_compaction_readahead_size(128 << 10);
     options.set_target_file_size_base(16 << 20);

@@ -16,7 +16,7 @@ fn around(base: &[u8], offset: usize) -> &[u8] {
     &base[offset.saturating_sub(PIECE_BYTES).min(end)..end]
 }
 
-/// What makes `state` of `base`.
+/// Encodes `state` as a delta against `base`.
 pub fn make(base: &[u8], state: &[u8]) -> Vec<u8> {
     let mut delta = Vec::new();
     encode_varint(state.len() as u64, &mut delta);

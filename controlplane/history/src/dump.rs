@@ -17,17 +17,17 @@ use crate::{Error, History, Summary, keys};
 
 /// A dump of this name in a history's directory takes the history's place at the next start.
 pub const IMPORT_FILE: &str = "import";
-/// How often a database is opened whose owner may remove files meanwhile.
+/// Opening can fail while the owning process removes files.
 const OPEN_TRIES: usize = 5;
 
 impl History {
-    /// Writes all of it, as it is at this moment.
+    /// Writes a consistent snapshot of the history.
     pub fn dump(&self, to: &mut dyn Write) -> Result<(), Error> {
         write(&self.db, to)
     }
 
-    /// Replaces all of it with the dump [`IMPORT_FILE`], if that is there. It can be cut off and run
-    /// again. A damaged dump changes nothing.
+    /// Replaces the history with the dump [`IMPORT_FILE`], if that exists. It can be interrupted
+    /// and repeated. A damaged dump changes nothing.
     pub fn import(&self) -> Result<(), Error> {
         let path = self.directory.join(IMPORT_FILE);
         if !path.exists() {

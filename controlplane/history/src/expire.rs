@@ -1,4 +1,5 @@
-//! Drops what is too old, and what is over the budget from the namespace that has the most.
+//! Drops records that are past the retention, and trims the largest namespace when the history is
+//! over its budget.
 
 use prost::Message as _;
 

@@ -22,7 +22,7 @@ const POSITION_BYTES: usize = 16;
 /// A key of an object. Each change needs several, and few are too long for the stack.
 pub(crate) type Key = SmallVec<[u8; 128]>;
 
-/// Which object. No part contains a zero byte.
+/// Identifies an object. No part contains a zero byte.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectId {
     /// The resource's prefix in the store.
@@ -34,7 +34,7 @@ pub struct ObjectId {
 }
 
 impl ObjectId {
-    /// What all keys of this object begin with.
+    /// The common prefix of this object's keys.
     pub(crate) fn prefix(&self) -> Key {
         self.key(b"")
     }
@@ -113,7 +113,7 @@ pub(crate) fn is_latest(key: &[u8]) -> bool {
     matches!(key, [.., 0, 0xff] | [.., 0, 0xff, 1])
 }
 
-/// What the keys of objects with these first parts of their id begin with.
+/// The key prefix of the objects whose id begins with `parts`.
 pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
     let mut key = Vec::with_capacity(parts.iter().map(|part| part.len() + 1).sum::<usize>() + 1);
     key.extend_from_slice(OBJECTS);
@@ -124,7 +124,7 @@ pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
     key
 }
 
-/// What a namespace's keys in the index begin with.
+/// The prefix of a namespace's index keys.
 pub(crate) fn index(namespace: &str) -> Vec<u8> {
     [INDEX, namespace.as_bytes(), b"\0"].concat()
 }

@@ -8,7 +8,7 @@ use crate::{Error, Found, History, ObjectId, Query, State, keys};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Known {
-    /// Which.
+    /// The object's identity.
     pub id: ObjectId,
     /// Its oldest change, with states.
     pub oldest: Option<Found>,

@@ -1,20 +1,21 @@
-//! An object's latest state: its head, which is a whole state, and perhaps a tail that leads on from it.
+//! An object's latest state is stored as a head, which is a full state, and an optional tail, which
+//! is a delta against the head.
 //!
-//! Most changes are small. Writing the whole state for each would fill the write buffers, and every
+//! Most changes are small. Writing the full state for each would fill the write buffers, and every
 //! flush and compaction would compress it again.
 
 use crate::limits::TAIL_SHARE;
 use crate::stored::Head;
 use crate::{Batch, Error, History, ObjectId, delta};
 
-/// An object as the history has it last.
+/// An object's latest recorded state.
 #[derive(Debug)]
 pub(crate) struct Latest {
     /// With the state itself, unsealed; that is empty if it is not known.
     pub(crate) head: Head,
     /// The stored head's earlier state, if there is a tail.
     base: Option<Vec<u8>>,
-    /// What is encrypted gets no tail: its head would outlast the key.
+    /// Encrypted objects get no tail, because the head would outlive its key.
     is_plain: bool,
 }
 
@@ -37,7 +38,7 @@ impl Latest {
 }
 
 impl History {
-    /// What a stored head and its tail stand for.
+    /// Decrypts a stored head or applies its tail.
     pub(crate) fn latest(
         &self,
         id: &ObjectId,
@@ -57,8 +58,8 @@ impl History {
 }
 
 impl Batch<'_> {
-    /// Reads the latest states of the objects that change next, which costs less together. They stay
-    /// in memory until the next call.
+    /// Prefetches the latest states of `ids` in one batched read. They are kept until the next
+    /// call.
     pub fn read_ahead<'a>(
         &mut self,
         ids: impl IntoIterator<Item = &'a ObjectId>,
@@ -101,8 +102,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Takes an object's tail into its head, so that no earlier state is left in that. Returns the
-    /// bytes that are written.
+    /// Merges an object's tail into its head, so that no earlier state remains there. Returns the
+    /// bytes written.
     pub(crate) fn fold(&mut self, id: &ObjectId) -> Result<usize, Error> {
         let Some(latest) = self.state(id)?.filter(Latest::has_tail) else { return Ok(0) };
         let state = &latest.head.object;

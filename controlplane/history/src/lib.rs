@@ -52,7 +52,7 @@ pub enum Error {
     /// A file could not be read or written.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// Stored bytes make no sense.
+    /// Stored data is corrupt.
     #[error("the history is damaged: {0}")]
     Damaged(String),
     /// It was written by a newer build.

@@ -3,7 +3,7 @@
 #[expect(deprecated, reason = "keeps the released paths")]
 pub use crate::compat::{RECORD_EDITS_BYTES_MAX, TAIL_EDITS_SHARE};
 
-/// Differences in a row before a state is stored whole: the work of reading any one state.
+/// Consecutive deltas before a full state is stored. This bounds the cost of reading a state.
 pub const CHAIN_MAX: u32 = 32;
 /// A tail is smaller than this part of its state; otherwise the state is written whole.
 pub const TAIL_SHARE: usize = 2;
@@ -27,7 +27,7 @@ pub const ANSWER_BYTES_MAX: usize = 8 << 20;
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 /// Bytes in one write of an import.
 pub const IMPORT_BATCH_BYTES: usize = 1 << 20;
-/// A burst is a row of writes of at least this size.
+/// A burst is a series of writes of at least this size.
 pub const BURST_BATCH_BYTES: usize = 64 << 10;
 /// The largest write whose buffer is kept for the next one.
 pub const PENDING_KEPT_BYTES_MAX: usize = 2 << 20;
@@ -37,9 +37,10 @@ pub const BURST_LOGGED_BYTES: usize = 1 << 20;
 pub const WRITE_BUFFER_BYTES: usize = 3 << 20;
 /// Its cache of blocks, indexes included.
 pub const BLOCK_CACHE_BYTES: usize = 4 << 20;
-/// A clock that is further ahead of the running time, in milliseconds, is not believed at once.
+/// How far the wall clock may run ahead of the elapsed time, in milliseconds, before it is
+/// distrusted.
 pub(crate) const CLOCK_AHEAD_MAX: u64 = 3_600_000;
-/// The same for one that is behind. Records that are further in the future get a new date.
+/// How far it may fall behind. Records that are further in the future are redated.
 pub(crate) const CLOCK_BEHIND_MAX: u64 = 60_000;
-/// The running time after which such a clock is believed.
+/// How long a distrusted clock must hold before it is accepted.
 pub(crate) const CLOCK_DOUBT: u64 = 86_400_000;

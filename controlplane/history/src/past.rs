@@ -1,4 +1,4 @@
-//! Objects as they were: from the next whole state backwards, by the differences between.
+//! Reconstructs past states by applying deltas backwards from the next full state.
 
 use prost::Message as _;
 
@@ -9,7 +9,7 @@ use crate::{Error, History, ObjectId, Operation, Position, delta, keys};
 /// An object at some time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// The revision at which it became so.
+    /// The revision that wrote this state.
     pub revision: i64,
     /// Empty if the content was not kept, or its encryption key is gone.
     pub object: Vec<u8>,
@@ -18,9 +18,9 @@ pub struct State {
 /// An object of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Past {
-    /// Which.
+    /// The object's identity.
     pub id: ObjectId,
-    /// What it was like.
+    /// Its state at the requested time.
     pub state: State,
     /// Whether changes around that time are missing, so that this may be an earlier state.
     pub is_uncertain: bool,

@@ -12,7 +12,7 @@ use rocksdb::WriteBatch;
 
 use crate::limits::{BURST_BATCH_BYTES, PENDING_KEPT_BYTES_MAX};
 
-/// What a write batch takes for an entry beside its key and value, and some to spare.
+/// Upper bound of a write batch's overhead per entry.
 const ENTRY_BYTES: usize = 16;
 
 /// The last write of each key.
@@ -68,7 +68,7 @@ impl Pending {
         Some(self.writes[*at].value.clone().map(|value| &self.bytes[value]))
     }
 
-    /// Takes all, in the order of their keys: the database inserts neighbours faster.
+    /// Drains the writes in key order, which RocksDB inserts faster.
     pub(crate) fn take(&mut self) -> WriteBatch {
         let Self { bytes, writes, .. } = self;
         let mut batch = WriteBatch::with_capacity_bytes(bytes.len() + writes.len() * ENTRY_BYTES);

@@ -65,7 +65,7 @@ pub(crate) struct Extent {
     /// Every change of the store up to this revision is recorded, or lies in a gap.
     #[prost(int64, tag = "3")]
     pub(crate) revision: i64,
-    /// When that was so.
+    /// When that revision was reached.
     #[prost(uint64, tag = "4")]
     pub(crate) time: u64,
     #[prost(message, repeated, tag = "5")]
@@ -78,7 +78,7 @@ pub(crate) struct Extent {
     pub(crate) doubted: u64,
 }
 
-/// What one namespace has of the history.
+/// A namespace's share of the history.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Usage {
     #[prost(uint64, tag = "1")]
@@ -91,7 +91,7 @@ pub(crate) struct Usage {
     pub(crate) latest: u64,
 }
 
-/// A whole state of an object that exists; the latest, unless it has a tail. That is the same message.
+/// The full state of an existing object, or its tail, which uses the same message.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Head {
     #[prost(uint64, tag = "1")]
@@ -145,7 +145,7 @@ impl Head {
     }
 }
 
-/// What the index has of a record.
+/// A record's entry in the time index.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Indexed {
     /// What it counts against the budget.

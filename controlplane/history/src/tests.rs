@@ -1,4 +1,4 @@
-//! The history beside a model that keeps every state whole, and its bounds.
+//! Compares the history with a model that keeps every full state, and checks its limits.
 
 use std::collections::BTreeMap;
 use std::path::Path;

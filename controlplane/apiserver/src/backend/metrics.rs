@@ -1,8 +1,7 @@
-//! The server's own figures, with the names kube-apiserver gives them.
+//! Prometheus metrics, with kube-apiserver's names.
 //!
-//! Owns: the metrics and their text form. Must not know: what is done with them. A newcomer's trap:
-//! labels come from parsed requests, so only known verbs and served resources become label values;
-//! anything else would let a client make endless series.
+//! Only known verbs and served resources become label values, so that a client cannot create
+//! unbounded series.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -81,7 +80,7 @@ pub(crate) fn set_availability<'a>(services: impl Iterator<Item = (&'a str, Opti
     }
 }
 
-/// The figures.
+/// One server's metrics.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -93,12 +92,12 @@ pub struct Metrics {
     dropped: IntCounterVec,
     objects: IntGaugeVec,
     window: IntGaugeVec,
-    /// What the last two are read from.
+    /// The source of `objects` and `window`.
     kinds: Option<Arc<crate::backend::registry::Registry>>,
 }
 
 impl Metrics {
-    /// Figures that are all zero.
+    /// Registers the metrics.
     pub fn new(version: &str) -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         let counter = |name: &str, help: &str, labels: &[&str]| {
@@ -199,7 +198,7 @@ impl Metrics {
         }
     }
 
-    /// Counts the time that a finished request took of the server itself.
+    /// Records a request's latency without the time in webhooks and queues.
     pub(crate) fn worked(info: &RequestInfo, served: bool, took: Duration) {
         if !info.is_long_running() {
             OWN_DURATIONS.with_label_values(&labels(info, served)).observe(took.as_secs_f64());
@@ -212,7 +211,7 @@ impl Metrics {
         self.terminations.with_label_values(&with_code).inc();
     }
 
-    /// Counts a request that was refused for lack of room.
+    /// Counts a request that the concurrency limit rejected.
     pub fn dropped(&self, kind: &str) {
         self.dropped.with_label_values(&[kind]).inc();
     }
@@ -229,7 +228,7 @@ impl Metrics {
         OpenStream(gauge)
     }
 
-    /// All figures in Prometheus' text form.
+    /// All metrics in Prometheus' text format.
     pub fn render(&self) -> Vec<u8> {
         // Custom resources come and go.
         self.objects.reset();
@@ -273,7 +272,7 @@ impl Drop for OpenStream {
     }
 }
 
-/// Labels of a request; what is not served is counted as one thing.
+/// A request's label values. All unserved resources share one series per verb.
 fn labels(info: &RequestInfo, served: bool) -> [&str; 6] {
     if !info.is_resource || !served {
         return [verb(info), "", "", "", "", ""];

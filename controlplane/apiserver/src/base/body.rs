@@ -1,8 +1,6 @@
-//! Request and response bodies: how they are read within limits and how they are made.
+//! Request and response bodies.
 //!
-//! Owns: the one reader of request bodies and the body types that cross the filter chain. Must not
-//! know: what is in a body. A newcomer's trap: a request body may lie about its length or never
-//! end, so nothing but [`read`] may collect one.
+//! A request body may misstate its length or never end, so only [`read`] may collect one.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -20,7 +18,7 @@ use crate::base::status::ApiError;
 
 /// Largest request body in bytes, Kubernetes' limit.
 pub const REQUEST_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// How much of a larger body is read and thrown away before the answer.
+/// How much of an oversized body is drained before the response.
 const DISCARD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -63,8 +61,8 @@ pub async fn read(mut body: RequestBody) -> Result<Bytes, ApiError> {
     Ok(collected.freeze())
 }
 
-/// Reads on for a while without keeping anything: a client that is still sending would take an
-/// early answer for a broken connection.
+/// Drains the body within limits. A client that is still sending would see an early response as a
+/// broken connection.
 async fn discard(mut body: RequestBody) {
     let reading = async {
         let mut left = DISCARD_BYTES_MAX;
@@ -75,17 +73,16 @@ async fn discard(mut body: RequestBody) {
             }
         }
     };
-    // Whether it ended or was cut off, the answer is the same.
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, reading).await;
 }
 
-/// A connection's request body that reads on for a while when it is dropped before its end: an
-/// HTTP/2 client that is still sending takes the reset of its stream for a failed request, even
-/// after a whole answer (RFC 9113 section 8.1).
+/// A request body that is drained in the background if it is dropped early. An HTTP/2 client that
+/// is still sending treats a stream reset as a failure, even after a complete response (RFC 9113
+/// section 8.1).
 pub struct ReadOn(Option<RequestBody>);
 
 impl ReadOn {
-    /// The body as handlers take it.
+    /// Wraps a connection's body.
     pub fn wrap<B>(body: B) -> RequestBody
     where
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,

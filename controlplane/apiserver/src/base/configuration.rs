@@ -1,6 +1,4 @@
-//! Configuration files in the form of Kubernetes objects, in YAML or JSON.
-//!
-//! Owns: that a file is of the expected kind and has no unknown fields. Must not know: what it sets.
+//! Strict decoding of configuration files that are Kubernetes objects, in YAML or JSON.
 
 use std::path::{Path, PathBuf};
 
@@ -36,7 +34,7 @@ pub(crate) fn bad(path: &Path, why: &dyn std::fmt::Display) -> BadConfiguration 
     BadConfiguration { path: path.to_owned(), why: why.to_string() }
 }
 
-/// The same for the contents of a file.
+/// Like `read`, for a file's contents.
 pub(crate) fn parse<T: DeserializeOwned>(
     bytes: &[u8],
     group: &str,

@@ -1,8 +1,7 @@
-//! One request and its answer as they pass between the filter chain and the handlers.
+//! The request and response types that pass between the filter chain and the handlers.
 //!
-//! Owns: the types of that seam. Must not know: sockets or storage. A newcomer's trap: warnings are
-//! collected beside the answer, because a handler may find them before it knows its answer; the
-//! filter chain turns them into `Warning` headers. What the audit log wants goes the same way.
+//! Warnings and audit annotations are collected apart from the response, because a handler may find
+//! them before it has one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,15 +22,15 @@ use crate::base::user::User;
 /// Most warnings one request may collect; the rest are dropped.
 const WARNINGS_MAX: usize = 128;
 
-/// The answer to a request.
+/// An HTTP response.
 pub type Response = http::Response<ResponseBody>;
 
 /// A request that was authenticated and authorized.
 #[derive(Debug)]
 pub struct ApiRequest {
-    /// What is asked for.
+    /// The parsed method and URL.
     pub info: RequestInfo,
-    /// Who asks, after impersonation.
+    /// The requesting user, after impersonation.
     pub user: User,
     /// The method.
     pub method: Method,
@@ -41,21 +40,20 @@ pub struct ApiRequest {
     pub body: RequestBody,
     /// Where warnings for the client go.
     pub warnings: Warnings,
-    /// The connection, for a request that asks for another protocol on it.
+    /// The connection, if the request asks for a protocol upgrade.
     pub upgrade: Option<OnUpgrade>,
 }
 
 /// Serves resource requests: everything below `/api/v1/` and `/apis/<group>/<version>/`.
 pub trait ResourceHandler: Send + Sync {
-    /// Answers a request. Errors are answers too.
+    /// Handles a request. Errors are returned as responses.
     fn handle(&self, request: ApiRequest) -> BoxFuture<'static, Response>;
 }
 
 /// Most audit annotations of one request; the rest are dropped.
 const ANNOTATIONS_MAX: usize = 256;
 
-/// What is remarked about one request beside its answer: warnings for the client, and audit
-/// annotations. Cloning shares.
+/// Collects a request's client warnings and audit annotations. Clones share the collection.
 #[derive(Clone, Debug, Default)]
 pub struct Warnings(Arc<Mutex<Remarks>>);
 
@@ -81,15 +79,13 @@ pub(crate) struct Caller {
     pub(crate) impersonator: Option<String>,
 }
 
-/// How much of what a client sends is kept for the audit log.
+/// How much of the request object is kept for the audit log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Audited {
-    /// Nothing.
     #[default]
     Not,
-    /// What the object is called.
+    /// Only the fields that identify the object.
     Metadata,
-    /// All of it.
     Object,
 }
 
@@ -126,7 +122,7 @@ impl Warnings {
         parking_lot::MutexGuard::map(self.0.lock(), |remarks| &mut remarks.caller)
     }
 
-    /// Says how much the audit log wants to know.
+    /// Sets the audit level.
     pub(crate) fn audit(&self, audited: Audited) {
         self.0.lock().audited = audited;
     }
@@ -136,7 +132,7 @@ impl Warnings {
         self.0.lock().audited != Audited::Not
     }
 
-    /// Remarks what the client has sent.
+    /// Records the request object for the audit log.
     pub(crate) fn requested(&self, object: &Value) {
         let mut remarks = self.0.lock();
         remarks.requested = match remarks.audited {
@@ -150,7 +146,7 @@ impl Warnings {
         };
     }
 
-    /// What the client has sent, as far as it was wanted.
+    /// The request object, reduced to the audit level.
     pub(crate) fn take_requested(&self) -> Option<Value> {
         self.0.lock().requested.take()
     }
@@ -177,13 +173,13 @@ impl Warnings {
     }
 }
 
-/// An answer with a JSON body.
+/// A JSON response.
 pub fn json(status: StatusCode, value: &Value) -> Response {
     let bytes = serde_json::to_vec(value).expect("a JSON value always has a JSON form");
     with_type(status, "application/json", bytes)
 }
 
-/// An answer with a plain text body, with the headers Go's `http.Error` sets.
+/// A plain text response, with the headers that Go's `http.Error` sets.
 pub fn text(status: StatusCode, text: impl Into<String>) -> Response {
     let mut response = with_type(status, "text/plain; charset=utf-8", text.into());
     let headers = response.headers_mut();
@@ -191,7 +187,7 @@ pub fn text(status: StatusCode, text: impl Into<String>) -> Response {
     response
 }
 
-/// An answer of any type.
+/// A response with the given content type.
 pub fn with_type(
     status: StatusCode,
     content_type: &'static str,
@@ -204,8 +200,8 @@ pub fn with_type(
     response
 }
 
-/// An error as an answer: a Status object in JSON. The error goes with it, for clients that want it in
-/// another form.
+/// A JSON Status response. The error is attached as an extension, so that a filter can encode it in
+/// another media type.
 pub fn error(error: &ApiError) -> Response {
     let code = StatusCode::from_u16(error.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut json = error.to_json();

@@ -141,7 +141,7 @@ impl Failures {
         });
     }
 
-    /// Adds the counts. With a count of zero it only tells of successes after a known failure.
+    /// Adds the counts. A count of zero only reports successes after a known failure.
     pub(crate) fn add(&self, mut failure: Failure) {
         failure.shorten();
         self.insert(Failure { last: clock::wall_ms(), ..failure });

@@ -1,7 +1,6 @@
-//! Every bound of the API server by name: no queue, buffer or batch without one.
+//! The API server's limits on queues, buffers, batches and time.
 //!
-//! Owns: the numbers. Must not know: who uses them. A newcomer's trap: the largest request body
-//! is [`crate::base::body::REQUEST_BYTES_MAX`], beside the one function that reads bodies.
+//! The request size limit is [`crate::base::body::REQUEST_BYTES_MAX`].
 
 use std::time::Duration;
 
@@ -9,14 +8,13 @@ use std::time::Duration;
 pub const STORE_PAGE_OBJECTS_MAX: i64 = 2_000;
 /// Objects in the first page of a range, when nothing is known of their size.
 pub const STORE_PAGE_OBJECTS_FIRST: i64 = 100;
-/// Bytes that a page is meant to have; its number of objects follows from the page before.
+/// Target size of a page. Its object count is estimated from the previous page.
 pub const STORE_PAGE_BYTES: usize = 4 << 20;
-/// Largest answer of the store that is taken: a page of unusually large objects after small ones.
-/// A larger one is asked for again in smaller parts.
+/// Largest response accepted from the store. A larger page is read again in smaller parts.
 pub const STORE_RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// How long one request to the store may take.
 pub const STORE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a request to the store is sent when it is known not to have arrived, or only reads.
+/// Attempts for a read, or for a write that provably was not sent.
 pub const STORE_TRIES_MAX: u32 = 5;
 /// How long connecting to the store may take.
 pub const STORE_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,19 +30,19 @@ pub const CACHE_UNPACKED_BYTES_MAX: usize = 1 << 20;
 /// States that are compressed with the same object as their dictionary.
 pub const CACHE_DICTIONARY_USES: usize = 64;
 
-/// The youngest of those events, whose written frames are kept for further watchers.
+/// Newest events whose serialized frames are cached for other watchers.
 pub const CACHE_FRAMED_EVENTS_MAX: usize = 256;
 /// How long they are kept.
 pub const CACHE_FRAMED_AGE_MAX: Duration = Duration::from_secs(1);
 /// Bytes that the objects of the events with kept frames may have.
 pub const CACHE_FRAMED_BYTES_MAX: usize = 1 << 20;
-/// How long the events of a window are kept at most: a client that was away for longer lists anew, as it would
-/// have to after the store's compaction.
+/// Maximum age of a cached event. A client that was away longer relists, as it would after a
+/// compaction.
 pub const CACHE_WINDOW_AGE_MAX: Duration = COMPACTION_PERIOD;
-/// Revisions before the present one that a cache is filled with, so that the clients of a server that
-/// has just started go on with their watches.
+/// Revisions replayed when a cache is filled, so that clients can resume their watches on a server
+/// that has just started.
 pub const CACHE_PAST_REVISIONS_MAX: i64 = 2_000;
-/// How often the store is asked at first, while a cache is filled, whether the past has all arrived.
+/// Initial interval between progress requests during that replay.
 pub const CACHE_FILL_PROGRESS_PERIOD: Duration = Duration::from_millis(20);
 /// That period doubles with each request, up to this.
 pub const CACHE_FILL_PROGRESS_PERIOD_MAX: Duration = Duration::from_secs(4);
@@ -65,9 +63,9 @@ pub const WATCH_BATCH_EVENTS_MAX: usize = 128;
 pub const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
 /// How long before its end a watch gets its last bookmark.
 pub const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
-/// Shortest life of a watch whose client did not say; the longest is twice that.
+/// Minimum timeout of a watch without `timeoutSeconds`. The maximum is twice that.
 pub const WATCH_SECONDS_MIN: u64 = 1_800;
-/// For how long a change is tried again when others change the object at the same time.
+/// How long an update is retried on conflicts.
 pub(crate) const UPDATE_TIME_MAX: Duration = Duration::from_secs(60);
 /// How often an eviction or an apply starts over because its object has changed or appeared.
 pub const UPDATE_TRIES_MAX: usize = 64;
@@ -87,32 +85,32 @@ pub const SPACE_CHECK_PERIOD: Duration = Duration::from_secs(10);
 pub const FEED_RETRY_MAX: Duration = Duration::from_secs(2);
 /// Deletions of one deletecollection that run at the same time.
 pub const DELETE_COLLECTION_WORKERS: usize = 4;
-/// Largest answer of a webhook that is taken.
+/// Largest response accepted from a webhook.
 pub const OUTBOUND_ANSWER_BYTES_MAX: usize = 3 << 20;
-/// Most bytes of objects in one question to a conversion webhook, but for a single larger object.
+/// Bytes of objects in one ConversionReview, unless a single object is larger.
 pub const CONVERSION_BYTES_MAX: usize = 1 << 20;
-/// Bytes of converted objects that are kept for others who ask for them.
+/// Size of the cache of converted objects.
 pub const CONVERTED_BYTES_MAX: usize = 32 << 20;
-/// Connections to one webhook that are kept while nobody uses them.
+/// Idle connections kept per webhook.
 pub const OUTBOUND_IDLE_MAX: usize = 32;
-/// Single rights that the rules of a role may give if its author has to hold them all.
+/// Individual permissions that a role may expand to in the escalation check.
 pub const ESCALATION_RIGHTS_MAX: usize = 20_000;
 /// The server's own objects that are written at the same time, or in one transaction.
 pub const BOOTSTRAP_WRITES: usize = 64;
-/// How often the charges of a namespace are written anew when others change its quotas meanwhile.
+/// Attempts to update a namespace's quota usage on conflicts.
 pub const QUOTA_TRIES_MAX: usize = 64;
-/// Conversations with pods at one time, such as those of `kubectl exec`; each is a connection to a client
-/// and one to a node. The pods of one namespace get at most half of them.
+/// Concurrent streaming sessions such as `kubectl exec`, each with a connection to the client and
+/// one to a node. One namespace gets at most half.
 pub const STREAMS_MAX: usize = 8_192;
 /// Watches at one time, of which a user gets at most half. `system:masters` is not counted.
 pub const WATCHES_MAX: usize = 262_144;
-/// Largest message that a WebSocket client may send in such a conversation.
+/// Largest WebSocket message that a client may send in such a session.
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// Longest tag of a page whose links are changed.
+/// Longest HTML tag whose links the proxy rewrites.
 pub const HTML_TAG_BYTES_MAX: usize = 8 * 1024;
-/// Nodes that are asked at one time what they use.
+/// Nodes that are scraped for resource usage concurrently.
 pub const NODES_ASKED_MAX: usize = 64;
-/// Largest answer of a node about what it uses.
+/// Largest stats summary accepted from a node.
 pub const SUMMARY_BYTES_MAX: usize = 16 << 20;
 /// Service account tokens whose verified claims are cached.
 pub const VERIFIED_TOKENS_MAX: usize = 1_024;
@@ -138,18 +136,19 @@ pub const GRACE_SECONDS_MAX: i64 = i64::MAX / 1_000_000_000;
 pub const WATCH_SECONDS_MAX: u64 = 365 * 24 * 3_600;
 /// Redirects that one request to a webhook or an OIDC issuer follows.
 pub const REDIRECTS_MAX: usize = 10;
-/// Requests that are answered at one time if the flags set no limit, or a higher one.
+/// Concurrency limit if the flags set none, or a higher one.
 pub const SEATS_MAX: usize = 1_000_000;
-/// Answers of the authorization webhook that are remembered.
+/// Cached decisions of the authorization webhook.
 pub const AUTHORIZATIONS_KEPT_MAX: usize = 8_192;
-/// Largest question to that webhook whose answer is remembered.
+/// Largest SubjectAccessReview whose decision is cached.
 pub const AUTHORIZATION_KEPT_BYTES_MAX: usize = 10_000;
 
 /// How long the store collects changes for the recorder, and the recorder for one write of the history.
 pub const HISTORY_LINGER: Duration = Duration::from_millis(100);
 /// Bytes of objects after which it writes at once.
 pub const HISTORY_BATCH_BYTES: usize = 384 << 10;
-/// Changes of keys for which it reads the states before together; every other one is an author's note.
+/// Watch events whose previous states are prefetched together. Every second event is an author
+/// note.
 pub const HISTORY_READ_AHEAD_MAX: usize = 64;
 /// How long the writes of a burst may stay in memory alone.
 pub const HISTORY_SETTLE_PERIOD: Duration = Duration::from_secs(3);
@@ -175,7 +174,7 @@ pub const HISTORY_CHANGES_DEFAULT: usize = 200;
 pub const HISTORY_CHANGES_MAX: usize = 1_000;
 /// How long an administrator's read waits for the store before it takes the local history as it is.
 pub(crate) const HISTORY_QUORUM_WAIT: Duration = Duration::from_secs(5);
-/// The same after such a wait was in vain.
+/// The wait after the previous one has timed out.
 pub(crate) const HISTORY_QUORUM_WAIT_AGAIN: Duration = Duration::from_secs(1);
 /// How long one request searches the history for a text.
 pub(crate) const HISTORY_SEARCH_TIME: Duration = Duration::from_secs(15);

@@ -1,8 +1,6 @@
-//! The server as its own client: requests that never leave the process.
+//! The loopback client, for the server's in-process requests to itself.
 //!
-//! Owns: the server's own identity. Must not know: what its callers want. A newcomer's trap: these
-//! requests skip authentication and authorization, but not admission, defaults and validation, so
-//! what they make looks like anyone's object.
+//! These skip authentication and authorization, but not admission, defaulting or validation.
 
 use std::sync::Arc;
 
@@ -29,7 +27,7 @@ pub(crate) fn skips_admission() -> bool {
     WITHOUT_ADMISSION.try_with(|()| ()).is_ok()
 }
 
-/// A request that was not answered with success.
+/// A failed loopback request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {message}")]
 pub struct Refused {
@@ -105,7 +103,7 @@ impl Loopback {
         }
     }
 
-    /// The same, and no webhook or policy is asked. Finalizers still hold.
+    /// Deletes without calling webhooks or policies. Finalizers still apply.
     pub(crate) async fn delete_without_admission(&self, path: &str) -> Result<(), Refused> {
         WITHOUT_ADMISSION.scope((), self.delete(path)).await
     }

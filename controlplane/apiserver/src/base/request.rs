@@ -1,9 +1,8 @@
-//! What a request asks for: verb, group, version, namespace, resource, name, from method and URL.
+//! Parses a method and URL into a `RequestInfo`: verb, group, version, namespace, resource and
+//! name.
 //!
-//! Owns: the split of a path into its parts and the refusal of paths that could mean two things.
-//! Must not know: which resources exist. A newcomer's trap: Kubernetes decodes the whole path
-//! first, so `%2f` would become a separator; here each segment is decoded alone and one that then
-//! holds a separator, a dot segment or a control character is refused before authentication.
+//! Kubernetes decodes the whole path first, so `%2f` becomes a separator. Here each segment is
+//! decoded separately, and ambiguous ones are rejected before authentication.
 
 use std::fmt::Write as _;
 
@@ -44,13 +43,13 @@ pub struct RequestInfo {
     pub parts: Vec<String>,
     /// The query.
     pub query: Query,
-    /// What another server is asked for, by a `proxy` subresource.
+    /// The path and query that a `proxy` subresource forwards.
     pub proxied: Proxied,
     /// The time that a request below `/history/at/` is about; `path` is what follows it.
     pub at: Option<u64>,
 }
 
-/// What follows `proxy` in a target, as on the wire: it means what the other server takes it for.
+/// The part of a URL after `proxy`, left undecoded for the backend to interpret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proxied {
     /// The path, beginning with a slash, or empty.
@@ -181,8 +180,8 @@ impl RequestInfo {
         }
     }
 
-    /// The name that `fieldSelector=metadata.name=x` asks for, so that a right on one name suffices.
-    /// Of several terms the least counts, because Kubernetes sorts them.
+    /// The name in `fieldSelector=metadata.name=x`, so that a rule with `resourceNames` can allow
+    /// the request. The smallest of several terms counts, because Kubernetes sorts them.
     fn name_in_field_selector(&self) -> String {
         let selector = self.field_selector();
         let name = selector.required_value("metadata.name");
@@ -204,8 +203,6 @@ impl RequestInfo {
         }
     }
 }
-
-// === impl Query ===
 
 impl Query {
     /// Parses a query string; what cannot be decoded is replaced, as browsers do.
@@ -239,7 +236,7 @@ pub fn is_path_segment(name: &str) -> bool {
     !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '%', '\0'])
 }
 
-/// Where the path begins that a `proxy` subresource hands on.
+/// The offset of the path that a `proxy` subresource forwards.
 fn proxied_from(path: &str) -> Option<usize> {
     if !path.contains("/proxy") {
         return None;
@@ -327,7 +324,7 @@ fn decode_segment(at: usize, raw: &str) -> Result<String, BadTarget> {
     Ok(segment.into_owned())
 }
 
-/// A time of a request. One before 1970 is before any history, too.
+/// Parses a timestamp into milliseconds since 1970. Earlier times become 0.
 pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
     let time = text.parse::<jiff::Timestamp>();
     let time = time.map_err(|_| format!("{text:?} is not a time like 2026-01-31T12:00:00Z"))?;

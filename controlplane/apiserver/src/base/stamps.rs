@@ -1,4 +1,4 @@
-//! What the server itself writes into an object's metadata: times, the uid and the field managers.
+//! Server-set metadata: timestamps, the UID and field managers.
 
 use std::borrow::Cow;
 use std::sync::{LazyLock, OnceLock};
@@ -28,7 +28,7 @@ pub(crate) fn new_uid() -> String {
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }
 
-/// A text of the object's metadata, empty if it is not there.
+/// A string field of `metadata`, or empty.
 pub(crate) fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
     object
         .get("metadata")
@@ -37,7 +37,7 @@ pub(crate) fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// What only the server sets.
+/// Resets the system fields of a new object.
 pub(crate) fn fill_metadata(object: &mut Value) {
     let cleared =
         ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "resourceVersion"];
@@ -65,7 +65,7 @@ fn new_empty(kind: &Kind) -> Value {
     object
 }
 
-/// Calls `act` with what a write by `manager` is recorded as in `managedFields`.
+/// Calls `act` with the schema and the `managedFields` entry of a write by `manager`.
 pub(crate) fn with_write_by<T>(
     kind: &Kind,
     subresource: &str,
@@ -81,7 +81,7 @@ pub(crate) fn with_write_by<T>(
     act(rules, &write)
 }
 
-/// The fields that a request at this place cannot change and so does not own.
+/// The fields that a write to this subresource cannot change, and so does not own.
 fn reset_fields(kind: &Kind, subresource: &str) -> &'static [&'static [&'static str]] {
     if kind.plural == "certificatesigningrequests" {
         return match subresource {

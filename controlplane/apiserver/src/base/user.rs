@@ -1,8 +1,6 @@
-//! Who asks: the identity that authentication found and that impersonation may have replaced.
+//! The requesting user, and the names of the built-in users and groups.
 //!
-//! Owns: the names of the built-in users and groups. Must not know: how an identity is proved
-//! (`authn/`) or what it may do (`authz/`). A newcomer's trap: an anonymous request has a user too,
-//! `system:anonymous`; "no user" does not exist behind the authentication filter.
+//! After authentication every request has a user, if only `system:anonymous`.
 
 use std::collections::BTreeMap;
 
@@ -98,21 +96,21 @@ impl User {
     }
 }
 
-/// Who a connection's client is, by certificate.
+/// The result of verifying a connection's client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerIdentity {
-    /// It showed none.
+    /// No certificate was presented.
     None,
-    /// One of ours, good until then (seconds since the epoch).
+    /// A certificate signed by the client CA.
     Verified {
-        /// Whose.
+        /// The certificate's subject.
         user: User,
-        /// The end of its validity.
+        /// Its expiry, in seconds since the epoch.
         not_after: i64,
     },
-    /// One that is not ours, or no longer, or not for clients.
+    /// An untrusted or expired certificate, or one without client usage.
     Refused,
-    /// A front proxy's, which may speak for others; and who it is itself.
+    /// A front proxy, which may assert other users, with its own identity.
     Proxy(Box<Self>),
 }
 

@@ -1,7 +1,5 @@
-//! Which Kubernetes this server says it is.
-//!
-//! Owns: the answer of `/version`. Must not know: anything else. A newcomer's trap: clients compare
-//! `gitVersion` with their own; it names the API that is served, not this program's version.
+//! The `/version` response. `gitVersion` names the Kubernetes API that is served, not this
+//! program's release, because clients compare it with their own.
 
 use kijabi_meta::version::{Level, MINOR};
 use serde_json::{Value, json};
@@ -9,12 +7,12 @@ use serde_json::{Value, json};
 /// The version of Kubernetes whose API is served.
 pub const GIT_VERSION: &str = kijabi_meta::version::GIT_VERSION;
 
-/// The answer of `/version`.
+/// The `/version` response at the current API level.
 pub fn version() -> Value {
     version_at(Level::CURRENT)
 }
 
-/// The same of a server whose API level is the version that it emulates.
+/// The `/version` response with `level` as the emulated version.
 pub(crate) fn version_at(level: Level) -> Value {
     json!({
         "major": "1",

@@ -1,8 +1,8 @@
-//! CustomResourceDefinitions at work: what they define is served, and goes with them.
+//! The CRD controller: serves the defined kinds, sets the CRDs' conditions, and deletes a CRD's
+//! objects before the CRD itself.
 //!
-//! Owns: the loop from definitions to the registry's kinds, their conditions, and the deletion of a
-//! definition's objects before its own. Each server does this for itself; what they write is the same.
-//! Kinds are served before their definition says so, so whoever waits for it can use them.
+//! Every API server runs it, with identical results. A kind is served before its CRD is marked
+//! Established, so a client that waits for that can use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,17 +26,16 @@ use crate::base::loopback::Loopback;
 use crate::base::status::ApiError;
 
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// The wait after something failed.
 const RETRY: Duration = Duration::from_millis(500);
-/// The waits between looks at what is being deleted.
+/// The backoff between passes over a terminating CRD.
 const EMPTYING: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(5) };
 
-/// Serves what definitions define.
+/// Keeps the registry's custom kinds in sync with the CRDs.
 pub struct Definitions {
     registry: Arc<Registry>,
     client: Loopback,
     served: Arc<AtomicBool>,
-    /// The kinds made of each definition, by its name, and what they were made of.
+    /// Each CRD's fingerprint and kinds, by name.
     made: BTreeMap<String, (String, Vec<Arc<Kind>>)>,
     /// For each API group that needs no more work, the revisions its definitions had then.
     settled: BTreeMap<String, Vec<Revision>>,
@@ -57,7 +56,7 @@ impl Definitions {
         Self { registry, client, served, made: BTreeMap::new(), settled: BTreeMap::new(), emptying }
     }
 
-    /// The same without what a run has remembered.
+    /// A new controller that shares only the readiness flag.
     pub(crate) fn afresh(&self) -> Self {
         Self { served: self.served(), ..Self::new(self.registry.clone(), self.client.clone()) }
     }
@@ -105,7 +104,7 @@ impl Definitions {
         }
     }
 
-    /// Serves what there is and writes what changed; `false` if that must be tried again.
+    /// Serves the CRDs and updates their status. Returns false if it must be retried.
     async fn settle(&mut self, cache: &WatchCache, shutdown: &Shutdown) -> Result<bool, ApiError> {
         let snapshot = cache.snapshot(&Selection::default())?;
         // Names conflict only within a group, so only groups with a change are parsed.
@@ -128,7 +127,7 @@ impl Definitions {
         for at in changed {
             let path = format!("{PATH}/{}/status", name(&all[at]));
             if let Err(refused) = self.client.update(&path, &all[at]).await {
-                // One that changed or went meanwhile comes again by itself.
+                // After a conflict or a deletion, the watch triggers another pass.
                 is_settled &= matches!(refused.code, 404 | 409);
                 tracing::debug!(%refused, definition = name(&all[at]), "the status stays as it was");
             }
@@ -166,7 +165,7 @@ impl Definitions {
         if is_new {
             let kinds = self.made.values().flat_map(|(_, kinds)| kinds).cloned();
             if let Err(error) = self.registry.serve(kinds.collect()) {
-                // Nothing of it is served, so all of it is new the next time.
+                // Nothing was installed, so the next pass must rebuild everything.
                 self.made.clear();
                 return Err(error.into());
             }
@@ -174,7 +173,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// Deletes a definition's objects in the background, then lets it go.
+    /// Deletes a CRD's objects in the background, then removes its finalizer.
     fn empty(&self, definition: &Value, shutdown: &Shutdown) {
         let uid = definition["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
         if !self.emptying.lock().insert(uid.clone()) {
@@ -225,7 +224,7 @@ impl Emptying {
         }
     }
 
-    /// One look and what follows from it; `true` when the definition is gone.
+    /// One pass. Returns true when the CRD is finalized.
     async fn step(&self) -> Result<bool, String> {
         let Some(mut definition) = self.client.get(&self.path).await.map_err(text)? else {
             return Ok(true);
@@ -265,14 +264,14 @@ impl Emptying {
         let group = definition["spec"]["group"].as_str().unwrap_or_default();
         let plural = definition["status"]["acceptedNames"]["plural"].as_str().unwrap_or_default();
         let all = self.registry.catalogue();
-        // In the version that is stored: the webhook that converts may be gone already.
+        // Use the storage version, because the conversion webhook may already be gone.
         let is_stored = |kind: &Kind| {
             let custom = kind.custom.as_ref();
             custom.is_some_and(|custom| custom.stored_api_version() == kind.api_version())
         };
         let mut kinds = all.in_group(group);
         let Some(kind) = kinds.find(|kind| kind.plural == plural && is_stored(kind)) else {
-            // One that a kube-apiserver stored and that cannot be served here: that one deletes it.
+            // A kube-apiserver stored this CRD, and has to finalize it.
             return Err(format!("{plural}.{group} is not served"));
         };
         let cache = self.registry.cache(kind).map_err(text)?;
@@ -305,7 +304,7 @@ fn name(definition: &Value) -> &str {
     definition["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-/// All that a definition's kinds follow from.
+/// The fields that determine a CRD's kinds.
 fn made_of(definition: &Value) -> String {
     let (metadata, status_of) = (&definition["metadata"], &definition["status"]);
     let conditions = ["NamesAccepted", "Established", "Terminating"];

@@ -1,7 +1,7 @@
 //! The server's own objects in a new cluster, written in a few transactions.
 //!
-//! A request for each of them would be a third of a first start. Admission has nothing to say to them
-//! yet, and a test holds that they are what creates would have stored.
+//! A request for each would take a third of the first start. No admission plugin affects them yet,
+//! and a test checks that they equal what creates would store.
 
 use std::collections::BTreeMap;
 

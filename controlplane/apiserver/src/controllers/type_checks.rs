@@ -1,7 +1,7 @@
-//! The type checks of admission policies: what their expressions get wrong about the kinds they are for.
+//! Type-checks ValidatingAdmissionPolicies and writes the warnings to their status.
 //!
-//! Owns: the status of ValidatingAdmissionPolicies. In Kubernetes this is a controller's work; here it is
-//! done where the kinds' schemas are. Each server does it; what they write is the same.
+//! Kubernetes does this in the controller manager. Here every API server does, because it has the
+//! schemas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use crate::base::loopback::Loopback;
 use crate::base::status::ApiError;
 
 const PATH: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
-/// The wait after something failed.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Checks all policies until `shutdown`. `client` writes their status.
@@ -62,8 +61,8 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     }
 }
 
-/// Checks the policies that have changed; `false` if that must be tried again. `refused` has those whose
-/// status was not taken, with their versions: the same will not be taken later.
+/// Checks the changed policies. Returns false if it must be retried. `refused` holds the versions
+/// whose status update was permanently rejected.
 async fn settle(
     policies: &WatchCache,
     definitions: &WatchCache,
@@ -99,7 +98,7 @@ async fn settle(
         let name = name(&policy);
         if let Err(error) = client.update(&format!("{PATH}/{name}/status"), &policy).await {
             match error.code {
-                // One that changed or went meanwhile comes again by itself.
+                // After a conflict or a deletion, the watch triggers another pass.
                 404 | 409 => {}
                 429 | 500.. => is_settled = false,
                 _ => drop(refused.insert(name.to_owned(), version(&policy))),

@@ -37,7 +37,7 @@ fn condition(service: &Value) -> String {
     format!("{} {}", one["status"].as_str().unwrap_or(""), one["reason"].as_str().unwrap_or(""))
 }
 
-/// Asks for another protocol and gives what is said when `ping` is.
+/// Upgrades the connection, sends `ping` and returns the reply.
 async fn say_in_another_protocol(client: &Client, path: &str) -> String {
     let stream = TcpStream::connect(client.address).await.unwrap();
     let name = ServerName::IpAddress(client.address.ip().into());

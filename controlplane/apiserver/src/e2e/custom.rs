@@ -52,7 +52,7 @@ async fn a_definition_makes_a_kind_and_takes_it_along() {
     let admin = cluster.admin();
     let defined = define(&admin).await;
     assert_eq!(defined["status"]["acceptedNames"]["listKind"], "WidgetList");
-    // Whoever sees it established can use it at once, and finds it described.
+    // An established CRD is usable and discoverable at once.
     let (_, resources) = admin.get("/apis/example.com/v1").await;
     let names: Vec<_> =
         resources["resources"].as_array().unwrap().iter().map(|one| &one["name"]).collect();

@@ -1,5 +1,4 @@
-//! Expressions that have a say in what is stored: rules of custom resources, admission policies and match
-//! conditions of webhooks.
+//! CEL: validation rules of custom resources, admission policies and webhook match conditions.
 
 use serde_json::{Value, json};
 
@@ -47,7 +46,7 @@ async fn policies_refuse_warn_and_take_parameters() {
     make(&admin, &bindings, binding("deny", "Deny", others)).await;
     make(&admin, &bindings, binding("warn", "Warn", loud)).await;
 
-    // Who has made a policy finds it in force with the next request.
+    // A new policy applies to the next request.
     let (code, status) = admin.post(MAPS, map("big", "6")).await;
     let text = "ValidatingAdmissionPolicy 'small.example.com' with binding 'deny' denied request: at most 5";
     assert_eq!(
@@ -70,7 +69,7 @@ async fn policies_refuse_warn_and_take_parameters() {
         "299 - \"Validation failed for ValidatingAdmissionPolicy 'small.example.com' with binding 'warn': at most 9\""
     );
 
-    // Nobody reads through a policy what he may not read himself.
+    // A policy's author must be allowed to read its parameters.
     let rights = json!({"metadata": {"name": "author"}, "rules": [{"verbs": ["*"],
         "apiGroups": ["admissionregistration.k8s.io"], "resources": ["*"]}]});
     make(&admin, "/apis/rbac.authorization.k8s.io/v1/clusterroles", rights).await;
@@ -91,7 +90,7 @@ async fn policies_refuse_warn_and_take_parameters() {
 async fn webhooks_are_asked_only_if_their_conditions_hold() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = cluster.admin();
-    // Nobody answers there, so whoever is asked refuses.
+    // Nothing listens there, so any call fails the request.
     let hook = |conditions: Value| {
         json!({"metadata": {"name": "nobody"}, "webhooks": [{"name": "nobody.example.com",
             "clientConfig": {"url": "https://127.0.0.1:1"}, "sideEffects": "None",

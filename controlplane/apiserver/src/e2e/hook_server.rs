@@ -1,5 +1,5 @@
-//! A small server for webhooks and extensions, which answers as a test wants and remembers what it was
-//! asked: the bodies of requests, and of those without one who asked for what.
+//! A mock webhook and extension server. It records each request's body, or its user and path if it
+//! has none.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ pub(super) enum Reply {
     Text(u16, &'static str),
     /// A redirect.
     Moved(u16, String),
-    /// What is said, in another protocol.
+    /// Upgrades and echoes.
     Echo,
     /// Nothing, for as long as the client waits.
     Never,

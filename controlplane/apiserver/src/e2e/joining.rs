@@ -1,4 +1,4 @@
-//! The way into the cluster as a machine takes it: what it may see, its token, its certificate request.
+//! A machine joins: discovery, its bootstrap token and its CSR.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,6 +1,4 @@
-//! In kube-apiserver's place: on the keys, certificates and objects of a cluster that kubeadm made.
-//!
-//! Owns: such a cluster's files as openssl makes them, and its objects as kube-apiserver stores them.
+//! Replaces kube-apiserver on the keys, certificates and stored objects of a kubeadm cluster.
 
 use std::path::Path;
 
@@ -131,7 +129,7 @@ async fn what_the_old_cluster_handed_out_goes_on() {
     let (_, keys) = admin.get("/openid/v1/jwks").await;
     assert_eq!((&header["alg"], &header["kid"]), (&json!("RS256"), &keys["keys"][0]["kid"]));
 
-    // Whoever deletes the Secret takes its token back.
+    // Deleting the Secret revokes its token.
     admin.send("DELETE", &format!("{secrets}/robot-token"), None).await;
     stranger().with_token(&kept).get_until("/api", |(code, _)| *code == 401).await;
     assert_eq!(stranger().with_token(&bound).get("/api").await.0, 200);

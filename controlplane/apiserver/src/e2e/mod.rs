@@ -1,7 +1,4 @@
-//! The whole server over TLS on a real etcd, asked the way clients ask.
-//!
-//! Owns: a small client with a certificate, a token or neither. A newcomer's trap: every test has
-//! its own store, server and folder, so none can see another's objects.
+//! End-to-end tests over TLS on a real etcd. Each test has its own store, server and directory.
 
 mod aggregation;
 mod bootstrap;
@@ -252,7 +249,7 @@ async fn a_node_agent_changes_its_own_node_only() {
         (code, status["message"].as_str().unwrap()),
         (403, r#"nodes "w2" is forbidden: node "w1" is not allowed to modify node "w2""#)
     );
-    // Network policies mean pods of all nodes; what those read is their own affair.
+    // Network policies select pods on all nodes, so a node may list them.
     assert_eq!(agent.get("/api/v1/pods").await.0, 200);
     assert_eq!(agent.get("/api/v1/secrets").await.0, 403);
 }

@@ -1,5 +1,4 @@
-//! What an administrator sets for a namespace or the cluster, as those notice it who create pods there:
-//! in force with the next request.
+//! Namespace and cluster policies apply to the next pod that is created.
 
 use serde_json::{Value, json};
 

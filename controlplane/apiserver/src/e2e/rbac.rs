@@ -1,5 +1,4 @@
-//! Roles and bindings as a user notices them: what they give, what nobody can give away, and that an
-//! administrator's word outlives a restart.
+//! RBAC: grants, escalation prevention, and an administrator's changes across a restart.
 
 use serde_json::{Value, json};
 

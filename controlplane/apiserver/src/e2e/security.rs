@@ -1,5 +1,4 @@
-//! Who is known by what, what is kept of them, and what the store can read: a server with the files that
-//! kube-apiserver takes.
+//! Authentication, audit and encryption at rest with kube-apiserver's configuration files.
 
 use std::time::Duration;
 

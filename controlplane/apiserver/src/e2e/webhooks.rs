@@ -113,7 +113,7 @@ async fn webhooks_change_what_is_made_one_after_the_other() {
     assert_eq!(code, 201, "{pod}");
     assert_eq!(pod["spec"]["initContainers"][0]["terminationMessagePolicy"], "File");
 
-    // Of a custom resource stays what its schema knows; the webhook gets the version that it names.
+    // A mutated custom resource is pruned, and the webhook gets the version that it names.
     custom::define(&admin).await;
     let widget = custom::widget("w", json!({"size": 3}));
     let (code, widget) = admin.post(custom::WIDGETS, widget).await;

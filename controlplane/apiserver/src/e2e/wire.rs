@@ -180,7 +180,7 @@ async fn forms_that_are_not_had(cluster: &Cluster, plain: &Client, typed: &Clien
     let (_, _, bytes) = body(metadata.open("GET", custom::WIDGETS, None).await).await;
     let list = object(&bytes, "meta.k8s.io/v1", "PartialObjectMetadataList");
     assert_eq!(list["items"][0]["metadata"]["name"], "w");
-    // A question has no table.
+    // A review has no Table form.
     let table = cluster.admin().with_header(ACCEPT, TABLE);
     let review = json!({"spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let target = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";

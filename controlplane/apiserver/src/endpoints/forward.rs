@@ -1,7 +1,4 @@
-//! Requests that another server answers: what is passed on of them, and of the answers.
-//!
-//! Owns: which headers belong to one connection only, and what becomes of two connections whose owners
-//! speak another protocol from now on. Must not know: who the other server is.
+//! Reverse proxy helpers: hop-by-hop headers and protocol upgrades.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt as _;
@@ -14,7 +11,6 @@ use kijabi_net::conversation as net;
 use crate::base::body;
 use crate::base::exchange::Response;
 
-/// Headers that belong to one connection, not to the request.
 const OF_CONNECTIONS: [HeaderName; 8] = [
     header::CONNECTION,
     header::HOST,
@@ -26,28 +22,27 @@ const OF_CONNECTIONS: [HeaderName; 8] = [
     header::UPGRADE,
 ];
 
-/// Removes what belongs to one connection.
+/// Removes the hop-by-hop headers.
 pub(crate) fn strip(headers: &mut HeaderMap) {
     for name in OF_CONNECTIONS {
         headers.remove(name);
     }
 }
 
-/// Asks for another protocol on the connection.
+/// Sets the headers of a protocol upgrade.
 pub(crate) fn ask_for(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, protocol);
 }
 
-/// The other server's answer, as it comes.
+/// Streams a backend's response to the client.
 pub(crate) fn answer(response: http::Response<Incoming>) -> Response {
     let (mut parts, body) = response.into_parts();
     strip(&mut parts.headers);
     http::Response::from_parts(parts, body.map_err(std::io::Error::other).boxed_unsync())
 }
 
-/// Joins both connections: the other server has agreed to another protocol. `held` is given back when
-/// they end.
+/// Relays between two upgraded connections. `held` is dropped when they close.
 pub(crate) fn join<T: Send + 'static>(
     client: OnUpgrade,
     mut response: http::Response<Incoming>,

@@ -1,8 +1,5 @@
-//! `/healthz`, `/livez` and `/readyz`: is this server alive, may it get traffic, and why not.
-//!
-//! Owns: the checks' names, order and text. Must not know: how a check is done; each is a function.
-//! A newcomer's trap: `livez` must not fail because the store is slow to come up for good reasons
-//! elsewhere; what only says "not yet" belongs to `readyz` alone.
+//! `/healthz`, `/livez` and `/readyz`. A check that only waits for startup belongs to `/readyz`
+//! alone, so that it causes no restart.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,13 +15,13 @@ use crate::base::request::Query;
 /// lose the seeds that are known.
 pub(crate) const KMS_PROVIDERS: &str = "kms-providers";
 
-/// One thing that can be well or not.
+/// A named health check.
 pub struct Check {
     /// The name, such as `etcd`.
     pub name: &'static str,
-    /// Whether `/livez` and `/healthz` ask it too.
+    /// Whether `/livez` and `/healthz` include it.
     pub live: bool,
-    /// `Err` says what is wrong; it is logged, not shown.
+    /// The error is logged, and shown only at the check's own path.
     pub run: Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>,
 }
 
@@ -42,7 +39,7 @@ pub struct Health {
     tallies: Mutex<BTreeMap<(&'static str, &'static str), Tally>>,
 }
 
-/// What became of one check at one endpoint.
+/// The results of one check at one endpoint.
 #[derive(Debug, Default)]
 struct Tally {
     is_well: bool,
@@ -51,7 +48,7 @@ struct Tally {
 }
 
 impl Health {
-    /// Health by `checks`, after the two that hold whenever there is an answer at all.
+    /// Serves `checks` after `ping` and `log`, which always pass.
     pub fn new(checks: Vec<Check>) -> Self {
         let always = |name| Check {
             name,

@@ -1,7 +1,5 @@
-//! What others need to check service-account tokens: the issuer's description and public keys.
-//!
-//! Owns: the two documents of OpenID discovery. Must not know: who asks. A newcomer's trap: the
-//! issuer in the document must be, letter for letter, the one in the tokens.
+//! OIDC discovery and the JWKS of service account tokens. The document's issuer must equal the
+//! tokens' `iss` claim exactly.
 
 use http::StatusCode;
 use http::header::{CACHE_CONTROL, HeaderValue};
@@ -15,7 +13,7 @@ const KEYS: &str = "/openid/v1/jwks";
 /// The cluster's CAs as this server's files have them. Unlike a ConfigMap, no request changes them.
 pub(crate) const CA_PATH: &str = "/kijabi/ca.crt";
 
-/// The documents.
+/// The issuer's discovery documents.
 #[derive(Clone, Debug)]
 pub struct Issuer {
     configuration: Value,
@@ -36,7 +34,7 @@ impl Issuer {
         Self { configuration, keys: json!({"keys": keys.jwks()}), ca_pem: None }
     }
 
-    /// The same with the document at [`CA_PATH`].
+    /// Also serves the CA bundle at [`CA_PATH`].
     pub(crate) fn with_ca(self, ca_pem: &str) -> Self {
         Self { ca_pem: Some(ca_pem.to_owned()), ..self }
     }

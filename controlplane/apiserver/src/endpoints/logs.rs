@@ -1,7 +1,4 @@
-//! `pods/log`: a container's output, fetched from the agent of the pod's node.
-//!
-//! Owns: which container, which node, and the words when there is nothing to fetch. Must not know:
-//! log files. A newcomer's trap: a pod without a node is no error but an answer without content.
+//! `pods/log`, proxied from the kubelet. An unscheduled pod gives 204 No Content.
 
 use http::StatusCode;
 use kijabi_common::tasks::Shutdown;
@@ -16,7 +13,7 @@ use crate::endpoints::nodes::{self, Nodes};
 
 // Differs from Kubernetes: the agent's certificate is always verified, also when
 // `insecureSkipTLSVerifyBackend` is asked for.
-/// The options that the agent is told.
+/// The options that are passed to the kubelet.
 const OPTIONS: [&str; 8] = [
     "follow",
     "previous",

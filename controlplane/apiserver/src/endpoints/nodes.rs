@@ -1,9 +1,7 @@
-//! Requests to node agents over TLS.
+//! The kubelet client, with mutual TLS.
 //!
-//! Owns: where the agent of a node is, which addresses may be dialled, and the proof on both sides. Must
-//! not know: what is asked. A newcomer's trap: the address comes from an object that its node wrote, so it
-//! is checked at the moment of dialling, or a node could make the server talk to itself or to a metadata
-//! service.
+//! A node writes its own address, so that is checked on every dial. Otherwise a node could direct
+//! this server at itself or at a cloud metadata service.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -29,12 +27,12 @@ use crate::base::body::{self, RequestBody};
 use crate::base::status::{ApiError, GroupResource};
 use crate::pki::Pki;
 
-/// The agent's port if the node does not say.
+/// The default kubelet port.
 const AGENT_PORT: u64 = 10_250;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much earlier a node is dialled at its own address than through the tunnel.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// How long an agent may take until its answer begins.
+/// The timeout for response headers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How much of an agent's error is read.
 const ERROR_BYTES_MAX: usize = 50_000;
@@ -56,7 +54,7 @@ pub(crate) struct NodeError {
     why: String,
 }
 
-/// The agents of the nodes.
+/// A client of the kubelets.
 #[derive(Clone)]
 pub struct Nodes {
     objects: Arc<dyn Objects>,
@@ -85,7 +83,7 @@ impl Nodes {
         Self::with_trust(objects, &trust, allow_loopback)
     }
 
-    /// The same, reached as `trust` says.
+    /// A client of the kubelets of the Nodes in `objects`.
     pub(crate) fn with_trust(
         objects: Arc<dyn Objects>,
         trust: &Trust,
@@ -146,7 +144,7 @@ impl Nodes {
         self.allow_loopback
     }
 
-    /// Asks for `target`, a path with a query.
+    /// GETs `target`, a path with a query.
     pub(crate) async fn get(
         &self,
         agent: &Agent,
@@ -162,7 +160,7 @@ impl Nodes {
         self.ask(agent, request).await.map_err(|error| failed(&error))
     }
 
-    /// Sends a request whose answer begins at once.
+    /// Like `send`, with a timeout for the response headers.
     pub(crate) async fn ask(
         &self,
         agent: &Agent,
@@ -173,7 +171,7 @@ impl Nodes {
         answered.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Whichever way leads there, the agent must have a certificate for its node's own address.
+    /// The certificate must name the node's own address, even through the tunnel.
     async fn connect(&self, agent: &Agent, via: IpAddr) -> Result<TlsStream<TcpStream>, String> {
         let address = SocketAddr::new(via, agent.port);
         let stream = TcpStream::connect(address)
@@ -187,8 +185,8 @@ impl Nodes {
         self.connector.connect(name, stream).await.map_err(|error| format!("tls: {error}"))
     }
 
-    /// Sends a request whose URI has a path only. The connection is for it alone, so its answer may be
-    /// another protocol; it ends when the answer is read to its end or dropped.
+    /// Sends a request whose URI has only a path, on a connection of its own that can be upgraded.
+    /// The connection closes with the response.
     pub(crate) async fn send(
         &self,
         agent: &Agent,
@@ -228,12 +226,10 @@ impl Nodes {
 }
 
 impl Agent {
-    /// Its address.
     pub(crate) fn address(&self) -> IpAddr {
         self.address
     }
 
-    /// Its port.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
@@ -247,8 +243,8 @@ fn tunnel_end(node: &Value) -> Option<IpAddr> {
     Some(range.network().into()).filter(|it| is_reachable(*it, false))
 }
 
-/// Whether an address that somebody wrote into an object may be dialled: neither this machine, nor a link's
-/// own services (cloud metadata), nor no machine at all.
+/// Whether an address from an API object may be dialled. Loopback, link-local (cloud metadata),
+/// multicast and unspecified addresses may not.
 pub(crate) fn is_reachable(address: IpAddr, allow_loopback: bool) -> bool {
     let address = address.to_canonical();
     let link_local = match address {
@@ -261,7 +257,7 @@ pub(crate) fn is_reachable(address: IpAddr, allow_loopback: bool) -> bool {
     !(address.is_unspecified() || address.is_multicast() || link_local)
 }
 
-/// The text of an agent's refusal, as far as it is read.
+/// Reads a kubelet's error body, up to a limit.
 pub(crate) async fn read_error(answer: Response<Incoming>) -> String {
     let mut body = answer.into_body();
     let mut text = Vec::new();

@@ -1,8 +1,7 @@
-//! `/openapi/v2` and `/openapi/v3`: what clients check their manifests against.
+//! Serves and caches `/openapi/v2` and `/openapi/v3`, which `kijabi_meta::openapi` generates.
 //!
-//! Owns: the addresses, the forms and the caching of the documents. Must not know: what is in them
-//! (`kijabi_meta::openapi`). A newcomer's trap: a v3 document's address has its hash in it, so the
-//! answer may be cached for ever; an address with an old hash leads to the present one.
+//! A v3 URL contains its document's hash, so the response is immutable. An outdated hash redirects
+//! to the current one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -178,7 +177,7 @@ fn json_bytes(value: &serde_json::Value) -> Vec<u8> {
     serde_json::to_vec(value).expect("a JSON value always has a JSON form")
 }
 
-/// The document, or that it has not changed.
+/// The document, or 304 Not Modified.
 fn respond(document: &Document, content_type: &'static str, headers: &HeaderMap) -> Response {
     let etag = HeaderValue::from_str(&format!("\"{}\"", document.hash))
         .expect("hexadecimal digits are plain ASCII");

@@ -1,8 +1,7 @@
-//! Where an admitted request goes: a document of this server, or the handlers of resources.
+//! Routes an authorized request to a resource handler or a non-resource endpoint.
 //!
-//! Owns: the non-resource paths and the answers to paths that do not exist. Must not know: what a
-//! resource handler does. A newcomer's trap: an unknown group is answered in plain text, an unknown
-//! version or resource of a known group with a Status; clients tell them apart.
+//! An unknown group gets a plain text 404, and an unknown version or resource of a known group a
+//! Status. Clients tell these apart.
 
 use std::sync::Arc;
 
@@ -28,29 +27,29 @@ use crate::history::HistoryRoutes;
 
 /// The routes.
 pub struct Router {
-    /// Which kinds there are.
+    /// The served resources.
     pub kinds: Arc<Registry>,
-    /// Other servers, which answer for groups of their own.
+    /// Proxies to extension API servers.
     pub aggregation: Aggregation,
     /// Serves resources.
     pub resources: Arc<dyn ResourceHandler>,
     /// Fetches logs.
     pub logs: Logs,
-    /// Leads into pods.
+    /// Serves exec, attach, port forwarding and proxies.
     pub connections: Connections,
-    /// What there is.
+    /// Serves `/api` and `/apis`.
     pub discovery: Discovery,
-    /// What objects look like.
+    /// Serves `/openapi`.
     pub openapi: OpenApi,
-    /// Whose tokens these are.
+    /// Serves OIDC discovery.
     pub issuer: Issuer,
-    /// The past of objects.
+    /// Serves `/history`.
     pub history: HistoryRoutes,
-    /// Whether the server is well.
+    /// Serves the health checks.
     pub health: Health,
     /// `/flagz` and `/statusz`.
     pub pages: Pages,
-    /// The figures at `/metrics`.
+    /// Serves `/metrics`.
     pub metrics: Arc<Metrics>,
 }
 
@@ -79,7 +78,7 @@ impl Router {
         {
             return exchange::error(&ApiError::starting());
         }
-        // The body is not shared between threads, so the request is taken apart before waiting.
+        // The body is not `Sync`, so the request cannot be borrowed across an await.
         if self.aggregation.has(&request.info) {
             return Box::pin(self.aggregation.answer(request)).await;
         }

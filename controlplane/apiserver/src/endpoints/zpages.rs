@@ -62,7 +62,7 @@ fn seconds() -> i64 {
     (clock::wall_ms() / 1_000) as i64
 }
 
-/// Answers in the first form of the header `Accept` that there is.
+/// Responds in the first supported type of `Accept`.
 fn respond(kind: &str, mut object: Value, text: &str, headers: &HeaderMap) -> Response {
     let accept = headers.get(header::ACCEPT).and_then(|one| one.to_str().ok());
     for choice in accept.unwrap_or_default().split(',') {

@@ -1,6 +1,6 @@
-//! Says who asks for a write, and groups the writes of one command into an action.
+//! Identifies the author of a write, and groups the writes of one command into an action.
 //!
-//! kubectl names its run in a header. Other programs are known by their connection.
+//! kubectl names its session in a header. Other clients are identified by their connection.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -30,7 +30,7 @@ pub(crate) struct Authors {
 }
 
 impl Authors {
-    /// Who asks for this request's writes, unless it makes none that are kept.
+    /// The author of this request's writes, or `None` if none of them is recorded.
     pub(crate) fn of(&self, request: &ApiRequest) -> Option<Author> {
         let ApiRequest { user, info, headers, warnings, .. } = request;
         if info.is_read_only()

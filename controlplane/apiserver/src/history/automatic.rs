@@ -1,11 +1,11 @@
-//! Tells the writes of the cluster's own components, and of autoscalers, from those of users.
+//! Distinguishes writes by cluster components and autoscalers from those by users.
 
 use kijabi_history::Author;
 
 use super::origin::{Origin, is_command};
 
 const COMPONENTS: [&str; 4] = ["apiserver", "kube-", "kijabi-", "node:"];
-/// How the names of controllers' service accounts in `kube-system` end. People keep accounts there, too.
+/// Suffixes of the controllers' service accounts in `kube-system`, where users keep accounts too.
 const CONTROLLERS: [&str; 8] = [
     "-controller",
     "-controller-manager",

@@ -1,4 +1,4 @@
-//! What the history keeps of which keys of the store, and how that is encrypted.
+//! Selects the objects and content that the history records, and encrypts them.
 
 use bytes::Bytes;
 use kijabi_history::{Content, Error, ObjectId, State};
@@ -23,7 +23,7 @@ pub(super) fn id_of(key: &[u8]) -> Option<ObjectId> {
     (resource != LEASES && !key.contains(&0)).then_some(id)
 }
 
-/// The reverse.
+/// An object's storage key.
 pub(crate) fn key_of(ObjectId { resource, namespace, name }: &ObjectId) -> Bytes {
     let slash = if namespace.is_empty() { "" } else { "/" };
     format!("/registry/{resource}/{namespace}{slash}{name}").into()
@@ -49,7 +49,7 @@ pub(super) fn object_of(id: &ObjectId, state: &State) -> Option<Value> {
     decode(&key_of(id), &state.object, Revision(state.revision)).ok()
 }
 
-/// What is kept of an object's content.
+/// The content to record: nothing for a Secret.
 pub(super) fn kept<'a>(id: &ObjectId, object: &'a [u8]) -> &'a [u8] {
     if id.resource == SECRETS { &[] } else { object }
 }

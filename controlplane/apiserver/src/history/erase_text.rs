@@ -43,7 +43,7 @@ impl HistoryRoutes {
         let mut query = query(info, &scope).map_err(ApiError::bad_request)?;
         let reading = recording.read().await?;
         let mut reach = Reach::new(recording, &reading, &self.authorizer, user);
-        // The answer tells where a guess is right, so it is for those who may read everything there.
+        // The response confirms guesses, so it requires permission to read everything in scope.
         let rights = [("delete", GROUP, "changes"), ("list", "*", "*")]
             .map(|(verb, group, resource)| right(verb, group, resource, &scope.namespace, ""));
         for needed in &rights {

@@ -1,4 +1,4 @@
-//! `/history/failures`: who may report and who may read which recent failure.
+//! `/history/failures`: reports and lists recent failures, authorizing each one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -79,7 +79,8 @@ pub(super) fn log_right(namespace: &str) -> RequestInfo {
     RequestInfo { subresource: "log".into(), ..right("get", "", "pods", namespace, "") }
 }
 
-/// What a workload was told counts as its log. A message of admission may also quote the object.
+/// An error that a workload received counts as its log. An admission message may also quote the
+/// object.
 fn rights_to_read(failure: &Failure) -> Vec<RequestInfo> {
     let at = place(failure);
     match (failure.source, &failure.request) {
@@ -158,7 +159,8 @@ impl HistoryRoutes {
         self.authorizer.allows(&account, &info).await.unwrap_or(false)
     }
 
-    /// A report takes the right to write the object's status. A node speaks only for its own pods.
+    /// A report requires permission to patch the object's status. A node may report only its own
+    /// pods.
     async fn take_report(&self, user: &User, body: &[u8]) -> Result<Value, ApiError> {
         if body.len() > REPORT_BYTES_MAX {
             return Err(ApiError::entity_too_large(format!(

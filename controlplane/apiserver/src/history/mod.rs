@@ -44,7 +44,7 @@ pub(crate) use reach::Reach;
 pub(crate) use recorder::Recorder;
 pub use routes::HistoryRoutes;
 
-/// The warning of an answer for which the store could not be asked.
+/// The warning on a response that was served without the store.
 pub(crate) const LOCAL: &str = "the store does not answer, and may have no quorum: this is one \
     server's copy of the history, which may lack the newest changes";
 
@@ -68,24 +68,24 @@ impl Default for HistoryConfig {
     }
 }
 
-/// How far the recorder is.
+/// The recorder's state, as readers see it.
 #[derive(Debug, Default)]
 struct Progress {
     history: Option<Arc<History>>,
     /// The store's revision up to which it has recorded; 0 while the history is being replaced.
     revision: i64,
-    /// Why it does not record.
+    /// Why recording has stopped, if it has.
     stopped: Option<String>,
 }
 
-/// This server's history, for those who read it.
+/// The read side of this server's history.
 #[derive(Debug)]
 pub(crate) struct Recording {
     directory: PathBuf,
     config: HistoryConfig,
     client: Client,
     progress: watch::Sender<Progress>,
-    /// Whether the last read waited for the store in vain.
+    /// Whether the last read failed to reach the store.
     is_cut_off: AtomicBool,
     pub(crate) authors: authors::Authors,
     pub(crate) trash: OnceLock<Arc<trash::Trash>>,
@@ -98,7 +98,7 @@ pub(crate) struct Reading {
     /// While nothing is recorded, its last gap reaches to `now`.
     summary: Summary,
     now: u64,
-    /// Whether the store could not say how far it should reach.
+    /// Whether the store was unreachable, so that recent changes may be missing.
     pub(crate) is_local: bool,
     stopped: Option<String>,
 }
@@ -123,8 +123,8 @@ impl Recording {
         self.read_up_to(self.written().await?).await
     }
 
-    /// The same, but an administrator gets it as it is while the store does not answer. Others do
-    /// not: their rights may have been revoked where the quorum is.
+    /// Like `read`, but an administrator gets the local copy while the store is unreachable. Others
+    /// do not, because the majority may have revoked their permissions.
     pub(crate) async fn read_as(
         &self,
         authorizer: &Authorizer,
@@ -171,7 +171,7 @@ impl Recording {
 }
 
 impl Reading {
-    /// Runs `work` where it may wait for the disk.
+    /// Runs `work` on a blocking thread.
     pub(crate) async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&History) -> Result<T, kijabi_history::Error> + Send + 'static,
@@ -217,7 +217,7 @@ pub(crate) fn turned_off() -> ApiError {
     ApiError::unknown_resource().saying("the history is turned off on this API server", "NotFound")
 }
 
-/// A time as the history's answers have it.
+/// Formats a time as RFC 3339 with milliseconds.
 fn text(time: u64) -> String {
     let time = jiff::Timestamp::from_millisecond(time as i64).unwrap_or(jiff::Timestamp::MAX);
     format!("{time:.3}")

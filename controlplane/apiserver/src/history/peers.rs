@@ -23,7 +23,7 @@ use crate::pki::Pki;
 /// How much later than ours a peer's history may begin, in milliseconds: both expire by their own clocks.
 const LATER_MAX: u64 = 60_000;
 
-/// The way to the other API servers, which take this one's administrator.
+/// A client of the other API servers, authenticated as the cluster's administrator.
 #[derive(Clone, Debug)]
 pub(crate) struct Peers {
     pub(crate) registry: Arc<Registry>,
@@ -32,7 +32,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Replaces `history` with that of the first peer that has all of it and more; whether one had.
+    /// Replaces `history` with the first peer's copy that covers it. Returns whether there was one.
     pub(super) async fn copy(
         &self,
         history: &Arc<History>,
@@ -101,7 +101,7 @@ impl Peers {
     }
 }
 
-/// Imports a download; the inner error is why it is of no use.
+/// Imports a download. The inner error rejects only this download.
 fn take(
     history: &History,
     part: &Path,

@@ -1,5 +1,5 @@
-//! How far back a right reaches. A cluster-wide one covers the whole history. One that holds in a
-//! namespace only does not cover earlier namespaces of that name, which may have been another tenant's.
+//! How far back a permission applies. A cluster-wide one covers the whole history. A namespaced one
+//! excludes earlier namespaces of the same name, which may have been another tenant's.
 
 use std::collections::HashMap;
 
@@ -20,7 +20,7 @@ pub(super) const NEVER: u64 = u64::MAX >> 8;
 /// A `creationTimestamp` has whole seconds.
 const SECOND: u64 = 1_000;
 
-/// Answers for one request of one user.
+/// Caches the results for one request.
 pub(crate) struct Reach<'a> {
     recording: &'a Recording,
     reading: &'a Reading,
@@ -40,7 +40,7 @@ impl<'a> Reach<'a> {
         Self { recording, reading, authorizer, user, starts: HashMap::new() }
     }
 
-    /// The time from which a right that the user has applies; `None` if it is cluster-wide.
+    /// The time from which one of the user's permissions applies, or `None` if it is cluster-wide.
     pub(crate) async fn since(&mut self, right: &RequestInfo) -> Result<Option<u64>, ApiError> {
         let everywhere = RequestInfo { namespace: String::new(), ..right.clone() };
         if right.namespace.is_empty()

@@ -23,7 +23,7 @@ use crate::base::limits::{
     HISTORY_UPKEEP_MS,
 };
 
-/// What the keys begin with whose values name an object whose past is erased.
+/// The prefix of erasure markers. Each value is the key of the object to erase.
 pub(super) const ERASED: &str = "kijabi-history/erased";
 
 static RECORDING: LazyLock<Option<IntGauge>> = LazyLock::new(|| {
@@ -81,7 +81,7 @@ impl Recorder {
     }
 
     fn report(&self, failure: &Failure) {
-        // The store's troubles are logged where they stop the cluster, and lose nothing here.
+        // Store errors are logged elsewhere, and lose nothing here.
         if matches!(failure, Failure::Store(_)) {
             return tracing::debug!(%failure, "the history waits for the store");
         }
@@ -153,7 +153,7 @@ impl Recorder {
         let feed = feed.without_copies();
         feed.request_progress();
         self.advance(from);
-        // As a stream, so that a wait that is given up loses nothing.
+        // As a stream, so that a cancelled wait loses nothing.
         let next = |mut feed: Feed| async { Some((feed.next().await, feed)) };
         let mut feed = pin!(futures::stream::unfold(feed, next));
         let (mut last_upkeep, mut settle_at) = ((0, clock::now()), None);
@@ -194,7 +194,7 @@ impl Recorder {
         }
     }
 
-    /// Drops what has expired, as far as the clock can be believed.
+    /// Expires records by the trusted time.
     async fn upkeep(&self, history: &Arc<History>, now: u64, elapsed: u64) -> Result<(), Failure> {
         let history = history.clone();
         let expiring = tasks::blocking(move || {
@@ -217,7 +217,7 @@ impl Recorder {
     }
 }
 
-/// Waits for `next`, and meanwhile settles the history when that is `due`.
+/// Waits for `next`, and meanwhile flushes unlogged writes when that is `due`.
 async fn settling<T>(
     history: &Arc<History>,
     due: &mut Option<Instant>,
@@ -253,7 +253,7 @@ fn write(
         let is_noted =
             note.and_then(|note| noted.merge(&note.now.as_ref()?.value[..]).ok()).is_some();
         let asked_at = std::mem::take(&mut noted.time);
-        // A clock that is far ahead must not take the namespace's time with it.
+        // A clock that is far ahead must not advance the namespace's time.
         let latest = end.time + HISTORY_CLOCK_SKEW_MS;
         let time = if is_noted { asked_at.min(latest) } else { end.time };
         for change in together {
@@ -303,7 +303,7 @@ fn record(
     batch.record(&Change { id, at, author, object, missing_since: 0 })
 }
 
-/// The object whose past is erased, if the key says so.
+/// The object to erase, if `key` is an erasure marker.
 pub(super) fn erased(key: &[u8], value: &[u8]) -> Option<ObjectId> {
     key.strip_prefix(b"/registry/")?.strip_prefix(ERASED.as_bytes())?;
     id_of(value)

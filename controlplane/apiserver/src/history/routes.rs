@@ -1,7 +1,6 @@
-//! The paths below `/history`: its extent, lists of changes, erasure, and the whole of it for a peer.
+//! The `/history` endpoints: the recorded range, lists of changes, erasure, and dumps for peers.
 //!
-//! Any authenticated user reaches these. What is shown of an object is decided here, by the rights on
-//! that object.
+//! Any authenticated user reaches them, so each object is authorized here.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::Write;
@@ -39,10 +38,10 @@ pub(super) const DUMP_PATH: &str = "/history/dump";
 pub(super) const CHANGES_PATH: &str = "/history/changes";
 pub(super) const FAILURES_PATH: &str = "/history/failures";
 pub(super) const TRASH_PATH: &str = "/history/trash";
-/// The group of the rights that the history has of its own.
+/// The API group of the history's own permissions.
 pub(super) const GROUP: &str = "history.kijabi.io";
 
-/// Answers below `/history`.
+/// Serves `/history`.
 #[derive(Clone, Debug)]
 pub struct HistoryRoutes {
     pub(crate) registry: Arc<Registry>,
@@ -215,7 +214,7 @@ impl HistoryRoutes {
         Ok(answer)
     }
 
-    /// The changes to which the user's rights reach back, each with whether its author may be seen.
+    /// The changes that the user's permissions cover, each with whether its author may be shown.
     async fn within_reach(
         &self,
         mut reach: Reach<'_>,
@@ -317,7 +316,7 @@ impl HistoryRoutes {
     }
 }
 
-/// A response's body as a file.
+/// Adapts a response body to `Write`.
 struct Piped(mpsc::Sender<std::io::Result<Part>>);
 
 impl Write for Piped {
@@ -375,7 +374,7 @@ pub(super) fn right(
     }
 }
 
-/// What reading the object, or without a name all of its kind, takes today.
+/// The permission to get the object, or without a name to list its resource.
 pub(super) fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
     let (group, plural, _) = resource_of(catalogue, id);
     // The path of a Namespace names it as the request's namespace, too.

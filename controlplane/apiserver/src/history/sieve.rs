@@ -9,7 +9,7 @@ use crate::base::user::User;
 
 const OMISSIONS: [&str; 5] = ["status", "events", "automatic", "programs", "edits"];
 
-/// An empty text selects all.
+/// An empty string matches everything.
 pub(super) struct Sieve {
     pub(super) user: String,
     pub(super) action: String,

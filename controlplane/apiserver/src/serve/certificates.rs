@@ -1,5 +1,5 @@
-//! The certificates that a server shows and trusts: the files that its flags name, and for the rest
-//! those of its own directory.
+//! Loads the server's certificates and CAs from the files in its flags, or else from its PKI
+//! directory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ pub use crate::config::{PairFiles, TlsConfig};
 use crate::pki::{KeyCert, Pki};
 use crate::serve::start_error::StartError;
 
-/// The TLS server name by which clients with a kubeconfig of the server's own CA get a certificate of
-/// that CA, whatever others are shown.
+/// The SNI name that selects a serving certificate from the server's own CA, for the kubeconfigs
+/// that it generates.
 pub const LOOPBACK_NAME: &str = "apiserver-loopback-client";
 
-/// What is shown and trusted, in PEM.
+/// Certificates and CA bundles in PEM.
 #[derive(Clone, Debug)]
 pub(crate) struct Certificates {
     pub(crate) serving: KeyCert,
@@ -29,7 +29,7 @@ pub(crate) struct Certificates {
     pub(crate) proxy_ca: String,
     pub(crate) proxy_client: KeyCert,
     pub(crate) nodes: Trust,
-    /// The CAs of clients and of front proxies that extensions are told; either may be empty.
+    /// The client CA and front proxy CA to publish for extension servers. Either may be empty.
     pub(crate) published: (String, String),
 }
 
@@ -47,7 +47,7 @@ impl Certificates {
         let own_proxy = pki.front_proxy();
         let lasting =
             |own: &str| if files.is_pki_temporary { String::new() } else { own.to_owned() };
-        // Extensions must trust the certificate that they are shown.
+        // The published CA must be that of the proxy client certificate.
         let shown_by = match (&files.proxy_client, &proxy_ca) {
             (None, _) if !files.is_pki_temporary => own_proxy.ca_pem.clone(),
             (_, Some(given)) => given.clone(),

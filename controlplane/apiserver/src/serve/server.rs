@@ -1,7 +1,5 @@
-//! The listener: TCP and TLS connections, each served until it ends or the server stops.
-//!
-//! Owns: sockets and their limits. Must not know: what requests mean. A newcomer's trap: the
-//! handshake runs in the connection's own task, or one slow client would hold up all others.
+//! Accepts TLS connections and serves HTTP on them until shutdown. Each handshake runs in its
+//! connection's task, so that a slow client cannot block others.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -46,7 +44,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 const HEADER_BYTES_MAX: u32 = 1 << 20;
 /// Most requests at a time in one HTTP/2 connection, upstream's.
 const STREAMS_MAX: u32 = 250;
-/// After this much silence an HTTP/2 client is asked whether it is still there.
+/// The keep-alive interval.
 const PING_AFTER: Duration = Duration::from_secs(30);
 /// How long open requests may go on after the server was asked to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,8 +151,8 @@ impl Connections {
             _ => Either::Right(stream),
         };
         let filters = self.filters.clone();
-        // A client that proved nothing gets one refusal a connection: many requests in one are the
-        // cheapest way to keep a server busy.
+        // A connection without a client certificate is closed after a 401, because multiplexed
+        // requests are the cheapest way to overload a server.
         let refused = Arc::new(Notify::new());
         let (may_close, close) = (*identity == PeerIdentity::None, refused.clone());
         let answer = move |mut request: http::Request<Incoming>| {
@@ -194,7 +192,7 @@ where
     let heard = Heard::new();
     let service = service_fn(|request| {
         heard.mark();
-        // Boxed, so that its room is free while a watch's response goes on.
+        // Boxed, so that its memory is freed while a watch's response continues.
         let answered = Box::pin(answer(request));
         async move { Ok::<_, Infallible>(answered.await) }
     });

@@ -14,9 +14,9 @@ pub enum StartError {
     /// The address cannot be listened at.
     #[error("listen {address}: {source}")]
     Listen {
-        /// Where.
+        /// The address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The folder of certificates and keys cannot be used.
@@ -28,7 +28,7 @@ pub enum StartError {
     /// The key of tokens cannot be used.
     #[error(transparent)]
     Key(#[from] BadKey),
-    /// The store's addresses make no sense.
+    /// The store's settings are invalid.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The metrics cannot be registered.

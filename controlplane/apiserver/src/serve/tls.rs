@@ -1,9 +1,7 @@
-//! TLS: the serving certificate, and the client certificate that may come with a connection.
+//! The server's TLS configuration and client certificate verification.
 //!
-//! Owns: rustls' configuration and the verdict on a client certificate. Must not know: requests. A
-//! newcomer's trap: the handshake takes any client certificate whose key the client holds; whether
-//! our authority signed it is judged beside it, because a foreign one must be answered `401` by
-//! HTTP and not with a broken connection.
+//! The handshake accepts any client certificate whose key the client holds. Its chain is verified
+//! afterwards, so that an untrusted one gets an HTTP 401 instead of a broken connection.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -75,7 +73,7 @@ impl ServerTls {
         Ok(Self { config: Arc::new(config), verifier, proxies })
     }
 
-    /// The verdict on what the client showed in its handshake.
+    /// Verifies the client's certificate chain and returns its identity.
     pub(crate) fn identify(&self, shown: Option<&[CertificateDer<'_>]>) -> PeerIdentity {
         let Some((leaf, intermediates)) = shown.and_then(<[_]>::split_first) else {
             return PeerIdentity::None;
@@ -208,7 +206,7 @@ impl ClientCertVerifier for AskOnly {
         _intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        // The real verdict is `ServerTls::identify`; see the top of this file.
+        // `ServerTls::identify` verifies the chain after the handshake.
         Ok(ClientCertVerified::assertion())
     }
 

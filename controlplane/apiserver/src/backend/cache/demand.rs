@@ -1,5 +1,5 @@
-//! A cache that is filled only while it is wanted: that of Events, which are half of all writes and
-//! seldom watched. While it rests, reads go to the store.
+//! Fills a cache only while it is in use. This is for Events, which are half of all writes and
+//! seldom watched. While the cache is dormant, reads go to the store.
 
 use std::sync::atomic::Ordering;
 
@@ -11,16 +11,16 @@ use super::state::State;
 use super::{Progress, WatchCache};
 use crate::base::limits::{CACHE_COUNT_PERIOD, CACHE_UNUSED_MAX};
 
-/// Who wants a cache that may rest.
+/// Tracks the use of an on-demand cache.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
-    /// When it was last read or watched; `None` while it rests.
+    /// When it was last read or watched, or `None` while it is dormant.
     used: Mutex<Option<Instant>>,
     wanted: Notify,
 }
 
 impl WatchCache {
-    /// Lets the cache rest until it is watched. Before [`WatchCache::run`].
+    /// Keeps the cache dormant until it is watched. Call before [`WatchCache::run`].
     pub(crate) fn fill_on_demand(&self) {
         self.demand.get_or_init(Demand::default);
     }
@@ -41,7 +41,7 @@ impl WatchCache {
         is_ready
     }
 
-    /// Has a resting cache filled.
+    /// Wakes a dormant cache.
     pub(super) fn want(&self) {
         if let Some(demand) = self.demand.get() {
             *demand.used.lock() = Some(clock::now());
@@ -60,7 +60,7 @@ impl WatchCache {
         }
     }
 
-    /// Empties a cache that nobody has used for long, and says whether it did.
+    /// Empties the cache if it has been unused for too long. Returns whether it did.
     pub(super) fn retire(&self, now: Instant) -> bool {
         let Some(demand) = self.demand.get() else { return false };
         let mut used = demand.used.lock();

@@ -1,4 +1,4 @@
-//! A page of a list at an earlier revision: the objects of now, with the window's later changes undone.
+//! Serves a list page at an earlier revision, by undoing the window's later changes.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -19,8 +19,8 @@ pub(crate) struct EarlierPage {
 }
 
 impl WatchCache {
-    /// At most `limit` objects as they were `at` a revision, from `start` on, which is relative to the
-    /// selection's namespace. `None` if the cache cannot tell.
+    /// At most `limit` objects at revision `at`, from `start`, which is relative to the selection's
+    /// namespace. `None` if the window does not cover `at`.
     pub(crate) fn page_at(
         &self,
         at: Revision,
@@ -40,7 +40,7 @@ fn page(
     limit: usize,
 ) -> Option<EarlierPage> {
     let objects = state.rewindable_to(at)?;
-    // The first change after `at` knows what was there.
+    // The first change after `at` holds the state at `at`.
     let mut were: BTreeMap<&str, Option<Version>> = BTreeMap::new();
     let from = super::place(&selection.namespace, start);
     // `0` is the character after the slash.

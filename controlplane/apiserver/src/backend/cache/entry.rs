@@ -1,8 +1,7 @@
-//! One object in a cache: its JSON, encoded once, and what selectors ask about.
+//! A cached object: its encoded JSON, and the labels and fields that selectors need.
 //!
-//! Owns: what is kept of an object. Must not know: who reads it. The encoded form already has its
-//! resourceVersion, so it can be sent to any JSON client as it is. The protobuf form is kept from the
-//! first time that a list has it.
+//! The JSON includes the resourceVersion, so it can be sent unchanged. The protobuf form is cached
+//! when a list first needs it.
 
 use std::sync::{Arc, OnceLock};
 
@@ -71,7 +70,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// What is kept of `object`.
+    /// Encodes and indexes `object`.
     pub fn new(kind: &Kind, place: &str, revision: Revision, object: &Value) -> Self {
         let labels = object["metadata"]["labels"].as_object();
         let label = |(key, value): (&String, &Value)| {
@@ -94,7 +93,7 @@ impl Entry {
         }
     }
 
-    /// An object that is only on its way to the store and the response.
+    /// An entry without selector data, for a write that bypasses the cache.
     pub(super) fn unselectable(place: &str, object: &Value) -> Self {
         Self {
             place: place.into(),
@@ -107,7 +106,7 @@ impl Entry {
         }
     }
 
-    /// What is kept of a record of the store.
+    /// Decodes a stored record.
     pub fn read(kind: &Kind, place: &str, record: &Record) -> Result<Self, StoreError> {
         let object = decode(&record.key, &record.value, record.revision)?;
         Ok(Self::new(kind, place, record.revision, &object))

@@ -1,9 +1,7 @@
-//! Keeps a cache fresh: one listing, then one watch, for as long as the server lives.
+//! Lists and watches the store to keep a cache current.
 //!
-//! Owns: how far into the past a cache begins, and what happens when the watch breaks. Must not know:
-//! who reads the cache. A broken watch goes on where it was; only when that revision is compacted or
-//! a member was corrupt is the cache filled anew, which ends its watchers because they may have missed
-//! something.
+//! A broken watch resumes from its last revision. The cache relists if that revision is compacted
+//! or a member was corrupt, which terminates its watchers because they may have missed events.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -87,7 +85,7 @@ impl WatchCache {
     /// Reads everything and replaces the cache in one step.
     async fn fill(&self) -> Result<(), StoreError> {
         let state = match self.since_the_past().await {
-            // Somebody else compacts, too.
+            // Another process may have compacted the store.
             Err(StoreError::Compacted) => self.list(None).await?,
             state => state?,
         };
@@ -95,11 +93,10 @@ impl WatchCache {
         Ok(())
     }
 
-    /// The objects of a while ago and all that has happened since. The clients of another server that
-    /// is gone come with versions from before this one's start: the window tells them what they have
-    /// missed.
-    // Differs from Kubernetes: a server that has just started ends such watches, and all clients
-    // list anew.
+    /// Lists at an earlier revision and replays the changes since, so that clients of a failed
+    /// server can resume watches from before this one started.
+    // Differs from Kubernetes: there a newly started server ends such watches, and all clients
+    // relist.
     async fn since_the_past(&self) -> Result<State, StoreError> {
         if !self.asks_progress() {
             return self.list(None).await;
@@ -131,7 +128,7 @@ impl WatchCache {
         Ok(State::listed(arrivals, revision))
     }
 
-    /// Takes in what has happened up to `now`.
+    /// Applies the changes up to `now`.
     async fn catch_up(&self, mut state: State, now: Revision) -> Result<State, StoreError> {
         if state.revision() >= now {
             return Ok(state);
@@ -165,7 +162,7 @@ impl WatchCache {
         {
             let mut state = self.state.write();
             state.replace(fresh);
-            // They see by the generation that they have to end.
+            // The new generation makes them terminate.
             self.interest.lock().restart(&mut asleep);
             let (generation, revision) = (state.generation(), state.revision());
             self.progress.send_replace(Progress { generation, revision });
@@ -173,15 +170,15 @@ impl WatchCache {
         interest::wake(&asleep);
     }
 
-    /// Takes in changes until the watch fails, or until the cache may rest again.
+    /// Applies changes until the watch fails or the cache becomes dormant.
     async fn follow(&self) -> Result<(), StoreError> {
         let feed = Feed::open(&self.client, &self.range, self.revision()).await?;
         let mut feed = feed.without_copies();
         while !self.retire(clock::now()) {
             tokio::select! {
                 item = feed.next() => self.take(item?),
-                // Whether the store can be asked may be found out only while we wait here: a guard
-                // on this branch would leave a quiet cache without progress for ever.
+                // Support for progress requests may be detected during this wait, so a guard on
+                // this branch could leave a quiet cache without progress for ever.
                 () = self.progress_is_due() => {
                     if self.asks_progress() {
                         feed.request_progress();
@@ -192,7 +189,7 @@ impl WatchCache {
         Ok(())
     }
 
-    /// At once when the first reader starts to wait, then again every period while one waits.
+    /// Resolves when a reader starts to wait, and periodically: more often while one is waiting.
     async fn progress_is_due(&self) {
         if self.waiting.load(Ordering::Relaxed) == 0 {
             tokio::select! {
@@ -224,7 +221,7 @@ impl WatchCache {
         {
             let mut state = self.state.write();
             let before = state.revision();
-            // A progress note may be older than what is known; nothing goes back.
+            // A progress notification may be stale. The revision never decreases.
             state.apply(arrivals, item.revision);
             self.interest.lock().tell(&state, before, &mut asleep);
             let revision = state.revision();
@@ -235,7 +232,7 @@ impl WatchCache {
             });
         }
         self.pending.prune(item.revision);
-        // Without the lock, which is what they look for first.
+        // After unlocking, because woken watchers take the lock first.
         interest::wake(&asleep);
     }
 
@@ -250,7 +247,7 @@ impl WatchCache {
         if let Some(write) = self.pending.find(place, &record.value) {
             return Ok(write.commit(record.revision));
         }
-        // Whoever asks for the object or a list with it gets the same error.
+        // A get or list that includes the object fails with the same error.
         Entry::read(&self.kind, place, record)
             .map(Arc::new)
             .inspect_err(|error| tracing::error!(%error, "cannot decode a stored object"))

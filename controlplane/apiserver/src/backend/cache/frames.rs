@@ -1,7 +1,5 @@
-//! What was written of an event for one watcher, for all others who want it in the same form.
-//!
-//! Owns: the written frames of the youngest events. Must not know: how a frame is written, or what the
-//! words of a form mean.
+//! Caches the serialized frames of recent events, so that watchers with the same encoding share
+//! them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,12 +12,12 @@ use parking_lot::Mutex;
 use super::{Event, EventKind};
 use crate::base::limits::{CACHE_FRAMED_AGE_MAX, CACHE_FRAMED_BYTES_MAX, CACHE_FRAMED_EVENTS_MAX};
 
-/// A form that events are sent in.
+/// An encoding of watch events.
 #[derive(Clone, Debug)]
 pub struct Form {
-    /// The kind as which objects are shown.
+    /// The kind that objects are converted to.
     pub kind: KindRef,
-    /// Media type and shape. The same words of the same kind mean the same bytes.
+    /// Media type and transformation. Together with the kind, this determines the bytes.
     pub words: Arc<str>,
 }
 
@@ -29,17 +27,17 @@ pub(super) struct Frames(Mutex<Option<Vec<Frame>>>);
 
 #[derive(Debug)]
 struct Frame {
-    /// What the event is to the watcher: the frame says so.
+    /// The event type, which depends on the watcher's selectors.
     event: EventKind,
     form: Form,
     bytes: Bytes,
 }
 
-/// The events whose frames are kept. Watchers that are further behind are few: nobody shares with them.
+/// The recent events whose frames are cached. Watchers that lag further are too few to share any.
 #[derive(Debug, Default)]
 pub(super) struct Framed {
     events: VecDeque<Arc<Event>>,
-    /// Of their objects: each frame has about as many.
+    /// The size of their objects, which approximates that of the frames.
     bytes: usize,
 }
 
@@ -56,14 +54,14 @@ impl Default for Frames {
 }
 
 impl Frames {
-    /// The frame in this form; `write` makes it if it is the first.
+    /// The cached frame in this encoding, serialized by `write` on a miss.
     pub(super) fn get(
         &self,
         event: EventKind,
         form: &Form,
         write: impl FnOnce() -> Bytes,
     ) -> Bytes {
-        // Others who want it at this moment wait rather than write it, too.
+        // Held while serializing, so that concurrent watchers do not repeat the work.
         let mut frames = self.0.lock();
         let Some(frames) = frames.as_mut() else { return write() };
         if let Some(frame) = frames.iter().find(|one| one.event == event && one.form.is(form)) {
@@ -81,7 +79,7 @@ impl Frames {
 }
 
 impl Framed {
-    /// Keeps the frames of a new event, and for that no longer those of the oldest.
+    /// Adds an event and evicts the oldest ones over the limits.
     pub(super) fn push(&mut self, event: &Arc<Event>) {
         self.bytes += event.shown_bytes();
         self.events.push_back(Arc::clone(event));
@@ -92,14 +90,14 @@ impl Framed {
         }
     }
 
-    /// The window has no room for that event any more.
+    /// Evicts an event that has left the window.
     pub(super) fn forget(&mut self, event: &Arc<Event>) {
         if self.events.front().is_some_and(|oldest| Arc::ptr_eq(oldest, event)) {
             self.pop();
         }
     }
 
-    /// Drops the frames that all watchers who keep up have had.
+    /// Drops frames that are too old for any current watcher to need.
     pub(super) fn expire(&mut self, now: Instant) {
         while self.events.front().is_some_and(|oldest| now - oldest.at > CACHE_FRAMED_AGE_MAX) {
             self.pop();

@@ -1,9 +1,8 @@
-//! Which watchers a change wakes.
+//! An index of watchers, so that a change wakes only those that it may concern.
 //!
-//! Owns: the look-up from an object to the watchers that may have selected it. Must not know: how
-//! watchers read. It only narrows down: nearly every watcher demands a name, a node or a namespace, and is found by
-//! it however many others there are; whoever is woken judges each event by its whole selection. An
-//! object is looked up as it was and as it is, since leaving a selection is news, too.
+//! Nearly every watcher requires one name, node or namespace, and is indexed by it. A woken watcher
+//! still applies its full selectors. Both the old and the new object are looked up, because leaving
+//! a selection is an event too.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use super::state::State;
 use super::{Entry, Selection};
 use crate::backend::storage::Revision;
 
-/// The fields by which watchers are found, the most telling first.
+/// The most selective field comes first.
 const FOUND_BY: &[&str] = &[
     "metadata.name",
     "spec.nodeName",
@@ -25,46 +24,44 @@ const FOUND_BY: &[&str] = &[
     "metadata.namespace",
 ];
 
-/// What wakes one watcher.
+/// Wakes one watcher.
 #[derive(Debug, Default)]
 pub(super) struct Alarm {
-    /// The first revision with something for the watcher that it has not taken; 0 for none.
+    /// The first revision with an undelivered event for the watcher, or 0.
     missed_from: AtomicI64,
     waker: AtomicWaker,
 }
 
-/// The watchers of a cache, by what they demand.
+/// A cache's watchers, by the field value that they require.
 #[derive(Debug, Default)]
 pub(super) struct Interest {
     by_field: BTreeMap<&'static str, HashMap<Box<str>, Watching>>,
-    /// Those who demand nothing by which they could be found.
+    /// Watchers that require no indexed field.
     others: Watching,
     watchers: u64,
     pass: u64,
 }
 
-/// A watcher's place among the others.
+/// A watcher's position in the index.
 #[derive(Debug)]
 pub(super) struct Place {
     number: u64,
     demand: Option<(&'static str, Box<str>)>,
 }
 
-/// Those who demand the same.
+/// Watchers that require the same value.
 #[derive(Debug, Default)]
 struct Watching {
-    /// The last pass in which they were told: they will see all of its later changes, too.
+    /// The last pass that notified them. They will see that pass's later changes anyway.
     told: u64,
     alarms: BTreeMap<u64, Arc<Alarm>>,
 }
 
-// === impl Alarm ===
-
 impl Alarm {
-    /// There is something for the watcher at `revision`, unless it was told of an earlier one.
-    /// Returns whether it is to be woken.
+    /// Records an event at `revision`, unless an earlier one is pending. Returns whether the
+    /// watcher must be woken.
     fn tell(&self, revision: Revision) -> bool {
-        // Only whoever holds the lock of the cache's state tells.
+        // No race: the caller holds the cache's state lock.
         let news = self.missed_from.load(Ordering::Relaxed) == 0;
         if news {
             self.missed_from.store(revision.0, Ordering::Release);
@@ -72,19 +69,19 @@ impl Alarm {
         news
     }
 
-    /// The first revision that the watcher was told of and has not taken.
+    /// The first pending revision.
     pub(super) fn missed(&self) -> Option<Revision> {
         let missed = self.missed_from.load(Ordering::Acquire);
         (missed != 0).then_some(Revision(missed))
     }
 
-    /// The same, taken.
+    /// Returns and clears the first pending revision.
     pub(super) fn take_missed(&self) -> Option<Revision> {
         let missed = self.missed_from.swap(0, Ordering::Acquire);
         (missed != 0).then_some(Revision(missed))
     }
 
-    /// Waits until the watcher is told of something that it has not taken.
+    /// Waits until a revision is pending.
     pub(super) async fn told(&self) {
         std::future::poll_fn(|context| {
             if self.missed().is_none() {
@@ -99,10 +96,7 @@ impl Alarm {
     }
 }
 
-// === impl Interest ===
-
 impl Interest {
-    /// A watcher of `selection` wants to be told.
     pub(super) fn add(&mut self, selection: &Selection, alarm: &Arc<Alarm>) -> Place {
         self.watchers += 1;
         let place = Place { number: self.watchers, demand: demand(selection) };
@@ -116,7 +110,6 @@ impl Interest {
         place
     }
 
-    /// That watcher is gone.
     pub(super) fn remove(&mut self, place: &Place) {
         let Some((field, value)) = &place.demand else {
             self.others.alarms.remove(&place.number);
@@ -134,13 +127,13 @@ impl Interest {
         }
     }
 
-    /// Tells whoever may have selected something that has changed after `before`, and adds those to be
-    /// woken to `asleep`. The caller holds the lock of the state: a watcher that is not told has
-    /// nothing to look for.
+    /// Notifies the watchers that changes after `before` may concern, and adds those to wake to
+    /// `asleep`. The caller holds the state lock, so a watcher that was not notified has missed
+    /// nothing.
     pub(super) fn tell(&mut self, state: &State, before: Revision, asleep: &mut Vec<Arc<Alarm>>) {
         self.pass += 1;
         if state.floor() > before {
-            // Some changes cannot be told, so nobody knows whom they concern.
+            // Some changes have already left the window, so they may concern any watcher.
             self.tell_all(Revision(before.0 + 1), asleep);
             return;
         }
@@ -151,7 +144,7 @@ impl Interest {
         }
     }
 
-    /// Tells everybody that the cache was filled anew.
+    /// Notifies all watchers of a relist.
     pub(super) fn restart(&mut self, asleep: &mut Vec<Arc<Alarm>>) {
         self.pass += 1;
         self.tell_all(Revision(1), asleep);
@@ -183,14 +176,13 @@ impl Watching {
     }
 }
 
-/// Wakes those who were told.
 pub(super) fn wake(asleep: &[Arc<Alarm>]) {
     for alarm in asleep {
         alarm.waker.wake();
     }
 }
 
-/// The value of a field that each selected object has.
+/// An indexed field and the value that `selection` requires of it.
 fn demand(selection: &Selection) -> Option<(&'static str, Box<str>)> {
     FOUND_BY.iter().find_map(|field| {
         let value = match selection.namespace.as_str() {
@@ -262,7 +254,7 @@ mod tests {
             ("a/x", "n1", &[0, 1, 4, 5, 6, 8, 10][..]),
             ("b/w", "", &[0, 3, 4, 7]),
             ("c/z", "n2", &[0, 2, 4]),
-            // Whoever had selected it by its node hears that it has left.
+            // Watchers of its previous node see it leave.
             ("c/z", "n1", &[0, 1, 2, 4, 10]),
         ] {
             let before = state.revision();

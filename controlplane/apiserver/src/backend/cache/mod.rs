@@ -1,9 +1,8 @@
-//! The watch cache: one resource's objects and recent changes, in memory, fed by one watch.
+//! The watch cache: one resource's objects and recent events, fed by one watch on the store.
 //!
-//! Owns: whole snapshots for lists (CACHE-1), the window of events for watches, freshness. Must
-//! not know: HTTP or output formats. Watches have no queue of their own; each is told from which
-//! revision on there is something for it and walks the shared window from there, so a slow one costs
-//! nothing and is ended when the window has moved past what it was told of.
+//! Lists get consistent snapshots (CACHE-1). Watchers have no queues but a cursor into a shared
+//! window of events, so a slow one costs nothing. It is terminated when the window drops an event
+//! that it still needs.
 
 mod demand;
 mod earlier;
@@ -45,21 +44,20 @@ use interest::Interest;
 use pending::PendingWrites;
 use state::State;
 
-/// Something compiled of a kind's objects: it has changed before the cache says that it has.
+/// State derived from a resource's objects. It is updated before the cache's revision advances.
 pub trait View: std::fmt::Debug + Send + Sync {
-    /// There are these objects, by their places, and no others.
+    /// Replaces all objects, keyed by `<namespace>/<name>` or `<name>`.
     fn replace(&self, objects: &[(&str, Value)]);
 
-    /// An object is new or has changed, or is gone or cannot be read.
+    /// Updates one object. `None` means that it was deleted or cannot be decoded.
     fn change(&self, place: &str, object: Option<&Value>);
 }
 
-/// How far a cache is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Progress {
-    /// Grows each time the cache is filled anew; 0 before the first time.
+    /// Incremented by each relist; 0 before the first list.
     generation: u64,
-    /// All changes up to here are in.
+    /// All changes up to this revision are applied.
     revision: Revision,
 }
 
@@ -70,7 +68,7 @@ pub struct WatchCache {
     client: Client,
     range: KeyRange,
     state: RwLock<State>,
-    /// Whoever locks both locks the state first.
+    /// Lock order: `state` first.
     interest: Mutex<Interest>,
     pending: PendingWrites,
     progress: watch::Sender<Progress>,
@@ -80,16 +78,17 @@ pub struct WatchCache {
     asks_progress: Arc<AtomicBool>,
     view: OnceLock<Arc<dyn View>>,
     is_closed: AtomicBool,
-    /// Whether its first run need not fill it. One after a panic must, or it would meet the cause again.
+    /// Lets the first run skip the list. A run after a panic must relist, or it would meet the
+    /// cause again.
     is_begun: AtomicBool,
     /// Set if it is filled on demand.
     demand: OnceLock<Demand>,
     watchers: AtomicUsize,
-    /// The number of objects while it rests.
+    /// The number of stored objects while the cache is dormant.
     counted: AtomicUsize,
 }
 
-/// A whole snapshot of the selected objects.
+/// A consistent snapshot of the selected objects.
 #[derive(Debug)]
 pub struct Snapshot {
     /// The objects, in key order.
@@ -157,7 +156,7 @@ impl WatchCache {
         self.state.read().get(namespace, name)
     }
 
-    /// The same, or a later state that this server has written.
+    /// Like `get`, but includes this server's writes that the watch has not delivered yet.
     pub(crate) fn get_own(
         &self,
         namespace: &str,
@@ -171,7 +170,7 @@ impl WatchCache {
 
     /// The best guess at the stored object, for a compare-and-swap. It may be ahead of the cache.
     pub fn latest(&self, namespace: &str, name: &str) -> Option<Arc<Entry>> {
-        // One that cannot be read here may be mended in the store by now.
+        // An undecodable object may have been repaired in the store since.
         self.get_own(namespace, name).ok().flatten()
     }
 
@@ -198,7 +197,7 @@ impl WatchCache {
         }
     }
 
-    /// Number of changes that it can still tell.
+    /// Number of events in the window.
     pub fn window_len(&self) -> usize {
         self.state.read().window_len()
     }
@@ -208,8 +207,8 @@ impl WatchCache {
         self.len() == 0
     }
 
-    /// Empties the cache and ends its watches, those that are still opened, too: the resource is no longer
-    /// served.
+    /// Empties the cache and terminates current and future watches, because the resource is no
+    /// longer served.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         self.replace(State::listed(Vec::new(), self.revision()));
@@ -224,7 +223,7 @@ impl WatchCache {
         self.asks_progress.load(Ordering::Relaxed)
     }
 
-    /// Asks the feed to find out how far the cache is.
+    /// Requests a progress notification from the store.
     pub fn request_progress(&self) {
         self.nudge.notify_one();
     }
@@ -243,8 +242,8 @@ impl WatchCache {
         Ok(true)
     }
 
-    /// The same, by other means where the store cannot be asked for progress. Removals may then
-    /// come a little later.
+    /// Like `wait_consistent`, with a fallback for stores without progress requests. The fallback
+    /// may miss recent deletions.
     pub async fn wait_latest(&self) -> Result<(), ApiError> {
         self.want();
         if self.wait_consistent().await? {

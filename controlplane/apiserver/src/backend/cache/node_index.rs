@@ -1,7 +1,7 @@
 //! The objects of a cache by `spec.nodeName`.
 //!
-//! Every node lists its own pods, and the node authorizer reads them for each token, Secret and ConfigMap.
-//! Neither may cost a scan of all pods.
+//! Every node lists its own pods, and the node authorizer reads them for each token, Secret and
+//! ConfigMap. Neither may cost a scan of all pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::{Entry, Selection};
 
 pub(super) const NODE_NAME: &str = "spec.nodeName";
 
-/// Places of objects by node; objects without a node are left out.
+/// Object keys by node. Objects without a node are left out.
 #[derive(Debug, Default)]
 pub(super) struct NodeIndex(BTreeMap<Box<str>, BTreeSet<Box<str>>>);
 
@@ -36,7 +36,7 @@ impl NodeIndex {
         }
     }
 
-    /// The places that `selection` may match, in key order; `None` if it names no node.
+    /// The keys that `selection` may match, in order, or `None` if it names no node.
     pub(super) fn candidates(&self, selection: &Selection) -> Option<impl Iterator<Item = &str>> {
         let node = selection.fields.required_value(NODE_NAME).filter(|node| !node.is_empty())?;
         Some(self.0.get(node).into_iter().flatten().map(AsRef::as_ref))

@@ -1,6 +1,6 @@
-//! States that objects no longer have, compressed: only a watch or a list from the past reads them.
+//! Compresses superseded object versions, which only a watch or list from an old revision reads.
 //!
-//! Objects of one resource resemble each other, so one of them serves many as a dictionary.
+//! Objects of one resource resemble each other, so one serves as the dictionary for many.
 
 use std::sync::{Arc, OnceLock};
 
@@ -34,7 +34,7 @@ pub(super) struct Packer {
 }
 
 impl Version {
-    /// For its place and for selectors; it may lack the JSON.
+    /// The key and selector data. The JSON may be missing.
     pub(super) fn outline(&self) -> &Entry {
         match self {
             Self::Whole(entry) => entry,

@@ -1,8 +1,4 @@
-//! Which objects a list or watch asks for.
-//!
-//! Owns: namespace, labels and fields taken together. Must not know: how they were written. A
-//! newcomer's trap: on a watch an object is judged before and after each change, because leaving
-//! the selection is a deletion to the watcher.
+//! The namespace, label selector and field selector of a list or watch.
 
 use kijabi_meta::selector::{FieldSelector, FieldTerm, LabelSelector};
 
@@ -14,9 +10,9 @@ use super::node_index::NODE_NAME;
 pub struct Selection {
     /// The namespace, empty for all.
     pub namespace: String,
-    /// The labels.
+    /// The label selector.
     pub labels: LabelSelector,
-    /// The fields.
+    /// The field selector.
     pub fields: FieldSelector,
 }
 
@@ -38,19 +34,19 @@ impl Selection {
         Self { fields: FieldSelector { terms: vec![term] }, ..Self::all_in(namespace) }
     }
 
-    /// Whether an object is asked for.
+    /// Whether the object is selected.
     pub fn matches(&self, entry: &Entry) -> bool {
         (self.namespace.is_empty() || entry.namespace() == self.namespace)
             && self.labels.matches(|key| entry.label(key))
             && self.fields.matches(|field| entry.field(field))
     }
 
-    /// Whether all objects of the namespace are asked for.
+    /// Whether both selectors are empty.
     pub fn is_unfiltered(&self) -> bool {
         self.labels.is_everything() && self.fields.is_empty()
     }
 
-    /// The one name that is asked for, if the fields say one.
+    /// The name that the field selector requires, if any.
     pub fn name(&self) -> Option<&str> {
         self.fields.required_value("metadata.name")
     }

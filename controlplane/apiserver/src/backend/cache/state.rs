@@ -1,9 +1,7 @@
-//! What a cache holds: the objects now, and the window of changes that led here.
+//! A cache's current objects and its event window, which change atomically (CACHE-1).
 //!
-//! Owns: the two together, changed in one step (CACHE-1). Must not know: the store or tasks; it is a
-//! plain value behind a lock. `floor` is the newest revision whose change can no longer be told, so a
-//! watch from `floor` on is whole. An object that is there but cannot be read is neither left out nor
-//! gone: reads that would show it fail, and no watch goes past the change that made it so.
+//! An undecodable object is never treated as absent: reads that would include it fail, and no watch
+//! passes the change that wrote it.
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
@@ -20,19 +18,19 @@ use crate::backend::storage::{Revision, StoreError};
 /// One change of one object.
 #[derive(Debug)]
 pub struct Event {
-    /// When.
+    /// The revision of the change.
     pub revision: Revision,
     /// The object after it; `None` after a removal.
     pub now: Option<Arc<Entry>>,
     /// The object before it; `None` for a new one.
     pub before: Option<Arc<Entry>>,
-    /// What was written of it for watchers.
+    /// Cached serializations.
     pub(super) frames: Frames,
     gone: OnceLock<Arc<Entry>>,
     pub(super) at: Instant,
 }
 
-/// What a watcher is told of a change.
+/// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
     /// The object is new to the watcher.
@@ -44,7 +42,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// The word on the wire.
+    /// The event's `type` field.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
@@ -64,7 +62,7 @@ impl Event {
         Self { revision, now, before, frames, gone, at: clock::now() }
     }
 
-    /// What a watcher of `selection` is told, if anything.
+    /// The event as a watcher of `selection` sees it. Leaving the selection is a deletion.
     pub fn seen_by(&self, selection: &Selection) -> Option<(EventKind, Arc<Entry>)> {
         let now = self.now.as_ref().filter(|entry| selection.matches(entry));
         let before = self.before.as_ref().filter(|entry| selection.matches(entry));
@@ -80,54 +78,53 @@ impl Event {
         }
     }
 
-    /// What a watcher is sent of it.
+    /// The size of the object that a watcher receives.
     pub(super) fn shown_bytes(&self) -> usize {
         let shown = self.now.as_ref().or(self.before.as_ref());
         shown.map_or(0, |entry| entry.encoded.bytes().len())
     }
 
-    /// What it holds beside the objects that there are.
+    /// The memory that the event retains beyond the current objects.
     pub(super) fn bytes(&self) -> usize {
         let before = self.before.as_ref().map_or(0, |entry| entry.encoded.bytes().len());
-        // A removal shows the object once more, under its own version.
+        // A deletion holds a second copy, with the deletion's resourceVersion.
         if self.now.is_none() { before * 2 } else { before }
     }
 }
 
-/// A change as the feed brings it.
+/// A decoded change from the store.
 #[derive(Debug)]
 pub(super) struct Arrival {
     pub(super) revision: Revision,
     pub(super) place: Box<str>,
-    /// What is there now, if anything; an error if it cannot be read.
+    /// The new object, `None` after a deletion, or the decoding error.
     pub(super) now: Result<Option<Arc<Entry>>, StoreError>,
 }
 
-/// A watch asks for changes that the window has no more.
+/// The window no longer covers a watch's revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooOld {
     /// The oldest revision a watch may start after.
     pub(super) floor: Revision,
 }
 
-/// Objects and window.
 #[derive(Debug, Default)]
 pub(super) struct State {
     objects: BTreeMap<Box<str>, Arc<Entry>>,
     by_node: NodeIndex,
-    /// Objects that are there but cannot be read, and why.
+    /// Objects that exist but cannot be decoded.
     unreadable: BTreeMap<Box<str>, StoreError>,
     /// When such an object was last replaced or removed.
     readable_since: Revision,
     window: Window,
     floor: Revision,
     revision: Revision,
-    /// Grows each time the cache is filled anew; 0 before the first time.
+    /// Incremented by each relist; 0 before the first list.
     generation: u64,
 }
 
 impl State {
-    /// What a listing at `revision` found.
+    /// The state after a list at `revision`.
     pub(super) fn listed(listed: Vec<Arrival>, revision: Revision) -> Self {
         let mut state = Self { floor: revision, revision, ..Self::default() };
         for Arrival { place, now, .. } in listed {
@@ -143,7 +140,7 @@ impl State {
         state
     }
 
-    /// Takes changes in, and that all changes up to `revision` have been.
+    /// Applies changes and advances to `revision`.
     pub(super) fn apply(&mut self, arrivals: Vec<Arrival>, revision: Revision) {
         self.window.pack();
         for Arrival { revision, place, now } in arrivals {
@@ -167,17 +164,17 @@ impl State {
             self.window.push(Event::new(revision, now, before));
         }
         self.revision = self.revision.max(revision);
-        // Progress notes come also when nothing changes, so what a burst leaves behind goes in time.
+        // Progress notifications also arrive when idle, so a burst's events expire on time.
         self.floor = self.window.shrink(clock::now()).unwrap_or(self.floor);
     }
 
-    /// A change that cannot be told: watches from before it end.
+    /// Terminates watches from before `at`, whose change cannot be delivered.
     fn cut_off(&mut self, at: Revision) {
         self.window = Window::default();
         self.floor = at;
     }
 
-    /// What was there is forgotten for what was listed.
+    /// Installs the result of a relist.
     pub(super) fn replace(&mut self, fresh: Self) {
         *self = Self { generation: self.generation + 1, ..fresh };
     }
@@ -186,23 +183,22 @@ impl State {
         self.generation
     }
 
-    /// The newest revision whose change cannot be told any more.
+    /// The newest revision that has left the window. A watch can start after it.
     pub(super) fn floor(&self) -> Revision {
         self.floor
     }
 
-    /// The changes that can still be told.
     pub(super) fn window(&self) -> &Window {
         &self.window
     }
 
-    /// All objects, if the window tells how each of them differs from what was there `at` a revision.
+    /// The current objects, if the window can rewind them to revision `at`.
     pub(super) fn rewindable_to(&self, at: Revision) -> Option<&BTreeMap<Box<str>, Arc<Entry>>> {
         let known = self.floor.max(self.readable_since)..=self.revision;
         (self.unreadable.is_empty() && known.contains(&at)).then_some(&self.objects)
     }
 
-    /// All objects that can be read, with their places.
+    /// All decodable objects with their keys.
     pub(super) fn readable(&self) -> impl Iterator<Item = (&str, &Entry)> {
         self.objects.iter().map(|(place, entry)| (place.as_ref(), entry.as_ref()))
     }
@@ -211,7 +207,6 @@ impl State {
         self.objects.len()
     }
 
-    /// Changes that can still be told.
     pub(super) fn window_len(&self) -> usize {
         self.window.len()
     }
@@ -239,7 +234,7 @@ impl State {
             let entries = one.into_iter().filter(|entry| selection.matches(entry)).collect();
             return Ok(Snapshot { entries, revision });
         }
-        // Whether it would be selected cannot be told.
+        // The selectors cannot be evaluated on an undecodable object.
         if let Some((_, error)) = within(&self.unreadable, &selection.namespace).next() {
             return Err(error.clone());
         }
@@ -257,8 +252,8 @@ impl State {
         Ok(Snapshot { entries, revision })
     }
 
-    /// Of about `limit` changes after `cursor`, whole revisions, those that `selection` may see; and how
-    /// far they go.
+    /// Scans about `limit` events after `cursor`, never splitting a revision. Returns those that
+    /// `selection` may match, and the revision reached.
     pub(super) fn since(
         &self,
         cursor: Revision,
@@ -273,7 +268,7 @@ impl State {
     }
 }
 
-/// What belongs to a namespace, or all.
+/// The entries of one namespace, or all.
 fn within<'a, T>(
     all: &'a BTreeMap<Box<str>, T>,
     namespace: &str,
@@ -425,7 +420,7 @@ mod tests {
         };
         assert_eq!((list(&state, ""), list(&state, "a")), (Err(why.clone()), Err(why.clone())));
         assert_eq!((list(&state, "b"), state.get("a", "x")), (Ok(1), Err(why)));
-        // Nobody is told that it went.
+        // No deletion is reported.
         assert_eq!(
             state.since(Revision(5), 9, &Selection::default()).unwrap_err(),
             TooOld { floor: Revision(6) }

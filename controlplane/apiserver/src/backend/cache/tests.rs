@@ -89,7 +89,7 @@ async fn a_quiet_cache_learns_of_revisions_elsewhere_once_the_store_can_be_asked
     shutdown.trigger();
 }
 
-/// CACHE-1: what happened meanwhile cannot be told, so nobody may go on as if nothing had.
+/// CACHE-1: the missed events are lost, so every watch must end.
 #[tokio::test]
 async fn a_gap_that_is_compacted_away_fills_the_cache_anew_and_ends_its_watchers() {
     let etcd = Etcd::start().await;

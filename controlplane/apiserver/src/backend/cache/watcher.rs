@@ -1,9 +1,8 @@
-//! One watch on a cache: what was there, then what changes, by a cursor into the window.
+//! One watch on a cache: the initial objects, then events from a cursor into the window.
 //!
-//! Owns: the cursor and the end of a watch. Must not know: how events are written. The snapshot and the
-//! cursor are taken under one lock, together with the place among those who are told of changes, so
-//! nothing falls between the first events and the later ones. A watcher that is not told has nothing to
-//! look for, however far the others' changes take the window.
+//! The snapshot, the cursor and the registration are taken under one lock, so no event falls
+//! between them. A watcher that was not notified has missed nothing, however far the window has
+//! moved.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +18,7 @@ use crate::base::status::ApiError;
 /// Where a watch begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// With the objects there are, as added, then their changes.
+    /// With an ADDED event for each existing object.
     Existing,
     /// With changes from now on.
     Now,
@@ -34,7 +33,7 @@ pub struct WatchedEvent {
     pub kind: EventKind,
     /// The object after it, or the last known one.
     pub entry: Arc<Entry>,
-    /// What all watchers share of it; nothing for an object that was there before the watch.
+    /// The shared event, or `None` for an initial object.
     event: Option<Arc<Event>>,
 }
 
@@ -43,11 +42,11 @@ pub struct WatchedEvent {
 pub enum WatchItem {
     /// Events, at least one.
     Events(Vec<WatchedEvent>),
-    /// The objects that were there have all been told.
+    /// All initial events have been delivered.
     InitialEnd,
     /// The wanted changes are no longer known, or the watcher was too slow.
     Failed(ApiError),
-    /// The cache was filled anew; the client must watch again.
+    /// The cache has relisted, so the client must watch again.
     Ended,
 }
 
@@ -58,7 +57,7 @@ pub struct Watcher {
     selection: Selection,
     initial: Option<std::vec::IntoIter<Arc<Entry>>>,
     cursor: Revision,
-    /// Whether there may be changes after the cursor that the alarm does not tell of.
+    /// Whether events may follow the cursor even without a notification.
     behind: bool,
     generation: u64,
     alarm: Arc<Alarm>,
@@ -66,7 +65,7 @@ pub struct Watcher {
 }
 
 impl WatchedEvent {
-    /// Whether something has happened; otherwise the object was there before the watch.
+    /// False for an initial event.
     pub fn is_change(&self) -> bool {
         self.event.is_some()
     }
@@ -77,7 +76,7 @@ impl WatchedEvent {
         event.before.as_ref()
     }
 
-    /// The event as it is sent in this form; `write` makes it unless another watcher has.
+    /// The serialized event. `write` is called unless another watcher has cached this encoding.
     pub fn frame(&self, form: &Form, write: impl FnOnce() -> Bytes) -> Bytes {
         match &self.event {
             Some(event) => event.frames.get(self.kind, form, write),
@@ -104,7 +103,7 @@ impl Watcher {
         };
         let (mut behind, mut generation) = (cursor < state.revision(), state.generation());
         if cache.is_closed.load(Ordering::Relaxed) {
-            // Nothing will come any more: it ends with the first look.
+            // Makes the first poll end the watch.
             (behind, generation) = (true, 0);
         }
         let place = cache.interest.lock().add(&selection, &alarm);
@@ -113,14 +112,14 @@ impl Watcher {
         Ok(Self { cache, selection, initial, cursor, behind, generation, alarm, place })
     }
 
-    /// Everything up to here was delivered; `None` while the objects that were there are.
+    /// The revision up to which events were delivered, or `None` during the initial events.
     pub fn revision(&mut self) -> Option<Revision> {
         if self.initial.is_some() {
             return None;
         }
         let state = self.cache.state.read();
         if !self.behind && state.generation() == self.generation {
-            // Under this lock nothing has changed that the alarm does not know.
+            // Under this lock, every relevant change has been notified.
             let missed = self.alarm.missed().map(|missed| Revision(missed.0 - 1));
             self.cursor = self.cursor.max(missed.unwrap_or(state.revision()));
         }
@@ -132,12 +131,12 @@ impl Watcher {
         self.initial.is_some() || self.behind
     }
 
-    /// Asks how far the watch is complete, for a later bookmark.
+    /// Requests a progress notification, for a later bookmark.
     pub fn request_progress(&self) {
         self.cache.request_progress();
     }
 
-    /// The next events; waits until there are some. May be dropped and called again at any time.
+    /// Waits for the next events. Cancel safe.
     pub async fn next(&mut self) -> WatchItem {
         if let Some(initial) = self.initial.as_mut() {
             let added = |entry| WatchedEvent { kind: EventKind::Added, entry, event: None };

@@ -1,7 +1,7 @@
-//! The latest changes of one resource, oldest first, within their bounds.
+//! The bounded window of a resource's recent events, oldest first.
 //!
-//! The youngest are events as watchers share them. Older ones keep the states that have been replaced
-//! in packed form; the bounds count those at their full size.
+//! The newest events are shared by watchers. Older ones keep their superseded versions compressed,
+//! but count against the limits at full size.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl Window {
         Some(event)
     }
 
-    /// Packs what watchers that keep up have passed.
+    /// Compresses the oldest uncompressed events.
     pub(super) fn pack(&mut self) {
         while self.young_bytes > CACHE_UNPACKED_BYTES_MAX
             && let Some(event) = self.pop_young()
@@ -80,7 +80,7 @@ impl Window {
         }
     }
 
-    /// The change that led to a state lets go of its whole form.
+    /// Makes the event that produced this version use the compressed copy too.
     fn share(&mut self, packed: &Version) {
         let state = packed.outline();
         let first = self.old.partition_point(|old| old.revision < state.revision);
@@ -91,7 +91,7 @@ impl Window {
         }
     }
 
-    /// Drops what is too much or too old; returns the revision of the last that it dropped.
+    /// Evicts events over the size or age limit. Returns the last evicted revision.
     pub(super) fn shrink(&mut self, now: Instant) -> Option<Revision> {
         self.framed.expire(now);
         let mut dropped = None;
@@ -119,12 +119,12 @@ impl Window {
         self.old.range(self.old.partition_point(|old| old.revision <= cursor)..)
     }
 
-    /// Of the changes after `cursor` those that are not packed: at least all since the last packing.
+    /// The uncompressed events after `cursor`. These include all since the last call of `pack`.
     pub(super) fn young_after(&self, cursor: Revision) -> impl Iterator<Item = &Arc<Event>> {
         self.young.range(self.young.partition_point(|event| event.revision <= cursor)..)
     }
 
-    /// For each change after `cursor`, the object's place and its state before.
+    /// The key and previous version of each change after `cursor`.
     pub(super) fn undone(&self, cursor: Revision) -> impl Iterator<Item = (&str, Option<Version>)> {
         let old = self.old_after(cursor).filter_map(|old| {
             let place = &old.now.as_ref().or(old.before.as_ref())?.outline().place;
@@ -136,8 +136,8 @@ impl Window {
         }))
     }
 
-    /// Of about `limit` changes after `cursor`, whole revisions, those that `selection` may see; and
-    /// the last revision of them if more follow.
+    /// Scans about `limit` events after `cursor`, never splitting a revision. Returns those that
+    /// `selection` may match, and the last revision scanned if more follow.
     pub(super) fn since(
         &self,
         cursor: Revision,

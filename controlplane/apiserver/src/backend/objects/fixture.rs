@@ -1,7 +1,5 @@
-//! Objects for tests of plugins and token checks: a list in memory.
-//!
-//! Owns: nothing outside tests. A newcomer's trap: `kind` of an object here is its plural, so that
-//! one list can hold all kinds.
+//! In-memory objects for tests of admission and authentication. An object's `kind` field holds its
+//! plural resource name.
 
 use std::sync::Arc;
 

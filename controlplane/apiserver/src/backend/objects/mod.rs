@@ -32,7 +32,7 @@ pub trait Objects: Send + Sync {
         Arc::default()
     }
 
-    /// An object of `from` as one of `to`, whose objects are the same in the store.
+    /// Converts an object between two versions of one stored resource.
     fn convert<'a>(
         &'a self,
         from: &'a Kind,
@@ -74,7 +74,7 @@ pub trait Objects: Send + Sync {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Writes an object in place of the state of its own `resourceVersion`, past all rules.
+    /// Updates an object if its `resourceVersion` is current, bypassing admission and validation.
     fn swap<'a>(
         &'a self,
         _at: ObjectAt<'a>,
@@ -118,16 +118,16 @@ pub trait Objects: Send + Sync {
     ) -> BoxFuture<'a, Result<Vec<Arc<Value>>, ApiError>>;
 }
 
-/// What came of a write.
+/// The outcome of a conditional update.
 #[derive(Debug)]
 pub enum Swapped {
-    /// The object as it is now.
+    /// The updated object.
     Done(Value),
-    /// Another state was there: the present one, if the object is still there.
+    /// A conflict, with the current object if it still exists.
     Changed(Option<Value>),
 }
 
-/// The place of an object.
+/// A reference to an object.
 #[derive(Clone, Copy, Debug)]
 pub struct ObjectAt<'a> {
     /// API group, empty for the core group.
@@ -140,16 +140,16 @@ pub struct ObjectAt<'a> {
     pub name: &'a str,
 }
 
-/// An object of `from` as one of `to`, where no webhook is needed.
+/// Converts an object from `from` to `to` without a webhook.
 pub(crate) fn by_rules(from: &Kind, to: &Kind, mut object: Value) -> Value {
-    // A custom object only has to be shown through the other version's schema.
+    // A custom object only needs the other version's schema applied.
     if from.custom.is_none() && !from.is_storage_form() {
         from.rules().to_storage(&mut object);
     }
     served(to, object)
 }
 
-/// A stored object as one of `kind`, where no webhook is needed any more.
+/// Converts a stored object to `kind`, after any webhook conversion.
 pub(crate) fn served(kind: &Kind, mut object: Value) -> Value {
     if !kind.is_storage_form() {
         kind.rules().to_served(&mut object);

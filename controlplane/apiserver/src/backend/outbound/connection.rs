@@ -1,8 +1,7 @@
-//! Connections to one server, kept between requests.
+//! A pool of HTTP/1.1 and HTTP/2 connections to one server.
 //!
-//! Owns: TCP, TLS and HTTP/1.1 or HTTP/2, whichever the server prefers. Must not know: requests. An
-//! HTTP/2 connection serves many requests at a time and stays in its place; one of HTTP/1.1 is taken
-//! out for each.
+//! An HTTP/2 connection stays in the pool while requests share it. An HTTP/1.1 connection is taken
+//! out for each request.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,12 +23,12 @@ use super::trust::{self, Trust};
 use crate::base::body::RequestBody;
 use crate::base::limits::OUTBOUND_IDLE_MAX;
 
-/// How long a connection is kept that nobody uses.
+/// How long an idle connection is kept.
 const IDLE_TIME: Duration = Duration::from_secs(90);
-/// After this much silence while a request waits, an HTTP/2 server is asked whether it is there.
+/// The HTTP/2 keep-alive interval while a request is pending.
 const PING_AFTER: Duration = Duration::from_secs(10);
 
-/// An address of a server, or `None` for whatever its name leads to.
+/// A server's address, or `None` to resolve its host name.
 pub(super) type Route = Option<SocketAddr>;
 
 /// One open connection.
@@ -40,7 +39,7 @@ pub(super) enum Sender {
 }
 
 impl Sender {
-    /// Sends a request with an absolute URI and waits until the answer begins.
+    /// Sends a request with an absolute URI and waits for the response headers.
     pub(super) async fn send(
         &mut self,
         request: Request<RequestBody>,
@@ -68,7 +67,6 @@ impl Sender {
     }
 }
 
-/// An exchange that failed.
 #[derive(Debug)]
 pub(super) struct Unsent {
     pub(super) error: hyper::Error,
@@ -76,7 +74,7 @@ pub(super) struct Unsent {
     pub(super) request: Option<Box<Request<RequestBody>>>,
 }
 
-/// The request as HTTP/1.1 wants it.
+/// Rewrites the URI to the origin form that HTTP/1.1 expects.
 fn with_path_only(mut request: Request<RequestBody>) -> Request<RequestBody> {
     let target = request.uri().path_and_query().cloned();
     *request.uri_mut() = Uri::from(target.unwrap_or_else(|| PathAndQuery::from_static("/")));
@@ -95,7 +93,7 @@ struct Idle {
 pub(super) struct Connections(Mutex<Vec<Idle>>);
 
 impl Connections {
-    /// One to `address`, if there is any.
+    /// A pooled connection to `address`, if there is one.
     pub(super) fn take(&self, address: Route) -> Option<Sender> {
         let now = clock::now();
         let mut all = self.0.lock();
@@ -109,7 +107,7 @@ impl Connections {
         Some(all.swap_remove(at).sender)
     }
 
-    /// Takes one back whose answer was read to its end.
+    /// Returns a connection to the pool after its response was fully read.
     pub(super) fn keep(&self, address: Route, sender: Sender) {
         let mut all = self.0.lock();
         let is_there = matches!(sender, Sender::Many(_))
@@ -119,14 +117,14 @@ impl Connections {
         }
     }
 
-    /// Lets others use a connection that serves many requests at a time.
+    /// Pools an HTTP/2 connection while it is still in use.
     pub(super) fn share(&self, address: Route, sender: &Sender) {
         if let Sender::Many(sender) = sender {
             self.keep(address, Sender::Many(sender.clone()));
         }
     }
 
-    /// Closes all that are idle.
+    /// Closes the idle connections.
     pub(super) fn forget(&self) {
         self.0.lock().clear();
     }
@@ -156,7 +154,7 @@ pub(super) async fn dial_out(authority: &str, timeout: Duration) -> Result<TcpSt
     })
 }
 
-/// Opens a connection; one that is to change to another protocol is for a single request.
+/// Performs the TLS and HTTP handshakes. A protocol upgrade needs HTTP/1.1.
 pub(super) async fn open(
     stream: TcpStream,
     connector: &TlsConnector,
@@ -175,7 +173,7 @@ pub(super) async fn open(
     if is_h2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_AFTER);
-        // Whoever reads slowly holds up his own stream, not those of others.
+        // A slow reader must stall only its own stream.
         builder.initial_connection_window_size(1_u32 << 30);
         let (sender, connection) = builder.handshake(stream).await.map_err(failed)?;
         tasks::detach("outbound-connection", ended(connection));
@@ -186,7 +184,7 @@ pub(super) async fn open(
     Ok(Sender::One(sender))
 }
 
-/// Opens a connection for one request to whatever listens at `address`; any certificate will do.
+/// Opens a connection for one request, without verifying the server's certificate.
 pub(crate) async fn once(
     address: SocketAddr,
     is_tls: bool,
@@ -218,7 +216,7 @@ async fn ended(connection: impl Future<Output = hyper::Result<()>>) {
     }
 }
 
-/// Why a connection was not made, as Go says it.
+/// A connect error in Go's wording.
 fn refusal(error: &std::io::Error) -> String {
     use std::io::ErrorKind;
     match error.kind() {
@@ -230,7 +228,7 @@ fn refusal(error: &std::io::Error) -> String {
     }
 }
 
-/// Why an exchange failed.
+/// An HTTP error in Go's wording.
 pub(crate) fn text(error: &hyper::Error) -> String {
     if error.is_incomplete_message() {
         return "EOF".into();

@@ -1,8 +1,8 @@
-//! Requests to servers outside of this one: webhooks, and extensions of the API.
+//! The HTTP client for webhooks and aggregated API servers. Calls are bounded in time and memory,
+//! and errors have the wording of Go's client.
 //!
-//! Owns: the way from a `clientConfig` to an answer in bounded time and memory, with errors in the form
-//! of Go's client, and requests that are passed on. Must not know: what is asked. The Service network may not reach this process, so a
-//! Service is resolved to its ready endpoints here, and its certificate is checked for the Service's name.
+//! This process may not reach the Service network, so a Service is resolved to its ready endpoints,
+//! and the certificate is verified against the Service's name.
 
 mod connection;
 mod credentials;
@@ -37,10 +37,9 @@ use trust::Trust;
 // Differs from Kubernetes: webhooks are reached at an endpoint, not at a cluster IP.
 /// Endpoints that are tried before a call fails.
 const ENDPOINTS_TRIED: usize = 3;
-/// How long a connection may take on which a request is passed on.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A server that is asked again and again, with the connections to it.
+/// A remote server and its connection pool.
 pub(crate) struct Destination {
     place: Place,
     path: String,
@@ -51,7 +50,7 @@ pub(crate) struct Destination {
     connections: Connections,
 }
 
-/// A whole answer.
+/// A buffered response.
 #[derive(Debug)]
 pub(crate) struct Reply {
     status: StatusCode,
@@ -66,7 +65,7 @@ impl std::fmt::Debug for Destination {
 }
 
 impl Destination {
-    /// What a `clientConfig` means.
+    /// Parses a webhook's `clientConfig`.
     pub(crate) fn new(config: &Value) -> Result<Self, String> {
         let (place, path) = Place::of(config)?;
         let bundle = config["caBundle"].as_str().unwrap_or_default();
@@ -87,12 +86,12 @@ impl Destination {
         Ok(Self { scheme: Scheme::HTTP, ..Self::of_url(&secure, authorities)? })
     }
 
-    /// The same with an `Authorization` header.
+    /// Sets the `Authorization` header.
     pub(crate) fn authorized(self, authorization: Option<header::HeaderValue>) -> Self {
         Self { authorization, ..self }
     }
 
-    /// The same with the credentials for its server, if there are any.
+    /// Uses the entry of `credentials` that matches this server, if any.
     pub(crate) fn authenticated(mut self, credentials: &Credentials) -> Self {
         if let Some(found) = credentials.find(&self.place.authority()) {
             self.trust.identity.clone_from(&found.identity);
@@ -101,13 +100,13 @@ impl Destination {
         self
     }
 
-    /// The same with a client certificate.
+    /// Sets the client certificate.
     pub(crate) fn presenting(mut self, identity: KeyCert) -> Self {
         self.trust.identity = Some(identity);
         self
     }
 
-    /// The server behind an APIService, which knows this one by `identity`.
+    /// The server behind an APIService, with `identity` as the client certificate.
     pub(crate) fn of_api_service(spec: &Value, identity: KeyCert) -> Result<Self, String> {
         let bundle = spec["caBundle"].as_str().unwrap_or_default();
         let trust = Trust {
@@ -131,8 +130,8 @@ impl Destination {
         }
     }
 
-    /// Passes a request on, whose URI has a path only, and gives the answer as it comes. A request for
-    /// another protocol has a connection of its own.
+    /// Proxies a request whose URI has only a path, and streams the response. An upgrade gets its
+    /// own connection.
     pub(crate) async fn forward(
         &self,
         objects: &dyn Objects,
@@ -157,7 +156,7 @@ impl Destination {
                         self.connections.share(route, &sender);
                         return Ok(response);
                     }
-                    // One that was idle may have been closed just now.
+                    // The server may have just closed the idle connection.
                     Err(failed) => match failed.request.map(|request| *request).or(spare) {
                         Some(again) => {
                             request = again;
@@ -181,7 +180,7 @@ impl Destination {
         Err(failure)
     }
 
-    /// What is at the destination's own path, if that is there; all of it within `timeout`.
+    /// GETs the destination's path within `timeout`. Any status but 2xx is an error.
     pub(crate) async fn get(
         &self,
         objects: &dyn Objects,
@@ -198,7 +197,7 @@ impl Destination {
         })
     }
 
-    /// Sends `body` as JSON and takes the answer, all of it within `timeout`.
+    /// POSTs `body` as JSON and reads the response within `timeout`.
     pub(crate) async fn post(
         &self,
         objects: &dyn Objects,
@@ -210,7 +209,7 @@ impl Destination {
         let exchange = Box::pin(self.follow(objects, target.clone(), Some(body)));
         let outcome = tokio::time::timeout(timeout, exchange).await;
         let outcome = outcome.unwrap_or_else(|_| {
-            // Whoever is silent may be gone; the next call finds out with a new connection.
+            // The connections may be dead, so the next call opens a new one.
             self.connections.forget();
             Err("context deadline exceeded".into())
         });
@@ -218,7 +217,7 @@ impl Destination {
         outcome.map_err(|why| format!("Post {url:?}: {why}"))
     }
 
-    /// A POST of `body`, or a GET without one, with the redirects that keep the request as it is.
+    /// POSTs `body`, or GETs without one, following redirects that preserve the method.
     // Differs from Kubernetes: a redirect must lead to HTTPS, and another host gets no credentials.
     async fn follow(
         &self,
@@ -262,7 +261,7 @@ impl Destination {
     ) -> Result<Reply, String> {
         let mut failure = "no address".to_owned();
         for address in self.routes(objects).await? {
-            // One that was idle may have been closed just now: then the request is made anew.
+            // The server may have just closed the idle connection; then a new one is tried.
             if let Some(mut sender) = self.connections.take(address)
                 && let Ok(response) = sender.send(self.request(target, body)?).await
             {
@@ -326,7 +325,7 @@ impl Destination {
             .map_err(|error| error.to_string())
     }
 
-    /// Takes the whole answer; the connection is kept for the next call.
+    /// Buffers the response and returns the connection to the pool.
     async fn read(
         &self,
         sender: Sender,
@@ -353,7 +352,7 @@ impl Destination {
     }
 }
 
-/// A second copy of a request that may be sent twice: one that only reads and has no body.
+/// Copies a request that is safe to retry: a GET or HEAD without a body.
 fn spare(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     let may_be_sent_twice = matches!(*request.method(), Method::GET | Method::HEAD);
     if !may_be_sent_twice || !request.body().is_end_stream() {
@@ -367,7 +366,7 @@ fn spare(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
 }
 
 impl Reply {
-    /// The body of a success; what another code means is told as Kubernetes' client tells it.
+    /// The body of a 2xx response, or the error in client-go's wording.
     pub(crate) fn success(&self) -> Result<&Bytes, String> {
         if self.status.is_success() {
             return Ok(&self.bytes);

@@ -1,7 +1,5 @@
-//! Where a server is: at a URL, or behind a Service.
-//!
-//! Owns: the step from a name to addresses. Must not know: connections. A Service's endpoints come in a
-//! random order, so that calls are spread over them.
+//! Resolves a URL or a Service reference to addresses. A Service's endpoints are rotated randomly
+//! to spread the calls.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,34 +10,25 @@ use serde_json::Value;
 
 use crate::backend::objects::{ObjectAt, Objects};
 
-/// The port of HTTPS.
 const PORT: u16 = 443;
 
 /// Where a server is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// The endpoints of a Service.
-    Service {
-        /// The Service's namespace.
-        namespace: String,
-        /// The Service.
-        name: String,
-        /// The Service's port.
-        port: u16,
-    },
+    Service { namespace: String, name: String, port: u16 },
     /// A machine by its name or address.
     Host {
         /// Host and port as the URL has them.
         authority: String,
         /// The host, without the brackets of an IPv6 address.
         host: String,
-        /// The port.
         port: u16,
     },
 }
 
 impl Place {
-    /// The place and path of a `clientConfig`.
+    /// The location and path in a `clientConfig`.
     pub(crate) fn of(config: &Value) -> Result<(Self, String), String> {
         let service = &config["service"];
         if service.is_object() {
@@ -53,7 +42,7 @@ impl Place {
         Ok((place, cleaned(target.split('?').next().unwrap_or_default())))
     }
 
-    /// The place of a URL, and its path and query as they are.
+    /// A URL's location, and its unmodified path and query.
     pub(crate) fn of_url(url: &str) -> Result<(Self, String), String> {
         let uri: Uri = url.parse().map_err(|error| format!("Unparsable URL: {error}"))?;
         let authority = uri.authority().ok_or("Unparsable URL: it has no host")?;
@@ -64,7 +53,7 @@ impl Place {
         Ok((place, format!("{}{query}", uri.path())))
     }
 
-    /// The place that a reference to a Service names.
+    /// Parses a `ServiceReference`.
     pub(crate) fn service(reference: &Value) -> Result<Self, String> {
         let text = |field: &str| reference[field].as_str().unwrap_or_default().to_owned();
         let port = reference["port"].as_u64().unwrap_or_else(|| PORT.into());
@@ -89,7 +78,7 @@ impl Place {
         ServerName::try_from(name.clone()).map_err(|_| format!("invalid host name {name:?}"))
     }
 
-    /// Where it can be reached now.
+    /// The server's current addresses.
     pub(crate) async fn addresses(&self, objects: &dyn Objects) -> Result<Vec<SocketAddr>, String> {
         match self {
             Self::Service { namespace, name, port } => {
@@ -145,8 +134,8 @@ async fn endpoints(
     Ok(all)
 }
 
-/// The addresses that are ready behind a Service's port, which has a name or none. `None` if nothing is
-/// said of the Service at all.
+/// The ready addresses of a Service port, or `None` if the Service has neither EndpointSlices nor
+/// Endpoints.
 pub(crate) async fn ready(
     objects: &dyn Objects,
     namespace: &str,
@@ -159,7 +148,7 @@ pub(crate) async fn ready(
     if !of_slices.is_empty() {
         return Some(of_slices);
     }
-    // Endpoints written by hand may not have been copied to a slice yet.
+    // Manually managed Endpoints may not have been mirrored to a slice yet.
     let at = ObjectAt { group: "", plural: "endpoints", namespace, name: service };
     let endpoints = objects.get(at).await.ok().flatten();
     if slices.is_empty() && endpoints.is_none() {
@@ -168,7 +157,7 @@ pub(crate) async fn ready(
     Some(endpoints.map(|one| addresses(&one, port_name)).unwrap_or_default())
 }
 
-/// The number of the port with this name. A port alone has no name, which is absent or empty.
+/// The number of the named port. A sole port's name may be absent or empty.
 fn number_of(ports: &Value, port_name: &Value) -> Option<u16> {
     let name = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut ports = ports.as_array()?.iter();
@@ -179,7 +168,7 @@ fn number_of(ports: &Value, port_name: &Value) -> Option<u16> {
 fn of_slice(slice: &Value, port_name: &Value) -> Vec<SocketAddr> {
     let Some(port) = number_of(&slice["ports"], port_name) else { return Vec::new() };
     let all = slice["endpoints"].as_array().into_iter().flatten();
-    // What says nothing of itself is ready.
+    // An absent condition means ready.
     let ready = all.filter(|one| one["conditions"]["ready"] != false);
     let ips = ready.filter_map(|one| one["addresses"][0].as_str()?.parse::<IpAddr>().ok());
     ips.map(|ip| SocketAddr::new(ip, port)).collect()

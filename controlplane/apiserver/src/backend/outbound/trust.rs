@@ -8,23 +8,21 @@ use tokio_rustls::TlsConnector;
 
 use crate::pki::KeyCert;
 
-/// What a server must show, and what is shown to it.
+/// How to verify a server, and how to authenticate to it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trust {
-    /// The authorities whose certificates count, as PEM; the system's if there are none.
+    /// The CA bundle in PEM. If empty, the system's roots are used.
     pub(crate) authorities: Vec<u8>,
-    /// Whether any certificate will do.
     pub(crate) takes_any: bool,
-    /// The certificate that this server shows.
+    /// The client certificate.
     pub(crate) identity: Option<KeyCert>,
 }
 
-/// What opens connections to a server.
 pub(crate) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
     Ok(TlsConnector::from(Arc::new(client_config(trust)?)))
 }
 
-/// Its settings, which offer HTTP/2 and HTTP/1.1.
+/// A client configuration that offers HTTP/2 and HTTP/1.1.
 pub(crate) fn client_config(trust: &Trust) -> Result<ClientConfig, String> {
     let roots = if trust.takes_any {
         tls::Trust::Anyone
@@ -39,7 +37,7 @@ pub(crate) fn client_config(trust: &Trust) -> Result<ClientConfig, String> {
         .map_err(|error| error.to_string())
 }
 
-/// Why a handshake failed, as Go says it where it has words of its own.
+/// A handshake error, in Go's wording where Go has one.
 pub(super) fn text(error: &std::io::Error) -> String {
     let of_tls = error.get_ref().and_then(|error| error.downcast_ref::<Error>());
     match of_tls {

@@ -1,8 +1,7 @@
-//! Objects from one version to another.
+//! Converts objects between versions, by built-in rules or a CRD's conversion webhook.
 //!
-//! Owns: the way between the versions of a kind: by built-in rules, by name only, or by the webhook of a
-//! custom resource's definition. Must not know: why another version is wanted. The caches hold what is
-//! stored, so a webhook that fails only troubles those who ask for another version.
+//! The caches hold objects as stored, so a failing webhook affects only requests for another
+//! version.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -24,19 +23,19 @@ use crate::base::status::ApiError;
 
 // Differs from Kubernetes: what a webhook converts is the object alone. Managed fields keep the paths of
 // the version in which they were written.
-/// How long a webhook may take for some objects.
+/// The timeout of one ConversionReview.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Webhooks to which connections are kept.
 const WEBHOOKS_MAX: usize = 256;
 
-/// The webhooks of definitions, and what they have converted.
+/// Clients of conversion webhooks, and their cached results.
 #[derive(Debug, Default)]
 pub(super) struct Conversions {
     webhooks: Mutex<BTreeMap<String, Arc<Destination>>>,
     converted: Mutex<Converted>,
 }
 
-/// Stored objects that were converted: many clients ask for the same ones.
+/// A FIFO cache of converted objects, since many clients read the same ones.
 #[derive(Debug, Default)]
 struct Converted {
     objects: HashMap<Key, Bytes>,
@@ -47,7 +46,7 @@ struct Converted {
 /// One state of an object in another version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Key {
-    /// Of the definition as it was then.
+    /// The identity of the CRD's conversion settings.
     definition: String,
     uid: String,
     revision: String,
@@ -67,7 +66,7 @@ impl Key {
 }
 
 impl Converted {
-    /// An object as it was written: whoever asks reads it after the lock is free.
+    /// Returns JSON, so that the caller parses it outside the lock.
     fn get(&self, key: &Key) -> Option<Bytes> {
         self.objects.get(key).cloned()
     }
@@ -87,13 +86,13 @@ impl Converted {
     }
 }
 
-/// The webhook through which objects of a kind may have to go.
+/// The kind's conversion webhook, if it has one.
 fn conversion_of(kind: &Kind) -> Option<&Conversion> {
     kind.custom.as_ref().and_then(|custom| custom.conversion())
 }
 
 impl Registry {
-    /// Stored objects as objects of `kind`, in the same order.
+    /// Converts stored objects to `kind`, preserving their order.
     pub(crate) async fn shown_all(
         &self,
         kind: &Kind,
@@ -105,7 +104,7 @@ impl Registry {
         Ok(objects.into_iter().map(|object| served(kind, object)).collect())
     }
 
-    /// A stored object as one of `kind`.
+    /// Converts a stored object to `kind`.
     pub(crate) async fn shown(&self, kind: &Kind, mut object: Value) -> Result<Value, ApiError> {
         if let Some(conversion) = conversion_of(kind) {
             let all = self.in_version(conversion, &kind.api_version(), vec![object]).await?;
@@ -114,7 +113,7 @@ impl Registry {
         Ok(served(kind, object))
     }
 
-    /// The same for what caches have, which stays as it is where no webhook is needed.
+    /// Converts cache entries in place if `kind` has a conversion webhook.
     pub(crate) async fn convert_entries(
         &self,
         kind: &Kind,
@@ -129,7 +128,7 @@ impl Registry {
         Ok(())
     }
 
-    /// An object of `kind` in the form that is stored.
+    /// Converts an object of `kind` to the storage version.
     pub(crate) async fn stored<'a>(
         &self,
         kind: &Kind,
@@ -150,7 +149,7 @@ impl Registry {
         Ok(Cow::Owned(object))
     }
 
-    /// An object of `from`, stored or not, as one of `to`.
+    /// Converts an object that need not be stored, bypassing the cache.
     pub(crate) async fn convert_object(
         &self,
         from: &Kind,
@@ -166,7 +165,7 @@ impl Registry {
         Ok(by_rules(from, to, object))
     }
 
-    /// Stored objects in another version, as far as they are not in it.
+    /// Converts the stored objects that are not yet in `api_version`.
     async fn in_version(
         &self,
         conversion: &Conversion,
@@ -200,7 +199,7 @@ impl Registry {
         Ok(objects)
     }
 
-    /// Asks the webhook, for as many objects at a time as fit into one question.
+    /// Calls the webhook in batches of bounded size.
     async fn ask(
         &self,
         conversion: &Conversion,

@@ -11,7 +11,7 @@ use super::{PROBE_PERIOD, Registry};
 use crate::backend::storage::StoreError;
 use crate::base::status::ApiError;
 
-/// Between two reads while the level can rise, and when only a restore would change it.
+/// Poll intervals: while the level can rise, and once only a restore could change it.
 const POLL: Duration = Duration::from_secs(1);
 const SETTLED_POLL: Duration = Duration::from_secs(30);
 /// How long a request waits for the first read.

@@ -1,9 +1,7 @@
-//! Every resource the server has: its kind, its cache, and the store behind them.
+//! The resources that are served, with their kinds, watch caches and store.
 //!
-//! Owns: which kinds there are now, which cache serves which resource, and the life of the feeds. Must
-//! not know: HTTP. Two resources may share one cache (Events of core and of events.k8s.io, all versions
-//! of a custom resource): it holds the stored form, and the others are made of it when they are asked
-//! for. Caches of custom resources come and go with their definitions.
+//! Resources with the same storage, such as both groups of Events or all versions of a CRD, share
+//! one cache and are converted on read. Caches of custom resources come and go with their CRDs.
 
 mod convert;
 mod level;
@@ -30,7 +28,7 @@ use crate::base::status::ApiError;
 
 /// The API server's name in logs and in the metrics of roles.
 const ROLE: &str = "kube-apiserver";
-/// What the store is asked at the start, again and again until it answers.
+/// The retry interval while waiting for the store at startup.
 const PROBE_PERIOD: Duration = Duration::from_millis(200);
 
 /// All resources.
@@ -46,20 +44,20 @@ pub struct Registry {
     asks_progress: Arc<AtomicBool>,
     leases: LeasePool,
     conversions: Conversions,
-    /// How often custom kinds have been told; 0 before the definitions were read.
+    /// Counts updates of the custom kinds; 0 before the CRDs were read.
     served: watch::Sender<u64>,
     owner: Owner,
     shutdown: Shutdown,
 }
 
-/// A cache and what ends its feed.
+/// A cache and the signal that stops its watch.
 #[derive(Debug)]
 struct Running {
     cache: Arc<WatchCache>,
     stop: Shutdown,
-    /// Of a custom resource: which definition it was made for.
+    /// For a custom resource, the CRD that the cache belongs to.
     identity: Option<String>,
-    /// Of a custom resource: starts its feed.
+    /// Starts a custom resource's watch lazily.
     start: Once,
 }
 
@@ -152,7 +150,7 @@ impl Registry {
     /// The resources whose cache is not filled yet; empty when the server is ready.
     pub fn unready(&self) -> Vec<&'static str> {
         let caches = self.caches.read();
-        // A custom resource that cannot be listed is the trouble of those who use it.
+        // A custom resource that cannot be listed must not make the server unready.
         let own = caches.iter().filter(|(_, running)| running.identity.is_none());
         own.filter(|(_, running)| !is_available(&running.cache))
             .map(|(prefix, _)| *prefix)
@@ -164,14 +162,14 @@ impl Registry {
         self.catalogue.read().clone()
     }
 
-    /// Serves these custom kinds from now on, and no others. Watches of those that went end.
+    /// Replaces the served custom kinds, and terminates the watches of removed ones.
     pub fn serve(&self, custom: Vec<Arc<Kind>>) -> Result<(), StoreError> {
         let mut wanted = BTreeMap::new();
         for kind in &custom {
             let identity = kind.custom.as_ref().map(|custom| custom.cache_identity());
             wanted.entry(kind.storage_prefix).or_insert((kind.clone(), identity));
         }
-        // What may fail comes first: then nothing has changed yet.
+        // The fallible steps come first, so that an error changes nothing.
         let mut fresh = BTreeMap::new();
         for (prefix, (kind, identity)) in &wanted {
             if self.caches.read().get(prefix).is_some_and(|running| running.identity == *identity) {
@@ -224,22 +222,22 @@ impl Registry {
         &self.client
     }
 
-    /// Tells when other custom kinds are served; the value is 0 before the definitions were read.
+    /// Notifies when the custom kinds change. The value is 0 before the CRDs were read.
     pub fn served(&self) -> watch::Receiver<u64> {
         self.served.subscribe()
     }
 
-    /// Says that no definition makes anything, which nobody would be told otherwise.
+    /// Signals that the CRDs were read and define no kind.
     pub fn nothing_defined(&self) {
         self.served.send_modify(|times| *times += 1);
     }
 
-    /// Ends with the server.
+    /// The server's shutdown signal.
     pub fn shutdown(&self) -> &Shutdown {
         &self.shutdown
     }
 
-    /// The kind of one of the program's own resources.
+    /// Looks up a built-in kind.
     pub fn kind(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
         catalogue::lookup(group, version, plural)
     }
@@ -252,8 +250,8 @@ impl Registry {
         Ok(running.cache.clone())
     }
 
-    /// Waits until what is compiled of a kind's objects has a change that was written here: who has
-    /// made a policy finds it in force with his next request.
+    /// Waits until the kind's view reflects a write, so that a new policy applies to its author's
+    /// next request.
     pub async fn settle(&self, kind: &Kind, written: Revision) {
         if let Ok(cache) = self.cache(kind) {
             cache.settle(written).await;
@@ -276,7 +274,7 @@ impl Registry {
         Ok(Key::object(kind.storage_prefix, namespace, name)?)
     }
 
-    /// The lease that a newly written object of `kind` lives by; 0 for ever.
+    /// The lease to attach to a new object of `kind`, or 0 for none.
     pub async fn lease(&self, kind: &Kind) -> Result<i64, ApiError> {
         if kind.storage_prefix != "events" {
             return Ok(0);
@@ -335,7 +333,7 @@ fn is_stored(kind: &Kind) -> bool {
     !kind.storage_prefix.is_empty()
 }
 
-/// Finds out whether the store answers progress requests rightly: etcd from 3.4.31 and 3.5.13 on.
+/// Detects whether progress requests are reliable, as they are from etcd 3.4.31 and 3.5.13.
 async fn probe_progress(client: Client, asks_progress: Arc<AtomicBool>) {
     let mut is_reliable = true;
     for store in client.stores() {

@@ -1,4 +1,4 @@
-//! Who asks for a write, noted in the same transaction, so that every API server's history knows it.
+//! Records a write's author in the same transaction, so that every API server's history sees it.
 //!
 //! The note is one key that each write overwrites. Only watches read it, and compaction removes it.
 
@@ -38,7 +38,7 @@ pub(super) fn note() -> Option<Vec<u8>> {
         let (author, now) =
             (author.as_ref()?, Author { time: clock::wall_ms(), ..Author::default() });
         let mut note = Vec::with_capacity(author.encoded_len() + now.encoded_len());
-        // Messages that follow each other are read as one.
+        // Concatenated protobuf messages decode as one.
         author.encode(&mut note).and_then(|()| now.encode(&mut note)).ok()?;
         Some(note)
     };

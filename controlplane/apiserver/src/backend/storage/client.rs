@@ -1,8 +1,7 @@
-//! The connection to the store and its requests.
+//! The etcd client: reads and compare-and-swap writes.
 //!
-//! Owns: the etcd messages. Must not know: what is asked for by whom. A newcomer's trap: the
-//! store's own "not changed" answer carries the object that stands in the way, read in the same
-//! transaction, so a caller that lost a race never needs a second read.
+//! A failed comparison returns the current object from the same transaction, so the loser of a race
+//! needs no second read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +34,7 @@ pub struct Client {
     /// The stores of resources that are kept apart, by storage prefix.
     overrides: Arc<[(&'static str, Arc<Members>)]>,
     pub(super) encryption: Option<Arc<Encryption>>,
-    /// What stands in the store for `/registry/`, if it is something else.
+    /// The `--etcd-prefix` that replaces `/registry/`, if any.
     pub(super) root: Option<Arc<str>>,
     /// The API level, once it is known. It may be newer than this program.
     pub(crate) known_level: tokio::sync::watch::Sender<Option<Level>>,
@@ -44,9 +43,9 @@ pub struct Client {
 /// The outcome of a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cas {
-    /// It happened, at this revision.
+    /// The write succeeded at this revision.
     Done(Revision),
-    /// The object is not the one that was expected; this is what is there, if anything.
+    /// The comparison failed. This is the current record, if any.
     Changed(Option<Record>),
 }
 
@@ -75,7 +74,7 @@ impl Client {
         Self::connect_with(endpoints, &StoreTls::default(), &[])
     }
 
-    /// The same with `https://` endpoints, and with other stores for some resources.
+    /// Like `connect`, with TLS and per-resource stores.
     pub fn connect_with(
         endpoints: &[String],
         tls: &StoreTls,
@@ -110,18 +109,17 @@ impl Client {
         found.map_or(&*self.members, |(_, members)| members)
     }
 
-    /// The same with objects encrypted.
+    /// Enables encryption at rest.
     #[must_use]
     pub fn encrypted(self, encryption: Option<Arc<Encryption>>) -> Self {
         Self { encryption, ..self }
     }
 
-    /// What it encrypts with.
     pub(crate) fn encryption(&self) -> Option<Arc<Encryption>> {
         self.encryption.clone()
     }
 
-    /// The same with all keys below `prefix` instead of `/registry`.
+    /// Stores all keys under `prefix` instead of `/registry`.
     pub fn below(self, prefix: &str) -> Result<Self, StoreError> {
         let segments = prefix.split('/').filter(|segment| !segment.is_empty());
         let root = segments.fold("/".to_owned(), |root, segment| root + segment + "/");
@@ -136,7 +134,7 @@ impl Client {
         Ok(Self { root: Some(root.into()), ..self })
     }
 
-    /// A key as the store has it.
+    /// Replaces `/registry/` with the configured prefix.
     pub(super) fn outer(&self, key: Bytes) -> Bytes {
         match (&self.root, key.strip_prefix(ROOT.as_bytes())) {
             (Some(root), Some(rest)) => [root.as_bytes(), rest].concat().into(),
@@ -144,7 +142,7 @@ impl Client {
         }
     }
 
-    /// A copy of a key of the store, as the rest of the server knows it.
+    /// Copies a stored key, replacing the configured prefix with `/registry/`.
     pub(super) fn inner(&self, key: &[u8]) -> Bytes {
         match self.root.as_ref().and_then(|root| key.strip_prefix(root.as_bytes())) {
             Some(rest) => [ROOT.as_bytes(), rest].concat().into(),
@@ -152,14 +150,14 @@ impl Client {
         }
     }
 
-    /// What the store says of a key, as it was before it was encrypted.
+    /// Copies and decrypts a key-value pair.
     pub(super) fn record(&self, kv: KeyValue) -> Record {
         // Slices of the whole response are copied: one small object must not keep a page alive.
         let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
         self.passing_record(KeyValue { key, value, ..kv })
     }
 
-    /// The same for one that is not kept.
+    /// Like `record`, without the copy, for a record that is dropped soon.
     pub(super) fn passing_record(&self, kv: KeyValue) -> Record {
         let (key, value) =
             (if self.root.is_some() { self.inner(&kv.key) } else { kv.key }, kv.value);
@@ -199,7 +197,7 @@ impl Client {
         self.range(request).await.map(drop)
     }
 
-    /// The revision of the last write of an object that is still there; dear, for the store sorts.
+    /// The highest mod revision of the existing keys. Expensive, because the store must sort.
     pub async fn latest_write(&self, within: &KeyRange) -> Result<Revision, StoreError> {
         let request = RangeRequest {
             key: within.start(),
@@ -279,7 +277,7 @@ impl Client {
         self.swap(key, compare, self.put(key, value, lease)?).await
     }
 
-    /// Writes objects of one resource at one revision, unless one of them is there; whether it did.
+    /// Creates objects of one resource atomically. Returns false if one already exists.
     pub(crate) async fn create_all(&self, objects: &[(Key, Vec<u8>)]) -> Result<bool, StoreError> {
         let Some((first, _)) = objects.first() else { return Ok(true) };
         let mut request = TxnRequest::default();
@@ -332,7 +330,7 @@ impl Client {
         Ok(Cas::Changed(there.map(|kv| self.record(kv))))
     }
 
-    /// Claims a round of compaction; the record is what another claimed before.
+    /// Claims a compaction round. On failure, also returns the other server's claim.
     pub(super) async fn claim(
         &self,
         key: &Key,

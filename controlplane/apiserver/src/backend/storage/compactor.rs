@@ -1,8 +1,8 @@
-//! Drops the store's old history, once for however many API servers there are.
+//! Compacts the store periodically. API servers, kube-apiserver included, coordinate through
+//! `compact_rev_key`.
 //!
-//! Owns: the protocol on the key `compact_rev_key`, shared with kube-apiserver. Must not know:
-//! what the history holds. A newcomer's trap: the revision that is compacted is the one noted a
-//! period ago, so a client has at least one period to catch up, unless the store is nearly full.
+//! Each round compacts up to the previous round's revision, so a client has at least one period to
+//! catch up, unless the store is nearly full.
 
 use kijabi_common::tasks::Shutdown;
 
@@ -83,7 +83,7 @@ pub(crate) async fn is_new(client: &Client) -> bool {
     true
 }
 
-/// One round: whoever claims the key first compacts; the others take over its numbers.
+/// The first server to claim the key compacts. The others adopt its version.
 async fn run_round(client: &Client, round: Round) -> Result<Round, StoreError> {
     let key = Key::plain(KEY);
     let (claimed, held, revision) =

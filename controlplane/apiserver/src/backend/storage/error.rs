@@ -1,26 +1,26 @@
-//! Why the store did not do what it was asked.
+//! Errors of the store, and their mapping to API errors.
 //!
-//! Owns: the decisions a caller can take. Must not know: HTTP. A newcomer's trap: only
-//! [`StoreError::Unavailable`] of a read may be tried again; a write may have happened.
+//! Only a read may be retried after [`StoreError::Unavailable`], because a write may have been
+//! applied.
 
 use crate::base::status::ApiError;
 
 /// A failed request to the store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// The asked revision is compacted.
+    /// The requested revision is compacted.
     #[error("required revision has been compacted")]
     Compacted,
-    /// The asked revision lies in the future.
+    /// The requested revision is in the future.
     #[error("required revision is a future revision")]
     FutureRevision,
-    /// The value is larger than the store takes.
+    /// The value exceeds the store's request limit.
     #[error("{0}")]
     TooLarge(String),
-    /// The answer is larger than this side takes; fewer objects at a time will do.
+    /// The response exceeds this client's limit. A smaller page may succeed.
     #[error("{0}")]
     AnswerTooLarge(String),
-    /// A segment that cannot stand in a key.
+    /// A namespace or name that is not valid in a key.
     #[error("invalid key segment {0:?}")]
     BadSegment(String),
     /// The store could not be reached. A write may have happened.
@@ -29,15 +29,15 @@ pub enum StoreError {
     /// The store did not answer in time. A write may have happened.
     #[error("context deadline exceeded")]
     TimedOut,
-    /// What was read is no object.
+    /// A stored value cannot be decoded.
     #[error("unable to decode the object at {key}: {why}")]
     Corrupt {
         /// The key.
         key: String,
-        /// What the decoder said.
+        /// The decoder's error.
         why: String,
     },
-    /// Anything else the store said.
+    /// Any other error.
     #[error("{0}")]
     Other(String),
 }
@@ -58,7 +58,7 @@ impl From<tonic::Status> for StoreError {
             Code::ResourceExhausted if text.contains("message larger than max") => {
                 Self::TooLarge(text.to_owned())
             }
-            // etcd's own words are clients' words; those of the transport say where they come from.
+            // As in etcd's Go client, only transport errors get the `rpc error` prefix.
             Code::Unavailable if text.starts_with("etcdserver: ") => {
                 Self::Unavailable(text.to_owned())
             }
@@ -86,7 +86,7 @@ impl From<StoreError> for ApiError {
                 "request did not complete within requested timeout - context deadline exceeded",
                 0,
             ),
-            // Kubernetes hands the store's own text on, with code 500 and no reason.
+            // Kubernetes returns the store's message with code 500 and no reason.
             other => Self::generic(other.to_string()),
         }
     }

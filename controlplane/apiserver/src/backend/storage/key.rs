@@ -1,8 +1,7 @@
-//! Where an object lives in the store: `/registry/<prefix>/[<namespace>/]<name>`.
+//! Storage keys: `/registry/<prefix>/[<namespace>/]<name>`.
 //!
-//! Owns: the only way to make a key. Must not know: which resources exist. A newcomer's trap: a
-//! segment with a slash, or `..`, would name another object (CVE-2022-3162), so keys are made of
-//! checked segments only and never from a path.
+//! A segment with a slash or `..` would name another object (CVE-2022-3162), so keys are built only
+//! from validated segments.
 
 use bytes::Bytes;
 
@@ -33,7 +32,7 @@ impl Key {
         Ok(Self(text.into()))
     }
 
-    /// A key of the store's own choosing, such as the compactor's.
+    /// A fixed key, such as the compactor's.
     pub(crate) fn plain(text: &'static str) -> Self {
         Self(Bytes::from_static(text.as_bytes()))
     }

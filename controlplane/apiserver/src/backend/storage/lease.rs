@@ -1,8 +1,6 @@
-//! Leases that many short-lived objects share.
+//! Shares etcd leases among objects with a TTL.
 //!
-//! Owns: how long and by how many objects one lease is used. Must not know: which objects expire.
-//! A newcomer's trap: a lease is never renewed or revoked; an object lives at least its TTL and at
-//! most the reuse time longer.
+//! Leases are never renewed or revoked, so an object outlives its TTL by at most the reuse period.
 
 use std::time::Duration;
 

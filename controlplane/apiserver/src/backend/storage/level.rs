@@ -11,10 +11,10 @@ use super::{Cas, Client, Key, KeyRange, Record, Revision, StoreError, encode, ke
 const KEY: &str = "/kijabi/level";
 /// The same for one of several clusters in a store, which goes below its `--etcd-prefix`.
 const PREFIXED_KEY: &str = "/registry/kijabi/level";
-/// What kube-apiserver has created since a version, the newest first.
+/// Keys that kube-apiserver creates from a version on, newest first.
 const MARKS: [(Level, &str); 1] =
     [(Level::new(37), "/registry/apiregistration.k8s.io/apiservices/v1.storagemigration.k8s.io")];
-/// What only Kijabi creates.
+/// A key that only Kijabi creates.
 const OWN_MARK: &str = "/registry/clusterroles/kijabi:metrics-reader";
 
 impl Client {
@@ -29,7 +29,7 @@ impl Client {
         Key::plain(if self.root.is_some() { PREFIXED_KEY } else { KEY })
     }
 
-    /// The level that the store names.
+    /// The stored level, if any.
     pub(crate) async fn read_level(&self) -> Result<Option<Level>, StoreError> {
         self.get(&self.level_key()).await?.0.as_ref().map(level_of).transpose()
     }
@@ -72,7 +72,7 @@ impl Client {
         }
     }
 
-    /// The level of data that does not name one, if there is any data.
+    /// Infers the level from the data. `None` for an empty cluster.
     async fn implied_level(&self) -> Result<Option<Level>, StoreError> {
         let namespaces = KeyRange::resource("namespaces", "")?;
         if self.page(&namespaces, namespaces.start(), 1, None).await?.records.is_empty() {

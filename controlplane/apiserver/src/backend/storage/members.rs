@@ -95,7 +95,7 @@ impl Members {
         self.call_within(STORE_REQUEST_TIMEOUT, send).await
     }
 
-    /// Calls a method with one question and one answer, without a generated client.
+    /// Calls a unary method without a generated client.
     pub(super) async fn unary<A: Message + Default>(
         &self,
         path: &'static str,

@@ -1,8 +1,7 @@
-//! The only place that talks to the store, by the etcd v3 API and nothing else.
+//! Access to the store through the etcd v3 API: keys, compare-and-swap writes, paged reads,
+//! watches, leases and compaction.
 //!
-//! Owns: keys, the compare-and-swap writes, pages of reads, watches, leases and compaction. Must
-//! not know: what an object means; a value is bytes with a revision. A newcomer's trap: a write
-//! whose answer got lost may have happened, so no write here is ever sent twice.
+//! A write whose response was lost may have been applied, so it is never resent.
 
 mod author;
 mod client;

@@ -1,8 +1,7 @@
-//! Reads a range page by page, all at one revision.
+//! Reads a range in pages, all at one revision.
 //!
-//! Owns: how many objects a page has. The store bounds a page by objects only, so the size of the
-//! objects seen last says how many come next, and an answer that is too large all the same is asked
-//! for again in smaller parts. Must not know: what is read.
+//! etcd limits a page only by count, so each page's count is estimated from the previous page's
+//! object sizes. An oversized response is retried with fewer objects.
 
 use bytes::Bytes;
 
@@ -37,7 +36,7 @@ impl<'a> Pages<'a> {
         Self { at: revision, ..self }
     }
 
-    /// Reads no more than `objects` at first: the caller may need no more.
+    /// Limits the first page to `objects`, in case the caller needs no more.
     pub fn wanting(self, objects: usize) -> Self {
         let wanted = i64::try_from(objects).unwrap_or(i64::MAX).max(1);
         Self { objects: self.objects.min(wanted), ..self }
@@ -55,7 +54,7 @@ impl<'a> Pages<'a> {
                 read => break read?,
             }
         };
-        // Later answers name the revision that the store has by then.
+        // Later responses carry the store's current revision, not the one that was read.
         page.revision = *self.at.get_or_insert(page.revision);
         if let Some(last) = page.records.last().filter(|_| page.has_more()) {
             self.from = Some([&last.key[..], b"\0"].concat().into());
@@ -65,7 +64,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// How many objects like those of `page` make a page of the size that is meant.
+/// The next page's limit, assuming objects of the same size as in `page`.
 fn objects_after(page: &Page) -> i64 {
     let bytes: usize = page.records.iter().map(|one| one.key.len() + one.value.len()).sum();
     let each = (bytes / page.records.len().max(1)).max(1);

@@ -1,9 +1,7 @@
-//! A stored object: its bytes, and the revision that is its resourceVersion.
+//! Encodes and decodes stored objects.
 //!
-//! Owns: the stored form, JSON without `metadata.resourceVersion`; protobuf, as kube-apiserver
-//! writes it, is read as well, and so are definitions of custom resources in the old form that it still
-//! stores them in. The version is not part of the value; it is the
-//! revision the store gave the write, put back in when the object is read (RV-1).
+//! Objects are stored as JSON without `metadata.resourceVersion`, which is filled in from the mod
+//! revision on read (RV-1). kube-apiserver's protobuf and its v1beta1 CRDs are also read.
 
 use bytes::Bytes;
 use kijabi_meta::custom::old_form;
@@ -21,9 +19,9 @@ pub struct Record {
     pub value: Bytes,
     /// When it was last written.
     pub revision: Revision,
-    /// The lease it lives by, 0 for none.
+    /// The attached lease, or 0.
     pub lease: i64,
-    /// Whether it is stored with a key that is no longer written with.
+    /// Whether it should be rewritten, because its encryption key or its defaults are outdated.
     pub is_stale: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Encrypts and decrypts values as a client's store has them, also those that are kept elsewhere.
+//! The client's encryption at rest, which also serves values that are kept outside the store.
 
 use bytes::Bytes;
 use kijabi_proto::mvccpb::KeyValue;
@@ -38,7 +38,7 @@ impl Client {
         Some(self.encryption.as_ref()?.open(&key, &value)?.value.into())
     }
 
-    /// Finds out what is needed to read what is encrypted.
+    /// Fetches the KMS seeds that these key-value pairs need.
     pub(super) async fn learn(&self, sealed: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
         match &self.encryption {
             Some(encryption) => Box::pin(encryption.learn(sealed)).await,
@@ -47,7 +47,7 @@ impl Client {
     }
 }
 
-/// Those that are encrypted, with their keys.
+/// The encrypted key-value pairs among `all`.
 pub(super) fn sealed<'a>(all: impl Iterator<Item = &'a KeyValue>) -> Vec<(Bytes, Bytes)> {
     let sealed = all.filter(|kv| kv.value.starts_with(encryption::PREFIX));
     sealed.map(|kv| (kv.key.clone(), kv.value.clone())).collect()

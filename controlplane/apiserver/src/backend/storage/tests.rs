@@ -94,7 +94,7 @@ async fn a_range_of_large_objects_is_read_in_answers_of_bounded_size() {
     }
     assert_eq!(seen, count);
 
-    // What a watch has to make up for comes in parts, too.
+    // A watch's backlog also arrives in fragments.
     let mut feed = Feed::open(&client, &range, before).await.unwrap();
     let mut told = 0;
     while told < count {

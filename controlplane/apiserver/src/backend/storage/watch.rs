@@ -1,8 +1,7 @@
-//! One watch on the store: every change below a prefix, in order, and progress.
+//! An etcd watch on a key range, with progress notifications.
 //!
-//! Owns: the etcd watch stream of one range. Must not know: who reads it. A revision may have several
-//! events. They are delivered together (CACHE-1): etcd sends a revision whole, or, where that would be
-//! too large for one message, in fragments that say that more follows.
+//! All events of one revision are delivered together (CACHE-1), even if etcd splits them into
+//! fragments.
 
 use std::time::Duration;
 
@@ -27,15 +26,15 @@ use crate::base::limits::{STORE_RESPONSE_BYTES_MAX, WATCH_REQUEST_QUEUE_MAX};
 /// One change of one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {
-    /// When.
+    /// The revision of the change.
     pub revision: Revision,
     /// The object's key.
     pub key: Bytes,
-    /// What is there now; `None` after a removal.
+    /// The new record, or `None` after a deletion.
     pub now: Option<Record>,
 }
 
-/// What a feed delivers: the changes of one response, and how far it is complete.
+/// The changes of one response, or only progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FeedItem {
     /// The changes, in order.
@@ -70,7 +69,8 @@ impl Feed {
         Self::open_lingering(client, range, after, Duration::ZERO).await
     }
 
-    /// The same, and lets the store collect changes for `linger` after each response. etcd does not.
+    /// Like `open`, but lets the store batch changes for `linger` after each response. etcd ignores
+    /// this.
     pub(crate) async fn open_lingering(
         client: &Client,
         range: &KeyRange,
@@ -110,7 +110,7 @@ impl Feed {
         Self { record: Client::passing_record, ..self }
     }
 
-    /// Asks the store to say how far this watch is complete.
+    /// Requests a progress notification.
     pub fn request_progress(&self) {
         let progress = watch_request::RequestUnion::ProgressRequest(WatchProgressRequest {});
         // A full queue means that requests are under way already.
@@ -148,7 +148,7 @@ impl Feed {
         }
     }
 
-    /// The revisions that are whole with this response, if any is.
+    /// Returns the revisions that this response completes, if any.
     fn take(&mut self, response: WatchResponse) -> Result<Option<FeedItem>, StoreError> {
         self.partial.reserve(response.events.len());
         for event in response.events {
@@ -165,7 +165,7 @@ impl Feed {
         };
         let rest = self.partial.split_off(whole);
         let changes = std::mem::replace(&mut self.partial, rest);
-        // The header of a response with events may already be ahead of them; they end it.
+        // The header's revision may be ahead of the events, so the last event's is used.
         let revision = changes.last().map(|last| last.revision);
         Ok(revision.map(|revision| FeedItem { changes, revision }))
     }

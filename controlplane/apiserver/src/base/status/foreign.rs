@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{ApiError, Details};
 
 impl ApiError {
-    /// What an admission webhook refused, with the Status that it gave, if any.
+    /// An admission webhook's denial, with the Status that it returned, if any.
     pub fn denied_by(webhook: &str, status: &Value) -> Self {
         let given = |field: &str| status[field].as_str().unwrap_or_default();
         let why = match (given("message"), given("reason")) {

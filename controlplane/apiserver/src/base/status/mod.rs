@@ -1,9 +1,7 @@
-//! What went wrong, as the `metav1.Status` a Kubernetes client expects.
+//! Errors as the `metav1.Status` that Kubernetes clients expect.
 //!
-//! Owns: the reason, code, text and details of every error answer, and the `Success` Status of a
-//! deletion. Must not know: which handler failed. A newcomer's trap: `details` may be absent, or
-//! present and empty, and clients and the recorded answers tell the two apart; resources are
-//! named in the plural (`deployments.apps`) but an invalid object by its kind (`Deployment.apps`).
+//! Clients distinguish absent `details` from empty ones. Messages name a resource in the plural
+//! (`deployments.apps`), but an invalid object by its kind (`Deployment.apps`).
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -88,7 +86,7 @@ fn is_zero(value: &u32) -> bool {
 /// `metadata` of a Status, which is a list's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListMeta {
-    /// Where a list that cannot go on consistently may go on.
+    /// The token with which an expired list can continue inconsistently.
     #[serde(rename = "continue", default, skip_serializing_if = "String::is_empty")]
     pub next: String,
 }
@@ -138,7 +136,7 @@ impl Status {
         }
     }
 
-    /// The success of a request whose code is said, as a binding's `201`.
+    /// A success with an explicit code, such as a binding's `201`.
     pub fn success_code(code: u16) -> Self {
         Self { code: Some(code), ..Self::success(None) }
     }
@@ -164,8 +162,6 @@ fn about(resource: GroupResource<'_>, name: &str) -> Details {
         ..Details::default()
     }
 }
-
-// === impl ApiError ===
 
 impl ApiError {
     fn new(
@@ -211,7 +207,7 @@ impl ApiError {
         self
     }
 
-    /// The same with one of the reasons that a policy may give, and its code.
+    /// Sets one of the reasons that an admission policy may give, and the matching code.
     pub fn with_reason(mut self, reason: &str) -> Self {
         let code = match reason {
             "Unauthorized" => 401,
@@ -224,7 +220,7 @@ impl ApiError {
         self
     }
 
-    /// The same with a text and a reason that do not follow from its code; an empty reason stays.
+    /// Replaces the message, and the reason unless `reason` is empty.
     pub fn saying(mut self, text: &str, reason: &'static str) -> Self {
         text.clone_into(&mut self.0.message);
         if !reason.is_empty() {
@@ -233,7 +229,7 @@ impl ApiError {
         self
     }
 
-    /// Offers a token to go on with.
+    /// Sets the continue token.
     pub fn with_continue(mut self, token: String) -> Self {
         self.0.metadata.next = token;
         self
@@ -261,8 +257,7 @@ impl ApiError {
         Self::new(404, "NotFound", text, Details::default())
     }
 
-    /// 404 for an object whose path is known but which cannot be told by resource, in the form
-    /// that Kubernetes gives a subresource's missing parent.
+    /// The generic 404 with details, which Kubernetes returns for a subresource's missing parent.
     pub fn unknown_resource_of(resource: GroupResource<'_>, name: &str) -> Self {
         let text = "the server could not find the requested resource";
         Self::new(404, "NotFound", text, about(resource, name))
@@ -297,7 +292,7 @@ impl ApiError {
         Self::conflict(resource, name, why)
     }
 
-    /// 409 of a server-side apply, one cause a conflicting field: its path and the text.
+    /// 409 of a server-side apply, with a cause for each conflicting field's path and message.
     pub fn apply_conflict(message: &str, conflicts: &[(String, String)]) -> Self {
         let cause = |(field, message): &(String, String)| Cause {
             reason: "FieldManagerConflict".into(),
@@ -308,7 +303,7 @@ impl ApiError {
         Self::new(409, "Conflict", message, Details { causes, ..Details::default() })
     }
 
-    /// 422 with one cause a field error. `kind` is the kind, such as `ConfigMap`.
+    /// 422 with a cause for each field error. `kind` is a kind such as `ConfigMap`.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let causes = errors
             .iter()
@@ -474,7 +469,7 @@ impl ApiError {
         Self::new(500, "", message, None)
     }
 
-    /// What another server behind this one refused, in the words of Kubernetes' clients.
+    /// A backend's error response, worded as client-go does.
     pub fn from_backend(code: u16, resource: GroupResource<'_>, name: &str, text: &str) -> Self {
         let about = about(resource, name);
         let place = format!("( {resource} {name})");
@@ -510,7 +505,7 @@ impl ApiError {
     }
 }
 
-/// Several field errors in one line: one alone bare, several in brackets, each text once.
+/// Joins distinct field errors as Kubernetes' `Aggregate` does.
 fn aggregate(errors: &[FieldError]) -> String {
     let mut texts: Vec<String> = Vec::new();
     for error in errors {

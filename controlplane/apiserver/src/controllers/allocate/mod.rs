@@ -1,8 +1,7 @@
-//! Service addresses and node ports: taken when a service is stored, given back when it goes.
+//! Allocates Services' cluster IPs and node ports.
 //!
-//! Owns: which are taken for which service, and the words of a refusal. Must not know: how they
-//! come to work on nodes. A newcomer's trap: a member is taken before the service is stored and
-//! freed after it is gone, so a crash in between leaves one taken too many, never two holders.
+//! They are allocated before the Service is stored and released after it is deleted, so a crash can
+//! leak one but never assign it twice.
 
 mod pool;
 mod ranges;
@@ -29,9 +28,9 @@ use pool::{Member, Owner, Pool};
 pub use ranges::Ranges;
 pub use repair::Repair;
 
-/// Guesses before all claims are read to find a free member.
+/// Random attempts before the pool is scanned for a free value.
 const GUESSES: usize = 8;
-/// Rounds of reading all claims, each of which may lose its find to another server.
+/// Scans of the pool. Another server may win the value that a scan finds.
 const ROUNDS: usize = 8;
 
 /// The allocator of services.
@@ -79,7 +78,7 @@ impl Services {
         }
     }
 
-    /// Adds to `taken` what the old form held and the new does not need, to be freed at commit.
+    /// On commit, releases what the old spec held and the new one does not.
     fn freeing(
         &self,
         mut taken: Reservation,
@@ -124,7 +123,7 @@ fn offsets_of(range: IpNet) -> std::ops::Range<u64> {
     1..last.saturating_add(range.family().pick(0, 1))
 }
 
-/// Addresses below this offset are for those who ask for one, while there are others.
+/// The size of the static band, which dynamic allocation uses last.
 fn static_addresses(range: IpNet) -> u64 {
     let size = ip::number(range.hostmask()).min(u32::MAX.into()) as u64 + 1;
     (size / 16).clamp(16, 256).min(size / 2)
@@ -162,7 +161,7 @@ impl Allocator for Services {
     }
 }
 
-/// The taking for one service.
+/// The allocations of one Service write.
 struct Taking<'a> {
     services: &'a Services,
     owner: Owner,
@@ -179,7 +178,7 @@ impl Taking<'_> {
         if !self.errors.is_empty() {
             return Ok(());
         }
-        // A balancer that draws no node ports may still name some.
+        // A LoadBalancer with `allocateLoadBalancerNodePorts: false` may still request ports.
         let spec = &service["spec"];
         if needs_node_ports(spec) || spec["type"] == "LoadBalancer" {
             self.take_ports(&mut service["spec"], old).await?;
@@ -223,7 +222,7 @@ impl Taking<'_> {
         Ok(())
     }
 
-    /// Takes the asked address, or says why not.
+    /// Allocates a requested address. Returns the reason if that is not possible.
     async fn refusal_of_address(&mut self, asked: &str) -> Result<Option<String>, ApiError> {
         const ELSEWHERE: &str = "the provided network does not match the current range";
         let Ok(address) = asked.parse::<IpAddr>() else { return Ok(Some(ELSEWHERE.into())) };
@@ -334,7 +333,7 @@ impl Taking<'_> {
         port.ok_or_else(|| ApiError::internal("failed to allocate a nodePort: range is full"))
     }
 
-    /// Takes any free member whose offset is in `offsets`.
+    /// Allocates any free value with an offset in `offsets`.
     async fn next(
         &mut self,
         member: Member,
@@ -365,7 +364,7 @@ impl Taking<'_> {
         Ok(None)
     }
 
-    /// Takes one member; it is given back if the service is not stored.
+    /// Allocates one value, to be released if the Service is not stored.
     async fn claim(&mut self, member: Member, name: &str) -> Result<bool, ApiError> {
         let pool = self.pool(member).clone();
         if self.dry_run {

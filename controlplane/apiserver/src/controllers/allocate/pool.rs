@@ -1,8 +1,6 @@
-//! A pool in the store: one key for each member that is taken, so that servers cannot collide.
+//! An allocation pool with one store key per allocated value, so that API servers cannot collide.
 //!
-//! Owns: claims. Must not know: what is claimed. A newcomer's trap: a claim is given back with the
-//! revision it was made at, so giving back late cannot take it from the next holder.
-//!
+//! A release is conditional on the claim's revision, so a late one cannot affect the next holder.
 // Differs from Kubernetes: node ports are one key each below /registry/ranges/servicenodeports/,
 // not one bitmap; service addresses are keys of the form that IPAddress objects have.
 
@@ -13,7 +11,6 @@ use serde_json::{Value, json};
 use crate::backend::storage::{Cas, Client, Key, KeyRange, Pages, Revision, encode};
 use crate::base::status::ApiError;
 
-/// What kind of member a pool has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Member {
     Address,
@@ -34,11 +31,11 @@ pub(super) struct Owner {
     pub(super) name: String,
 }
 
-/// A member that is taken.
+/// An allocated value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Claim {
     pub(super) name: String,
-    /// None if the claim cannot be read or is not a service's. It is one all the same.
+    /// `None` if the claim is undecodable or not a Service's. The value is still in use.
     pub(super) owner: Option<Owner>,
     pub(super) revision: Revision,
 }
@@ -59,7 +56,7 @@ impl Pool {
         Ok(Key::object(self.prefix(), "", name)?)
     }
 
-    /// Takes `name`; `None` if it is taken.
+    /// Claims `name`. Returns `None` if it is already allocated.
     pub(super) async fn claim(
         &self,
         name: &str,
@@ -72,12 +69,11 @@ impl Pool {
         }
     }
 
-    /// Whether `name` is taken.
     pub(super) async fn is_taken(&self, name: &str) -> Result<bool, ApiError> {
         Ok(self.client.get(&self.key(name)?).await?.0.is_some())
     }
 
-    /// Gives back a claim made at `revision`. What fails is left to the repair.
+    /// Releases a claim made at `revision`. Failures are left to the repair loop.
     pub(super) async fn release(&self, name: &str, revision: Revision) {
         let Ok(key) = self.key(name) else { return };
         if let Err(error) = self.client.delete(&key, revision).await {
@@ -85,7 +81,7 @@ impl Pool {
         }
     }
 
-    /// Gives back what `owner` holds under `name`.
+    /// Releases `name` if `owner` holds it.
     pub(super) async fn release_of(&self, name: &str, owner: &Owner) {
         let Ok(key) = self.key(name) else { return };
         match self.client.get(&key).await {
@@ -151,7 +147,7 @@ impl Pool {
     }
 }
 
-/// The service that an address or port is for; others may have addresses, too.
+/// The owning Service. An IPAddress may also have another kind of parent.
 fn owner_of(object: &Value) -> Option<Owner> {
     let parent = &object["spec"]["parentRef"];
     let text = |field: &str| parent[field].as_str().unwrap_or_default().to_owned();

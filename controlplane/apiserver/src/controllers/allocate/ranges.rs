@@ -1,8 +1,7 @@
-//! Where service addresses come from: the server's own range, and those of ServiceCIDRs.
+//! The ranges of cluster IPs: the configured one and the ServiceCIDRs.
 //!
-//! Owns: which ranges there are, and the upkeep of the objects: the one of the server's own range, the condition
-//! `Ready`, and that a range stays while a service has an address that only it has. In Kubernetes the latter two
-//! are a controller's work. Each server does it; what they write is the same.
+//! Also reconciles the default ServiceCIDR, the `Ready` condition, and the finalizer that keeps a
+//! range while it is in use. Every API server does this, with identical results.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,14 +24,14 @@ use crate::config::{Ipv4Cidr, ServiceRanges};
 const GROUP: &str = "networking.k8s.io";
 const PLURAL: &str = "servicecidrs";
 const PATH: &str = "/apis/networking.k8s.io/v1/servicecidrs";
-/// The object of the server's own range.
+/// The default ServiceCIDR.
 const OWN: &str = "kubernetes";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// How often it is looked whether a range that is to go is free, and whether the own object is there.
+/// The resync period.
 const PERIOD: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(500);
 
-/// The ranges.
+/// The ranges from which cluster IPs are allocated.
 #[derive(Debug)]
 pub struct Ranges {
     own: ServiceRanges,
@@ -62,7 +61,7 @@ impl Ranges {
         own.into_iter().chain(others.copied()).collect()
     }
 
-    /// Keeps the objects until `shutdown`.
+    /// Reconciles the ServiceCIDRs until `shutdown`.
     pub(crate) async fn run(
         self: Arc<Self>,
         registry: Arc<Registry>,
@@ -92,7 +91,8 @@ impl Ranges {
             self.look(registry, &cache, client).await?;
             tokio::select! {
                 step = watcher.next() => match step {
-                    // Another server may be behind: they must not answer each other at once.
+                    // Delay, so that a lagging server and this one do not undo each other in a
+                    // tight loop.
                     WatchItem::Events(_) | WatchItem::InitialEnd => tokio::time::sleep(RETRY).await,
                     WatchItem::Failed(error) => return Err(error),
                     WatchItem::Ended => return Ok(()),
@@ -133,14 +133,14 @@ impl Ranges {
                 Some(Write::Status) => client.update(&format!("{path}/status"), &object).await,
             };
             if let Err(refused) = outcome {
-                // One that changed meanwhile comes again by itself.
+                // After a conflict, the watch triggers another pass.
                 tracing::debug!(%refused, name = entry.name(), "a ServiceCIDR stays as it was");
             }
         }
         Ok(())
     }
 
-    /// Whether a service has an address that no other range has.
+    /// Whether an allocated address is covered only by this ServiceCIDR.
     fn is_needed(&self, registry: &Registry, object: &Value) -> Result<bool, ApiError> {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let going = ranges_of(object);
@@ -159,14 +159,13 @@ impl Ranges {
     }
 }
 
-/// What is to be written.
 #[derive(Debug, PartialEq, Eq)]
 enum Write {
     Object,
     Status,
 }
 
-/// Makes the next step of an object's life; nothing if all is as it should be.
+/// Applies the next finalizer or status change. Returns the write that is needed, if any.
 fn next(object: &mut Value, is_going: bool, is_used: bool) -> Option<Write> {
     let mut finalizers = object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     let is_held = finalizers.iter().any(|one| one == FINALIZER);
@@ -210,7 +209,7 @@ fn ranges_of(object: &Value) -> Vec<IpNet> {
         .collect()
 }
 
-/// The ranges that an object gives addresses of, if it is ready.
+/// A ServiceCIDR's ranges, if it is ready.
 fn ready(object: &Value) -> Option<Vec<IpNet>> {
     let mut conditions = object["status"]["conditions"].as_array()?.iter();
     let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");

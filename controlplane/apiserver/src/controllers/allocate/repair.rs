@@ -1,8 +1,7 @@
-//! The repair of the pools: claims without a service go, services without a claim get one.
+//! The repair loop: releases leaked allocations and restores missing ones.
 //!
-//! Owns: the comparison of both. Must not know: why they differ. A claim comes a moment before its
-//! service, so one without a service is only dropped when it was seen so twice. Services are compared
-//! as the store has them: by a cache that is behind, one would lose its address to another.
+//! A claim precedes its Service, so it counts as leaked only when seen so twice. Services are
+//! listed consistently, because a stale cache would free an address that is in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use crate::backend::objects::Objects;
 use crate::backend::storage::Revision;
 use crate::base::status::ApiError;
 
-/// Between two looks; longer than any request may take.
+/// Longer than any request may take.
 const PERIOD: Duration = Duration::from_secs(75);
 
-/// The repair, and what it saw last.
+/// The repair loop, with the suspected leaks of its last pass.
 pub struct Repair {
     services: Services,
     objects: Arc<dyn Objects>,
@@ -33,12 +32,12 @@ impl std::fmt::Debug for Repair {
 }
 
 impl Repair {
-    /// A repair of the pools of `services`, by what `objects` shows of them.
+    /// Repairs the pools of `services` against the Services in `objects`.
     pub fn new(services: Services, objects: Arc<dyn Objects>) -> Self {
         Self { services, objects, orphans: BTreeMap::new() }
     }
 
-    /// Repairs now and then until the shutdown.
+    /// Repairs periodically until `shutdown`.
     pub async fn run(mut self, shutdown: Shutdown) {
         loop {
             if let Err(error) = self.once().await {
@@ -51,7 +50,7 @@ impl Repair {
         }
     }
 
-    /// One look.
+    /// One pass.
     pub(super) async fn once(&mut self) -> Result<(), ApiError> {
         // The claims are read first: a service that is stored after that had its claim before, and
         // claiming what is claimed does nothing.

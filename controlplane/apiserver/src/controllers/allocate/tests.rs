@@ -1,4 +1,4 @@
-//! Services taking and giving back addresses and ports, on a real etcd.
+//! Allocation and release of cluster IPs and node ports, on a real etcd.
 
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ async fn refusals_are_kubernetes_field_errors() {
         let error = setup.create("bad", spec).await.unwrap_err();
         assert_eq!(error, format!("Service \"bad\" is invalid: {text}"));
     }
-    // What was taken on the way to a refusal is free again.
+    // A rejected request's allocations are released.
     assert_eq!(setup.services.addresses.claims().await.unwrap().len(), 2);
 }
 

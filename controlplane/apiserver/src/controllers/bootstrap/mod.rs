@@ -1,9 +1,7 @@
-//! What the server itself puts into an empty cluster and keeps there.
+//! Creates and maintains the system namespaces, priority classes, RBAC policy, default StorageClass
+//! and the `kubernetes` Service.
 //!
-//! Owns: the system namespaces and priority classes, the bootstrap policy, the default storage class,
-//! and the service `kubernetes` with its endpoints.
-//! Must not know: how objects are stored. Several servers do this at the same time; each step must be
-//! fine with another having done it first.
+//! Several API servers run this concurrently, so every step must be idempotent.
 
 mod peers;
 mod policy;
@@ -34,38 +32,38 @@ const CONTROLLER_MANAGER_LEASE: &str =
     "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-controller-manager";
 /// How long readiness waits for writes that a webhook may hold up for ever.
 const UPKEEP_WAIT: Duration = Duration::from_secs(2);
-/// How often it is looked whether a controller manager has come.
+/// How often to check whether a controller manager has started.
 const DEFAULTS_POLL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(500);
-/// How often the endpoints are looked after.
+/// How often the endpoints are reconciled.
 const PERIOD: Duration = Duration::from_secs(10);
 /// How long a server that stops may take to leave the endpoints.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
 
-/// What is put there.
+/// The bootstrap controller.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
-    /// The way in.
+    /// The client that writes the objects.
     pub client: Loopback,
-    /// The store, which knows which servers live.
+    /// The store, which holds the API servers' endpoint leases.
     pub store: Client,
-    /// This server's address for others.
+    /// This server's advertised address.
     pub address: IpAddr,
     /// This server's port.
     pub port: u16,
-    /// The service's address.
+    /// The cluster IP of the `kubernetes` Service.
     pub service_address: IpAddr,
     /// The address of the service `kube-dns`, if the range has room for it.
     pub dns_address: Option<Ipv4Addr>,
-    /// Whose lease says that this server lives.
+    /// The host name in this server's identity Lease.
     pub hostname: String,
     /// What is created beyond Kubernetes' own objects.
     pub defaults: ClusterDefaults,
-    /// Set once everything was there.
+    /// Set once the objects that readiness needs exist.
     pub done: Arc<AtomicBool>,
 }
 
-/// What is done once a start: what an administrator changes later stays.
+/// Steps that run once per start, so that an administrator's later changes stay.
 #[derive(Debug, Default)]
 struct Progress {
     has_policy: bool,
@@ -75,7 +73,6 @@ struct Progress {
     dns_address: Option<IpAddr>,
 }
 
-/// Why something is not in place.
 #[derive(Debug, thiserror::Error)]
 enum NotYet {
     #[error(transparent)]
@@ -85,15 +82,14 @@ enum NotYet {
 }
 
 impl Bootstrap {
-    /// Puts everything there and keeps it until the shutdown, at which the server leaves the
-    /// endpoints.
+    /// Reconciles until `shutdown`, then removes this server from the endpoints.
     pub async fn run(self, shutdown: Shutdown) {
         let dns_address = self.dns_address.map(IpAddr::V4);
         self.run_with(false, dns_address, shutdown).await;
     }
 
-    /// The same; with `wants_trash` it turns the trash of a new cluster on. `dns_address` may be of
-    /// either family, and stands in for the field.
+    /// Reconciles until `shutdown`, then removes this server from the endpoints. `wants_trash`
+    /// enables a new cluster's trash. `dns_address` overrides the field and may be IPv6.
     pub(crate) async fn run_with(
         self,
         wants_trash: bool,
@@ -131,8 +127,8 @@ impl Bootstrap {
         }
     }
 
-    /// The servers that pods reach, if this is one: an endpoint has the Service's family, and is no
-    /// loopback address.
+    /// The endpoint leases, if this server's address can be an endpoint: it must have the Service's
+    /// family and not be loopback.
     fn servers(&self) -> Option<Servers> {
         let address = self.address;
         if address.is_loopback() || address.family() != self.service_address.family() {
@@ -164,7 +160,7 @@ impl Bootstrap {
             self.advertise(at_once).await
         };
         let needed = async { tokio::join!(self.ensure_policy(plan), service) };
-        // It goes on meanwhile, and is waited for below.
+        // Runs concurrently, and is awaited below.
         let lease = peers.renew(&self.client).shared();
         let (policy, service) = tokio::select! {
             both = needed => both,
@@ -230,7 +226,7 @@ impl Bootstrap {
             return Ok(());
         }
         storage::ensure(&self.client).await?;
-        // Where another service has the address already, names have none; all else works.
+        // If another Service has the address, only cluster DNS is affected.
         if let Some(address) = progress.dns_address
             && let Err(error) = service::ensure_dns(&self.client, address).await
         {

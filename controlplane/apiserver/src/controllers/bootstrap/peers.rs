@@ -1,8 +1,7 @@
-//! The API servers' identities: each renews a Lease of its own in `kube-system`.
+//! Renews this API server's identity Lease in `kube-system`, and deletes expired ones.
 //!
-//! Owns: those Leases, also the end of those that nobody renews. Clocks of machines differ, so a Lease
-//! is judged by how long ago, by our own clock, it last changed, never by the time written in it. Must
-//! not know: endpoints; they follow the keys of [`super::servers`].
+//! Clocks differ between machines, so expiry is measured from when this server last saw a Lease
+//! change, not by its timestamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,13 +19,12 @@ const IDENTITY: &str = "apiserver.kubernetes.io/identity";
 const GONE_AFTER: Duration = Duration::from_secs(40);
 const LEASE_SECONDS: u64 = 40;
 
-/// What is known of the servers.
 #[derive(Debug)]
 pub(super) struct Peers {
     name: String,
     address: IpAddr,
     hostname: String,
-    /// Of each lease: the last seen version, and when it was new.
+    /// Each Lease's last resourceVersion, and when that was first seen.
     seen: BTreeMap<String, (String, Instant)>,
 }
 

@@ -1,7 +1,7 @@
-//! The bootstrap policy's objects: made where they are missing, and given back what they lack.
+//! Reconciles the bootstrap RBAC roles and bindings.
 //!
-//! Owns: what of a present object is changed. Must not know: which rights there are. A newcomer's trap:
-//! nothing is ever taken away, except a binding to another role, which is made anew.
+//! Missing rules and subjects are added and none is removed, except that a binding with another
+//! `roleRef` is recreated.
 
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -18,7 +18,6 @@ use crate::controllers::seed::Seed;
 use crate::security::authz::defaults::{self, AUTOUPDATE, GROUP};
 use crate::security::authz::rule::{Rule, missing};
 
-/// What is to be done with an object.
 #[derive(Debug, PartialEq)]
 pub(super) enum ReconcileStep {
     Create,
@@ -26,12 +25,11 @@ pub(super) enum ReconcileStep {
     Recreate,
 }
 
-/// What brings the policy in line.
 #[derive(Debug)]
 pub(super) enum Plan {
     /// There is no role and no binding at all.
     NewCluster { seed: JoinHandle<Option<Seed>>, with_extras: bool },
-    /// Each step with the object as it is wanted.
+    /// Each step with the desired object.
     Steps(Vec<(ReconcileStep, Value)>),
 }
 
@@ -48,9 +46,9 @@ fn seed(objects: Vec<Value>) -> Option<Seed> {
     Seed::new(PROGRAM, objects.into_iter().map(with_kind).collect::<Option<Vec<_>>>()?)
 }
 
-/// Compares the policy with what is there.
+/// Compares the desired policy with the stored one.
 pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, Refused> {
-    // Beside the first wait for the store, which may still be opening its files.
+    // Encoded in parallel with the first read, since the store may still be starting.
     let seed = tasks::blocking(move || seed(wanted(with_extras)));
     let paths = ["clusterroles", "roles", "clusterrolebindings", "rolebindings"]
         .map(|plural| format!("/apis/{GROUP}/v1/{plural}"));
@@ -65,7 +63,6 @@ pub(super) async fn plan(client: &Loopback, with_extras: bool) -> Result<Plan, R
     Ok(Plan::Steps(steps.collect()))
 }
 
-/// Carries the plan out.
 pub(super) async fn reconcile(
     client: &Loopback,
     store: &Client,
@@ -82,7 +79,7 @@ pub(super) async fn reconcile(
             wanted(with_extras).into_iter().map(|one| (ReconcileStep::Create, one)).collect()
         }
     };
-    // Many at once, each a task: they use all cores, and the store syncs once for what comes together.
+    // Concurrent tasks use all cores, and let the store batch its syncs.
     let writes = stream::iter(steps).map(|(step, wanted)| {
         let client = client.clone();
         let write = async move { carry_out(&client, &wanted, step).await };
@@ -116,7 +113,7 @@ async fn carry_out(client: &Loopback, wanted: &Value, step: ReconcileStep) -> Re
     }
 }
 
-/// What `present` needs to be at least what is wanted.
+/// The step that makes `present` cover `wanted`, if one is needed.
 fn step(present: Option<&Value>, wanted: &Value) -> Option<ReconcileStep> {
     let Some(present) = present else { return Some(ReconcileStep::Create) };
     if present["metadata"]["annotations"][AUTOUPDATE] == "false" {

@@ -1,7 +1,4 @@
-//! The priority classes of the cluster's own pods.
-//!
-//! Owns: their descriptions. Must not know: what they are worth, which is the kind's affair. A newcomer's
-//! trap: nobody can delete them, so one that is there is never looked at again.
+//! Creates the system PriorityClasses. An existing one is left unchanged.
 
 use kijabi_meta::kinds::priorityclass::SYSTEM;
 use serde_json::json;
@@ -10,7 +7,6 @@ use crate::base::loopback::{Loopback, Refused};
 
 const CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
 
-/// Makes those that are missing.
 pub(super) async fn ensure(client: &Loopback) -> Result<(), Refused> {
     for (name, value) in SYSTEM {
         if client.get(&format!("{CLASSES}/{name}")).await?.is_some() {

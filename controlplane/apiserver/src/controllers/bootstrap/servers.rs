@@ -1,8 +1,6 @@
-//! Which API servers live: each keeps a key with its address below `/registry/masterleases/`.
+//! Tracks the live API servers by leased keys under `/registry/masterleases/`.
 //!
-//! Owns: those keys, which kube-apiserver's lease reconciler keeps in the same form, so both may run
-//! on one store. The store drops the key of a server that no longer renews it. Must not know: what the
-//! addresses are used for.
+//! The format is that of kube-apiserver's lease endpoint reconciler, so both can share a store.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +14,6 @@ const PREFIX: &str = "masterleases";
 /// How long a key outlives its last renewal (kube-apiserver's).
 const TTL_SECONDS: i64 = 15;
 
-/// This server among the others.
 #[derive(Debug)]
 pub(super) struct Servers {
     client: Client,
@@ -30,7 +27,7 @@ impl Servers {
         Self { client, address, written: Revision::default() }
     }
 
-    /// Renews our own key and says who lives.
+    /// Renews this server's key and returns the live addresses.
     pub(super) async fn renew(&mut self) -> Result<BTreeSet<IpAddr>, StoreError> {
         let lease = self.client.grant_lease(TTL_SECONDS).await?;
         let value = json!({
@@ -55,7 +52,7 @@ impl Servers {
         }
     }
 
-    /// Takes our own key away and says who is left.
+    /// Deletes this server's key and returns the remaining addresses.
     pub(super) async fn leave(&mut self) -> Result<BTreeSet<IpAddr>, StoreError> {
         // If it changed, another server has the same address.
         self.client.delete(&self.key()?, self.written).await?;

@@ -1,8 +1,5 @@
-//! The services that each cluster has: `kubernetes` in `default`, by which pods reach the API servers,
-//! and `kube-dns` in `kube-system`.
-//!
-//! Owns: the services, and the Endpoints and EndpointSlice of the first one. Must not know: which
-//! servers live.
+//! Reconciles the `kubernetes` Service with its Endpoints and EndpointSlice, and creates the
+//! `kube-dns` Service.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -72,8 +69,8 @@ pub(super) async fn ensure_dns(client: &Loopback, address: IpAddr) -> Result<(),
     client.ensure(SYSTEM_SERVICES, &service).await
 }
 
-/// Makes both forms of the endpoints say `alive`. If nobody lives, the last address stays: Endpoints
-/// without any are not valid, and who asks then finds a server that is down, not none.
+/// Sets the Endpoints and the EndpointSlice to `alive`. If that is empty the last address stays,
+/// because a subset without addresses is invalid.
 pub(super) async fn reconcile_endpoints(
     client: &Loopback,
     alive: &BTreeSet<IpAddr>,

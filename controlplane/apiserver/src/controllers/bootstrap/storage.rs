@@ -1,6 +1,4 @@
-//! The storage class that claims get which name none.
-//!
-//! Owns: its fields. Must not know: who makes its volumes.
+//! Creates the default StorageClass, `local-path`.
 
 use serde_json::json;
 
@@ -9,16 +7,16 @@ use crate::base::loopback::{Loopback, Refused};
 const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 const NAME: &str = "local-path";
 
-// Differs from Kubernetes: there is a class from the start, and whoever deletes it gets it back when an
-// API server starts. To have another default, change its annotation; it is never looked at again.
-/// Makes the class if there is none of its name, as the default one unless there is another.
+// Differs from Kubernetes: the class exists from the start, and is recreated when an API server
+// starts. To use another default, change its annotation, which is never reset.
+/// Creates the class if it is missing, as the default unless there is one.
 pub(super) async fn ensure(client: &Loopback) -> Result<(), Refused> {
     if client.get(&format!("{CLASSES}/{NAME}")).await?.is_some() {
         return Ok(());
     }
     let all = client.get(CLASSES).await?.unwrap_or_default();
     let mut all = all["items"].as_array().into_iter().flatten();
-    // Of several defaults the youngest counts: this one must not displace another.
+    // The newest default wins, so this one would displace an existing one.
     let is_default = !all.any(kijabi_meta::kinds::storageclass::is_default);
     let class = json!({
         "metadata": {

@@ -1,6 +1,5 @@
-//! The ConfigMap `extension-apiserver-authentication`: how extensions know whom to believe.
-//!
-//! Owns: its contents. Several API servers may have authorities of their own; all are named.
+//! Publishes the CAs and header names that extension API servers trust, in the
+//! `extension-apiserver-authentication` ConfigMap. The CAs of all API servers are merged.
 
 use serde_json::{Value, json};
 
@@ -9,7 +8,7 @@ use crate::base::loopback::{Loopback, Refused};
 const MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "extension-apiserver-authentication";
 
-/// What this server tells extensions. A CA is empty if there is none to tell.
+/// This server's entries. An empty CA is not published.
 #[derive(Clone, Debug)]
 pub(crate) struct Published {
     pub(crate) client_ca: String,
@@ -18,7 +17,7 @@ pub(crate) struct Published {
     pub(crate) proxy_names: Vec<String>,
 }
 
-/// Adds this server's authorities, if they are not there.
+/// Adds this server's CAs if they are missing.
 pub(super) async fn ensure(client: &Loopback, own: &Published) -> Result<(), Refused> {
     let path = format!("{MAPS}/{NAME}");
     let present = client.get(&path).await?;
@@ -32,7 +31,7 @@ pub(super) async fn ensure(client: &Loopback, own: &Published) -> Result<(), Ref
         let field = "requestheader-client-ca-file";
         data[field] = bundle(field, &own.proxy_ca).into();
         data["requestheader-allowed-names"] = json!(own.proxy_names).to_string().into();
-        // The headers that this server sends, whichever it takes.
+        // The headers that this server sends, regardless of those that it accepts.
         for (field, header) in [
             ("requestheader-extra-headers-prefix", "X-Remote-Extra-"),
             ("requestheader-group-headers", "X-Remote-Group"),
@@ -53,7 +52,7 @@ pub(super) async fn ensure(client: &Loopback, own: &Published) -> Result<(), Ref
     client.update(&path, &map).await.map(|_| ())
 }
 
-/// A bundle that has the certificate `own`.
+/// Appends the certificate `own` to a bundle that lacks it.
 fn with(bundle: &str, own: &str) -> String {
     let (bundle, own) = (bundle.trim(), own.trim());
     match bundle {

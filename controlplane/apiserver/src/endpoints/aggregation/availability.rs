@@ -1,7 +1,5 @@
-//! Whether the servers behind APIServices can be reached, and what they serve.
-//!
-//! Owns: the condition `Available`, in Kubernetes' words, and what discovery shows of the extensions.
-//! Each API server looks for itself.
+//! Probes the servers behind APIServices, sets their `Available` condition and collects their
+//! discovery documents. Each API server probes independently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,19 +21,18 @@ use crate::base::loopback::Loopback;
 use crate::base::status::ApiError;
 use crate::endpoints::discovery::RemoteVersion;
 
-/// How long a server may take to say what it serves.
+/// The timeout of a discovery request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often all are asked, and those that could not be reached.
+/// The probe interval while all are available, and otherwise.
 const PERIOD: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The upkeep of the conditions.
 pub(super) struct Availability {
     aggregation: Aggregation,
     client: Loopback,
 }
 
-/// Why a server cannot be used: reason and message of its condition.
+/// The reason and message of a failed `Available` condition.
 type Reason = (&'static str, String);
 
 impl Availability {
@@ -52,7 +49,7 @@ impl Availability {
         }
     }
 
-    /// Looks at all, again and again, until the watch ends.
+    /// Probes on each change and periodically, until the watch ends.
     async fn follow(&self) -> Result<(), ApiError> {
         let kind = Registry::kind(GROUP, "v1", PLURAL).ok_or_else(ApiError::unknown_resource)?;
         let cache = self.aggregation.0.registry.cache(kind)?;
@@ -62,7 +59,8 @@ impl Availability {
             let pause = if self.look(&cache).await? { PERIOD } else { RETRY };
             tokio::select! {
                 step = watcher.next() => match step {
-                    // Another server may see it differently: they must not answer each other at once.
+                    // Delay, so that servers that disagree do not overwrite each other in a tight
+                    // loop.
                     WatchItem::Events(_) | WatchItem::InitialEnd => tokio::time::sleep(RETRY).await,
                     WatchItem::Failed(error) => return Err(error),
                     WatchItem::Ended => return Ok(()),
@@ -72,7 +70,7 @@ impl Availability {
         }
     }
 
-    /// One look at all; `true` if all can be reached.
+    /// Probes all servers once. Returns whether all are available.
     async fn look(&self, cache: &WatchCache) -> Result<bool, ApiError> {
         let all = self.aggregation.0.remotes.by_name.read().clone();
         let looks = all.iter().map(|(name, remote)| async move {
@@ -104,14 +102,14 @@ impl Availability {
         let states =
             verdicts.iter().map(|(name, why)| (name.as_str(), why.as_ref().map(|it| it.0)));
         crate::backend::metrics::set_availability(states);
-        // Only now: whoever sees `Available` must find the resources in discovery.
+        // Last, because a client that sees `Available` must find the resources in discovery.
         for (name, trouble) in verdicts {
             self.tell(cache, name, trouble).await?;
         }
         Ok(all_well)
     }
 
-    /// What a server serves and where it describes it, or why it cannot be used.
+    /// A server's resources and OpenAPI URL, or why it is unavailable.
     async fn check(&self, name: &str, remote: &Remote) -> Result<(Value, Option<String>), Reason> {
         self.check_service(&remote.spec["service"]).await?;
         let failed = |why: String| ("FailedDiscoveryCheck", why);
@@ -124,7 +122,7 @@ impl Availability {
         let mut list = self.ask(destination, &path).await.map_err(|why| {
             failed(format!("failing or missing response from {path} of {name}: {why}"))
         })?;
-        // Extensions need not describe their objects.
+        // OpenAPI is optional.
         let index = self.ask(destination, "/openapi/v3").await.unwrap_or_default();
         let openapi = &index["paths"][path.trim_start_matches('/')]["serverRelativeURL"];
         let is_own = |url: &&str| url.starts_with(&format!("/openapi/v3{path}"));
@@ -133,7 +131,6 @@ impl Availability {
         Ok((resources, openapi))
     }
 
-    /// A document of another server.
     async fn ask(&self, server: &Destination, path: &str) -> Result<Value, String> {
         let registry = &*self.aggregation.0.registry;
         let asking = async {
@@ -150,7 +147,7 @@ impl Availability {
         answer.unwrap_or_else(|_| Err(format!("timed out waiting for {path}")))
     }
 
-    /// What is wrong with the Service, if anything is.
+    /// Checks that the Service exists and has ready endpoints.
     async fn check_service(&self, service: &Value) -> Result<(), Reason> {
         let text = |field: &str| service[field].as_str().unwrap_or_default();
         let (namespace, name) = (text("namespace"), text("name"));
@@ -188,7 +185,7 @@ impl Availability {
         Err(("MissingEndpoints", why))
     }
 
-    /// Writes the condition if it is another one now.
+    /// Updates the condition if it has changed.
     async fn tell(
         &self,
         cache: &WatchCache,
@@ -220,7 +217,7 @@ impl Availability {
         let others = others.into_iter().filter(|one| one["type"] != "Available");
         object["status"]["conditions"] = std::iter::once(available).chain(others).collect();
         if let Err(refused) = self.client.update(&format!("{PATH}/{name}/status"), &object).await {
-            // One that changed meanwhile comes again by itself.
+            // After a conflict, the watch triggers another pass.
             tracing::debug!(%refused, name, "the condition stays as it was");
         }
         Ok(())

@@ -1,8 +1,7 @@
-//! Extensions of the API: groups that other servers answer for, by APIServices.
+//! The aggregation layer: proxies the groups of APIServices to extension API servers.
 //!
-//! Owns: which requests are passed on, and as whom. Must not know: what they mean. The other server
-//! knows this one by the front proxy's certificate, and takes the user from headers that nobody else may
-//! send. It authorizes for itself; this server has done so as well.
+//! It authenticates with the front proxy certificate and passes the user in `X-Remote-*` headers.
+//! Both servers authorize the request.
 
 mod authentication;
 mod availability;
@@ -41,9 +40,9 @@ pub(crate) const PLURAL: &str = "apiservices";
 pub(crate) const PROXY_NAME: &str = "front-proxy-client";
 const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 // Differs from Kubernetes: OpenAPI v2 does not describe extensions.
-/// As whom this server asks by itself.
+/// The user of the aggregator's own requests.
 const OWN_USER: &str = "system:kube-aggregator";
-/// What stays as it is in a path, beside letters and digits.
+/// The characters to escape in a path.
 const PATH_LETTERS: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
@@ -52,7 +51,7 @@ const PATH_LETTERS: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b':')
     .remove(b'@');
-/// The same for the name of a header.
+/// The characters to escape in a header name.
 const HEADER_LETTERS: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -64,7 +63,7 @@ pub struct Aggregation(Arc<Inner>);
 struct Inner {
     registry: Arc<Registry>,
     remotes: Arc<Remotes>,
-    /// What they say of their resources.
+    /// Their discovery information.
     described: RwLock<Arc<Vec<RemoteVersion>>>,
     /// Set once the definitions and APIServices of the start are known.
     loaded: OnceCell<()>,
@@ -86,7 +85,7 @@ struct Remote {
 }
 
 impl Remotes {
-    /// Those that know this server as `identity`.
+    /// `identity` is the client certificate for extension servers.
     pub fn new(identity: KeyCert) -> Arc<Self> {
         Arc::new(Self { identity, by_name: RwLock::default() })
     }
@@ -109,7 +108,7 @@ impl Remotes {
 
 impl View for Remotes {
     fn replace(&self, objects: &[(&str, Value)]) {
-        // Requests find the old ones until the new ones are there.
+        // Requests keep using the old map while the new one is built.
         let before = self.by_name.read().clone();
         let all = objects.iter().filter_map(|(name, object)| {
             Some(((*name).to_owned(), self.read(before.get(*name), object)?))
@@ -138,7 +137,7 @@ impl Aggregation {
         }))
     }
 
-    /// Keeps the APIServices in step with what is served and what can be reached, until `shutdown`.
+    /// Starts the APIService controllers with the cluster's own CAs.
     pub fn run(
         &self,
         client: &Loopback,
@@ -154,7 +153,7 @@ impl Aggregation {
         self.run_with(client, published, shutdown);
     }
 
-    /// The same with other CAs and names than the cluster's own.
+    /// Starts the registration and availability controllers, which run until `shutdown`.
     pub(crate) fn run_with(&self, client: &Loopback, published: Published, shutdown: &Shutdown) {
         let owner = self.0.registry.owner();
         let (this, own) = (self.clone(), client.clone());
@@ -167,7 +166,7 @@ impl Aggregation {
         });
     }
 
-    /// What the other servers say of their resources.
+    /// The extension servers' discovery information.
     pub fn described(&self) -> Arc<Vec<RemoteVersion>> {
         self.0.described.read().clone()
     }
@@ -191,7 +190,7 @@ impl Aggregation {
         all.get(&format!("{version}.{group}")).cloned()
     }
 
-    /// Passes a request on to the server that answers it.
+    /// Proxies a request to its extension server.
     pub async fn answer(&self, request: ApiRequest) -> Response {
         let Some(remote) = self.find(&request.info) else {
             return exchange::text(StatusCode::NOT_FOUND, "404 page not found\n");
@@ -248,13 +247,13 @@ fn forwarded(
     identify(&mut headers, user);
     let mut request = Request::new(body);
     *request.method_mut() = method;
-    // It is longer than it came where letters were written plainly.
+    // Escaping can make the URI too long.
     *request.uri_mut() = target.parse().map_err(|error: InvalidUri| error.to_string())?;
     *request.headers_mut() = headers;
     Ok(request)
 }
 
-/// Says who asks, in the headers that only a front proxy may send.
+/// Sets the `X-Remote-*` headers.
 fn identify(headers: &mut HeaderMap, user: &User) {
     let mut say = |name: &str, value: &str| {
         if let (Ok(name), Ok(value)) =
@@ -279,7 +278,7 @@ fn identify(headers: &mut HeaderMap, user: &User) {
     }
 }
 
-/// A question of this server's own.
+/// A GET as the aggregator's own user.
 fn own_request(path: &str) -> Result<Request<RequestBody>, String> {
     let user = User { name: OWN_USER.into(), groups: vec![MASTERS.into()], ..User::default() };
     let info = RequestInfo { path: path.into(), ..RequestInfo::default() };

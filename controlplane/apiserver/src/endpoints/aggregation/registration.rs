@@ -1,7 +1,5 @@
-//! The APIServices of what this server serves itself.
-//!
-//! Owns: their priorities, which are Kubernetes', and that they come and go with custom resources. Must
-//! not know: extensions. Several servers do this at the same time; what they write is the same.
+//! Registers local APIServices for the built-in groups and for CRDs. Every API server does this,
+//! with identical results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,10 +20,9 @@ use crate::endpoints::discovery::priority;
 
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 const RETRY: Duration = Duration::from_millis(500);
-/// How often it is looked whether somebody has deleted one.
+/// The resync period, which restores deleted objects.
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// The upkeep of these objects.
 pub(super) struct Registration {
     aggregation: Aggregation,
     client: Loopback,
@@ -93,7 +90,7 @@ impl Registration {
     }
 }
 
-/// The objects of what is served, by name.
+/// The desired APIServices, by name.
 fn wanted(kinds: &Catalogue) -> BTreeMap<String, Value> {
     let mut all = BTreeMap::new();
     // The name for resource metrics stays free: metrics-server and prometheus-adapter create it.

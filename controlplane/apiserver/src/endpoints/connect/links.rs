@@ -1,7 +1,6 @@
-//! Links in pages that are served through this server, so that they lead through it, too.
+//! Rewrites the links in proxied HTML as it streams, so that they also go through the proxy.
 //!
-//! Owns: which links, and the reading of HTML piece by piece. Must not know: where a page comes from. A link
-//! to another host or relative to its page is right as it is. A tag that is too long to be one stays as it is.
+//! Relative links, links to other hosts and overlong tags are left unchanged.
 
 use crate::base::limits::HTML_TAG_BYTES_MAX;
 
@@ -33,23 +32,23 @@ const LINKS: [(&str, &[&str]); 25] = [
     ("source", &["src"]),
     ("video", &["poster", "src"]),
 ];
-/// Elements whose content has no tags but their own end.
+/// Raw text elements, which contain no tags.
 const TEXTS: [&str; 8] =
     ["iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp"];
 
-/// The place of pages.
+/// Maps the backend's URLs to the proxy's.
 #[derive(Clone, Debug)]
 pub(super) struct Pages {
-    /// What stands before a page's own path here.
+    /// The proxy path to prepend.
     pub(super) prefix: String,
-    /// Host and port of the server that has them.
+    /// The backend's host and port.
     pub(super) backend: String,
-    /// Host and port that the client asked.
+    /// The request's `Host`.
     pub(super) host: String,
 }
 
 impl Pages {
-    /// A link as it has to be here.
+    /// Rewrites one link.
     pub(super) fn link(&self, link: &str) -> String {
         let (scheme, rest) = match link.split_once("://") {
             Some((scheme, rest)) if scheme.bytes().all(|b| b.is_ascii_alphanumeric()) => {
@@ -81,9 +80,9 @@ impl Pages {
 #[derive(Debug)]
 pub(super) struct Rewriter {
     pages: Pages,
-    /// What was read and not yet passed on.
+    /// Input that has not been processed yet.
     held: Vec<u8>,
-    /// What ends the element or comment that is being read and has no tags.
+    /// The terminator of the current comment or raw text element.
     until: Option<String>,
 }
 
@@ -92,7 +91,7 @@ impl Rewriter {
         Self { pages, held: Vec::new(), until: None }
     }
 
-    /// What can be passed on after this piece.
+    /// Consumes a chunk and returns the output that is ready.
     pub(super) fn push(&mut self, piece: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(piece);
         let held = std::mem::take(&mut self.held);
@@ -105,12 +104,12 @@ impl Rewriter {
         out
     }
 
-    /// What is left when the page ends.
+    /// Returns the remaining input at the end of the page.
     pub(super) fn finish(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.held)
     }
 
-    /// Handles the beginning of `rest` and says how much that was; none: more has to come.
+    /// Processes the start of `rest`. Returns the bytes consumed, or `None` if it needs more input.
     fn step(&mut self, rest: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         if rest.is_empty() {
             return None;

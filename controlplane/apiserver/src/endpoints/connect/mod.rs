@@ -1,9 +1,7 @@
-//! Ways into a pod: `exec`, `attach` and `portforward`, from a client to the agent of the pod's node; and
-//! `proxy`, to whatever listens in a pod, behind a service or on a node.
+//! The `exec`, `attach`, `portforward` and `proxy` subresources.
 //!
-//! Owns: who may connect to what, and which of the ways a client's protocol takes. Must not know: what is said.
-//! A newcomer's trap: a WebSocket client has to begin with GET, so the right to `get` would suffice to change
-//! what runs in a pod; the right to `create` is asked for as well.
+//! A WebSocket handshake is a GET, so the first three also require `create`. Otherwise `get` would
+//! be enough to run commands in a pod.
 
 mod links;
 mod options;
@@ -36,9 +34,9 @@ use crate::security::admission::{Attributes, Chain, Operation};
 use crate::security::authz::Authorizer;
 use session::Session;
 
-/// What stands before the protocol of a port's streams when SPDY travels in WebSocket messages.
+/// The subprotocol prefix of SPDY tunnelled over WebSocket.
 const TUNNEL: &str = "SPDY/3.1+";
-/// Names the protocols of SPDY's streams.
+/// The header that negotiates the protocol on SPDY streams.
 const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
 
 /// Connects clients with pods.
@@ -51,7 +49,7 @@ pub struct Connections {
     room: Arc<Shares<String>>,
 }
 
-/// A request for another protocol, with all that the answer depends on.
+/// A protocol upgrade to forward to a kubelet.
 struct UpgradeRequest {
     headers: HeaderMap,
     client: OnUpgrade,
@@ -62,7 +60,7 @@ struct UpgradeRequest {
 }
 
 impl Connections {
-    /// Those with the pods of a registry.
+    /// Serves the pods of `registry`.
     pub fn new(
         registry: Arc<Registry>,
         nodes: Nodes,
@@ -73,7 +71,7 @@ impl Connections {
         Self { registry, nodes, admission, authorizer, room }
     }
 
-    /// Whether a request for a served resource is one of these.
+    /// Whether a request is for one of these subresources.
     pub fn answers(info: &RequestInfo) -> bool {
         let streams = ["attach", "exec", "portforward", "proxy"];
         info.api_group.is_empty() && streams.contains(&info.subresource.as_str())
@@ -84,7 +82,7 @@ impl Connections {
         if request.info.subresource == "proxy" {
             return self.proxy(request).await;
         }
-        // The body, which has nothing in it, is not shared between threads.
+        // The body is not `Sync`, so the request cannot be borrowed across an await.
         let ApiRequest { info, user, method, headers, warnings, upgrade, .. } = request;
         if info.parts.len() > 3 {
             return exchange::error(&ApiError::unknown_resource());
@@ -151,7 +149,7 @@ impl Connections {
         let catalogue = self.registry.catalogue();
         let kind = catalogue.lookup(&info.api_group, &info.api_version, &info.resource);
         let kind: KindRef = kind.cloned().ok_or_else(ApiError::unknown_resource)?;
-        // What is authorized in a namespace must be there.
+        // The path's scope must match the resource's, because that is what was authorized.
         if kind.namespaced == info.namespace.is_empty() {
             return Err(ApiError::unknown_resource());
         }
@@ -180,7 +178,7 @@ impl Connections {
         Ok(response)
     }
 
-    /// Takes the client's SPDY out of its WebSocket messages.
+    /// Unwraps the client's SPDY from its WebSocket messages.
     async fn tunnel(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
         let mut headers = HeaderMap::new();
         let offered = websocket_protocols(&change.headers);
@@ -206,7 +204,7 @@ impl Connections {
         Ok(response)
     }
 
-    /// Lets client and node find out themselves what they speak.
+    /// Proxies the upgrade unchanged, so that the client and the kubelet negotiate.
     async fn pass_on(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
         let mut headers = change.headers.clone();
         let protocol = headers.get(header::UPGRADE).cloned();
@@ -215,7 +213,7 @@ impl Connections {
         if let Some(protocol) = protocol {
             forward::ask_for(&mut headers, protocol);
         }
-        // A WebSocket client is only understood if it asks with GET.
+        // A WebSocket handshake must be a GET.
         let is_websocket = headers.contains_key(header::SEC_WEBSOCKET_KEY);
         let method = if is_websocket { Method::GET } else { Method::POST };
         let answer = self.ask(&change, method, headers).await?;

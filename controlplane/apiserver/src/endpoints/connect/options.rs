@@ -1,8 +1,5 @@
-//! What a connection to a pod is asked to be: the query of a request as an object, and that object as a
-//! request to the pod's node.
-//!
-//! Owns: names and forms on both sides. Must not know: connections. The object lies between the two
-//! because admission may read and change it.
+//! Converts a connect request's query to an options object, which admission may change, and that to
+//! the kubelet's query.
 
 use form_urlencoded::Serializer;
 use serde_json::{Map, Value, json};
@@ -10,7 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::base::request::Query;
 use crate::base::status::ApiError;
 
-/// The streams of a command: their names in the object and in a request to a node.
+/// Each stream's name in the options and in the kubelet's query.
 const STREAMS: [(&str, &str); 4] =
     [("stderr", "error"), ("stdin", "input"), ("stdout", "output"), ("tty", "tty")];
 
@@ -59,7 +56,7 @@ fn ports(query: &Query) -> Result<Vec<u16>, ApiError> {
     parsed.collect()
 }
 
-/// The same as the query that a node understands.
+/// The kubelet's query for these options.
 pub(super) fn for_node(options: &Value) -> String {
     let mut pairs = Serializer::new(String::new());
     for word in options["command"].as_array().into_iter().flatten().filter_map(Value::as_str) {

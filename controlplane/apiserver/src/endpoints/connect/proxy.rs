@@ -1,8 +1,8 @@
-//! `proxy`: a request that a pod, a service or a node answers.
+//! The `proxy` subresource of pods, Services and nodes. Links and redirects are rewritten to go
+//! through it.
 //!
-//! Owns: who that is, and what is changed on the way: links and redirects lead through this server, too. Must
-//! not know: what is asked. A newcomer's trap: addresses come from objects that others write, so only those of
-//! pods and nodes are dialled, never this machine's own or a link's.
+//! Users can write the objects that supply the address, so only pod and node addresses are dialled,
+//! and loopback and link-local ones are rejected.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::endpoints::forward;
 use crate::endpoints::nodes::{Agent, is_reachable};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Headers by which a server allows pages of others to read its answers; its origin is not this server's.
+/// Removed, because the backend's CORS policy must not apply to this server's origin.
 const OF_ORIGINS: [header::HeaderName; 4] = [
     header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
     header::ACCESS_CONTROL_ALLOW_HEADERS,
@@ -34,12 +34,11 @@ const OF_ORIGINS: [header::HeaderName; 4] = [
     header::ACCESS_CONTROL_ALLOW_ORIGIN,
 ];
 
-/// Who answers.
 #[derive(Debug, PartialEq, Eq)]
 enum Backend {
-    /// The node's agent, which knows this server.
+    /// The kubelet, to which this server authenticates.
     Agent(Agent),
-    /// Anything that listens there.
+    /// Any other server.
     Address { address: SocketAddr, is_tls: bool },
 }
 
@@ -69,7 +68,7 @@ impl Connections {
     /// Answers a request for a `proxy` subresource.
     pub(super) async fn proxy(&self, request: ApiRequest) -> Response {
         let ApiRequest { info, user, method, headers, warnings, upgrade, body } = request;
-        // The body is not shared between threads, so it waits aside.
+        // The body is not `Sync`, so it stays outside this future.
         let located = async {
             self.admitted(&info, &user, warnings).await?;
             self.backend(&info).await
@@ -261,11 +260,11 @@ fn request_of(
     if let Some(protocol) = protocol {
         forward::ask_for(&mut headers, protocol);
     }
-    // The client's own, as backends with several sites want it.
+    // Keep the client's `Host`, for backends with virtual hosts.
     if let Some(host) = host {
         headers.insert(header::HOST, host);
     }
-    // A browser's pages have to be read here.
+    // HTML must arrive uncompressed to be rewritten.
     let accepts = headers.get(header::ACCEPT).and_then(|one| one.to_str().ok());
     if accepts.is_some_and(|types| types.contains("text/html")) {
         headers.remove(header::ACCEPT_ENCODING);
@@ -279,7 +278,7 @@ fn request_of(
     let question = if query.is_empty() { "" } else { "?" };
     let mut request = Request::new(body);
     *request.method_mut() = method;
-    // It was part of a valid one.
+    // Cannot fail: the parts come from a valid URI.
     *request.uri_mut() = format!("{path}{question}{query}").parse().unwrap_or_default();
     *request.headers_mut() = headers;
     request

@@ -1,8 +1,8 @@
-//! A command's streams between a WebSocket client (`v5.channel.k8s.io`) and a node that speaks SPDY.
+//! Translates an exec or attach session between a WebSocket client (`v5.channel.k8s.io`) and a
+//! kubelet's SPDY.
 //!
-//! Owns: which channel is which stream, and how a command's end is told. Must not know: what is run. Older
-//! subprotocols and clients that speak SPDY themselves are passed on to the node as they are; only this one
-//! can say that standard input has ended, and not every runtime knows it.
+//! Only v5 can close stdin, and not every runtime supports it. Other protocols are proxied
+//! unchanged.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{SinkExt as _, Stream, StreamExt as _};
@@ -21,18 +21,17 @@ use crate::base::status::ApiError;
 use crate::endpoints::forward;
 use crate::endpoints::nodes::{self, Agent, Nodes};
 
-/// The subprotocol.
 pub(super) const PROTOCOL: &str = "v5.channel.k8s.io";
-/// The protocol of the node's streams, in which a command's end is a Status.
+/// The kubelet's stream protocol, which reports the exit as a Status.
 const NODE_PROTOCOL: &str = "v4.channel.k8s.io";
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
-/// A message on this channel names one on which the client says nothing more.
+/// A message on this channel half-closes the channel that it names.
 const CLOSE: u8 = 255;
-/// Largest Status that is taken from a node.
+/// Largest Status accepted from a kubelet.
 const STATUS_BYTES_MAX: usize = 64 * 1024;
-/// Pings of a node that wait for their answer; it sends one at a time.
+/// Queued ping replies. A kubelet sends one ping at a time.
 const PINGS_MAX: usize = 4;
 
 /// A command that is to be run, or a container that is to be attached to.
@@ -46,7 +45,7 @@ pub(super) struct Session {
     pub(super) options: Value,
 }
 
-/// The streams of a session: channel at the client, number at the node.
+/// Pairs of WebSocket channel and SPDY stream ID.
 type Streams = Vec<(u8, u32)>;
 
 impl Session {
@@ -68,7 +67,7 @@ impl Session {
             }
             Err(why) => Some(ApiError::internal(why).to_json()),
         };
-        // Without one the client is gone.
+        // No status means that the client has disconnected.
         let Some(status) = status else { return };
         if to_client.send(message(ERROR, &status)).await.is_ok() {
             websocket::close(&mut to_client, from_client).await;
@@ -107,7 +106,7 @@ impl Session {
     }
 }
 
-/// Passes on what both sides say. Gives the command's end as a Status, or nothing if the client went first.
+/// Relays both directions. Returns the exit Status, or `None` if the client disconnects first.
 async fn converse<N, R>(
     node: N,
     streams: &[(u8, &str)],
@@ -136,7 +135,7 @@ where
     }
 }
 
-/// Hands the node's output to the client, until the command has ended and everything was said.
+/// Copies output to the client until the kubelet has closed all output streams.
 async fn listen(
     mut node: Decoder<impl AsyncRead + Unpin>,
     streams: &Streams,
@@ -160,7 +159,7 @@ async fn listen(
             }
             Ok(Event::Reset { stream }) => Some(stream),
             Ok(Event::Ping(frame)) => {
-                // A node that does not wait for its answers does without some.
+                // Replies are dropped if the kubelet floods pings.
                 let _ = pongs.try_send(frame);
                 None
             }
@@ -171,7 +170,7 @@ async fn listen(
     Some(told(&status))
 }
 
-/// Hands the client's input to the node, until the client goes.
+/// Copies input to the kubelet until the client disconnects.
 async fn talk(
     from_client: &mut (impl Stream<Item = Result<Message, Error>> + Unpin),
     streams: &Streams,
@@ -179,7 +178,7 @@ async fn talk(
     mut pings: mpsc::Receiver<[u8; 12]>,
 ) {
     let stream_of = |channel| streams.iter().find(|one| one.0 == channel).map(|one| one.1);
-    // The other direction tells when a node has gone; until then the client may talk on.
+    // After a write error input is discarded. The output side ends the session.
     let mut is_heard = true;
     loop {
         let said = tokio::select! {
@@ -220,7 +219,7 @@ fn message(channel: u8, bytes: &[u8]) -> Message {
     Message::Binary(whole.freeze())
 }
 
-/// What the client is told of a command's end, by the Status that the node gave.
+/// Converts the kubelet's exit Status to the client's.
 fn told(status: &[u8]) -> Vec<u8> {
     if status.is_empty() {
         return ApiError::internal("error reading from error stream: unexpected EOF").to_json();

@@ -1,20 +1,19 @@
-//! SPDY/3.1 as a client of nodes speaks it: streams opened here, and what comes back on them.
+//! A minimal SPDY/3.1 client for kubelet streams.
 //!
-//! Owns: frames. Must not know: what streams are for. Headers travel in one zlib stream; it may consist of
-//! stored blocks alone, so nothing is compressed here and SPDY's dictionary is not needed. What a server
-//! answers in headers says nothing that a client of nodes wants to know, and is skipped.
+//! Headers form a zlib stream, which may consist of stored blocks, so neither compression nor
+//! SPDY's dictionary is needed. The server's headers are not needed and are skipped.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// Largest piece of data that is taken or sent at a time.
+/// Largest chunk that is read or written at once.
 pub(super) const PIECE_BYTES_MAX: usize = 32 * 1024;
 const SYN_STREAM: u16 = 1;
 const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
-/// In a frame's flags: the sender says nothing more on this stream.
+/// The flag that half-closes a stream.
 const LAST: u8 = 1;
-/// A block of no bytes: zlib's mark that all before it can be read.
+/// An empty stored block: zlib's sync flush.
 const FLUSH: [u8; 5] = [0, 0, 0, 0xff, 0xff];
 
 /// Writes the frames of a client.
@@ -23,15 +22,15 @@ pub(super) struct Encoder {
     streams: u32,
 }
 
-/// What a server says.
+/// A frame from the server.
 #[derive(Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Event {
     /// Data of a stream, maybe the last.
     Data { stream: u32, bytes: Bytes, is_last: bool },
-    /// A stream was given up.
+    /// A stream was reset.
     Reset { stream: u32 },
-    /// An answer is due: the same frame.
+    /// A ping, which must be echoed.
     Ping([u8; 12]),
 }
 
@@ -93,7 +92,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
         Self { reader, open: None }
     }
 
-    /// What is said next; an error also if the connection ends.
+    /// The next event. The end of the connection is an error.
     pub async fn next(&mut self) -> std::io::Result<Event> {
         loop {
             if let Some((stream, missing, is_last)) = self.open.take() {

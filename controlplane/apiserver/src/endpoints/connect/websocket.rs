@@ -1,6 +1,4 @@
-//! WebSocket as a server: the handshake, SPDY carried in messages, and answers that come in some.
-//!
-//! Owns: subprotocols and the end of a conversation. Must not know: what channels mean.
+//! The WebSocket server: the handshake, the SPDY tunnel, and streaming of logs and watches.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,17 +23,16 @@ use crate::base::exchange::{Response, websocket_protocols};
 use crate::base::limits::WEBSOCKET_MESSAGE_BYTES_MAX;
 use crate::base::status::ApiError;
 
-/// The subprotocol in which a message is a piece of an answer.
+/// The subprotocol that sends chunks as binary messages.
 const BYTES: &str = "binary.k8s.io";
-/// The same as text.
+/// The subprotocol that sends them as base64 text.
 const BASE64: &str = "base64.binary.k8s.io";
 /// The library's default of 128 KiB is too much for thousands of idle watches.
 const READ_BUFFER_BYTES: usize = 16 * 1024;
 
-/// A client's connection, in messages.
 pub(super) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// The answer that begins a conversation in `protocol`, which is empty if the client offers none.
+/// The handshake response. `protocol` is empty if the client offers none.
 pub(super) fn accept(headers: &HeaderMap, protocol: &str) -> Result<Response, ApiError> {
     let Some(key) = headers.get(header::SEC_WEBSOCKET_KEY) else {
         return Err(ApiError::bad_request("missing Sec-WebSocket-Key"));
@@ -56,7 +53,7 @@ pub(super) fn accept(headers: &HeaderMap, protocol: &str) -> Result<Response, Ap
     Ok(response)
 }
 
-/// The connection, once the answer is sent.
+/// Waits for the upgrade to complete.
 pub(super) async fn open(client: OnUpgrade) -> Option<Socket> {
     let connection = TokioIo::new(client.await.ok()?);
     let config = WebSocketConfig::default()
@@ -66,7 +63,7 @@ pub(super) async fn open(client: OnUpgrade) -> Option<Socket> {
     Some(WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await)
 }
 
-/// Says goodbye and waits for the client to do the same, so that it has read everything before.
+/// Performs the closing handshake, so that the client has read all earlier messages.
 pub(super) async fn close<R>(to_client: &mut impl Sender, from_client: R)
 where
     R: Stream<Item = Result<Message, Error>> + Unpin,
@@ -84,7 +81,6 @@ where
             while let Some(Ok(_)) = from_client.next().await {}
         }
     };
-    // Who does not answer is not waited for.
     let _ = tokio::time::timeout(LINGER, goodbye).await;
 }
 
@@ -93,19 +89,19 @@ pub(super) trait Sender: futures::Sink<Message, Error = Error> + Unpin + Send {}
 
 impl<T: futures::Sink<Message, Error = Error> + Unpin + Send> Sender for T {}
 
-/// Passes on bytes that the client has in messages, until one side ends.
+/// Relays between WebSocket messages and a byte stream until one side closes.
 pub(super) async fn tunnel(client: OnUpgrade, node: impl AsyncRead + AsyncWrite) {
     let Some(socket) = open(client).await else { return };
     let (mut to_client, mut from_client) = socket.split();
     let (mut reader, mut writer) = tokio::io::split(node);
     let there = async {
         while let Some(Ok(message)) = from_client.next().await {
-            // TLS may hold the last bytes back until it is told to send them.
+            // TLS buffers until it is flushed.
             if message.is_binary()
                 && (writer.write_all(&message.into_data()).await.is_err()
                     || writer.flush().await.is_err())
             {
-                // The other direction says when it is over.
+                // The other direction ends the tunnel.
                 std::future::pending::<()>().await;
             }
         }
@@ -125,7 +121,7 @@ pub(super) async fn tunnel(client: OnUpgrade, node: impl AsyncRead + AsyncWrite)
     }
 }
 
-/// Sends what an answer has, each piece as a message: the bytes, or text in base64.
+/// Streams a response body with one message per chunk, in binary or base64.
 pub(crate) fn send(
     headers: &HeaderMap,
     client: OnUpgrade,
@@ -194,7 +190,7 @@ async fn relay(client: OnUpgrade, answer: Response, messages: impl Fn(Bytes) -> 
         Some(CloseCode::Normal)
     };
     let code = tokio::select! {
-        // A client may go while there is nothing to tell it.
+        // Detect a disconnect even while the stream is idle.
         () = async { while let Some(Ok(_)) = from_client.next().await {} } => return,
         finished = telling => finished.unwrap_or(CloseCode::Error),
     };

@@ -1,7 +1,4 @@
-//! Which form of discovery a client wants.
-//!
-//! Owns: reading the Accept header for it. Must not know: the documents. A newcomer's trap: a
-//! client names several forms in its order of preference; the first that is known here counts.
+//! Negotiates the discovery format. The first supported entry of `Accept` wins.
 
 /// A form of the documents at `/api` and `/apis`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

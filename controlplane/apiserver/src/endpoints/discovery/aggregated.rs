@@ -1,7 +1,4 @@
-//! The aggregated documents: all groups, versions, resources and subresources in one.
-//!
-//! Owns: their form. Must not know: Accept. A newcomer's trap: a `responseKind` leaves group and
-//! version empty when they are the resource's own.
+//! Aggregated discovery: all groups, versions, resources and subresources in one document.
 
 use std::cmp::Reverse;
 
@@ -52,7 +49,7 @@ fn item(apis: &Apis, group: &str) -> Value {
 }
 
 fn resource(kind: &Kind) -> Value {
-    // Custom resources name their own group and version, the program's leave them out.
+    // A `responseKind` repeats the resource's own group and version only for custom resources.
     let own = if kind.custom.is_some() { (kind.group, kind.version) } else { ("", "") };
     let mut entry = json!({
         "resource": kind.plural,

@@ -1,8 +1,7 @@
-//! Discovery: which groups, versions and resources there are.
+//! The discovery documents at `/api`, `/apis` and below.
 //!
-//! Owns: the documents at `/api`, `/apis` and below them, made from the kinds there are. Must
-//! not know: requests beyond path and Accept. A newcomer's trap: `/api` and `/apis` answer two
-//! different documents; clients since 1.26 ask for the aggregated one and cache it by its ETag.
+//! The two roots have a legacy and an aggregated form. Clients since 1.26 request the aggregated
+//! one and cache it by ETag.
 
 mod accept;
 mod aggregated;

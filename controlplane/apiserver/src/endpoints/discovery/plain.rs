@@ -1,7 +1,5 @@
-//! The unaggregated documents, one a path.
-//!
-//! Owns: their form. Must not know: Accept. A newcomer's trap: `/api` has no `apiVersion`, the
-//! others have; old clients of the core group expect it that way.
+//! Legacy discovery, with one document per path. The core group's documents have no `apiVersion`,
+//! as old clients expect.
 
 use std::collections::BTreeSet;
 

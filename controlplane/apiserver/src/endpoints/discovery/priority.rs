@@ -1,6 +1,4 @@
-//! The order of groups and versions in lists.
-//!
-//! Owns: the priorities of this server's own groups, which are Kubernetes'. Others say theirs in an
+//! Kubernetes' priorities of the local groups and versions. Aggregated ones get theirs from an
 //! APIService.
 
 use kijabi_meta::kind::Kind;

@@ -1,29 +1,27 @@
-//! What discovery shows of groups that other servers answer for.
-//!
-//! Owns: their place in the documents. Must not know: how the other servers were asked. A version whose
-//! server cannot be reached is shown as stale, so that clients can tell what they may be missing.
+//! Discovery entries of aggregated APIs. An unreachable version is marked stale, so that clients
+//! know what may be missing.
 
 use std::cmp::Reverse;
 
 use serde_json::{Value, json};
 
-/// A version of a group that another server answers for.
+/// A group version that an extension API server provides.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RemoteVersion {
     pub(super) group: String,
     pub(super) version: String,
     /// Of the group among groups, and of the version in its group.
     pub(crate) priority: (i64, i64),
-    /// What its server says of its resources, as in an `APIResourceList`.
+    /// The `resources` of its `APIResourceList`.
     resources: Value,
-    /// Where its server describes its objects, if it does.
+    /// The URL of its OpenAPI v3 document.
     openapi: Option<String>,
-    /// Whether that is what the server says now.
+    /// Whether the last probe succeeded.
     is_fresh: bool,
 }
 
 impl RemoteVersion {
-    /// What the server of an APIService with this spec says.
+    /// Combines an APIService's spec with its server's discovery results.
     pub fn new(spec: &Value, resources: Value, openapi: Option<&str>) -> Self {
         let text = |field: &str| spec[field].as_str().unwrap_or_default().to_owned();
         let number = |field: &str| spec[field].as_i64().unwrap_or_default();
@@ -37,12 +35,12 @@ impl RemoteVersion {
         }
     }
 
-    /// Its name among the documents of OpenAPI v3, and where its own is.
+    /// Its key in the OpenAPI v3 index, and its document's URL.
     pub fn openapi(&self) -> Option<(String, &str)> {
         Some((format!("apis/{}/{}", self.group, self.version), self.openapi.as_deref()?))
     }
 
-    /// The same when the server can no longer be asked.
+    /// Marks it stale.
     pub fn stale(self) -> Self {
         Self { is_fresh: false, ..self }
     }
@@ -52,7 +50,7 @@ impl RemoteVersion {
         spec["group"] == self.group.as_str() && spec["version"] == self.version.as_str()
     }
 
-    /// The same for the aggregated document.
+    /// Its entry in aggregated discovery.
     pub(super) fn item(&self) -> Value {
         let mut all: Vec<Value> = Vec::new();
         let list = self.resources.as_array().into_iter().flatten();

@@ -1,8 +1,5 @@
-//! Server-side apply.
-//!
-//! Owns: the way from an applied configuration to a create or a change. Must not know: how fields
-//! are merged and attributed. A newcomer's trap: an apply of an object that is not there creates
-//! it, unless a subresource is applied or the configuration names a uid or version.
+//! Server-side apply. A missing object is created, unless the request is for a subresource or names
+//! a UID or resourceVersion.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -88,7 +85,7 @@ fn applied(
         (Some(text), FieldValidation::Warn) => call.warnings.add(text),
         _ => {}
     }
-    // They were written in normal form just now.
+    // The entries are already normalized.
     let entries = tree["metadata"].get_mut("managedFields").map(Value::take).unwrap_or_default();
     let decoded = codec::normal(tree, call.kind.schema_type()).map_err(ApiError::bad_request)?;
     let mut object = decoded.object;
@@ -101,7 +98,6 @@ fn applied(
     Ok(object)
 }
 
-/// An apply that is refused, as Kubernetes says it.
 pub(super) fn refused(error: ApplyError) -> ApiError {
     match error {
         ApplyError::BadRequest(text) => ApiError::bad_request(text),

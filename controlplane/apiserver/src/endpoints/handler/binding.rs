@@ -1,7 +1,5 @@
-//! `pods/binding` and `bindings`: the scheduler puts a pod on a node.
-//!
-//! Owns: the one way a pod gets its node. Must not know: why this node. A newcomer's trap: a pod is
-//! bound once; a second Binding conflicts even if it names the same node.
+//! `pods/binding` and `bindings`, which assign a pod to a node. A second Binding conflicts even if
+//! it names the same node.
 
 use http::StatusCode;
 use kijabi_meta::codec::Expected;
@@ -68,7 +66,7 @@ fn check_target(binding: &Value) -> Result<(), ApiError> {
     errors.first().map_or(Ok(()), |error| Err(ApiError::generic(error.to_string())))
 }
 
-/// The pod on its node.
+/// The pod with the binding applied.
 fn bound(name: &str, pod: &Value, binding: &Value) -> Result<Value, ApiError> {
     let conflict = |why: String| Err(ApiError::conflict(SUBRESOURCE, name, &why));
     if is_terminating(pod) {
@@ -107,7 +105,7 @@ fn merge_map(pod: &mut Value, field: &str, given: &Value) {
     objectmeta::set(pod, field, merged.into());
 }
 
-/// The condition that tells the pod found its node.
+/// Sets the `PodScheduled` condition.
 fn set_scheduled(pod: &mut Value) {
     let condition = json!({
         "type": "PodScheduled",

@@ -1,8 +1,7 @@
-//! What disruption budgets say to an eviction.
+//! Checks an eviction against the pod's PodDisruptionBudget.
 //!
-//! Owns: which budget a pod is under, and taking one disruption from it. Must not know: how many pods
-//! there are; the disruption controller writes that into the status. A newcomer's trap: what is taken is
-//! written before the pod is deleted, so that two evictions never share one disruption.
+//! The budget is decremented before the pod is deleted, so two evictions never share one
+//! disruption.
 
 use kijabi_meta::selector::LabelSelector;
 use serde_json::{Value, json};
@@ -15,7 +14,7 @@ use crate::backend::cache::Selection;
 use crate::backend::registry::Registry;
 use crate::base::status::{ApiError, GroupResource};
 
-/// Evictions under way that a budget remembers.
+/// The size limit of `status.disruptedPods`.
 const DISRUPTED_PODS_MAX: usize = 2_000;
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 const CAUSE: &str = "DisruptionBudget";
@@ -23,7 +22,7 @@ const BUDGETS: GroupResource<'static> =
     GroupResource { group: "policy", resource: "poddisruptionbudget" };
 
 impl Handlers {
-    /// The one budget that `pod` is under.
+    /// The budget that selects `pod`. More than one is an error.
     pub(super) async fn budget_of(&self, pod: &Value) -> Result<Option<Value>, ApiError> {
         let kind = Registry::kind("policy", "v1", "poddisruptionbudgets");
         let kind = kind.ok_or_else(ApiError::unknown_resource)?;
@@ -67,13 +66,13 @@ impl Handlers {
     }
 }
 
-/// Whether a pod may be evicted whatever budgets say: it serves nobody any more, or not yet.
+/// Whether budgets do not apply, because the pod is pending, finished or terminating.
 pub(super) fn is_free(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();
     matches!(phase, "Succeeded" | "Failed" | "Pending") || is_terminating(pod)
 }
 
-/// Whether a pod that is not ready may go without taking a disruption.
+/// Whether an unready pod may be evicted without decrementing the budget.
 pub(super) fn spares_unready(budget: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let is_ready = { conditions }.any(|one| one["type"] == "Ready" && one["status"] == "True");
@@ -89,7 +88,7 @@ pub(super) fn in_progress(budget: &str) -> ApiError {
     ApiError::too_many_requests(REFUSED, 10).with_cause(CAUSE, &why, "")
 }
 
-/// The budget with one disruption less, and the pod noted in it.
+/// Decrements the budget and adds the pod to `disruptedPods`.
 fn taken(budget: &Value, pod: &str, now: &str) -> Result<Value, ApiError> {
     let (name, status) = (meta(budget, "name"), &budget["status"]);
     let count = |field: &str| status[field].as_i64().unwrap_or(0);

@@ -1,9 +1,8 @@
-//! The one loop that changes a stored object, whichever verb asks for it.
+//! The optimistic update loop behind PUT, PATCH and the subresources, like Kubernetes'
+//! `GuaranteedUpdate`. It also deletes an object whose last finalizer is removed.
 //!
-//! Owns: optimistic concurrency, the order of the checks of an update, and the removal of an object
-//! whose last finalizer went. Must not know: where the wished object comes from. A newcomer's trap:
-//! the first try starts from the cache, which may be old; a refusal on old data is only believed
-//! after the store was read.
+//! The first attempt starts from the watch cache, so an error or a no-op is confirmed against the
+//! store.
 
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kind::Kind;
@@ -21,17 +20,17 @@ use crate::backend::storage::{Cas, Record, Revision};
 use crate::base::status::ApiError;
 use crate::security::admission::{Operation, Reservation};
 
-/// A stored object in the form of the kind that is asked for.
+/// A stored object, converted to the request's version.
 #[derive(Clone, Debug)]
 pub(super) struct Stored {
     pub(super) object: Value,
     pub(super) revision: Revision,
-    /// Whether it is to be written anew even if nothing changes.
+    /// Whether even a no-op update must rewrite it.
     pub(super) is_stale: bool,
 }
 
 impl Stored {
-    /// What the store has, if it has anything.
+    /// Decodes and converts a record.
     pub(super) async fn of(
         registry: &Registry,
         kind: &Kind,
@@ -50,29 +49,28 @@ impl Stored {
     }
 }
 
-/// Which rules a change is under.
+/// The strategy that prepares and validates an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rules {
-    /// Those of the main resource.
+    /// The main resource.
     Object,
-    /// Those of `/status`.
+    /// `/status`.
     Status,
-    /// Those of a certificate signing request's `/approval`.
+    /// A CSR's `/approval`.
     Approval,
-    /// Those of a pod's `/ephemeralcontainers`.
+    /// A pod's `/ephemeralcontainers`.
     Ephemeral,
-    /// Those of a pod's `/resize`.
+    /// A pod's `/resize`.
     Resize,
-    /// Those of a namespace's `/finalize`: the finalizers of its spec and nothing else.
+    /// A namespace's `/finalize`, which changes only `spec.finalizers`.
     Finalize,
-    /// None: the server itself knows what it does (binding, deletion).
+    /// No admission or validation, for changes that the server computes, such as a binding.
     Own,
 }
 
-/// What makes the wished object of the present one. It may run several times.
+/// Computes the new object from the current one. It is called again after a conflict.
 pub(super) type Wish<'a> = dyn FnMut(&Value) -> Result<Value, ApiError> + Send + 'a;
 
-/// A change that is to be made.
 pub(super) struct GuaranteedUpdate<'a> {
     pub(super) call: &'a Call,
     pub(super) options: &'a WriteOptions,
@@ -124,9 +122,9 @@ impl Handlers {
             }
             let (plan, taken) = plan?;
             let expected = stored.revision;
-            // Not kept while the store works: see `write.rs`.
+            // Freed before waiting for the store: see `write.rs`.
             drop(present);
-            // If the store does not answer, the change may be there: what was taken stays taken.
+            // After a store error the write may have been applied, so the allocations are kept.
             match self.carry_out(call, plan, expected).await? {
                 Ok(written) => {
                     taken.commit().await;
@@ -142,7 +140,7 @@ impl Handlers {
         }
     }
 
-    /// Writes what is planned; the inner error is what stands in the way.
+    /// Executes the plan. The inner error is the conflicting record.
     async fn carry_out(
         &self,
         call: &Call,
@@ -296,7 +294,7 @@ impl Handlers {
     }
 }
 
-/// A uid in the wished object is a precondition.
+/// A UID in the new object is a precondition.
 fn check_uid(call: &Call, new: &Value, old: &Value) -> Result<(), ApiError> {
     let (wanted, there) = (meta(new, "uid"), meta(old, "uid"));
     if wanted.is_empty() || wanted == there {
@@ -310,7 +308,7 @@ fn check_uid(call: &Call, new: &Value, old: &Value) -> Result<(), ApiError> {
     Err(ApiError::conflict(call.resource(), &call.name, &why))
 }
 
-/// A version in the wished object must be the present one.
+/// A resourceVersion in the new object must be the current one.
 fn check_version(call: &Call, stored: &Stored, new: &mut Value) -> Result<(), ApiError> {
     let present = stored.revision.to_string();
     match meta(new, "resourceVersion") {
@@ -331,7 +329,7 @@ fn check_version(call: &Call, stored: &Stored, new: &mut Value) -> Result<(), Ap
     }
 }
 
-/// Whether the change takes the last thing away that kept a deleted object.
+/// Whether the update removes the last finalizer of a terminating object.
 fn is_finished(kind: &Kind, new: &Value, old: &Value) -> bool {
     let grace = old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
     let spec_finalizers = new["spec"]["finalizers"].as_array().is_some_and(|all| !all.is_empty());

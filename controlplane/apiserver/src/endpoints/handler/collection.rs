@@ -1,7 +1,5 @@
-//! DELETE of a collection: each selected object as if it were deleted alone.
-//!
-//! Owns: the selection and how many go at once. Must not know: what a deletion does. A newcomer's
-//! trap: an object that is already gone is no error, and objects made meanwhile stay.
+//! DELETE of a collection, which deletes each selected object individually. Objects that are
+//! already gone are ignored, and those created meanwhile stay.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kijabi_meta::field::FieldError;

@@ -1,9 +1,7 @@
-//! Field selectors on objects that a webhook converts.
+//! Field selectors on custom resources with a conversion webhook.
 //!
-//! Owns: their judgement in the version that the client asks for. Must not know: the webhook. The caches
-//! select by what is stored, which may be another version with other fields; what is asked of such fields
-//! is taken out of the selection and judged after the conversion. A page may then be shorter than its
-//! limit.
+//! The stored version may have other fields than the requested one, so these terms are evaluated
+//! after conversion. A page may then be shorter than its limit.
 
 use std::sync::Arc;
 
@@ -15,7 +13,7 @@ use crate::backend::cache::{Entry, EventKind, WatchedEvent};
 use crate::backend::registry::Registry;
 use crate::base::status::ApiError;
 
-/// Takes the terms out of `fields` that can only be judged after a conversion.
+/// Splits off the terms that can only be evaluated after conversion.
 pub(super) fn take(kind: &Kind, fields: &mut FieldSelector) -> FieldSelector {
     if kind.custom.as_ref().is_none_or(|custom| custom.conversion().is_none()) {
         return FieldSelector::default();
@@ -33,8 +31,8 @@ pub(super) fn select(kind: &Kind, fields: &FieldSelector, object: &Value) -> boo
 }
 
 impl Registry {
-    /// Events with their objects in the version of `kind`, as a watcher of `fields` sees them: an object
-    /// that comes to be selected is new to it, one that is no longer selected has gone.
+    /// Converts and filters watch events. Entering the selection becomes ADDED, and leaving it
+    /// DELETED.
     pub(super) async fn select_events(
         &self,
         kind: &Kind,

@@ -1,8 +1,5 @@
-//! POST: a new object.
-//!
-//! Owns: names, uids and times of new objects, and the order of the checks. Must not know: rules of
-//! kinds. A newcomer's trap: a generated name may be taken; another is drawn, but only when the
-//! client gave no name of its own.
+//! POST: admits, validates and stores a new object. A name from `generateName` is retried on a
+//! collision.
 
 use http::StatusCode;
 use kijabi_common::rng;
@@ -30,7 +27,7 @@ const SUFFIX_LENGTH: usize = 5;
 const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const GENERATED_NAME_MAX: usize = 63;
 
-/// Whether an object has labels; asked before its defaults are filled in.
+/// Must be called before defaulting.
 pub(super) fn has_labels(object: &Value) -> bool {
     object["metadata"]["labels"].as_object().is_some_and(|labels| !labels.is_empty())
 }
@@ -47,7 +44,7 @@ impl Handlers {
         decode::match_namespace(call, &mut object)?;
         let had_labels = has_labels(&object);
         call.kind.default_at(&mut object, call.level);
-        // Nobody becomes the manager of what the server wipes.
+        // Cleared first, so that no manager owns them.
         for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
             objectmeta::set(&mut object, field, Value::Null);
         }
@@ -56,7 +53,7 @@ impl Handlers {
         stored.response(call, StatusCode::CREATED)
     }
 
-    /// A PUT or an apply that turns out to create the object needs the right to `create` as well.
+    /// A PUT or an apply that creates the object also requires `create`.
     pub(super) async fn authorize_create(&self, call: &Call) -> Result<(), ApiError> {
         let Some(authorizer) = self.authorizer() else { return Ok(()) };
         let info = RequestInfo { verb: "create", ..call.info.clone() };
@@ -169,7 +166,7 @@ impl Handlers {
         super::completion::begin_writes();
         let taken = self.admission().reserve(&attributes, &mut object).await?;
         let stored = match self.prepare_write(call, &name, object).await {
-            // If the store does not answer, the object may be there: what was taken stays taken.
+            // After a store error the object may exist, so the allocations are kept.
             Ok(mut write) => {
                 guard.create(&name, &key, lease, &mut write).await?.map(|cas| (cas, write))
             }
@@ -219,7 +216,7 @@ fn generated_name(base: &str) -> String {
     name
 }
 
-/// The same owner twice is one owner; the client is told.
+/// Removes duplicate owner references, with a warning.
 pub(super) fn deduplicate_owners(call: &Call, object: &mut Value) {
     let owners = object["metadata"]["ownerReferences"].as_array();
     let Some(owners) = owners.filter(|owners| owners.len() > 1) else { return };

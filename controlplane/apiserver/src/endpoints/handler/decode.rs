@@ -1,7 +1,4 @@
-//! Request bodies to objects.
-//!
-//! Owns: the content type, and what is done about unknown and duplicate fields. Must not know: the
-//! grammar of a format. A newcomer's trap: a body without a content type is JSON.
+//! Decodes request bodies and applies `fieldValidation`. A body without a content type is JSON.
 
 use http::{HeaderMap, header};
 use kijabi_meta::codec::{self, Decoded, Expected, Media};
@@ -23,7 +20,6 @@ pub(super) fn content_type(headers: &HeaderMap) -> &str {
     given.unwrap_or_default().split(';').next().unwrap_or_default().trim()
 }
 
-/// What the path expects of a body.
 pub(super) fn expected(kind: &Kind) -> Expected<'static> {
     Expected { group: kind.group, version: kind.version, kind: kind.kind }
 }
@@ -48,7 +44,7 @@ pub(super) async fn read(
     strict(decoded, expected, validation, &call.warnings)
 }
 
-/// Takes out of a custom resource what its schema does not name; strict clients hear of it.
+/// Prunes a custom resource's unknown fields and records them as strict errors.
 pub(super) fn prune(kind: &Kind, decoded: &mut Decoded) {
     let Some(custom) = &kind.custom else { return };
     // The body may be something else, such as options or a Scale.
@@ -58,7 +54,7 @@ pub(super) fn prune(kind: &Kind, decoded: &mut Decoded) {
     }
 }
 
-/// Refuses, tells or ignores what a strict client wants to hear.
+/// Rejects, warns about or ignores unknown and duplicate fields.
 pub(super) fn strict(
     decoded: Decoded,
     expected: Expected<'_>,
@@ -77,7 +73,7 @@ pub(super) fn bad(error: codec::DecodeError) -> ApiError {
     ApiError::bad_request(error.0)
 }
 
-/// The object's namespace must be the request's; one that says none gets it.
+/// Defaults the object's namespace to the request's, and rejects a mismatch.
 pub(super) fn match_namespace(call: &Call, object: &mut Value) -> Result<(), ApiError> {
     let given = meta(object, "namespace");
     if given == call.namespace {

@@ -1,8 +1,6 @@
-//! DELETE of one object.
+//! DELETE of one object: its options and its response.
 //!
-//! Owns: the options and the answer. Must not know: what a deletion does. A newcomer's trap: the
-//! answer is a Status for most kinds, but the object itself for a few, and for every object that
-//! is not gone yet.
+//! Most kinds return a Status. A few return the object, as does any deletion that is still pending.
 
 use http::{HeaderValue, StatusCode, header};
 use kijabi_meta::codec::Expected;
@@ -53,8 +51,7 @@ pub(super) async fn delete_options(
 }
 
 fn respond(call: &Call, options: &DeleteOptions, removed: &Removed) -> Result<Response, ApiError> {
-    // Kubernetes says "accepted" only to clients that asked for dependents not to be orphaned in
-    // the old way.
+    // Kubernetes returns 202 only with the deprecated `orphanDependents=false`.
     let pending = !removed.gone && options.orphan_dependents == Some(false);
     let code = if pending { StatusCode::ACCEPTED } else { StatusCode::OK };
     let is_job = (call.kind.group, call.kind.plural) == ("batch", "jobs");
@@ -73,7 +70,6 @@ fn respond(call: &Call, options: &DeleteOptions, removed: &Removed) -> Result<Re
     Ok(status_response(call, code, &status))
 }
 
-/// An answer with a Status.
 pub(super) fn status_response(call: &Call, code: StatusCode, status: &Status) -> Response {
     let value = serde_json::to_value(status).unwrap_or(Value::Null);
     let mut response = call.output.plain(code, &value);

@@ -1,8 +1,7 @@
-//! What a deletion does to an object: at once, with grace, or after its finalizers.
+//! Deletes an object immediately, gracefully or after its finalizers.
 //!
-//! Owns: the decision and the loop that carries it out. Must not know: the request. A newcomer's
-//! trap: a graceful object is first marked and then, if its grace is zero, removed: watchers see
-//! both steps, as they do with Kubernetes.
+//! With a grace period of zero the object is first marked and then removed, so watchers see both
+//! events, as in Kubernetes.
 
 use kijabi_meta::kind::Kind;
 use kijabi_meta::objectmeta;
@@ -22,7 +21,7 @@ use crate::security::admission::Operation;
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
-/// What became of a deletion.
+/// The outcome of a deletion.
 #[derive(Debug)]
 pub(super) struct Removed {
     /// The object as it is now, or was last.
@@ -31,7 +30,6 @@ pub(super) struct Removed {
     pub(super) gone: bool,
 }
 
-/// What is to be done.
 #[derive(Debug, PartialEq)]
 enum Decision {
     /// Deletion is under way already.
@@ -55,7 +53,8 @@ impl Handlers {
         let registry = self.registry();
         let not_found = || ApiError::not_found(call.resource(), name);
         let mut present = change::read(registry, &call.kind, &call.namespace, name).await?;
-        // The state that this deletion marked; what is gone after that was this deletion's doing.
+        // The state that this request marked. If the object disappears after that, the deletion has
+        // succeeded.
         let mut marked: Option<Value> = None;
         let mut contention = Contention::default();
         loop {
@@ -102,7 +101,7 @@ impl Handlers {
         }
     }
 
-    /// Writes the marked object; the inner error is what is there instead.
+    /// Writes the marked object. The inner error is the conflicting state.
     async fn mark(
         &self,
         call: &Call,
@@ -127,7 +126,7 @@ impl Handlers {
         }
     }
 
-    /// Removes the object; the inner error is what is there instead.
+    /// Removes the object. The inner error is the conflicting state.
     async fn erase(
         &self,
         call: &Call,
@@ -215,7 +214,7 @@ fn decide(kind: &Kind, stored: &Stored, options: &DeleteOptions) -> Result<Decis
         mark_as_deleting(&mut object);
     }
     Ok(match marking {
-        // A write would wake the controller that has asked, which would ask again.
+        // A no-op write would wake the controller that sent the request, which would send it again.
         _ if held && object == *old => Decision::Pending,
         _ if held => Decision::Mark(object),
         Marking::Graceful(period) if period > 0 => Decision::Mark(object),
@@ -246,7 +245,7 @@ fn shorten(object: &mut Value, options: &DeleteOptions, period: i64) -> Marking 
     let now = kijabi_common::clock::wall_ms() as i64 / 1_000;
     let bounded = period.min(GRACE_SECONDS_MAX);
     let left = (began + bounded - now).min(bounded);
-    // The time never moves into the past. A grace that is used up stays graceful, at its shortest.
+    // The timestamp never moves into the past. An elapsed grace period becomes at most one second.
     let period = if left < 0 { period.min(1) } else { period };
     let at = timestamp_after(left.max(0));
     objectmeta::set(object, "deletionTimestamp", at.into());

@@ -1,7 +1,5 @@
-//! `pods/eviction`: a deletion that a disruption budget may refuse.
-//!
-//! Owns: the Eviction object. Must not know: what a deletion does. A newcomer's trap: an eviction
-//! of a pod that is already terminating succeeds without doing anything.
+//! `pods/eviction`: a deletion that is subject to a PodDisruptionBudget. A terminating pod is not
+//! checked against it.
 
 use http::StatusCode;
 use kijabi_meta::codec::Expected;
@@ -55,7 +53,7 @@ impl Handlers {
     ) -> Result<(), ApiError> {
         for _ in 0..UPDATE_TRIES_MAX {
             let pod = self.live(call).await?;
-            // What is not the pod that is meant will not become it.
+            // Checked first, because a retry cannot fix a failed precondition.
             check_preconditions(&call.kind, &pod, delete)?;
             let budget = if is_free(&pod) { None } else { self.budget_of(&pod).await? };
             let name = budget.as_ref().map(|budget| meta(budget, "name").to_owned());
@@ -63,7 +61,7 @@ impl Handlers {
             if let Some(name) = name.as_deref().filter(|_| !is_spared) {
                 self.take_disruption(call, name, options).await?;
             }
-            // A pod that was let go for its state must still be in it.
+            // A pod that skipped the budget because of its state must still be in that state.
             let is_pending = pod["status"]["phase"] == "Pending" && !is_terminating(&pod);
             let expected = (is_spared || is_pending).then(|| meta(&pod, "resourceVersion"));
             match self.delete_as_target(call, delete, options, expected).await {
@@ -78,7 +76,7 @@ impl Handlers {
         Err(ApiError::modified(call.resource(), &call.name))
     }
 
-    /// Notes on the pod why it goes, and deletes it; with `expected`, only at that version.
+    /// Sets `DisruptionTarget` and deletes the pod, only at version `expected` if that is given.
     async fn delete_as_target(
         &self,
         call: &Call,
@@ -112,7 +110,7 @@ impl Handlers {
     }
 }
 
-/// The pod with the condition that says who ends it. One that has ended or is ending stays as it is.
+/// Adds the `DisruptionTarget` condition, unless the pod is finished or terminating.
 fn noted(pod: &Value) -> Value {
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();
     let mut pod = pod.clone();

@@ -1,8 +1,6 @@
-//! LIST: from the cache, or from the store for a version that the cache no longer knows.
+//! LIST with `resourceVersion`, `limit` and `continue`, from the watch cache or else the store.
 //!
-//! Owns: what `resourceVersion`, `limit` and `continue` mean together. Must not know: output forms.
-//! A newcomer's trap: a page's token carries the revision of the first page; the later pages are
-//! of that revision, whatever the cache has become, and expire when the store compacts it.
+//! A continue token pins the first page's revision, and expires when the store compacts it.
 
 use std::sync::Arc;
 
@@ -30,7 +28,7 @@ pub(super) struct Page {
     pub(super) meta: ListMeta,
 }
 
-/// Where a page goes on.
+/// A decoded continue token.
 #[derive(Debug, Serialize, Deserialize)]
 struct Token {
     #[serde(rename = "v", default)]
@@ -99,7 +97,7 @@ impl Handlers {
         Ok(objects)
     }
 
-    /// The asked page, in the stored form.
+    /// The requested page, in the storage version.
     pub(super) async fn page(&self, kind: &Kind, options: &ListOptions) -> Result<Page, ApiError> {
         let cache = self.registry().cache(kind)?;
         let cache = &*cache;
@@ -133,7 +131,7 @@ fn first_page(cache: &WatchCache, options: &ListOptions) -> Result<Page, ApiErro
     let snapshot = cache.snapshot(&options.selection)?;
     let mut entries = snapshot.entries;
     let mut meta = ListMeta { revision: snapshot.revision, ..ListMeta::default() };
-    // A list at any version comes whole: there is nothing to gain from pages of memory.
+    // `resourceVersion=0` ignores the limit, since the list is already in memory.
     let limit = if options.resource_version == Some(Revision(0)) { 0 } else { options.limit };
     if limit > 0 && entries.len() > limit {
         if options.is_unfiltered() {
@@ -221,7 +219,7 @@ impl StoreList<'_> {
             let text = "specifying resource version is not allowed when using continue";
             return Err(ApiError::bad_request(text));
         }
-        // A negative revision goes on at the present, losing the consistency of the pages.
+        // A negative revision continues at the current one, inconsistently.
         let at = (token.revision >= 0).then_some(Revision(token.revision));
         match self.read(&token.start, at).await {
             Err(StoreError::Compacted) => Err(offer_inconsistent(&token.start)),
@@ -263,7 +261,7 @@ impl StoreList<'_> {
         Ok(self.cut(entries, revision, 0))
     }
 
-    /// A page with so many objects behind it.
+    /// Builds a page that is followed by `behind` more objects.
     fn cut(&self, entries: Vec<Arc<Entry>>, revision: Revision, behind: i64) -> Page {
         if behind == 0 {
             return Page { entries, meta: ListMeta { revision, ..ListMeta::default() } };
@@ -277,7 +275,7 @@ impl StoreList<'_> {
     }
 }
 
-/// 410 with a token that goes on at the present.
+/// 410 with a token that continues at the current revision.
 fn offer_inconsistent(start: &str) -> ApiError {
     let token = Token { version: TOKEN_VERSION.into(), revision: -1, start: start.into() };
     let text = serde_json::to_vec(&token).expect("a token is plain text and a number");

@@ -1,8 +1,5 @@
-//! `metadata.managedFields`: who set which field.
-//!
-//! Owns: when the entries are brought up to date, and in whose name. Must not know: how fields are
-//! attributed. A newcomer's trap: on a create the fields are attributed before admission adds its
-//! own, so what admission set belongs to nobody.
+//! Updates `metadata.managedFields`. On a create this precedes admission, so fields that admission
+//! adds have no manager.
 
 use kijabi_meta::managed::{self, Rules, Write};
 use serde_json::Value;
@@ -17,7 +14,7 @@ pub(super) use crate::base::stamps::{empty, now};
 pub(super) enum Tracking {
     /// To the manager of the request.
     Update,
-    /// Not here: the server's own doing, or an apply that did it itself.
+    /// Not at all: the server makes the change, or an apply has already tracked it.
     None,
 }
 
@@ -28,7 +25,7 @@ pub(super) fn created(call: &Call, options: &WriteOptions, object: &mut Value) {
     });
 }
 
-/// Attributes what differs between the present and the wished object.
+/// Attributes the fields that differ between the old and the new object.
 pub(super) fn updated(call: &Call, options: &WriteOptions, old: &Value, new: &mut Value) {
     with_write(call, options, |rules, write| managed::track_update(rules, old, new, write));
     if call.subresource() == "scale" {
@@ -48,7 +45,7 @@ pub(super) fn forget_scale_times(object: &mut Value) {
     entries.sort_by_key(|entry| (text(entry, "operation"), text(entry, "time")));
 }
 
-/// Calls `act` with what a request's writes are recorded as.
+/// Calls `act` with the schema and the `managedFields` entry of this request.
 pub(super) fn with_write<T>(
     call: &Call,
     options: &WriteOptions,

@@ -1,8 +1,7 @@
-//! What is done for a resource request: one file a verb or subresource.
+//! The REST handlers of resources, with one file per verb or subresource.
 //!
-//! Owns: the way from an authorized request to an answer. Must not know: sockets, or how the store
-//! keeps things. A newcomer's trap: every change of an object, whichever verb asks for it, goes
-//! through the one loop in `change.rs`; a rule added anywhere else would be missed by the others.
+//! All updates go through the loop in `change.rs`. A rule for updates belongs there, or some verbs
+//! will miss it.
 
 mod apply;
 mod binding;
@@ -82,7 +81,7 @@ struct Inner {
     turns: contention::Turns,
 }
 
-/// One request on its way: what it is about and how it wants its answer.
+/// A resource request with its resolved kind and negotiated output.
 #[derive(Debug)]
 struct Call {
     kind: KindRef,
@@ -116,8 +115,7 @@ impl Handlers {
         }))
     }
 
-    /// The same, with service-account tokens to be had, questions about rights answered, and figures of
-    /// what nodes and pods use.
+    /// Like `new`, but also serves tokens, access reviews and resource metrics.
     pub fn with_identities(
         registry: Arc<Registry>,
         admission: Chain,
@@ -283,8 +281,6 @@ impl ResourceHandler for Handlers {
         if must_complete { Box::pin(completion::run(work)) } else { work }
     }
 }
-
-// === impl Call ===
 
 impl Call {
     fn new(registry: &Registry, request: ApiRequest) -> Result<(Self, RequestBody), ApiError> {

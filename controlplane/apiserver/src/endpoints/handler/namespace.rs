@@ -1,8 +1,5 @@
-//! Deletion of a namespace: it is marked, and stays until its contents are gone.
-//!
-//! Owns: the mark. Must not know: who removes the contents (the namespace controller). A newcomer's
-//! trap: a namespace has two lists of finalizers, in its metadata and in its spec; it goes when
-//! both are empty.
+//! Deletes a namespace by marking it Terminating, for the namespace controller to empty. It is
+//! removed when both `metadata.finalizers` and `spec.finalizers` are empty.
 
 use kijabi_meta::objectmeta;
 use serde_json::Value;

@@ -1,7 +1,5 @@
-//! The query parameters and option bodies of requests.
-//!
-//! Owns: their syntax, checks and error texts. Must not know: what is done with them. A newcomer's
-//! trap: booleans are Go's (`watch=True`), and an unknown parameter is no error.
+//! Parses and validates list, write and delete options, with Kubernetes' messages. Booleans follow
+//! Go (`watch=True`), and unknown parameters are ignored.
 
 use kijabi_meta::field::FieldError;
 use kijabi_meta::kind::Kind;
@@ -36,7 +34,7 @@ pub(super) struct WriteOptions {
     pub(super) field_manager: String,
     pub(super) field_validation: FieldValidation,
     pub(super) force: bool,
-    /// The same as an object, for admission.
+    /// The options as admission receives them.
     pub(super) object: Value,
 }
 
@@ -87,7 +85,7 @@ impl WriteOptions {
         Ok(Self { dry_run, field_manager, field_validation, force, object })
     }
 
-    /// The object for a new one, which an update or apply may lead to.
+    /// The `CreateOptions` for an update or apply that creates the object.
     pub(super) fn for_create(&self) -> Value {
         let mut object = self.object.clone();
         if let Some(fields) = object.as_object_mut() {
@@ -125,12 +123,12 @@ pub(super) struct DeleteOptions {
     pub(super) orphan_dependents: Option<bool>,
     pub(super) uid: Option<String>,
     pub(super) resource_version: Option<String>,
-    /// The same as an object, for admission.
+    /// The options as admission receives them.
     pub(super) object: Value,
 }
 
 impl DeleteOptions {
-    /// Reads and checks them from the object of a body.
+    /// Parses the options in a request body.
     pub(super) fn from_object(object: &Value) -> Result<Self, ApiError> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let dry_run = object["dryRun"].as_array().into_iter().flatten();
@@ -147,7 +145,7 @@ impl DeleteOptions {
         parsed.checked(policy, &dry_run)
     }
 
-    /// Reads and checks them from the query.
+    /// Parses the options in a query.
     pub(super) fn from_query(query: &Query) -> Result<Self, ApiError> {
         let orphan = query.get("orphanDependents").map(|_| query.flag("orphanDependents"));
         let parsed = Self {
@@ -228,7 +226,7 @@ impl DeleteOptions {
     }
 }
 
-/// What a list asks of its version.
+/// `resourceVersionMatch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Match {
     Exact,
@@ -239,7 +237,7 @@ pub(super) enum Match {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ListOptions {
     pub(super) selection: Selection,
-    /// What is asked of fields of objects that a webhook converts, in the version of the request.
+    /// The field selector terms that are evaluated after webhook conversion.
     pub(super) converted_fields: FieldSelector,
     pub(super) resource_version: Option<Revision>,
     pub(super) version_match: Option<Match>,
@@ -257,7 +255,6 @@ impl ListOptions {
         self.selection.is_unfiltered() && self.converted_fields.is_empty()
     }
 
-    /// Reads and checks them.
     pub(super) fn parse(
         kind: &Kind,
         namespace: &str,

@@ -99,7 +99,7 @@ impl Handlers {
         }
         let (kind, warnings, namespace) =
             (call.kind.clone(), call.warnings.clone(), call.namespace.clone());
-        // The name that was authorized, be it of the path or of the selector, is all that may be seen.
+        // Only the authorized name, from the path or the field selector, may be returned.
         let (name, selection, limit) =
             (call.info.name.clone(), options.selection.clone(), options.limit);
         let after = read_token(kind.storage_prefix, &options.continue_token)?;

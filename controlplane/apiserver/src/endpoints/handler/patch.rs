@@ -1,8 +1,6 @@
-//! PATCH: JSON patch, merge patch, strategic merge patch; server-side apply is in `apply.rs`.
+//! PATCH with a JSON, merge or strategic merge patch. Server-side apply is in `apply.rs`.
 //!
-//! Owns: the patch types and what is made of a patched object. Must not know: how a patch is
-//! applied to a tree. A newcomer's trap: the patch is applied anew to whatever the object is at
-//! each try, so only a patch that names a version can conflict.
+//! The patch is reapplied on each attempt, so only one that sets a resourceVersion can conflict.
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -53,7 +51,7 @@ pub(super) struct Patch {
 }
 
 impl Patch {
-    /// The patched object in the form of its type; what is unknown in it is refused or told.
+    /// Applies the patch, normalizes the result and enforces `fieldValidation`.
     pub(super) fn apply(
         &self,
         call: &Call,
@@ -85,7 +83,7 @@ impl Patch {
     }
 }
 
-/// What an object is cannot be patched. A built-in kind may be left out.
+/// `kind` and `apiVersion` cannot be changed, though a patch of a built-in kind may remove them.
 fn check_type(call: &Call, patched: &Value, object: &Value) -> Result<(), ApiError> {
     let is_custom = call.kind.custom.is_some() && call.subresource() != "scale";
     let is_other =
@@ -108,7 +106,7 @@ fn keep_type(patched: &mut Value, object: &Value) {
     }
 }
 
-/// A patch that cannot be read or applied, as Kubernetes says it.
+/// Maps a patch error to Kubernetes' Status.
 fn refused(error: PatchError) -> ApiError {
     match error {
         PatchError::BadRequest(text) => ApiError::bad_request(text),

@@ -1,8 +1,5 @@
-//! Reviews: who am I, what may I, may I, may he, whose token is this.
-//!
-//! Owns: the six questions that are asked by creating an object nobody keeps. Must not know: how
-//! the answers are found. A newcomer's trap: a review that says "no" is a success; only a question
-//! that makes no sense is an error.
+//! TokenReview and the subject and access reviews, which are created but never stored. A denial is
+//! a successful response.
 
 use http::StatusCode;
 use kijabi_meta::field::FieldError;

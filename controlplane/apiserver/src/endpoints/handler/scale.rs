@@ -1,7 +1,5 @@
-//! `/scale`: the replicas of an object, as an `autoscaling/v1` Scale.
-//!
-//! Owns: the way between a Scale and the object's spec. Must not know: how an object is stored. A
-//! newcomer's trap: the Scale's version is its object's, so a stale Scale conflicts like any PUT.
+//! The `/scale` subresource, an `autoscaling/v1` Scale. It shares its object's resourceVersion, so
+//! a stale one conflicts like any PUT.
 
 use http::StatusCode;
 use kijabi_meta::codec::{self, Expected};
@@ -99,7 +97,7 @@ impl Handlers {
         Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.into_object())))
     }
 
-    /// Carries the replicas of the wished Scale over to the object.
+    /// Updates the object to the replicas of the new Scale.
     async fn change_scale(
         &self,
         call: &Call,
@@ -111,7 +109,7 @@ impl Handlers {
             check(&call.name, &scale)?;
             let mut new = old.clone();
             for field in ["uid", "resourceVersion"] {
-                // What the client does not say is no condition.
+                // An omitted field is no precondition.
                 if !meta(&scale, field).is_empty() {
                     kijabi_meta::objectmeta::set(&mut new, field, meta(&scale, field).into());
                 }
@@ -188,7 +186,7 @@ fn check(name: &str, scale: &Value) -> Result<(), ApiError> {
     }
 }
 
-/// Where the replicas of a custom resource stand.
+/// A custom resource's scale paths.
 fn scale_paths(kind: &Kind) -> Option<&Scale> {
     kind.custom.as_ref().and_then(|custom| custom.scale())
 }
@@ -219,7 +217,7 @@ pub(super) fn scale_of(kind: &Kind, object: &Value) -> Value {
     }
     let selector = match paths {
         Some(paths) => paths.selector(object).to_owned(),
-        // A ReplicationController has the labels as they are.
+        // A ReplicationController's selector is a plain label map.
         None if kind.kind == "ReplicationController" => {
             let selector = json!({"matchLabels": object["spec"]["selector"]});
             LabelSelector::from_object(Some(&selector)).unwrap_or_default().to_string()

@@ -1,5 +1,5 @@
-//! Parts of a status that need more than the right to write the subresource. These checks belong to
-//! validation: unlike an admission plugin, they cannot be turned off.
+//! Status fields that need permissions beyond the subresource's. These checks are part of
+//! validation, so they cannot be disabled like an admission plugin.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +62,7 @@ async fn certificate(
     Ok(vec![FieldError::forbidden("spec.signerName", &detail)])
 }
 
-/// Allocating is the scheduler's right, and a device's status is its driver's.
+/// An allocation needs the scheduler's permission, and a device's status its driver's.
 async fn claim(
     authorizer: &Authorizer,
     call: &Call,

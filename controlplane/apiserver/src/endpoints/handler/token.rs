@@ -1,7 +1,5 @@
-//! `serviceaccounts/token`: a signed token for an account, bound to a pod, secret or node if asked.
-//!
-//! Owns: what may be asked for. Must not know: how tokens are signed. A newcomer's trap: an agent
-//! asks for its pods' tokens, so for agents the bound pod must be one of their node's.
+//! `serviceaccounts/token`: issues a token, optionally bound to a pod, Secret or Node. A kubelet
+//! gets only tokens that are bound to its own pods.
 
 use http::StatusCode;
 use jiff::Timestamp;
@@ -116,7 +114,7 @@ impl Handlers {
         let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         let mut bound = Bound { pod: is, ..Bound::default() };
         if !node.is_empty() {
-            // A node that is not there any more is named all the same, without a uid.
+            // A deleted Node is still named, without a UID.
             let found = self.one("nodes", "", node).await;
             let uid = found.map(|node| meta(&node, "uid").to_owned()).unwrap_or_default();
             bound.node = Some((node.to_owned(), uid));
@@ -140,7 +138,7 @@ impl Handlers {
     }
 }
 
-/// Nobody keeps the request, but its answer says who set what, as every created object does.
+/// The request is not stored, but its response has `managedFields` like any created object.
 fn record_manager(call: &Call, options: &WriteOptions, request: &mut Value) {
     let Some(known) = schema::type_of_kind(GROUP, "v1", "TokenRequest") else { return };
     let mut nothing = codec::normalized(json!({}), known);

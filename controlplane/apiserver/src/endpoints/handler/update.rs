@@ -1,7 +1,4 @@
-//! PUT: the object, its status or a namespace's finalizers.
-//!
-//! Owns: nothing but the way from the body to the change. Must not know: how a change is stored. A
-//! newcomer's trap: a PUT may create the object for a few kinds (such as leases).
+//! PUT of an object or a subresource. For a few kinds, such as Leases, it creates a missing object.
 
 use http::StatusCode;
 use serde_json::Value;
@@ -45,7 +42,7 @@ impl Handlers {
     }
 }
 
-/// The rules that a subresource's update is under.
+/// The update strategy of a subresource.
 pub(super) fn rules_of(subresource: &str) -> Rules {
     match subresource {
         "status" => Rules::Status,

@@ -1,6 +1,4 @@
-//! GET and LIST of what is measured: `metrics.k8s.io`.
-//!
-//! Owns: which figures are asked for. Must not know: how they are measured.
+//! GET and LIST of `metrics.k8s.io`.
 
 use http::StatusCode;
 use serde_json::Value;
@@ -14,13 +12,12 @@ use crate::endpoints::negotiate::{ListMeta, ListWriter};
 
 const GROUP: &str = "metrics.k8s.io";
 
-/// Whether a kind is measured.
 pub(super) fn is_measured(call: &Call) -> bool {
     call.kind.group == GROUP
 }
 
 impl Handlers {
-    /// The figures of one node or pod.
+    /// One NodeMetrics or PodMetrics.
     pub(super) async fn get_usage(&self, call: &Call) -> Result<Response, ApiError> {
         let selection = Selection::named(&call.namespace, &call.name);
         let found = self.usage(call, &selection).await?;
@@ -35,7 +32,7 @@ impl Handlers {
         call.output.object(StatusCode::OK, &call.kind, item)
     }
 
-    /// The figures of nodes or pods.
+    /// A list of NodeMetrics or PodMetrics.
     pub(super) async fn list_usage(&self, call: &Call) -> Result<Response, ApiError> {
         let options = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, false)?;
         let items = self.usage(call, &options.selection).await?;

@@ -1,8 +1,7 @@
-//! WATCH: where a watch begins, and how long it lives.
+//! Opens a watch according to `resourceVersion` and `sendInitialEvents`.
 //!
-//! Owns: the meaning of `resourceVersion` and `sendInitialEvents`. Must not know: how events are
-//! written. A newcomer's trap: no version means "consistent, then changes"; 0 means "whatever the
-//! cache has, then changes"; any other means "only changes after it".
+//! Without a version it starts with a consistent snapshot, with 0 with the cached one, and
+//! otherwise with the changes after that version.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,8 +48,8 @@ impl Handlers {
 
     pub(super) async fn watch(&self, call: &Call) -> Result<Response, ApiError> {
         let mut options = ListOptions::parse(&call.kind, &call.namespace, &call.info.query, true)?;
-        // The name that was authorized, be it of the path (`/watch/pods/p`) or of the selector,
-        // is all that may be seen.
+        // Only the authorized name, from the path (`/watch/pods/p`) or the field selector, may be
+        // returned.
         if !call.info.name.is_empty() {
             options.selection.fields.terms.push(FieldTerm {
                 field: "metadata.name".into(),

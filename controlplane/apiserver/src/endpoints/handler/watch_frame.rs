@@ -1,8 +1,7 @@
-//! Watch events as they are sent: one JSON document a line, or protobuf messages with their lengths.
+//! Serializes watch events as JSON lines or length-prefixed protobuf.
 //!
-//! Owns: the form of events, bookmarks and errors on a watch. Must not know: when they are sent. What is
-//! written of an event for one watcher is shared with all others who want it in the same form; only the
-//! first table of a watch is its own, since it has the column headers.
+//! Watchers with the same encoding share each frame, except for a watch's first Table, which has
+//! the column definitions.
 
 use std::borrow::Cow;
 
@@ -18,7 +17,7 @@ use crate::base::status::ApiError;
 use crate::endpoints::negotiate::{Format, Output, Shape};
 
 const INITIAL_END: &str = "k8s.io/initial-events-end";
-/// What stands around an object.
+/// The size of an event's JSON envelope.
 const AROUND_BYTES: usize = 32;
 
 /// Writes the events of one watch.
@@ -37,7 +36,7 @@ impl EventWriter {
         Self { output, form, headers }
     }
 
-    /// The kind as which objects are shown.
+    /// The kind that objects are converted to.
     pub(super) fn kind(&self) -> &Kind {
         &self.form.kind
     }
@@ -77,7 +76,8 @@ impl EventWriter {
             self.put(out, event_type, &self.shaped(&object, headers));
         } else if self.output.form.format == Format::Protobuf {
             let target = kind.schema_type();
-            // A change is written once for all, but others will ask for what was there.
+            // A change is cached as a frame. An initial object has none, so its message is cached
+            // instead.
             let message = if event.is_change() {
                 Cow::Owned(protobuf::item(&event.entry.object(), target))
             } else {
@@ -117,7 +117,7 @@ impl EventWriter {
         self.whole("ADDED", &self.shaped(object, headers))
     }
 
-    /// Says how far the watch is; the one at the end of the initial events is marked.
+    /// A BOOKMARK event, annotated if it ends the initial events.
     pub(super) fn bookmark(&mut self, revision: Revision, initial_end: bool) -> Bytes {
         let mut metadata = Map::new();
         metadata.insert("resourceVersion".into(), revision.to_string().into());

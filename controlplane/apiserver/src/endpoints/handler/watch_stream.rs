@@ -1,9 +1,7 @@
-//! The body of a watch: what is sent, and when.
+//! A watch's response body: events, bookmarks, pacing and the timeout. A failure is sent as an
+//! `ERROR` event.
 //!
-//! Owns: the order of events and bookmarks, and the end of a watch. Must not know: where it began, or how
-//! an event is written. An error after the first byte cannot change the status code, so it is an `ERROR`
-//! event. All that ends a watch is waited for by futures that live as long as it: made anew for each
-//! event, they would cost more than the event.
+//! The timers live as long as the watch, because recreating them would cost more than an event.
 
 use std::io::Error;
 use std::pin::Pin;
@@ -35,7 +33,7 @@ pub(super) struct WatchStream {
     shutdown: BoxFuture<'static, ()>,
     /// When the next bookmark is due, if the client wants any.
     bookmark: Option<Pin<Box<Sleep>>>,
-    /// What the last bookmark said; it is not said twice.
+    /// The last bookmark's revision, which is not repeated.
     bookmarked: Option<Revision>,
     marks_initial_end: bool,
     converted_fields: FieldSelector,
@@ -96,7 +94,7 @@ impl WatchStream {
         self
     }
 
-    /// A period on, but once more shortly before the end.
+    /// One period from now, or shortly before the timeout if that is earlier.
     fn next_bookmark(&self) -> Instant {
         let now = clock::now();
         let last = self.end.deadline().checked_sub(BOOKMARK_BEFORE_END).filter(|last| *last > now);
@@ -120,7 +118,7 @@ impl WatchStream {
         }
         while !self.ended {
             let piece = tokio::select! {
-                // Events most of all; a watch that always has some ends in time all the same.
+                // Events come first, so their branch checks the deadline too.
                 biased;
                 step = self.watcher.next() => {
                     self.ended = self.end.deadline() <= clock::now();
@@ -167,7 +165,7 @@ impl WatchStream {
         if let Some(bookmark) = &mut self.bookmark {
             bookmark.as_mut().reset(next);
         }
-        // The next one will be fresher for it.
+        // Makes the next bookmark fresher.
         self.watcher.request_progress();
         if self.bookmarked == self.watcher.revision() { None } else { self.bookmark(false) }
     }
@@ -178,7 +176,7 @@ impl WatchStream {
     }
 }
 
-/// Events with their objects in the version of the watch, as far as a webhook is needed for it.
+/// Converts events to the watch's version, if that needs a webhook.
 async fn converted(
     registry: &Registry,
     writer: &EventWriter,

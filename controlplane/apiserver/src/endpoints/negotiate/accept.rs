@@ -1,14 +1,13 @@
-//! The `Accept` header.
+//! Parses `Accept` and chooses a representation.
 //!
-//! Owns: its syntax and the choice. Must not know: how a form is made. Quality decides before order, and
-//! a clause with an `as=` that is not had is no match even though its media type is. Not everything has
-//! every form: tables are never protobuf, and custom resources are only as metadata.
+//! Quality ranks before order, and a clause with an unsupported `as=` is skipped. Tables are never
+//! protobuf, and custom resources only as metadata.
 
 use kijabi_meta::codec::protobuf;
 
 use crate::backend::storage::ManagedFields;
 
-/// How values are written.
+/// A serialization format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// `application/json`
@@ -20,7 +19,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The header of an answer.
+    /// Its `Content-Type`.
     pub fn content_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -30,7 +29,7 @@ impl Format {
     }
 }
 
-/// What is made of objects before they are written. The version is that of `meta.k8s.io`.
+/// The transformation that `as=` requests, with its `meta.k8s.io` version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// The objects themselves.
@@ -43,7 +42,7 @@ pub enum Shape {
     MetadataList(&'static str),
 }
 
-/// What an endpoint has beside its objects in JSON and YAML.
+/// The representations that an endpoint supports besides plain JSON and YAML.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// The objects in protobuf.
@@ -55,7 +54,7 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// What errors are written in.
+    /// The representations of errors.
     pub const ERRORS: Self = Self { protobuf: true, tables: false, metadata: false };
 }
 
@@ -90,7 +89,7 @@ impl Negotiated {
     }
 }
 
-/// Whether the header names a format that there is, be it with a shape that is not had.
+/// Whether the header names a supported format, even with an unsupported transformation.
 pub(super) fn names_a_format(header: &str) -> bool {
     header.split(',').filter_map(Clause::parse).any(|clause| clause.format().is_some())
 }

@@ -1,8 +1,7 @@
-//! Lists in every form.
+//! Serializes lists.
 //!
-//! Owns: the layout of a list answer. Must not know: which objects belong in it. The items of a JSON
-//! list have no kind and apiVersion, but for those of custom resources; the cached bytes are laid out so
-//! that they can be left out without decoding anything.
+//! Items of built-in kinds omit `kind` and `apiVersion`. The cached JSON is laid out so that these
+//! can be skipped without decoding.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,8 +1,5 @@
-//! Which form of the answer a client asked for, and that form made.
-//!
-//! Owns: the `Accept` header, tables, metadata-only objects, JSON, YAML and protobuf output. Must not
-//! know: where objects come from. A client lists several forms and takes the first that the server has,
-//! so a form that is not had (a table in protobuf) is passed over, not an error.
+//! Content negotiation and response encoding: JSON, YAML and protobuf, as objects, Tables or
+//! metadata. An unsupported combination is skipped in favour of the client's next choice.
 
 mod accept;
 mod list;
@@ -28,12 +25,12 @@ use crate::base::status::ApiError;
 
 const FORMATS: &[&str] = &["application/json", "application/yaml", protobuf::MEDIA_TYPE];
 
-/// What a response is made with.
+/// The negotiated encoder of a response.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// The negotiated form.
     pub form: Negotiated,
-    /// What stands in the rows of a table.
+    /// The `includeObject` of Table rows.
     pub include: IncludeObject,
     /// Whether JSON is indented.
     pub pretty: bool,
@@ -69,12 +66,12 @@ impl Output {
         Ok(Self { form, include, pretty: is_pretty(query, agent.unwrap_or_default()), now: None })
     }
 
-    /// What names this form: equal words, equal bytes.
+    /// A key for cached frames: equal keys produce equal bytes.
     pub fn words(&self) -> String {
         format!("{:?} {:?}", self.form, self.include)
     }
 
-    /// An answer with one object.
+    /// A response with one object.
     pub fn object(
         &self,
         status: StatusCode,
@@ -93,18 +90,18 @@ impl Output {
             && kind.is_storage_form()
     }
 
-    /// An answer with those bytes.
+    /// A response with an entry's cached bytes.
     pub fn verbatim(&self, status: StatusCode, entry: &Entry) -> Response {
         let [head, tail] = entry.encoded.object(self.form.managed);
         exchange::with_type(status, Format::Json.content_type(), [head, tail, b"\n"].concat())
     }
 
-    /// An answer with an object that is neither a table's row nor of the resource's kind.
+    /// A response with an object of another kind, such as a Scale, without transformation.
     pub fn plain(&self, status: StatusCode, object: &Value) -> Response {
         self.respond(status, object)
     }
 
-    /// One object in the asked shape.
+    /// Applies the requested transformation to one object.
     pub fn shaped<'a>(
         &self,
         kind: &Kind,
@@ -149,7 +146,7 @@ impl Output {
         exchange::with_type(status, format.content_type(), self.text(value))
     }
 
-    /// A whole answer in YAML if that is asked for, else in JSON.
+    /// Serializes as YAML if that was negotiated, and otherwise as JSON.
     fn text(&self, value: &Value) -> Bytes {
         const ALWAYS: &str = "a JSON value always has a JSON form";
         if self.form.format == Format::Yaml {
@@ -166,7 +163,8 @@ impl Output {
     }
 }
 
-/// An error answer in the form that the client accepts, if errors have it; any other as it is.
+/// Re-encodes an error response in the format that the client accepts. Other responses are
+/// unchanged.
 pub fn error_as_accepted(mut response: Response, accept: Option<&HeaderValue>) -> Response {
     let Some(error) = response.extensions_mut().remove::<ApiError>() else { return response };
     let accept = accept.and_then(|one| one.to_str().ok()).unwrap_or_default();
@@ -181,7 +179,7 @@ pub fn error_as_accepted(mut response: Response, accept: Option<&HeaderValue>) -
     response.map(|_| body)
 }
 
-/// Whether the answer is indented: asked for, or the client is one a person reads.
+/// Whether to indent: on request, and by default for curl, wget and browsers.
 fn is_pretty(query: &Query, agent: &str) -> bool {
     match query.get("pretty") {
         Some(_) => query.flag("pretty"),

@@ -1,8 +1,5 @@
-//! Tables and metadata-only objects.
-//!
-//! Owns: their layout. Must not know: the cells of a kind, which its rules make. A newcomer's trap:
-//! a row carries the object's metadata unless the client says otherwise; kubectl needs it for
-//! names, namespaces and sorting.
+//! Builds Tables and PartialObjectMetadata. A row includes its object's metadata by default, which
+//! kubectl needs for names, namespaces and sorting.
 
 use jiff::Timestamp;
 use kijabi_common::clock;
@@ -12,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::base::status::ApiError;
 
-/// What stands in a row beside its cells.
+/// How much of its object a Table row includes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum IncludeObject {
     /// Nothing.

@@ -1,8 +1,5 @@
-//! What nodes and pods use, as far as their nodes have said it lately.
-//!
-//! Owns: asking the nodes, all of them at one time, at most every 15 seconds, and only when somebody
-//! wants to know. Must not know: the form of answers. A node that does not answer keeps its last figures
-//! for a minute.
+//! Scrapes the kubelets for `metrics.k8s.io`, on demand and at most every 15 seconds. An
+//! unreachable node keeps its last sample for a minute.
 
 mod reading;
 
@@ -24,18 +21,17 @@ use crate::base::limits::{NODES_ASKED_MAX, SUMMARY_BYTES_MAX};
 use crate::base::status::ApiError;
 use crate::endpoints::nodes::Nodes;
 
-/// How long what was said is believed.
+/// How long a scrape is reused.
 const FRESH: Duration = Duration::from_secs(15);
-/// How long a node has to answer.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How long the figures of a node that does not answer are shown.
+/// How long an unreachable node's last sample is served.
 const STALE_MAX: Duration = Duration::from_secs(60);
 const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
 
-/// What nodes have said, by name, and when.
+/// Each node's last reading and its time.
 type Readings = BTreeMap<String, (Instant, Arc<Reading>)>;
 
-/// When all nodes were asked, and the result.
+/// The time and result of the last scrape.
 type Round = (Instant, Arc<Readings>);
 
 /// Gives the summary of a node that runs in this process, and has no address to be asked at.
@@ -44,7 +40,7 @@ pub(crate) struct SummaryOf(pub(crate) Box<dyn Fn(&str) -> Option<Vec<u8>> + Sen
 
 pub(crate) type LocalNodes = Arc<OnceLock<SummaryOf>>;
 
-/// The figures of the cluster.
+/// The resource metrics of nodes and pods.
 #[derive(Clone, Debug)]
 pub struct Usage {
     registry: Arc<Registry>,
@@ -60,7 +56,7 @@ impl std::fmt::Debug for SummaryOf {
 }
 
 impl Usage {
-    /// Figures of the nodes in a registry.
+    /// Scrapes the nodes in `registry`.
     pub fn new(registry: Arc<Registry>, nodes: Nodes) -> Self {
         Self { registry, nodes, local: Arc::default(), last: Arc::default() }
     }
@@ -69,7 +65,7 @@ impl Usage {
         self.local.clone()
     }
 
-    /// What these nodes use, as NodeMetrics. Those without figures are left out.
+    /// NodeMetrics of the selected nodes that have a sample.
     pub async fn of_nodes(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
@@ -83,7 +79,7 @@ impl Usage {
         Ok(items.collect())
     }
 
-    /// What these pods use, as PodMetrics. Those that have not been measured whole are left out.
+    /// PodMetrics of the selected pods whose containers all have a sample.
     pub async fn of_pods(&self, selection: &Selection) -> Result<Vec<Value>, ApiError> {
         let readings = self.readings().await?;
         let now = timestamp();
@@ -113,7 +109,7 @@ impl Usage {
         Ok(snapshot.entries.iter().map(|entry| entry.object()).collect())
     }
 
-    /// What the nodes say, asked anew if it is too long ago. Who comes meanwhile waits for the same.
+    /// The latest readings, scraped again if they are stale. Concurrent callers share one scrape.
     async fn readings(&self) -> Result<Arc<Readings>, ApiError> {
         let mut last = self.last.clone().lock_owned().await;
         if let Some((_, readings)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
@@ -121,7 +117,7 @@ impl Usage {
         }
         let before = last.as_ref().map(|(_, readings)| readings.clone()).unwrap_or_default();
         let nodes = self.objects("nodes", &Selection::default())?;
-        // It goes on if this client leaves, or one silent node would starve all impatient clients.
+        // Detached, or one unreachable node would starve all clients with short timeouts.
         let this = self.clone();
         let round = tasks::detach("node-usage", async move {
             let readings = Arc::new(this.ask_all(nodes, &before).await);
@@ -189,7 +185,7 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     spec["containers"].as_array().into_iter().flatten().chain(beside)
 }
 
-/// What all items have, with the labels of what was measured.
+/// The fields that NodeMetrics and PodMetrics share.
 fn item(kind: &str, object: &Value, figures: &Figures, now: jiff::Timestamp) -> Value {
     let second = |at: jiff::Timestamp| {
         jiff::Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()

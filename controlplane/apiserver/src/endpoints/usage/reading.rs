@@ -1,7 +1,5 @@
-//! What one node says that it and its pods use.
-//!
-//! Owns: reading its `/stats/summary`, and the rate between two of them. Must not know: how it is asked.
-//! PURE. A node that was never asked before gives the rate that it has measured itself.
+//! Parses a kubelet's `/stats/summary` and computes CPU rates between two scrapes. The first scrape
+//! uses the kubelet's own rate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,30 +7,28 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::Deserialize;
 
-/// The time over which a node measures the rates that it gives, if it is the kubelet.
+/// The window of the kubelet's own rates.
 const OWN_WINDOW: Duration = Duration::from_secs(10);
 
-/// The figures of a node, its pods and their containers.
+/// The samples of a node and its containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reading {
-    /// Those of the node as a whole.
     pub(super) node: Option<Figures>,
-    /// Those of containers, by the pod's uid and the container's name.
+    /// By pod UID and container name.
     pub(super) pods: BTreeMap<String, BTreeMap<String, Figures>>,
 }
 
-/// What something uses.
+/// CPU and memory usage at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Figures {
     /// When it was measured.
     pub(super) at: Timestamp,
     /// The time over which CPU was measured.
     pub(super) window: Duration,
-    /// Billionths of a CPU.
     pub(super) nano_cores: u64,
-    /// Bytes of memory that are not easily given back.
+    /// The working set.
     pub(super) memory_bytes: u64,
-    /// Nanoseconds of CPU since its start.
+    /// Cumulative CPU time.
     cpu_nanos: u64,
 }
 
@@ -84,7 +80,7 @@ struct Memory {
 }
 
 impl Reading {
-    /// Reads a node's summary. `before` is what it said the last time.
+    /// `before` is the node's previous reading.
     pub(super) fn parse(text: &[u8], before: Option<&Self>) -> Result<Self, serde_json::Error> {
         let summary: Summary = serde_json::from_slice(text)?;
         let node = summary.node.figures(before.and_then(|it| it.node.as_ref()));
@@ -101,7 +97,7 @@ impl Reading {
 }
 
 impl Usage {
-    /// The figures, if they are whole.
+    /// `None` if the statistics are incomplete.
     fn figures(&self, before: Option<&Figures>) -> Option<Figures> {
         let cpu = self.cpu.as_ref()?;
         let memory_bytes = self.memory.as_ref()?.working_set_bytes?;

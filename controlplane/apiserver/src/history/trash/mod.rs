@@ -36,7 +36,7 @@ const BUDGET_KEY: &str = "/registry/kijabi-trash/budget";
 /// Deleting one of these revokes it, which must be final.
 const TOKENS: [&str; 2] = ["kubernetes.io/service-account-token", "bootstrap.kubernetes.io/token"];
 
-/// What is known of an item without the key.
+/// An item's unencrypted metadata.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Label {
@@ -83,12 +83,12 @@ pub(super) struct Item {
 pub(crate) struct Trash {
     client: Client,
     cipher: Cipher,
-    /// For the retention that they were made for. They end items also if no server sweeps any more.
+    /// A lease pool and its retention. Leases expire items even if no server sweeps.
     leases: Mutex<(u64, Arc<LeasePool>)>,
     /// Bytes that this server has added since its last sweep.
     added: AtomicU64,
     has_grown: Notify,
-    /// The time as far as the history believes the clock.
+    /// The history's trusted time.
     time: AtomicU64,
 }
 

@@ -68,7 +68,7 @@ fn shown(label: &Label) -> Value {
     shown
 }
 
-/// A volume goes by the rights on its claim.
+/// A volume is authorized through its claim.
 fn right_on(label: &Label, verb: &'static str) -> RequestInfo {
     let (resource, name) =
         if label.resource == SECRETS { (SECRETS, &label.name) } else { (CLAIMS, &label.claim) };
@@ -80,7 +80,7 @@ impl Call<'_> {
         self.info.query.get(name).unwrap_or_default()
     }
 
-    /// A right that is not cluster-wide does not hold for an earlier namespace of the same name.
+    /// A namespaced permission does not apply to an earlier namespace of the same name.
     async fn may(&self, label: &Label, right: RequestInfo) -> Result<bool, ApiError> {
         let authorizer = &self.routes.authorizer;
         if !authorizer.allows(self.user, &right).await? {

@@ -14,7 +14,6 @@ use crate::base::status::ApiError;
 const GROUP: &str = "resource.k8s.io";
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
-/// The plugin.
 pub(super) struct AdminAccess(pub(super) Arc<dyn Objects>);
 
 /// The first field by which this request newly asks for or grants administrative access.

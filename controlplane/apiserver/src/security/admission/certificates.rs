@@ -1,8 +1,8 @@
-//! CertificateApproval, CertificateSigning, CertificateSubjectRestriction: whose word counts for which
-//! signer, and that nobody becomes an administrator by a certificate.
+//! The CertificateApproval, CertificateSigning, CertificateSubjectRestriction and
+//! ClusterTrustBundleAttest plugins.
 //!
-//! Owns: the rights on `signers`, which are asked for beside the right to the subresource. A newcomer's
-//! trap: what counts is the signer of the stored request, not the one in the body.
+//! Approval and signing are authorized against the stored request's signer, not the one in the
+//! body.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -20,7 +20,7 @@ use crate::security::authz::Authorizer;
 const GROUP: &str = "certificates.k8s.io";
 const REQUESTS: &str = "certificatesigningrequests";
 
-/// Asks for a right on the request's signer where a subresource is changed.
+/// Requires a verb on the signer for updates of a CSR's subresource.
 pub(super) struct SignerRight {
     authorizer: Authorizer,
     name: &'static str,
@@ -29,12 +29,12 @@ pub(super) struct SignerRight {
 }
 
 impl SignerRight {
-    /// CertificateApproval: who approves or denies needs the right to.
+    /// Approving or denying requires `approve`.
     pub(super) fn approval(authorizer: Authorizer) -> Self {
         Self { authorizer, name: "CertificateApproval", subresource: "approval", verb: "approve" }
     }
 
-    /// CertificateSigning: so does who puts a certificate or another condition there.
+    /// Changing the certificate or the conditions through `status` requires `sign`.
     pub(super) fn signing(authorizer: Authorizer) -> Self {
         Self { authorizer, name: "CertificateSigning", subresource: "status", verb: "sign" }
     }
@@ -78,7 +78,7 @@ impl Plugin for SignerRight {
     }
 }
 
-/// CertificateSubjectRestriction.
+/// Rejects requests for client certificates in `system:masters`.
 pub(super) struct SubjectRestriction;
 
 impl Plugin for SubjectRestriction {
@@ -110,7 +110,7 @@ impl Plugin for SubjectRestriction {
     }
 }
 
-/// Whether a user has a right on a signer, or on all signers of its domain.
+/// Whether a user has `verb` on a signer, or on all signers of its domain.
 pub(crate) async fn may_for_signer(
     authorizer: &Authorizer,
     user: &User,

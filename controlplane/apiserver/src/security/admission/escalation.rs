@@ -1,8 +1,7 @@
-//! Nobody gives away rights that he does not have: what a role or binding needs of its author.
+//! RBAC escalation prevention: the author of a role or binding must hold its permissions, or have
+//! `escalate` or `bind`.
 //!
-//! Owns: the rights `escalate` and `bind`, and the comparison where they are missing. Must not know:
-//! how rules match. A newcomer's trap: the index of rules is as old as the caches, so a refusal is only
-//! believed after they have caught up with the store.
+//! The rules come from the watch caches, so a denial is checked again after they have caught up.
 
 use std::sync::Arc;
 
@@ -20,16 +19,15 @@ use crate::security::authz::defaults::GROUP;
 use crate::security::authz::rule::{Rule, listed, missing, quoted};
 use crate::security::authz::view::aggregate;
 
-/// Set by a helm controller on each chart that it takes up.
+/// Set by a Helm controller on each chart that it manages.
 const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
-/// Who deletes objects together with their namespace or their owner.
+/// The controllers that delete objects with their namespace or owner.
 const CLEANERS: [&str; 3] = [
     "system:kube-controller-manager",
     "system:serviceaccount:kube-system:generic-garbage-collector",
     "system:serviceaccount:kube-system:namespace-controller",
 ];
 
-/// The check of roles and bindings.
 pub(super) struct Escalation {
     authorizer: Authorizer,
     objects: Arc<dyn Objects>,
@@ -210,8 +208,9 @@ impl Escalation {
         self.authorizer.allows(attributes.user, &info).await
     }
 
-    /// 403 if the user lacks one of the rights.
-    // Differs from Kubernetes: a role of very many rights is refused instead of compared right by right.
+    /// Returns 403 unless the user holds all permissions of `rules`.
+    // Differs from Kubernetes: a role with very many permissions is rejected without comparing
+    // them.
     fn confirm(&self, attributes: &Attributes<'_>, rules: &[Rule]) -> Result<(), ApiError> {
         let user = attributes.user;
         let (held, errors) = self.authorizer.policy().rules_of(user, attributes.namespace);
@@ -272,7 +271,7 @@ impl Plugin for Escalation {
     }
 }
 
-/// Whether only that changes which the garbage collector changes.
+/// Whether an update changes only the fields that the garbage collector changes.
 fn is_upkeep(old: &Value, new: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
@@ -342,7 +341,7 @@ mod tests {
              attempting to grant RBAC permissions not currently held:\n\
              {APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"watch\" \"delete\"]}"
         );
-        // What he may do in one namespace he may not do everywhere.
+        // A permission in one namespace is not one in the cluster.
         assert!(write("clusterroles", "", None, reads(&["get"])).await.is_err());
         let gathering = json!({"metadata": {"name": "x"}, "rules": [], "aggregationRule": {}});
         assert_eq!(

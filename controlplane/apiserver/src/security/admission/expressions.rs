@@ -1,7 +1,7 @@
-//! Requests as the expressions of policies and webhooks see them.
+//! The CEL variables `request` and `authorizer` of admission policies and match conditions.
 //!
-//! Owns: the variable `request`, and what `authorizer` answers. A newcomer's trap: an evaluation cannot wait.
-//! What it wants to know of somebody's rights is noted, found out, and the evaluation done again.
+//! CEL evaluation is synchronous, so authorization checks are recorded, resolved, and the
+//! expression is evaluated again.
 
 use kijabi_meta::cel::{self, Decision, Question};
 use kijabi_meta::kind::Kind;
@@ -13,8 +13,8 @@ use crate::base::status::ApiError;
 use crate::base::user::{User, user_info};
 use crate::security::authz::{Authorizer, access_question};
 
-/// The variable `request`. The objects have the form of `kind`; `resource` is what a rule took the request
-/// for.
+/// The `request` variable. `kind` is the version of the objects, and `resource` the one that a rule
+/// matched.
 pub(super) fn request(attributes: &Attributes<'_>, kind: &Kind, resource: &Kind) -> Value {
     let subresource = attributes.subresource;
     let named = |(group, version, kind): (&str, &str, &str)| json!({"group": group, "version": version, "kind": kind});
@@ -29,7 +29,7 @@ pub(super) fn request(attributes: &Attributes<'_>, kind: &Kind, resource: &Kind)
         "dryRun": attributes.dry_run,
         "options": attributes.options,
     });
-    // What is empty is not there.
+    // Empty fields are omitted.
     for (field, text) in [
         ("subResource", subresource),
         ("requestSubResource", subresource),
@@ -43,7 +43,7 @@ pub(super) fn request(attributes: &Attributes<'_>, kind: &Kind, resource: &Kind)
     request
 }
 
-/// What `authorizer.requestResource` asks about.
+/// The attributes of `authorizer.requestResource`.
 pub(super) fn resource(attributes: &Attributes<'_>) -> Question {
     Question {
         group: attributes.kind.group.into(),
@@ -55,7 +55,7 @@ pub(super) fn resource(attributes: &Attributes<'_>) -> Question {
     }
 }
 
-/// What somebody may do, as far as an expression has asked.
+/// The `authorizer` variable, with the decisions resolved so far.
 #[derive(Debug)]
 pub(super) struct Rights<'a> {
     authorizer: &'a Authorizer,
@@ -79,8 +79,8 @@ impl<'a> Rights<'a> {
         Self { authorizer, user, known: Mutex::default(), asked: Mutex::default() }
     }
 
-    /// Evaluates until nothing was asked that is not known. Each round knows more than the last, and what
-    /// an expression can ask is bounded by its cost.
+    /// Evaluates until no check is unresolved. This terminates, because each round resolves more
+    /// checks and the cost limit bounds their number.
     pub(super) async fn settle<T: Send>(
         &self,
         evaluate: impl Fn(&dyn cel::Authorizer) -> T + Send,

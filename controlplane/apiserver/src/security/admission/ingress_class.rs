@@ -1,6 +1,5 @@
-//! DefaultIngressClass: an Ingress that names no class gets the default one.
-//!
-//! Owns: which that is: of several the newest, as in Kubernetes. Must not know: ingress controllers.
+//! DefaultIngressClass: an Ingress without a class gets the default one, or the newest of several
+//! defaults.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,7 +16,7 @@ use crate::base::status::ApiError;
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
 
-/// The default classes, with the time when each was made.
+/// The default classes and their creation timestamps.
 #[derive(Debug, Default)]
 pub(crate) struct DefaultClasses(RwLock<BTreeMap<Box<str>, String>>);
 
@@ -50,7 +49,6 @@ impl View for DefaultClasses {
     }
 }
 
-/// The plugin.
 pub(super) struct DefaultIngressClass {
     classes: Arc<DefaultClasses>,
 }

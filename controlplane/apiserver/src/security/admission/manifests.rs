@@ -20,9 +20,9 @@ use crate::base::stamps::meta;
 
 const POLL: Duration = Duration::from_secs(2);
 
-/// What puts a directory's objects in force.
+/// Receives the objects of a manifest directory.
 pub(super) trait Loaded: std::fmt::Debug + Send + Sync {
-    /// Replaces all of them with these, which are valid.
+    /// Replaces all objects with these validated ones.
     fn load(&self, objects: &[Value]);
 }
 
@@ -51,7 +51,7 @@ impl Directory {
         Ok(Arc::new(directory))
     }
 
-    /// Takes changes over. While any file is wrong, all of the previous objects stay in force.
+    /// Reloads on changes. While any file is invalid, all previous objects stay in force.
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut told = None;
         loop {

@@ -1,9 +1,7 @@
-//! Which requests a webhook or policy is for: rules and selectors, compiled.
+//! Matches requests against the rules and selectors of webhooks and admission policies.
 //!
-//! Owns: the match of operations, resources, scopes and labels. Must not know: what follows from it. A
-//! newcomer's trap: the same objects may be reached through several resources (versions, or groups).
-//! Unless a match is to be exact, a rule that names one of them takes requests for all, and is given
-//! the object in the form that it names.
+//! With `matchPolicy: Equivalent`, a rule also matches other versions and groups of the same stored
+//! resource, and the object is converted to the version that the rule names.
 
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +14,7 @@ use super::{Attributes, ObjectAt, Objects, Operation};
 use crate::base::status::{ApiError, GroupResource};
 use crate::base::user::MASTERS;
 
-/// One rule.
+/// A parsed `RuleWithOperations`.
 #[derive(Clone, Debug)]
 pub struct Rule {
     operations: Vec<String>,
@@ -24,28 +22,28 @@ pub struct Rule {
     versions: Vec<String>,
     /// Resources with their subresources, empty for the object itself.
     resources: Vec<(String, String)>,
-    /// The names of the objects that are meant; all if there are none.
+    /// `resourceNames`. Empty matches all.
     names: Vec<String>,
-    /// Whether only namespaced (or only other) resources are meant.
+    /// The `scope`. `None` matches both.
     namespaced: Option<bool>,
 }
 
-/// A request and what all matches of it share.
+/// A request that is being matched, with the state that all its matches share.
 pub struct Question<'a> {
     /// The request.
     pub attributes: &'a Attributes<'a>,
-    /// Other objects.
+    /// Access to other objects.
     pub objects: &'a dyn Objects,
-    /// Through which other resources the object can be reached.
+    /// The equivalent resources.
     others: OnceLock<Vec<KindRef>>,
 }
 
-/// The form in which an object is wanted.
+/// The version in which a webhook or policy receives the object.
 #[derive(Clone, Debug)]
 pub enum Form {
-    /// As it was sent.
+    /// The request's version.
     Own,
-    /// As an object of this kind.
+    /// An equivalent kind.
     Other(KindRef),
 }
 
@@ -59,7 +57,7 @@ pub struct Matching {
 }
 
 impl Rule {
-    /// What a `RuleWithOperations` says.
+    /// Parses a `RuleWithOperations`.
     pub fn new(rule: &Value) -> Self {
         let texts = |field: &str| -> Vec<String> {
             let all = rule[field].as_array().into_iter().flatten();
@@ -84,7 +82,7 @@ impl Rule {
         }
     }
 
-    /// Whether the rule takes this operation on a resource.
+    /// Whether the rule matches this operation and resource.
     pub fn takes(&self, operation: Operation, kind: &Kind, subresource: &str) -> bool {
         let has = |all: &[String], one: &str| all.iter().any(|given| given == "*" || given == one);
         let is = |given: &str, one: &str| given == "*" || given == one;
@@ -106,12 +104,12 @@ impl std::fmt::Debug for Question<'_> {
 }
 
 impl<'a> Question<'a> {
-    /// The question which webhooks or policies are for a request.
+    /// Starts matching a request.
     pub fn new(attributes: &'a Attributes<'a>, objects: &'a dyn Objects) -> Self {
         Self { attributes, objects, others: OnceLock::new() }
     }
 
-    /// The other resources through which the same objects can be reached.
+    /// The equivalent resources: those that share the request's storage.
     pub fn others(&self) -> &[KindRef] {
         self.others.get_or_init(|| {
             let Attributes { kind, subresource, .. } = self.attributes;
@@ -142,7 +140,7 @@ impl<'a> Question<'a> {
             && *operation != Operation::Connect
     }
 
-    /// The kind whose objects have a form.
+    /// The kind that `form` stands for.
     pub fn kind<'k>(&'k self, form: &'k Form) -> &'k Kind {
         match form {
             Form::Own => self.attributes.kind,
@@ -150,7 +148,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// An object of the request in the form in which somebody wants it.
+    /// Converts an object of the request to `form`.
     pub async fn shown<'v>(
         &self,
         form: &Form,
@@ -165,7 +163,8 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// An object that was changed in a form, in the form of the request again.
+    /// Defaults an object that was mutated in `form`, and converts it back to the request's
+    /// version.
     pub async fn restored(&self, form: &Form, mut object: Value) -> Result<Value, ApiError> {
         if !self.is_whole() {
             return Ok(object);
@@ -177,7 +176,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// The labels of the request's namespace: an object that says none gets the namespace's own.
+    /// The Namespace for `namespaceSelector`. A write of a Namespace is matched by its new labels.
     async fn namespace(&self, object: &Value) -> Result<Arc<Value>, ApiError> {
         let attributes = self.attributes;
         let writes = matches!(attributes.operation, Operation::Create | Operation::Update);
@@ -188,7 +187,7 @@ impl<'a> Question<'a> {
     }
 }
 
-/// A namespace that there must be.
+/// Looks up a namespace, or returns NotFound.
 pub(super) async fn namespace_named(
     objects: &dyn Objects,
     name: &str,
@@ -203,8 +202,7 @@ pub(super) async fn namespace_named(
 }
 
 impl Matching {
-    /// What an object says in the fields `matchPolicy`, `namespaceSelector` and `objectSelector`, with
-    /// its rules in the field `rules`.
+    /// Parses `matchPolicy`, both selectors, and the rules in the field named by `rules`.
     pub fn new(source: &Value, rules: &str) -> Result<Self, SelectorError> {
         let all = source[rules].as_array().into_iter().flatten();
         Ok(Self {
@@ -215,7 +213,7 @@ impl Matching {
         })
     }
 
-    /// The form in which the object is wanted, if a rule takes the request at all.
+    /// The version in which a rule matches the request, if any does.
     pub fn form(&self, question: &Question<'_>) -> Option<Form> {
         if holds_floating_address(question.attributes) {
             return None;
@@ -238,7 +236,7 @@ impl Matching {
         found.cloned().map(Form::Other)
     }
 
-    /// Whether the selectors take the request's namespace and its object, before or after.
+    /// Whether the selectors match the namespace, and the old or the new object.
     pub async fn selects(&self, question: &Question<'_>, object: &Value) -> Result<bool, ApiError> {
         let attributes = question.attributes;
         if !self.objects.is_everything() {

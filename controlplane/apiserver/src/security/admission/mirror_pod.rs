@@ -1,5 +1,5 @@
-//! What a mirror pod may say. A node writes its own mirror pods, so a reference in one must never be a
-//! way to another object.
+//! Restrictions on mirror pods. A node creates its own, so a reference in one must never give it
+//! access to another object.
 
 use serde_json::Value;
 

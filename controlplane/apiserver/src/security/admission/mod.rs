@@ -1,9 +1,8 @@
-//! Admission: what may still be changed or refused after authorization, before the store.
+//! The admission chain, with the plugins in Kubernetes' order. Plugins read other objects through
+//! [`Objects`].
 //!
-//! Owns: the order of the plugins, which is Kubernetes' order. Must not know: how objects are
-//! stored; plugins look others up through [`Objects`]. A newcomer's trap: `admit` runs on a create
-//! before the strategy prepares the object, `validate` after the object is in its final form; both run
-//! on dry runs too, and `admit` may run twice (see [`Passes`]).
+//! On a create, `admit` runs before the strategy prepares the object, and `validate` on the final
+//! object. Both also run on dry runs, and `admit` may be reinvoked (see [`Passes`]).
 
 mod admin_access;
 mod certificates;
@@ -63,7 +62,7 @@ pub use passes::Passes;
 pub use reserve::{Allocator, Reservation};
 pub use settings::AdmissionConfig;
 
-/// What is done with the object.
+/// The operation that is being admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// POST, or a PUT/PATCH that creates.
@@ -77,7 +76,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The word on the wire.
+    /// The name in rules and AdmissionReviews.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
@@ -91,12 +90,12 @@ impl Operation {
 /// The options of a request that has none.
 static NO_OPTIONS: Value = Value::Null;
 
-/// The circumstances of one admission.
+/// The request as admission plugins see it.
 #[derive(Debug)]
 pub struct Attributes<'a> {
-    /// Who asks.
+    /// The requesting user.
     pub user: &'a User,
-    /// What is done.
+    /// The operation.
     pub operation: Operation,
     /// The kind whose resource is addressed.
     pub kind: &'a Kind,
@@ -116,7 +115,7 @@ pub struct Attributes<'a> {
     pub options: &'a Value,
     /// Where warnings for the client and audit annotations go.
     pub notes: Warnings,
-    /// Whether the mutating pass is the second, and what plugins remember of the first.
+    /// The reinvocation context.
     pub passes: Passes,
 }
 
@@ -140,7 +139,7 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// The same with the request's options.
+    /// Sets the request's options.
     pub fn with_options(self, options: &'a Value) -> Self {
         Self { options, ..self }
     }
@@ -172,7 +171,7 @@ impl<'a> Attributes<'a> {
         ApiError::forbidden(self.resource(), self.name, why)
     }
 
-    /// The same for an object that may not have its name yet: then it is shown by `generateName`.
+    /// Like `forbidden`, but falls back to `generateName` for an object without a name.
     pub fn refused(&self, object: &Value, why: &str) -> ApiError {
         let of = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
         let names = [self.name, of("name"), of("generateName")];
@@ -186,7 +185,7 @@ pub trait Plugin: Send + Sync {
     /// The plugin's name, as `--enable-admission-plugins` has it.
     fn name(&self) -> &'static str;
 
-    /// Whether the plugin is asked about an operation.
+    /// Whether the plugin is called for an operation.
     fn handles(&self, operation: Operation) -> bool {
         matches!(operation, Operation::Create | Operation::Update)
     }
@@ -211,7 +210,7 @@ pub trait Plugin: Send + Sync {
     }
 }
 
-/// What plugins look up in objects, compiled; the caches of their kinds keep it up to date.
+/// The parsed objects that plugins consult, kept current by the watch caches.
 #[derive(Clone, Debug, Default)]
 pub struct Policies {
     ingress_classes: Arc<ingress_class::DefaultClasses>,
@@ -235,7 +234,7 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Group and plural of each kind with what is compiled of it.
+    /// Each view, with the group and resource that feed it.
     pub fn views(&self) -> Vec<(&'static str, &'static str, Arc<dyn View>)> {
         let (mutating, validating) = (&self.mutating_webhooks, &self.validating_webhooks);
         vec![
@@ -257,7 +256,7 @@ impl Policies {
     }
 }
 
-/// The plugins, in order, and the pools that objects take from. Cloning shares.
+/// The ordered plugins and the allocators. Clones share them.
 #[derive(Clone, Default)]
 pub struct Chain {
     plugins: Arc<[Box<dyn Plugin>]>,
@@ -273,12 +272,12 @@ impl std::fmt::Debug for Chain {
 }
 
 impl Chain {
-    /// The same for a cluster whose Services have these families.
+    /// Sets the cluster's Service IP families.
     pub(crate) fn with_families(self, families: Dual<Family>) -> Self {
         Self { services: WithFamilies(families.iter().map(Family::name).collect()), ..self }
     }
 
-    /// What prepares and validates an object of this kind in this cluster.
+    /// The strategy for `kind` in this cluster.
     pub(crate) fn rules<'a>(&'a self, kind: &'a Kind) -> &'a dyn Strategy {
         if kind.group.is_empty() && kind.plural == "services" {
             &self.services
@@ -349,17 +348,17 @@ impl Chain {
             })),
             Box::new(webhooks(false, validating)),
             Box::new(resource_quota::ResourceQuota::new(policies.quotas.clone(), objects.clone())),
-            // In Kubernetes the roles' own storage, which comes after all that may change an object.
+            // Kubernetes checks this in the RBAC storage, after all mutation.
             Box::new(escalation::Escalation::new(authorizer.clone(), objects.clone())),
             Box::new(steering::Steering(authorizer.clone())),
-            // The same for the storage of policies.
+            // Likewise in the storage of admission policies.
             Box::new(policy::ParamRights::new(objects.clone(), authorizer.clone())),
         ];
         let plugins = config.select(plugins)?.into();
         Ok(Self { plugins, allocators: allocators.into(), failures, ..Self::default() })
     }
 
-    /// A chain of `plugins`, without pools.
+    /// A chain of `plugins`, without allocators.
     pub fn new(plugins: Vec<Box<dyn Plugin>>) -> Self {
         Self { plugins: plugins.into(), ..Self::default() }
     }
@@ -449,8 +448,8 @@ impl Chain {
         self.validate(attributes, Some(options)).await
     }
 
-    /// Takes what a valid object needs from the pools, last before it is stored. The answer is
-    /// committed when the object is stored and aborted when it is not.
+    /// Allocates what a valid object needs, just before it is stored. The caller must commit or
+    /// abort the reservation.
     pub async fn reserve(
         &self,
         attributes: &Attributes<'_>,
@@ -469,7 +468,7 @@ impl Chain {
         Ok(taken)
     }
 
-    /// Gives back what an object had that is deleted now.
+    /// Releases a deleted object's allocations.
     pub async fn release(&self, attributes: &Attributes<'_>, object: &Value) {
         for allocator in &*self.allocators {
             allocator.release(attributes, object).await;

@@ -1,8 +1,8 @@
-//! NamespaceLifecycle: nothing is created in a namespace that is not there or is going away.
+//! NamespaceLifecycle: rejects creates in a missing or terminating namespace, and the deletion of
+//! system namespaces.
 //!
-//! Owns: that rule, and the namespaces that may not be deleted. Must not know: how a namespace is
-//! emptied. A newcomer's trap: the cache may still show a namespace as active that was just deleted
-//! here, so for a while after a deletion the store itself is asked.
+//! The cache may still show a just-deleted namespace as active, so it is read from the store for a
+//! while.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +18,11 @@ use crate::base::status::{ApiError, GroupResource};
 
 pub(super) const NAME: &str = "NamespaceLifecycle";
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
-/// How long after a deletion the cache is not believed.
+/// How long after its deletion a namespace is read from the store.
 const DISTRUST: Duration = Duration::from_secs(30);
-/// Most namespaces remembered as just deleted; beyond it, the store is asked for every one.
+/// With this many recent deletions, every namespace is read from the store.
 const DELETED_MAX: usize = 4_096;
 
-/// The plugin.
 pub(super) struct NamespaceLifecycle {
     objects: Arc<dyn Objects>,
     deleted: Mutex<BTreeMap<String, Instant>>,

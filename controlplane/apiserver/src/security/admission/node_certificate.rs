@@ -29,7 +29,7 @@ pub(super) async fn check(
         ));
     }
     let place = format!("{namespace}/{}", given("podName"));
-    // As in Kubernetes, these are no refusals: the node may be behind, and tries again.
+    // As in Kubernetes, these are not Forbidden: the node may be behind, and retries.
     let outdated = |why: String| {
         Err(ApiError::generic(format!("PodCertificateRequest for pod {place:?} {why}")))
     };
@@ -100,7 +100,7 @@ fn mounts(pod: &Value, signer: &str) -> bool {
     sources.any(|source| source["podCertificate"]["signerName"] == signer)
 }
 
-/// The right that lets a node ask a signer that the pod does not name.
+/// The permission that lets a node use a signer that the pod does not name.
 fn right(attributes: &Attributes<'_>, signer: &str, account: &str) -> RequestInfo {
     RequestInfo {
         is_resource: true,

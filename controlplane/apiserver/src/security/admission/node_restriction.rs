@@ -1,8 +1,8 @@
-//! NodeRestriction: a node agent changes its own node, its own pods and its own lease only.
+//! NodeRestriction: a kubelet may modify only its own Node, pods and Lease. Reads are limited by
+//! `authz/node.rs`.
 //!
-//! Owns: what of them it may change. Must not know: what it may read (`authz/node.rs`). A
-//! newcomer's trap: labels decide where secrets-bearing pods are scheduled, so an agent must not be
-//! able to label or taint itself into getting them.
+//! It must not change labels or taints in a way that attracts other pods, and with them their
+//! Secrets.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::security::authz::Authorizer;
 const NODE_SIGNERS: [&str; 2] =
     ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
 const LEASES: &str = "kube-node-lease";
-/// Labels below Kubernetes' domains that an agent may set on its node.
+/// Labels in Kubernetes' domains that a kubelet may set on its Node.
 const NODE_LABELS: [&str; 12] = [
     "kubernetes.io/hostname",
     "kubernetes.io/arch",
@@ -41,7 +41,6 @@ const NODE_LABELS: [&str; 12] = [
 ];
 const NODE_LABEL_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
-/// The plugin.
 pub(super) struct NodeRestriction {
     objects: Arc<dyn Objects>,
     authorizer: Authorizer,
@@ -217,7 +216,7 @@ fn pod(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Optio
             (!same(&old["metadata"]["labels"], &new["metadata"]["labels"]))
                 .then(|| format!("node {node:?} cannot update labels through pod status"))
         }
-        // Which pod it is about is looked up after this.
+        // `check_eviction` looks up the pod afterwards.
         ("eviction", Operation::Create) => None,
         ("", _) => Some(format!("unexpected operation on pods by node {node:?}")),
         (other, _) => Some(format!(
@@ -311,7 +310,7 @@ fn volume(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Op
     (!is_fine).then(|| format!("node {node:?} can only take finalizers off persistent volumes"))
 }
 
-/// Labels below Kubernetes' own domains, but for those that describe the machine.
+/// Whether a label is in Kubernetes' domains and not one that a kubelet may set.
 fn is_restricted(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return false };
     let below = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
@@ -335,7 +334,7 @@ fn lease(attributes: &Attributes<'_>, node: &str, object: Option<&Value>) -> Opt
         .then(|| "can only access node lease with the same name as the requesting node".to_owned())
 }
 
-/// Equal, where absent, null and empty are one.
+/// Semantic equality: absent, null and empty are equal.
 fn same(a: &Value, b: &Value) -> bool {
     let is_empty = |value: &Value| match value {
         Value::Null => true,

@@ -1,7 +1,4 @@
-//! The second mutating pass: what asks for it, and what plugins remember of the first.
-//!
-//! Owns: that there is at most one. Must not know: why a plugin asks. The second pass is for plugins
-//! whose view of the object is out of date because a later one changed it.
+//! Reinvocation: mutating plugins run at most once more if a later plugin has changed the object.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -18,7 +15,7 @@ pub struct Passes {
 }
 
 impl Passes {
-    /// Asks for a second pass. During the second one this does nothing.
+    /// Requests reinvocation. It has no effect during the second pass.
     pub fn ask_again(&self) {
         self.is_wanted.store(true, Ordering::Relaxed);
     }
@@ -28,7 +25,7 @@ impl Passes {
         self.is_second.load(Ordering::Relaxed)
     }
 
-    /// Gives `use_it` what the plugin remembers of this admission, at first the default.
+    /// Calls `use_it` with the plugin's state for this request, which starts as the default.
     pub fn remember<T, R>(&self, plugin: &'static str, use_it: impl FnOnce(&mut T) -> R) -> R
     where
         T: Default + Send + 'static,

@@ -1,7 +1,7 @@
-//! Whether a namespace without any policy of a kind really has none: the caches may be a moment behind.
+//! Syncs a watch cache with the store before a plugin concludes that a namespace has no policy.
 //!
-//! Owns: when it is asked again. Must not know: the policies. A newcomer's trap: what this server wrote
-//! itself is in the caches before its client has the answer; this is about what others have written.
+//! This matters only for other servers' writes. This server's own reach the caches before it
+//! responds.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::Objects;
 use crate::base::status::ApiError;
 
-/// How long an answer counts, as in Kubernetes.
+/// How long a lookup stays valid, as in Kubernetes.
 const GOOD_FOR: Duration = Duration::from_secs(30);
 /// Most namespaces that are remembered.
 const NAMESPACES_MAX: usize = 10_000;
@@ -31,8 +31,8 @@ impl Recent {
         Self { objects, resource, looked: Mutex::default() }
     }
 
-    /// Brings the cache up to date if that was not done lately for this namespace, and tells whether
-    /// it did. The namespace is empty for what is in none.
+    /// Syncs the cache unless that was done recently for `namespace`, which is empty for
+    /// cluster-scoped kinds. Returns whether it synced.
     pub(super) async fn catch_up(&self, namespace: &str) -> Result<bool, ApiError> {
         let now = clock::now();
         let is_good = |at: &Instant| now.duration_since(*at) < GOOD_FOR;

@@ -1,8 +1,7 @@
-//! Reservations: what an object takes from a pool that all objects share, such as an address.
+//! Two-phase allocation from shared pools, such as cluster IPs.
 //!
-//! Owns: the moments of taking and giving back. Must not know: the pools. A newcomer's trap: a
-//! reservation that is neither committed nor aborted, because the request was cut off, stays taken
-//! until the pool's own repair finds that nobody holds it.
+//! If a request is cancelled before it commits or aborts, its allocation leaks until the pool's
+//! repair loop frees it.
 
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -10,17 +9,17 @@ use serde_json::Value;
 use super::Attributes;
 use crate::base::status::ApiError;
 
-/// A pool.
+/// Allocates from one pool.
 pub trait Allocator: Send + Sync {
-    /// Takes what the final object needs and writes it into the object. On a dry run nothing is
-    /// taken, though the object looks as if.
+    /// Allocates what the final object needs and sets it in the object. A dry run sets values
+    /// without allocating them.
     fn reserve<'a>(
         &'a self,
         attributes: &'a Attributes<'a>,
         object: &'a mut Value,
     ) -> BoxFuture<'a, Result<Reservation, ApiError>>;
 
-    /// Gives back what a deleted object had.
+    /// Releases a deleted object's allocations.
     fn release<'a>(
         &'a self,
         attributes: &'a Attributes<'a>,
@@ -28,7 +27,7 @@ pub trait Allocator: Send + Sync {
     ) -> BoxFuture<'a, ()>;
 }
 
-/// What was taken for an object that is about to be stored.
+/// The allocations for an object that is about to be stored.
 #[must_use = "a reservation is either committed or aborted"]
 #[derive(Default)]
 pub struct Reservation {
@@ -48,12 +47,12 @@ impl Reservation {
         Self::default()
     }
 
-    /// What to do when the object is stored: give back what it no longer needs.
+    /// Adds an action for a successful write, to release what the object no longer uses.
     pub fn on_commit(&mut self, undo: BoxFuture<'static, ()>) {
         self.on_commit.push(undo);
     }
 
-    /// What to do when it is not: give back what was taken.
+    /// Adds an action for a failed write, to release the new allocations.
     pub fn on_abort(&mut self, undo: BoxFuture<'static, ()>) {
         self.on_abort.push(undo);
     }
@@ -72,7 +71,7 @@ impl Reservation {
         }
     }
 
-    /// Both as one.
+    /// Combines two reservations.
     pub fn and(mut self, other: Self) -> Self {
         self.on_commit.extend(other.on_commit);
         self.on_abort.extend(other.on_abort);

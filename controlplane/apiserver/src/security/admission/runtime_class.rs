@@ -1,7 +1,5 @@
-//! RuntimeClass: a pod gets what its class says of overhead and placement.
-//!
-//! Owns: merging a class into a pod. Must not know: the runtimes, which are the nodes' affair. A
-//! newcomer's trap: nobody else may set a pod's overhead, so that it cannot be made smaller.
+//! RuntimeClass: merges a class's overhead, node selector and tolerations into a pod. A client
+//! cannot set another overhead.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,10 +21,10 @@ const ALONE: &str =
 #[derive(Debug, Default)]
 pub(crate) struct RuntimeClasses(RwLock<HashMap<Box<str>, Arc<Class>>>);
 
-/// What a class does to its pods.
+/// The fields that a class sets on its pods.
 #[derive(Debug, Default)]
 struct Class {
-    /// As written, if it is defined.
+    /// `overhead.podFixed`, or null.
     overhead: Value,
     selector: Map<String, Value>,
     tolerations: Vec<Value>,
@@ -58,7 +56,6 @@ impl View for RuntimeClasses {
     }
 }
 
-/// The plugin.
 pub(super) struct RuntimeClass {
     classes: Arc<RuntimeClasses>,
     objects: Arc<dyn Objects>,
@@ -173,7 +170,7 @@ fn merged(spec: &mut Value, class: &Class) -> Result<(), String> {
     Ok(())
 }
 
-/// Leaves out what another toleration covers.
+/// Drops tolerations that another one covers.
 fn without_covered(all: &[Value]) -> Vec<Value> {
     let mut kept: Vec<Value> = Vec::new();
     for (at, one) in all.iter().enumerate() {

@@ -1,8 +1,7 @@
-//! ServiceAccount: every pod has an account, and its token where programs look for it.
+//! ServiceAccount: defaults a pod's service account and mounts its projected token.
 //!
-//! Owns: the default account, the projected volume and its mounts. Must not know: how tokens are
-//! made. A newcomer's trap: the default account is made by a controller a moment after its
-//! namespace, so a pod that comes first waits a little before it is refused.
+//! A controller creates the `default` account shortly after its namespace, so an early pod waits
+//! briefly before it is rejected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +19,10 @@ const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// An hour and what a node may take to renew it.
 const TOKEN_SECONDS: i64 = 3_607;
-/// How often and how long apart the default account is looked for.
+/// Retries while waiting for the `default` account.
 const DEFAULT_TRIES: u32 = 10;
 const DEFAULT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The plugin.
 pub(super) struct ServiceAccount {
     objects: Arc<dyn Objects>,
 }
@@ -122,7 +120,7 @@ impl Plugin for ServiceAccount {
     }
 }
 
-/// A mirror pod stands for a file of a node; it must not be a way to a token.
+/// A node controls its mirror pods, so they must not give access to tokens or Secrets.
 fn check_mirror(attributes: &Attributes<'_>, pod: &Value) -> Result<(), ApiError> {
     if !is_mirror(pod) {
         return Ok(());

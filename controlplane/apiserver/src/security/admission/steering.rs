@@ -31,13 +31,13 @@ const OBJECTS: [(&str, &str, &str, &[&str]); 6] = [
     ("discovery.k8s.io", "endpointslices", "default", &["kubernetes"]),
     ("", "endpoints", "default", &["kubernetes"]),
 ];
-/// How the annotations begin by which a node tells other machines its keys, ports and directories.
+/// Prefixes of the annotations in which a node publishes its keys, ports and directories.
 const NODE_ANNOTATIONS: [&str; 2] = ["kijabi.io/", "kijabi/"];
-/// It has the CA's key.
+/// Exempt, because it has the CA's key anyway.
 const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
-/// It follows only owners and finalizers, which a guarded write has set.
+/// Exempt, because it acts only on owners and finalizers, which a guarded write has set.
 const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
-/// Writes objects again as they are.
+/// Exempt when it rewrites an object unchanged.
 pub(super) const MIGRATOR: &str =
     "system:serviceaccount:kube-system:storage-version-migrator-controller";
 

@@ -1,7 +1,4 @@
-//! DefaultStorageClass, StorageObjectInUseProtection, PersistentVolumeClaimResize: what is added to
-//! volumes and claims, and which claims may grow.
-//!
-//! Owns: the storage classes, compiled. Must not know: volumes, or who takes the finalizers off again.
+//! The DefaultStorageClass, StorageObjectInUseProtection and PersistentVolumeClaimResize plugins.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +15,7 @@ use crate::backend::cache::View;
 use crate::base::status::ApiError;
 
 const CLAIMS: &str = "persistentvolumeclaims";
-/// Group and plural of what is not deleted while it is in use, and the finalizer for that.
+/// The group, resource and finalizer of each protected kind.
 const PROTECTED: [(&str, &str, &str); 3] = [
     ("", CLAIMS, "kubernetes.io/pvc-protection"),
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),
@@ -31,7 +28,7 @@ pub(crate) struct StorageClasses(RwLock<BTreeMap<Box<str>, Class>>);
 
 #[derive(Clone, Debug)]
 struct Class {
-    /// Of several default classes the youngest counts.
+    /// The newest of several default classes wins.
     made: Box<str>,
     is_default: bool,
     may_grow: bool,
@@ -128,7 +125,7 @@ impl Plugin for StorageObjectInUseProtection {
     }
 }
 
-/// Lets only bound claims grow whose class allows it.
+/// Allows expansion only of bound claims whose class permits it.
 pub(super) struct Resize {
     classes: Arc<StorageClasses>,
     objects: Arc<dyn Objects>,

@@ -1,4 +1,4 @@
-//! The whole chain on single objects: what is filled in, what is refused, and in which words.
+//! The whole admission chain: defaults, denials and their messages.
 
 use kijabi_meta::catalogue;
 use serde_json::json;

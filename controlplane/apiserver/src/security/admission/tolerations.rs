@@ -1,8 +1,7 @@
-//! DefaultTolerationSeconds and TaintNodesByCondition: pods outlive a short absence of their node,
+//! DefaultTolerationSeconds and TaintNodesByCondition: pods survive a short outage of their node,
 //! and a new node gets no pods before it is ready.
 //!
-//! Owns: those two defaults. Must not know: who taints nodes later. A newcomer's trap: a toleration
-//! with an empty key or effect covers all keys or effects, so nothing is added beside it.
+//! A toleration with an empty key or effect matches all of them, so no default is added beside it.
 
 use futures::future::BoxFuture;
 use kijabi_meta::well_known::{NOT_READY, UNREACHABLE};
@@ -13,10 +12,8 @@ use crate::base::status::ApiError;
 
 const SECONDS: i64 = 300;
 
-/// The plugin for pods.
 pub(super) struct DefaultTolerationSeconds;
 
-/// The plugin for nodes.
 pub(super) struct TaintNodesByCondition;
 
 impl Plugin for DefaultTolerationSeconds {

@@ -1,7 +1,5 @@
-//! PodTopologyLabels: a pod knows the zone and the region of its node by its own labels.
-//!
-//! Owns: copying them when a pod gets its node. Must not know: who chose the node. A newcomer's trap:
-//! the labels go into the Binding, from which they come to the pod.
+//! PodTopologyLabels: copies a node's zone and region labels to its pods. For a scheduled pod they
+//! travel through the Binding.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -44,7 +42,6 @@ fn own_labels(node: &Value) -> Map<String, Value> {
     own.collect()
 }
 
-/// The plugin.
 pub(super) struct PodTopologyLabels {
     topology: Arc<Topology>,
 }

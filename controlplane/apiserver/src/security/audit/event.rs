@@ -1,6 +1,4 @@
-//! The events of one request.
-//!
-//! Owns: their fields, and the moment of each stage.
+//! Builds a request's audit event and logs it at each stage.
 
 use std::sync::Arc;
 
@@ -20,7 +18,7 @@ use crate::base::status::ApiError;
 use crate::base::streamed;
 use crate::base::user::{User, user_info};
 
-/// The record of a request.
+/// The audit event of a request in progress.
 #[derive(Debug)]
 pub(crate) struct Record {
     audit: Arc<Audit>,
@@ -80,7 +78,7 @@ impl Record {
         record
     }
 
-    /// The request is treated as another user's.
+    /// Records the impersonated user.
     pub(crate) fn impersonated(&mut self, user: &User) {
         self.event.insert("impersonatedUser".into(), user_info(user));
     }
@@ -110,7 +108,7 @@ impl Record {
         self.log(Stage::Panic);
     }
 
-    /// Takes in what was remarked about the request.
+    /// Adds the annotations and the request object that handlers recorded.
     fn remarks(&mut self, notes: &Warnings) {
         let annotations = notes.take_annotations();
         if !annotations.is_empty() {
@@ -143,7 +141,7 @@ impl Record {
         object
     }
 
-    /// The client has left before the answer. What it asked for may have been done.
+    /// The client disconnected before the response. The request may still have taken effect.
     pub(crate) fn abandoned(mut self, notes: &Warnings) {
         self.remarks(notes);
         let why = "request did not complete within requested timeout - context canceled";
@@ -163,7 +161,7 @@ impl Record {
         self.event.insert("responseStatus".into(), status);
     }
 
-    /// Logs the answer; of a stream its beginning, and its end when it is there.
+    /// Logs the response. A stream is logged when it starts and when it ends.
     pub(crate) async fn answered(
         mut self,
         notes: &Warnings,
@@ -205,7 +203,7 @@ fn remove_managed_fields(object: &mut Value) {
     }
 }
 
-/// The object of a whole answer, which is put together again.
+/// Buffers a response and decodes its object.
 async fn read(response: Response) -> (Response, Option<Value>) {
     let (parts, content) = response.into_parts();
     let Ok(bytes) = content.collect().await.map(http_body_util::Collected::to_bytes) else {

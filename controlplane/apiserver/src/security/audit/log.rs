@@ -1,7 +1,5 @@
-//! The log's file: one event a line, and another file when one is full.
-//!
-//! Owns: the names of old files and how long they are kept. A server waits until its line is written, as with
-//! Kubernetes' mode `blocking`.
+//! The audit log backend: one JSON event per line, with rotation. Writes block, as in Kubernetes'
+//! `blocking` mode.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -15,11 +13,10 @@ use super::AuditConfig;
 
 const MEGABYTES: u32 = 100;
 const SECONDS_A_DAY: i64 = 24 * 3_600;
-/// How the time stands in the names of old files.
+/// The timestamp format in the names of rotated files.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S";
 
 // Differs from Kubernetes: no batches, no webhook, and old files are not compressed.
-/// The log.
 #[derive(Debug)]
 pub(super) struct Log(Mutex<Target>);
 
@@ -61,7 +58,6 @@ impl Log {
         Ok(Self(Mutex::new(Target::File(rotated))))
     }
 
-    /// Writes a line.
     pub(super) fn write(&self, line: &[u8]) {
         let written = match &mut *self.0.lock() {
             Target::Output => io::stdout().write_all(line),
@@ -87,7 +83,7 @@ impl Rotated {
         Ok(())
     }
 
-    /// Start and end of the names of old files: `audit-` and `.log`.
+    /// The prefix and suffix of rotated files, such as `audit-` and `.log`.
     fn affixes(&self) -> (String, String) {
         let part = |part: Option<&std::ffi::OsStr>| {
             part.map(|part| part.to_string_lossy().into_owned()).unwrap_or_default()
@@ -103,7 +99,7 @@ impl Rotated {
         let at = jiff::Timestamp::from_millisecond(now as i64).unwrap_or_default();
         let name = format!("{start}{}.{:03}{end}", at.strftime(TIME), now % 1_000);
         match std::fs::rename(&self.path, self.path.with_file_name(name)) {
-            // Somebody else has put it aside.
+            // An external tool has rotated it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             outcome => outcome?,
         }

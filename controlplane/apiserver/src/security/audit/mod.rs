@@ -1,7 +1,5 @@
-//! The audit log: who asked for what, and what came of it.
-//!
-//! Owns: the events, in the form audit.k8s.io/v1. Which requests are logged, and how much of them, is said by a
-//! policy file. Must not know: how requests are answered; handlers remark what they read and decide.
+//! Audit logging in the audit.k8s.io/v1 format. A policy file selects the requests and their
+//! levels.
 
 mod event;
 mod log;
@@ -20,11 +18,11 @@ use crate::base::configuration::{BadConfiguration, bad};
 use crate::base::request::RequestInfo;
 use crate::base::user::User;
 
-/// The address a request came from, among its extensions.
+/// A request extension with the client's address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientAddress(pub(crate) SocketAddr);
 
-/// Where the log is and what is in it.
+/// The `--audit-*` flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditConfig {
     /// The policy; nothing is logged without one.
@@ -35,7 +33,7 @@ pub struct AuditConfig {
     pub log_max_age_days: u32,
     /// Old files that are kept; 0 for all.
     pub log_max_backups: u32,
-    /// Megabytes after which another file is begun; 0 for 100.
+    /// Megabytes after which the file is rotated; 0 for 100.
     pub log_max_megabytes: u32,
 }
 
@@ -46,7 +44,7 @@ pub struct Audit {
     log: Log,
 }
 
-/// What is known of a request before its user is.
+/// The audit fields that are known before authentication.
 #[derive(Clone, Debug)]
 pub(crate) struct Asked {
     id: String,
@@ -57,7 +55,6 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    /// What the log says of a request that has just come.
     pub(crate) fn new(
         id: &str,
         uri: &http::Uri,

@@ -1,4 +1,4 @@
-//! The audit policy: how much is logged of which requests.
+//! The audit policy, which maps a request to its level and omitted stages.
 
 use std::path::Path;
 
@@ -37,7 +37,6 @@ impl Stage {
     }
 }
 
-/// A policy.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Policy {
@@ -81,7 +80,7 @@ struct Resources {
     resource_names: Vec<String>,
 }
 
-/// What is logged of one request.
+/// The policy's result for one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Scope {
     pub(super) level: Level,
@@ -96,7 +95,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// What is wrong with the rules, in Kubernetes' words.
+    /// Validates the rules, with Kubernetes' messages.
     fn check(&self) -> Result<(), String> {
         if self.rules.is_empty() {
             return Err("loaded illegal policy with 0 rules".into());
@@ -131,7 +130,7 @@ impl Policy {
         Ok(())
     }
 
-    /// What is logged of a request, if anything is.
+    /// The result of the first matching rule, or `None` if the request is not audited.
     pub(super) fn scope(&self, info: &RequestInfo, user: &User) -> Option<Scope> {
         self.scope_of(self.rules.iter().find(|rule| rule.is_for(info, user))?)
     }
@@ -162,7 +161,7 @@ impl Policy {
     }
 }
 
-/// Whether a list has a word, or says nothing.
+/// An empty list matches everything.
 fn fits(list: &[String], word: &str) -> bool {
     list.is_empty() || list.iter().any(|one| one == word)
 }

@@ -1,4 +1,4 @@
-//! Whose token is this: those of service accounts and machines, of a file, and of other issuers.
+//! Bearer token authentication: static tokens, OIDC, service accounts and bootstrap tokens.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::token::Tokens;
 use crate::base::status::ApiError;
 use crate::base::user::User;
 
-/// All who are known by a token.
+/// The union of the token authenticators.
 pub struct Bearers {
     pub(super) own: Arc<Tokens>,
     pub(super) of_file: StaticTokens,
@@ -25,12 +25,12 @@ impl std::fmt::Debug for Bearers {
 }
 
 impl Bearers {
-    /// The tokens that this server makes.
+    /// The service account token issuer.
     pub(crate) fn own(&self) -> &Tokens {
         &self.own
     }
 
-    /// Finds the keys of other issuers, in the background.
+    /// Fetches the OIDC issuers' keys in the background.
     pub(crate) fn prepare(&self, owner: Owner, shutdown: &Shutdown) {
         for issuer in &self.issuers {
             let keys = issuer.keys().clone();
@@ -38,13 +38,13 @@ impl Bearers {
         }
     }
 
-    /// Whose token this is; `None` if it does not hold here.
+    /// The token's user, or `None` if it is not valid for this server.
     pub(super) async fn user_of(&self, token: &str) -> Result<Option<User>, ApiError> {
         Ok(self.user_for(token, self.own.audiences()).await?.map(|(user, _)| user))
     }
 
-    /// Whose token this is, and for which of `audiences`; `None` if for none or it does not hold.
-    /// Tokens of others say nothing of audiences here: they are for this server.
+    /// The token's user and those of `audiences` that it is valid for, if any. Static and OIDC
+    /// tokens count as issued for this server's audiences.
     pub(crate) async fn user_for(
         &self,
         token: &str,

@@ -1,8 +1,6 @@
-//! Bootstrap tokens: by which a machine that joins proves that it was told to.
+//! Authenticates the bootstrap tokens with which machines join.
 //!
-//! Owns: whether a presented token is one of the cluster's. A newcomer's trap: anybody may guess, as
-//! often as the server answers, so a guess costs one look into the cache and never a read of the
-//! store, and leaves nothing behind.
+//! Anyone can send guesses, so a check reads only the cache and keeps no state.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +15,7 @@ use crate::base::user::User;
 
 // Differs from Kubernetes: `--enable-bootstrap-token-auth` is on by default; without such a Secret
 // there is no such token.
-/// Whose token this is; `None` if it does not hold.
+/// The token's user, or `None` if it is invalid.
 pub(super) async fn user_of(
     objects: &dyn Objects,
     presented: &BootstrapToken,

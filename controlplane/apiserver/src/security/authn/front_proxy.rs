@@ -1,6 +1,5 @@
-//! Users that a front proxy speaks for.
-//!
-//! Owns: the headers in which it names them. Only who shows a certificate of its authority is believed.
+//! Request header authentication: a front proxy with a trusted client certificate asserts the user
+//! in headers.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +8,18 @@ use percent_encoding::percent_decode_str;
 
 use crate::base::user::User;
 
-/// Who may speak for others, and in which headers.
+/// The `--requestheader-*` flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHeaders {
     /// Common names of the proxies' certificates; any if there are none.
     pub allowed_names: Vec<String>,
-    /// Headers with the user's name, of which the first that is there counts.
+    /// Headers with the user name. The first one present is used.
     pub username: Vec<String>,
     /// Headers with the uid.
     pub uid: Vec<String>,
     /// Headers with groups.
     pub group: Vec<String>,
-    /// What headers with more about the user begin with.
+    /// Prefixes of the headers with extra attributes.
     pub extra_prefix: Vec<String>,
 }
 
@@ -66,7 +65,7 @@ impl RequestHeaders {
         Some(User { name, uid, groups: values(&self.group), extra })
     }
 
-    /// Removes all such headers: nobody else may send them on.
+    /// Removes the identity headers, so that a client cannot pass them to a backend.
     pub(super) fn strip(&self, headers: &mut HeaderMap) {
         let own = [&self.username, &self.uid, &self.group];
         let names: Vec<_> = headers

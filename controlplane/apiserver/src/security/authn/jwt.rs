@@ -1,8 +1,6 @@
-//! Signed tokens: the JWT form of service-account tokens, by the keys kube-apiserver takes.
+//! The keys that sign and verify service account JWTs, and their JWKS.
 //!
-//! Owns: which keys sign and check, and their published form. Must not know: what the claims mean. A newcomer's trap:
-//! the algorithm is the key's, never the token's: a token that says `none` or `HS256` is refused
-//! before anything else of it is looked at.
+//! The key determines the algorithm, never the token, so `none` and `HS256` are rejected.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -26,13 +24,13 @@ pub struct TokenKeys {
     keys: Vec<TokenKey>,
 }
 
-/// A key that checks tokens.
+/// A verification key.
 #[derive(Debug)]
 struct TokenKey {
-    /// What the header of its tokens says.
+    /// The `kid`.
     id: String,
     verifier: Keys,
-    /// Of elliptic curves: the name, and how long a coordinate is.
+    /// For an EC key, the curve's name and coordinate length.
     curve: Option<(&'static str, usize)>,
     public: PublicKey,
 }
@@ -46,8 +44,6 @@ fn bad(why: impl std::fmt::Display) -> BadKey {
     BadKey(format!(": {why}"))
 }
 
-// === impl TokenKeys ===
-
 impl TokenKeys {
     /// Signs with the private key `signer`, in PEM.
     pub fn new(signer: &str) -> Result<Self, BadKey> {
@@ -57,7 +53,7 @@ impl TokenKeys {
         Ok(Self { signer: signer.map_err(bad)?, keys: vec![own] })
     }
 
-    /// Takes tokens of the keys in `pem`, too, which comes from the file `from`.
+    /// Adds the verification keys in `pem`. `from` names the file in errors.
     pub fn trust(&mut self, pem: &str, from: &str) -> Result<(), BadKey> {
         let named = |why| BadKey(format!(" in {from}: {why}"));
         for public in PublicKey::all_from_pem(pem).map_err(named)? {
@@ -81,7 +77,7 @@ impl TokenKeys {
             return None;
         }
         let token = Token::parse(token)?;
-        // The header's `kid` says which one it is, but builds before this one had other ids.
+        // All keys are tried regardless of `kid`, because earlier builds derived other IDs.
         let is_signed = self.keys.iter().any(|key| token.is_signed_by(&key.verifier));
         is_signed.then(|| token.claims()).flatten()
     }
@@ -91,7 +87,7 @@ impl TokenKeys {
         self.keys.iter().map(TokenKey::jwk).collect()
     }
 
-    /// The names of the ways in which tokens are signed.
+    /// The distinct signing algorithms.
     pub fn algorithms(&self) -> Vec<&'static str> {
         let mut names: Vec<_> =
             self.keys.iter().map(|key| key.verifier.algorithm().name()).collect();
@@ -100,8 +96,6 @@ impl TokenKeys {
         names
     }
 }
-
-// === impl TokenKey ===
 
 impl TokenKey {
     fn new(public: PublicKey) -> Result<Self, String> {
@@ -113,7 +107,7 @@ impl TokenKey {
         };
         let algorithm = Algorithm::named(name).map_err(|error| error.to_string())?;
         let verifier = Keys::public(algorithm, &public.raw).ok_or("it is no public key")?;
-        // The same id that kube-apiserver gives the key: others may have kept it.
+        // Derived as kube-apiserver does, because relying parties may have cached it.
         let id = URL_SAFE_NO_PAD.encode(Sha256::digest(&public.info));
         Ok(Self { id, verifier, curve, public })
     }

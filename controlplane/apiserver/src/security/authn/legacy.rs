@@ -1,10 +1,8 @@
-//! Tokens that stand in Secrets of the type `kubernetes.io/service-account-token`.
+//! Legacy service account tokens, stored in Secrets of type `kubernetes.io/service-account-token`.
 //!
-//! Owns: their claims. Kubernetes gave each account such a token until 1.24, and still gives one to
-//! who asks; they never end by themselves. A newcomer's trap: such a token holds as long as its
-//! Secret has it, so the Secret is looked at each time.
-// Differs from Kubernetes: the day of their last use is not noted, and none is taken back for being
-// unused.
+//! They do not expire but are valid while their Secret contains them, so it is checked on every
+//! request.
+// Differs from Kubernetes: last use is not tracked, and unused tokens are not invalidated.
 
 use std::sync::Arc;
 
@@ -16,13 +14,13 @@ use crate::backend::objects::{ObjectAt, Objects};
 use crate::base::status::ApiError;
 use crate::base::user::{SERVICE_ACCOUNT_PREFIX, User};
 
-/// Who issued them, whatever the cluster's issuer is.
+/// Their `iss` claim, regardless of the cluster's issuer.
 pub(super) const ISSUER: &str = "kubernetes/serviceaccount";
 const CLAIMS: &str = "kubernetes.io/serviceaccount/";
 /// A label on the Secret of a token that was unused for long.
 const INVALID: &str = "kubernetes.io/legacy-token-invalid-since";
 
-/// Whose token this is, by its claims; `None` if its Secret has it no more, or the account is gone.
+/// The token's user, or `None` if its Secret or its service account no longer matches.
 pub(super) async fn user_of(
     objects: &dyn Objects,
     token: &str,
@@ -54,8 +52,8 @@ fn has(secret: &Value, token: &str) -> bool {
         && kept.is_some_and(|kept| kept == token.as_bytes())
 }
 
-/// Whether the object is as wanted. The cache may be behind for one just made: only the store can
-/// say no.
+/// Whether the object satisfies `is_right`. A miss is confirmed against the store, because the
+/// cache may lag.
 async fn current(
     objects: &dyn Objects,
     at: ObjectAt<'_>,

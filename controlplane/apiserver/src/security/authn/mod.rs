@@ -1,8 +1,7 @@
-//! Authentication: who sent this request.
+//! Authentication by front proxy headers, client certificate or bearer token, in that order.
 //!
-//! Owns: the order in which proofs are tried and the removal of what only a proxy may say. Must not
-//! know: rights. A newcomer's trap: a proof that fails makes the request `401` unless another proof
-//! holds; only a request without any proof can be anonymous.
+//! An invalid credential gives 401 unless another one is valid. Only a request without credentials
+//! can be anonymous.
 
 mod bearers;
 mod bootstrap;
@@ -31,12 +30,13 @@ use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
 use crate::base::user::{ANONYMOUS, AUTHENTICATED, PeerIdentity, UNAUTHENTICATED, User};
 
-/// Paths that need no identity, with all below them.
+/// Path prefixes that always allow anonymous requests.
 const OPEN_PATHS: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
-/// What a machine reads before it can know whom it talks to; its token tells whether it is true.
+/// A joining machine reads this before it trusts the server, and verifies it with its bootstrap
+/// token.
 const CLUSTER_INFO_PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
-/// Finds out who sent a request.
+/// Authenticates requests.
 #[derive(Clone, Debug)]
 pub struct Authenticator {
     bearers: Arc<Bearers>,
@@ -45,7 +45,6 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// An authenticator of those who are known by a token, a certificate or a front proxy.
     pub(crate) fn new(
         bearers: Arc<Bearers>,
         proxies: RequestHeaders,
@@ -109,8 +108,8 @@ fn with_authenticated(mut user: User) -> User {
     user
 }
 
-/// The bearer token, if there is one, and the headers without it. Two `Authorization` headers mean
-/// two things, so they mean nothing.
+/// Removes and returns the bearer token. Several `Authorization` headers are ambiguous and
+/// rejected.
 fn take_bearer(headers: &mut HeaderMap) -> Result<Option<String>, ApiError> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let (first, second) = (values.next().cloned(), values.next());

@@ -1,4 +1,4 @@
-//! How users are known, as the flags of kube-apiserver say it.
+//! kube-apiserver's authentication flags.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,11 +13,11 @@ use super::token::Tokens;
 use crate::backend::objects::Objects;
 use crate::base::configuration::{self, BadConfiguration, bad};
 
-/// Ways in which tokens of a configuration file may be signed.
+/// The signing algorithms allowed for issuers in a configuration file.
 const ALGORITHMS: [&str; 9] =
     ["ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "RS256", "RS384", "RS512"];
 
-/// The settings.
+/// The authenticators' settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthenticationConfig {
     /// A file with tokens: token, user, uid and groups.
@@ -28,29 +28,29 @@ pub struct AuthenticationConfig {
     pub oidc: Option<Oidc>,
     /// The authority of front proxies, in a file; that of this server's own certificate if not given.
     pub request_header_ca_file: Option<PathBuf>,
-    /// What front proxies say.
+    /// The headers in which front proxies assert users.
     pub request_headers: RequestHeaders,
 }
 
-/// An issuer by the flags `--oidc-*`.
+/// The `--oidc-*` flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Oidc {
     /// The issuer.
     pub issuer_url: String,
     /// The audience of its tokens.
     pub client_id: String,
-    /// Its authority, in PEM; the system's if not given.
+    /// Its CA bundle in PEM. Defaults to the system's roots.
     pub ca_file: Option<PathBuf>,
     /// The claim with the user's name.
     pub username_claim: String,
-    /// What stands before the name: `-` for nothing; if it is empty, the issuer unless names are mail
-    /// addresses.
+    /// The user name prefix; `-` for none. If empty, it is the issuer URL, unless the claim is
+    /// `email`.
     pub username_prefix: String,
     /// The claim with the groups.
     pub groups_claim: String,
-    /// What stands before each group.
+    /// The prefix of each group.
     pub groups_prefix: String,
-    /// Ways in which tokens may be signed.
+    /// The allowed signing algorithms.
     pub signing_algs: Vec<String>,
     /// Claims that tokens must have, with their values.
     pub required_claims: BTreeMap<String, String>,
@@ -99,8 +99,8 @@ impl Oidc {
 }
 
 impl AuthenticationConfig {
-    /// Those who are known by a token, and who may be anonymous: at all paths if `anonymous`, unless the
-    /// configuration says more of it.
+    /// Builds the token authenticators and the anonymous settings. The configuration file overrides
+    /// `anonymous`.
     pub(crate) fn bearers(
         &self,
         own: Arc<Tokens>,
@@ -114,8 +114,8 @@ impl AuthenticationConfig {
         Ok((bearers, of_config.unwrap_or(otherwise)))
     }
 
-    /// The other issuers, and who may be anonymous if the file says so. `own` are the issuers of
-    /// service-account tokens.
+    /// The OIDC authenticators and the file's anonymous settings. `own` are the service account
+    /// issuers.
     fn issuers(
         &self,
         own: &[String],

@@ -1,6 +1,5 @@
-//! Tokens in a file: `token,user,uid,"group1,group2"`, one a line.
-//!
-//! Owns: the file's form. What it says holds as long as the server runs.
+//! The static token file, with lines of `token,user,uid,"group1,group2"`. It is read once at
+//! startup.
 
 use std::path::Path;
 
@@ -51,18 +50,17 @@ impl StaticTokens {
         Ok(Self(all))
     }
 
-    /// Whose token this is.
     pub(super) fn user(&self, token: &str) -> Option<User> {
         if self.0.is_empty() {
             return None;
         }
-        // How long comparing digests takes tells nothing of a token.
+        // Digests are compared, so timing reveals nothing about a token.
         let print = print(token);
         self.0.iter().find(|(known, _)| *known == print).map(|(_, user)| user.clone())
     }
 }
 
-/// The columns of a line; those in quotes may have commas, and two quotes are one.
+/// Splits a CSV line. Returns `None` for an unterminated quote.
 fn fields(line: &str) -> Option<Vec<String>> {
     let (mut all, mut letters) = (vec![String::new()], line.chars().peekable());
     let mut is_quoted = false;

@@ -1,9 +1,7 @@
-//! Bearer tokens: those of service accounts, what their claims mean and whether they still hold, and the
-//! way to bootstrap tokens.
+//! Issues and validates service account tokens, and dispatches bootstrap and legacy tokens.
 //!
-//! Owns: the claims, for those who issue tokens too. Must not know: HTTP. A newcomer's trap: a
-//! token outlives its signature check: the account, and the pod it is bound to, must still be there
-//! with the same uid.
+//! A valid signature is not enough: the account and any bound object must still exist with the same
+//! UID.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -22,7 +20,7 @@ use crate::base::limits::VERIFIED_TOKENS_MAX;
 use crate::base::status::ApiError;
 use crate::base::user::{SERVICE_ACCOUNT_PREFIX, User};
 
-/// How far the clocks of issuer and reader may differ.
+/// The allowed clock skew.
 const LEEWAY_SECONDS: i64 = 10;
 /// The lifetime that the ServiceAccount admission plugin asks for, and what it is extended to.
 const INJECTED_SECONDS: i64 = 3_607;
@@ -40,13 +38,13 @@ pub struct Subject<'a> {
     pub uid: &'a str,
     /// What the token is bound to.
     pub bound: Bound,
-    /// Who may take it.
+    /// The intended audiences.
     pub audiences: &'a [String],
-    /// How long it holds.
+    /// The token's lifetime.
     pub seconds: i64,
 }
 
-/// What a token is bound to: names and uids. It holds while those objects are there.
+/// The names and UIDs of a token's bound objects. It is valid only while they exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bound {
     /// The pod.
@@ -57,12 +55,12 @@ pub struct Bound {
     pub secret: Option<(String, String)>,
 }
 
-/// Whose tokens are issued and taken here.
+/// The accepted issuers and audiences.
 #[derive(Clone, Debug)]
 pub struct Issuers {
-    /// Who issues them; others after the first one did so earlier.
+    /// The first issues new tokens. The others are still accepted.
     pub names: Vec<String>,
-    /// What the API server is called in tokens for it.
+    /// The API server's audiences.
     pub audiences: Vec<String>,
 }
 
@@ -107,17 +105,16 @@ impl Tokens {
         Self { has_bootstrap_auth, ..self }
     }
 
-    /// Who issues tokens here.
     pub(crate) fn issuers(&self) -> &[String] {
         &self.issuers.names
     }
 
-    /// What the API server is called in tokens for it.
+    /// The API server's audiences.
     pub fn audiences(&self) -> &[String] {
         &self.issuers.audiences
     }
 
-    /// A new token and when it ends, in seconds since the epoch.
+    /// Issues a token. Also returns its expiry, in seconds since the epoch.
     pub fn issue(&self, subject: &Subject<'_>) -> Result<(String, i64), ApiError> {
         let now = now_seconds();
         let expires = now + subject.seconds;
@@ -152,12 +149,12 @@ impl Tokens {
         Ok((token, expires))
     }
 
-    /// Whose token this is; `None` if it does not hold here.
+    /// The token's user, or `None` if it is not valid for this server.
     pub async fn authenticate(&self, token: &str) -> Result<Option<User>, ApiError> {
         Ok(self.authenticate_for(token, self.audiences()).await?.map(|(user, _)| user))
     }
 
-    /// Whose token this is, and for which of `audiences`; `None` if for none or it does not hold.
+    /// The token's user and those of `audiences` that it is valid for, if any.
     pub async fn authenticate_for(
         &self,
         token: &str,
@@ -221,7 +218,7 @@ impl Tokens {
                 add(&format!("{what}-uid"), text(&bound["uid"]));
             }
         }
-        // A pod's node may go before the pod; a node counts only when it is what the token is for.
+        // A Node may be deleted before its pods, so it is checked only for node-bound tokens.
         let by_node = private["pod"].is_null();
         for (what, plural, place) in [
             ("pod", "pods", namespace.as_str()),
@@ -274,7 +271,7 @@ impl Tokens {
         let is_same = |found: Option<Arc<Value>>| {
             found.is_some_and(|object| object["metadata"]["uid"] == uid)
         };
-        // The cache may be behind for an object just made: only the store can say no.
+        // The cache may lag, so a miss is confirmed against the store.
         Ok(is_same(self.objects.get(at).await?) || is_same(self.objects.get_live(at).await?))
     }
 }

@@ -1,14 +1,13 @@
-//! The bootstrap policy: the roles and bindings that every cluster has, as objects.
+//! Builds the bootstrap RBAC roles and bindings from the tables in `defaults/`.
 //!
-//! Owns: what the components may do, in the tables beside. Must not know: how the objects get into a
-//! cluster. A newcomer's trap: what an administrator adds to one of them stays; to take something
-//! away, the annotation `rbac.authorization.kubernetes.io/autoupdate` must say `false`.
+//! Permissions that an administrator adds are kept. Removed ones are restored unless
+//! `rbac.authorization.kubernetes.io/autoupdate` is `false`.
 
 use serde_json::{Map, Value, json};
 
 /// The group of roles and bindings.
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
-/// Says `false` on an object that is to stay as it is.
+/// The value `false` excludes an object from reconciliation.
 pub(crate) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 const ROLES: [&str; 2] =
@@ -62,7 +61,7 @@ fn role(line: &str) -> Value {
             None => role["metadata"]["labels"][label(word)] = "true".into(),
             Some(name) => {
                 let selector = json!({"matchLabels": {label(name): "true"}});
-                // Its rules are the controller's affair.
+                // The aggregation controller fills in the rules.
                 role["rules"] = Value::Null;
                 role["aggregationRule"] = json!({"clusterRoleSelectors": [selector]});
             }

@@ -1,8 +1,7 @@
-//! Authorization: may this user do this?
+//! The authorizer chain and its Forbidden messages.
 //!
-//! Owns: the decision and the words of a refusal. Must not know: how the user was found. A
-//! newcomer's trap: rights are looked up on the requested resource even if no such resource exists,
-//! so strangers cannot find out by asking what there is.
+//! A request is authorized before its resource is looked up, so an unauthorized user cannot probe
+//! which resources exist.
 
 pub(crate) mod defaults;
 mod node;
@@ -38,16 +37,16 @@ pub enum Mode {
     Node,
     /// Roles and their bindings.
     Rbac,
-    /// Asks another server.
+    /// Sends SubjectAccessReviews to a webhook.
     Webhook,
 }
 
-/// Which authorizers are asked.
+/// The `--authorization-*` flags.
 #[derive(Clone, Debug)]
 pub struct AuthorizationConfig {
     /// In their order; the first that allows or denies decides.
     pub modes: Vec<Mode>,
-    /// Where [`Mode::Webhook`] asks.
+    /// The settings of [`Mode::Webhook`].
     pub webhook: Option<WebhookConfig>,
 }
 
@@ -72,29 +71,28 @@ impl std::fmt::Debug for Authorizer {
     }
 }
 
-/// The outcome.
 #[derive(Clone)]
 enum Decision {
     Allow,
-    /// Not allowed; the text says why, if there is more to say.
+    /// Leaves the decision to the next authorizer. The reason may be empty.
     No(String),
-    /// The same, and no other authorizer is asked.
+    /// Ends the chain.
     Deny(String),
 }
 
 impl Authorizer {
-    /// An authorizer by `policy` that finds out through `objects` which pods a node has.
+    /// The default chain: Node, then RBAC.
     pub(crate) fn new(objects: Arc<dyn Objects>, policy: Arc<Policy>) -> Self {
         Self { objects, policy, modes: AuthorizationConfig::default().modes.into(), webhook: None }
     }
 
-    /// The same with other authorizers.
+    /// Replaces the chain with the configured one.
     pub(crate) fn with(self, config: &AuthorizationConfig) -> Result<Self, BadConfiguration> {
         let webhook = config.webhook.as_ref().map(Webhook::new).transpose()?.map(Arc::new);
         Ok(Self { modes: config.modes.as_slice().into(), webhook, ..self })
     }
 
-    /// One that knows the bootstrap policy and nothing else.
+    /// An authorizer with only the bootstrap policy.
     #[cfg(test)]
     pub(crate) fn fixed(objects: Arc<dyn Objects>) -> Self {
         Self::new(objects, Policy::new(0))
@@ -126,7 +124,8 @@ impl Authorizer {
         let (mut reasons, mut failure) = (Vec::new(), None);
         for mode in &*self.modes {
             let decision = match (mode, &self.webhook) {
-                // The path of `cluster-info` takes strangers even where anonymous requests are off.
+                // Anonymous requests for `cluster-info` get here even with anonymous authentication
+                // off.
                 (Mode::AlwaysAllow, _) if user.is_anonymous() && info.is_resource => {
                     Decision::No(String::new())
                 }
@@ -134,7 +133,8 @@ impl Authorizer {
                 (Mode::AlwaysDeny, _) => Decision::No("Everything is forbidden.".into()),
                 (Mode::Node, _) => self.decide_for_node(user, &asked, info).await?,
                 (Mode::Rbac, _) => {
-                    // What else a path can show needs no store, and health must be told without one.
+                    // Non-resource paths do not wait, because health checks must work without the
+                    // store.
                     if info.is_resource {
                         self.policy.wait_filled().await?;
                     }
@@ -181,14 +181,14 @@ impl Authorizer {
         })
     }
 
-    /// By what `user` may do this, if roles say so.
+    /// The RBAC binding that allows this request, if any.
     pub(crate) fn reason(&self, user: &User, info: &RequestInfo) -> Option<String> {
         let is_by_role = !user.is_in(MASTERS) && self.modes.contains(&Mode::Rbac);
         is_by_role.then(|| self.policy.reason(user, info.verb, info)).flatten()
     }
 
-    /// The `status` of a review that asks whether `user` may do this. Rules may name any verb, so it
-    /// stands beside `info`, which only knows those of requests.
+    /// The `status` of a SubjectAccessReview. `verb` is separate because a review may name any
+    /// verb, while `info` holds only those of requests.
     pub async fn review(
         &self,
         user: &User,
@@ -238,7 +238,7 @@ impl Authorizer {
         let mut status = json!({
             "resourceRules": shown(on_resources),
             "nonResourceRules": shown(on_paths),
-            // What a node may read depends on its pods; no list says it.
+            // A node's permissions depend on its pods and cannot be listed.
             "incomplete": is_node || self.webhook.is_some(),
         });
         if !errors.is_empty() {

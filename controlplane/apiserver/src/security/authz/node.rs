@@ -1,8 +1,7 @@
-//! The node authorizer: a node agent reads what its own pods need and nothing else.
+//! The Node authorizer: a kubelet may access only what its own pods need. NodeRestriction limits
+//! the fields that it may change.
 //!
-//! Owns: which objects a node is related to. Must not know: which fields it may change; that is
-//! admission's part. A newcomer's trap: a list or watch is only allowed with a selector that can
-//! match nothing but the node's own, so the selector is part of the decision.
+//! A list or watch needs a selector that can match only the node's own objects.
 
 use kijabi_meta::selector::FieldTerm;
 use kijabi_meta::well_known::NODE_LABEL;
@@ -15,8 +14,8 @@ use crate::base::status::ApiError;
 const CLAIMS: &str = "persistentvolumeclaims";
 const RESOURCE_CLAIMS: &str = "resourceclaims";
 
-/// Whether the request is about an object of the node's; `None` for kinds that are not divided among
-/// nodes, where the role of all nodes decides.
+/// Whether the requested object is related to the node. `None` for resources that the static
+/// `system:node` rules decide.
 pub(super) async fn is_related(
     objects: &dyn Objects,
     node: &str,
@@ -69,8 +68,8 @@ async fn owns_pod(objects: &dyn Objects, node: &str, info: &RequestInfo) -> Resu
     if objects.get(at).await?.is_some_and(|pod| pod["spec"]["nodeName"] == node) {
         return Ok(true);
     }
-    // A pod that is gone is no secret: the agent must learn that it is, to clean up. Only the
-    // store can say that it is gone; the cache may not have heard of it yet.
+    // The kubelet needs NotFound for a deleted pod, to clean up. Only the store can confirm that,
+    // because the cache may not have seen the pod yet.
     let live = objects.get_live(at).await?;
     Ok(live.is_none_or(|pod| pod["spec"]["nodeName"] == node))
 }
@@ -100,7 +99,7 @@ fn selects_node(info: &RequestInfo, node: &str) -> bool {
     info.field_selector().terms.iter().any(|term| !term.negated && is_node(term))
 }
 
-/// Whether a volume is one of the node's own folders, or a pod of the node uses it.
+/// Whether a PersistentVolume is local to the node or used by one of its pods.
 async fn volume(objects: &dyn Objects, node: &str, info: &RequestInfo) -> Result<bool, ApiError> {
     if info.name.is_empty() {
         let selector = info.query.get("labelSelector").unwrap_or_default();
@@ -122,7 +121,7 @@ async fn volume(objects: &dyn Objects, node: &str, info: &RequestInfo) -> Result
     Ok(info.verb == "get" && is_used(objects, node, namespace, CLAIMS, name).await?)
 }
 
-/// For kinds whose `spec.nodeName` says whose they are. Admission checks that of a new object.
+/// For kinds that belong to the node in `spec.nodeName`. Admission checks creates.
 async fn names_node(
     objects: &dyn Objects,
     node: &str,
@@ -149,7 +148,7 @@ async fn attachment(
     Ok(info.verb == "get" && found.is_some_and(|one| one["spec"]["nodeName"] == node))
 }
 
-/// Whether the driver of a volume that a pod of the node uses is given this secret.
+/// Whether a CSI volume of one of the node's pods references this Secret.
 async fn needs_secret(
     objects: &dyn Objects,
     node: &str,
@@ -174,14 +173,14 @@ async fn needs_secret(
     Ok(false)
 }
 
-/// Whether a pod of the node in the asked namespace refers to the asked object.
+/// Whether one of the node's pods references the requested object.
 async fn uses(
     objects: &dyn Objects,
     node: &str,
     info: &RequestInfo,
     what: &str,
 ) -> Result<bool, ApiError> {
-    // Without a namespace the request is about all of them; a pod refers to its own only.
+    // A request without a namespace spans all of them, but a pod references only its own.
     if info.namespace.is_empty() || info.name.is_empty() {
         return Ok(false);
     }
@@ -196,7 +195,7 @@ async fn is_used(
     name: &str,
 ) -> Result<bool, ApiError> {
     let pods = objects.pods_on(node, namespace).await?;
-    // The node wrote its mirror pods itself: they give it no right.
+    // The node creates its mirror pods itself, so they grant nothing.
     Ok(pods.iter().any(|pod| !is_mirror(pod) && refers_to(pod, what, name)))
 }
 
@@ -213,7 +212,7 @@ fn refers_to(pod: &Value, what: &str, name: &str) -> bool {
             || pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"] == name;
     }
     if what == CLAIMS {
-        // A claim that is made for one pod has the names of the pod and of its volume.
+        // An ephemeral volume's claim is named `<pod>-<volume>`.
         let own = pod["metadata"]["name"].as_str().and_then(|pod| name.strip_prefix(pod));
         let own = own.and_then(|rest| rest.strip_prefix('-'));
         let is = |one: &Value| {

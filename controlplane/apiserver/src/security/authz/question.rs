@@ -1,14 +1,14 @@
-//! What the `spec` of a SubjectAccessReview asks, as the authorizers take it.
+//! Converts a SubjectAccessReview's `spec` to authorization attributes.
 
 use serde_json::Value;
 
 use crate::base::request::RequestInfo;
 
-/// The verbs of requests, which is what the node authorizer goes by.
+/// The request verbs, which the node authorizer needs in `RequestInfo`.
 const VERBS: [&str; 8] =
     ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// The verb and the request that are asked about.
+/// The review's verb and request attributes.
 pub(crate) fn access_question(spec: &Value) -> (&str, RequestInfo) {
     let path = &spec["nonResourceAttributes"];
     if !path.is_null() {

@@ -1,8 +1,6 @@
-//! One rule of a role: what it allows, and which rights of another it lacks.
+//! RBAC policy rules: matching requests, and checking whether some rules cover others.
 //!
-//! Owns: Kubernetes' rules of matching, with `*`, subresources, names and URLs. Must not know: who has
-//! the rule. A newcomer's trap: a verb on a resource does not cover its subresources; `pods` and
-//! `pods/status` are two entries.
+//! A rule for a resource does not cover its subresources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +11,7 @@ use crate::base::request::RequestInfo;
 
 type Texts = Vec<Box<str>>;
 
-/// A rule, taken apart.
+/// A parsed `PolicyRule`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rule {
     groups: Texts,
@@ -23,7 +21,7 @@ pub(crate) struct Rule {
     verbs: Texts,
 }
 
-/// What is asked for.
+/// The request attributes that rules match.
 #[derive(Debug)]
 pub(super) struct Asked<'a> {
     verb: &'a str,
@@ -32,7 +30,7 @@ pub(super) struct Asked<'a> {
     resource: String,
 }
 
-/// The smallest right that a rule can give.
+/// One verb on one resource, object or URL.
 #[derive(Clone, Copy, Debug)]
 struct Right<'a> {
     group: &'a str,
@@ -42,7 +40,6 @@ struct Right<'a> {
     verb: &'a str,
 }
 
-/// Rules that are too much to be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the rules give more than {ESCALATION_RIGHTS_MAX} rights, too many to be compared")]
 pub(crate) struct TooManyRights;
@@ -95,7 +92,7 @@ impl Rule {
         }
     }
 
-    /// Everything: on all resources, and on all URLs.
+    /// Full access to all resources and URLs.
     pub(crate) fn everything() -> [Self; 2] {
         let all = || vec!["*".into()];
         [
@@ -104,7 +101,7 @@ impl Rule {
         ]
     }
 
-    /// The rule as roles and reviews write it.
+    /// The rule as a JSON `PolicyRule`.
     pub(crate) fn to_value(&self) -> Value {
         let mut shown = json!({"verbs": self.verbs});
         for (field, texts) in [
@@ -164,7 +161,7 @@ impl Rule {
         things.saturating_mul(self.verbs.len())
     }
 
-    /// Each right that the rule gives.
+    /// Expands the rule into individual permissions.
     fn rights(&self) -> Vec<Right<'_>> {
         let mut all = Vec::new();
         let names: Vec<Option<&str>> = match self.names.as_slice() {
@@ -187,7 +184,7 @@ impl Rule {
         all
     }
 
-    /// How refusals show it.
+    /// Formats the rule as escalation errors do.
     fn shown(&self) -> String {
         let fields = [
             ("APIGroups", &self.groups),
@@ -203,13 +200,13 @@ impl Rule {
     }
 }
 
-/// A list as Go prints one of quoted texts.
+/// A list as Go's `%q` prints it.
 pub(crate) fn quoted<T: AsRef<str>>(texts: &[T]) -> String {
     let all: Vec<String> = texts.iter().map(|one| format!("{:?}", one.as_ref())).collect();
     format!("[{}]", all.join(" "))
 }
 
-/// The rights of `wanted` that `held` does not give, those on one thing in one rule.
+/// The permissions of `wanted` that `held` does not cover, with the verbs for one target merged.
 pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Result<Vec<Rule>, TooManyRights> {
     let count = wanted.iter().map(Rule::count).fold(0, usize::saturating_add);
     if count > ESCALATION_RIGHTS_MAX {
@@ -237,7 +234,7 @@ pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Result<Vec<Rule>, TooMa
     Ok(lacking)
 }
 
-/// Rules as a refusal lists them: each once, in order.
+/// The distinct rules, sorted, one per line.
 pub(crate) fn listed(rules: &[Rule]) -> String {
     let all: BTreeSet<String> = rules.iter().map(Rule::shown).collect();
     all.into_iter().collect::<Vec<_>>().join("\n")
@@ -307,7 +304,7 @@ mod tests {
              {NonResourceURLs:[\"/metrics\"], Verbs:[\"get\"]}"
         );
         assert_eq!(missing(&Rule::everything(), &wanted), Ok(Vec::new()));
-        // A right on one object is none on all.
+        // A permission on one name does not cover the resource.
         let one = [rule(&["get"], &[""], &["pods"], &["p"])];
         assert_eq!(missing(&one, &[rule(&["get"], &[""], &["pods"], &[])]).unwrap().len(), 1);
     }

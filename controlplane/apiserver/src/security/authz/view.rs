@@ -1,9 +1,7 @@
-//! Roles and bindings, compiled: who has which rules where.
+//! The RBAC authorizer's index from users and groups to bindings and rules.
 //!
-//! Owns: the index from users and groups to bindings and rules, which the caches keep up to date. Must
-//! not know: requests in flight. A newcomer's trap: an object of the bootstrap policy counts as it is
-//! built in until the store has shown it once, so that the components get in while a new cluster's
-//! objects are being made.
+//! A bootstrap role or binding applies in its built-in form until the store has delivered it, so
+//! that components are authorized while a new cluster is being set up.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -23,17 +21,17 @@ use crate::base::user::{SERVICE_ACCOUNT_PREFIX, User};
 /// The kinds that the view is made of.
 pub(crate) const KINDS: [&str; 4] =
     ["clusterroles", "roles", "clusterrolebindings", "rolebindings"];
-/// The role of the nodes' agents, which the node authorizer applies.
+/// The kubelets' role, which the node authorizer applies.
 const NODE_ROLE: &str = "system:node";
 
-/// `<namespace>/<name>`, or `<name>` for what holds in the whole cluster.
+/// `<namespace>/<name>`, or `<name>` for a cluster-scoped object.
 type Place = Box<str>;
 
 /// All roles and bindings.
 #[derive(Debug)]
 pub(crate) struct Policy {
     state: RwLock<State>,
-    /// Kinds of which nothing has come from the store yet.
+    /// The number of caches that have not synced yet.
     awaited: watch::Sender<usize>,
     of_nodes: Vec<Rule>,
 }
@@ -47,13 +45,13 @@ struct State {
     filled: BTreeSet<&'static str>,
 }
 
-/// Namespaces, an empty one for the whole cluster, with the bindings there.
+/// A subject's bindings by namespace. ClusterRoleBindings are under the empty one.
 type Grants = BTreeMap<Box<str>, BTreeSet<Place>>;
 
 #[derive(Debug)]
 struct Role {
     rules: Arc<[Rule]>,
-    /// Whether it is the built-in one, for the store has not shown any yet.
+    /// Whether this is the built-in default, not yet replaced by a stored object.
     assumed: bool,
 }
 
@@ -69,7 +67,7 @@ struct Subject {
     is_group: bool,
     /// The name of the user or group; service accounts are users.
     name: Box<str>,
-    /// How texts name it.
+    /// The subject as messages name it.
     shown: Box<str>,
 }
 
@@ -104,13 +102,13 @@ impl Policy {
         Arc::new(Self { state: RwLock::new(state), awaited: watch::Sender::new(awaited), of_nodes })
     }
 
-    /// What keeps this up to date with the cache of a kind.
+    /// The view through which one resource's cache updates this index.
     pub(crate) fn view_of(self: &Arc<Self>, plural: &'static str) -> Arc<dyn View> {
         Arc::new(Part { policy: self.clone(), plural })
     }
 
-    /// Waits until the objects have been read once: an administrator may have taken away what is
-    /// built in.
+    /// Waits for the caches to sync, because an administrator may have removed built-in
+    /// permissions.
     pub(super) async fn wait_filled(&self) -> Result<(), ApiError> {
         if *self.awaited.borrow() == 0 {
             return Ok(());
@@ -123,7 +121,7 @@ impl Policy {
         }
     }
 
-    /// Whether a role lets `user` do this; if not, what is wrong with his bindings, if anything is.
+    /// Whether a role allows the request. The error names missing roles, and may be empty.
     pub(super) fn allows(&self, user: &User, asked: &Asked<'_>) -> Result<(), String> {
         let state = self.state.read();
         match state.find(user, asked) {
@@ -148,11 +146,11 @@ impl Policy {
         Some(format!("RBAC: allowed by {kind} {name:?} of {role_kind} {role:?} to {to}"))
     }
 
-    /// All rules of `user` in a namespace, and the roles that are bound to him but are not there.
+    /// The user's rules in a namespace, and errors for bound roles that do not exist.
     pub(crate) fn rules_of(&self, user: &User, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         let state = self.state.read();
         let places: BTreeSet<&Place> = state.granted(user, namespace).collect();
-        // Those of the whole cluster first.
+        // ClusterRoleBindings first.
         let (local, wide): (Vec<_>, Vec<_>) = places.into_iter().partition(|p| p.contains('/'));
         let (mut rules, mut missing) = (Vec::new(), BTreeSet::new());
         for binding in wide.into_iter().chain(local).filter_map(|p| state.bindings.get(p)) {
@@ -169,7 +167,7 @@ impl Policy {
         self.state.read().roles.get(place).map(|role| role.rules.clone())
     }
 
-    /// Whether the role of all nodes allows this.
+    /// Whether the built-in `system:node` role allows this.
     pub(super) fn allows_nodes(&self, asked: &Asked<'_>) -> bool {
         self.of_nodes.iter().any(|rule| rule.allows(asked))
     }
@@ -192,7 +190,7 @@ fn not_found(role: &str) -> String {
     format!("{}.{GROUP} {name:?} not found", kind.to_lowercase())
 }
 
-/// Several errors as Kubernetes shows them.
+/// Joins errors as Kubernetes' `Aggregate` does.
 pub(crate) fn aggregate<'a>(errors: impl IntoIterator<Item = &'a String>) -> String {
     let all: Vec<&str> = errors.into_iter().map(String::as_str).collect();
     match all.as_slice() {
@@ -201,10 +199,8 @@ pub(crate) fn aggregate<'a>(errors: impl IntoIterator<Item = &'a String>) -> Str
     }
 }
 
-// === impl State ===
-
 impl State {
-    /// The bindings that hold for `user` in a namespace; some may come twice.
+    /// The user's bindings in a namespace, possibly with duplicates.
     fn granted<'a>(
         &'a self,
         user: &'a User,
@@ -218,7 +214,7 @@ impl State {
         })
     }
 
-    /// A binding by which `user` may do this, or the bound roles that are not there.
+    /// A binding that allows the request, or errors for the bound roles that do not exist.
     fn find<'a>(
         &'a self,
         user: &'a User,
@@ -279,7 +275,7 @@ impl State {
         }
     }
 
-    /// Forgets what the store has shown of a kind.
+    /// Removes a resource's stored objects, keeping the built-in defaults.
     fn clear(&mut self, plural: &str) {
         let is_local = matches!(plural, "roles" | "rolebindings");
         if plural.ends_with("bindings") {
@@ -316,7 +312,7 @@ impl Binding {
 }
 
 impl Subject {
-    /// A subject of a binding in `namespace`; `None` if it can mean nobody.
+    /// Parses a subject of a binding in `namespace`. `None` if it cannot match any user.
     fn of(subject: &Value, namespace: &str) -> Option<Self> {
         let text = |field: &str| subject[field].as_str().unwrap_or_default();
         let (kind, name) = (text("kind"), text("name"));

@@ -1,8 +1,7 @@
-//! Impersonation: a request that asks to be treated as another user's.
+//! Impersonation. Each part of the identity in the `Impersonate-*` headers is authorized
+//! separately.
 //!
-//! Owns: the `Impersonate-*` headers. Must not know: rules; each part of the wanted identity is a
-//! right of its own to ask the authorizer for. A newcomer's trap: the headers are removed whether
-//! or not they were used, and without a user name the others are an error, not ignored.
+//! The headers are always removed. Without a user name, the others are an error.
 
 mod constrained;
 
@@ -21,8 +20,8 @@ const EXTRA_PREFIX: &str = "impersonate-extra-";
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// The user the request is to be treated as: `user` if it asks for no other. Only the unconstrained
-/// verb `impersonate` counts.
+/// The effective user, which is `user` without impersonation. Only the unconstrained verb
+/// `impersonate` counts.
 pub async fn impersonate(
     authorizer: &Authorizer,
     user: User,
@@ -31,7 +30,7 @@ pub async fn impersonate(
     impersonate_for(authorizer, user, headers, None).await
 }
 
-/// The same, where a constrained impersonation for `request` counts too.
+/// Like `impersonate`, but also accepts constrained impersonation for `request`.
 pub(crate) async fn impersonate_for(
     authorizer: &Authorizer,
     user: User,
@@ -60,7 +59,7 @@ pub(crate) async fn impersonate_for(
     Ok(completed(wanted))
 }
 
-/// Where the right stands: service accounts are in a namespace, an extra key is a subresource.
+/// The attributes to authorize. A service account is namespaced, and an extra key is a subresource.
 fn right(verb: &'static str, group: &str, resource: &str, name: &str) -> RequestInfo {
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let (namespace, name) = match name.split_once(':') {
@@ -80,7 +79,7 @@ fn right(verb: &'static str, group: &str, resource: &str, name: &str) -> Request
     }
 }
 
-/// What must be allowed: group, resource and name of each part of the identity.
+/// The group, resource and name of each part of the identity.
 fn asked(wanted: &User) -> Vec<(&'static str, String, String)> {
     let mut all = Vec::new();
     match wanted.service_account() {
@@ -100,7 +99,7 @@ fn asked(wanted: &User) -> Vec<(&'static str, String, String)> {
     all
 }
 
-/// The groups that authentication would have added.
+/// Adds the groups that authentication would have added.
 fn completed(mut user: User) -> User {
     if user.groups.is_empty()
         && let Some((namespace, _)) = user.service_account()
@@ -139,7 +138,7 @@ fn take_wanted(headers: &mut HeaderMap) -> Result<User, ApiError> {
     Ok(wanted)
 }
 
-/// The identity as Go prints the structure, which is what the error text holds.
+/// The user as Go's `%#v` prints it, for the error message.
 fn shown(user: &User) -> String {
     let list = |all: &[String]| {
         let quoted: Vec<_> = all.iter().map(|one| format!("{one:?}")).collect();

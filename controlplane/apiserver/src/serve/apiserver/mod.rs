@@ -1,7 +1,5 @@
-//! One API server, put together: store, caches, admission, handlers, filters, listener.
-//!
-//! Owns: the order of the start. Must not know: what the parts do. A newcomer's trap: the listener
-//! is bound first, so that a port in use is found before anything is written anywhere.
+//! Assembles and starts an API server. The listener is bound first, so that a port in use is
+//! detected before anything is written.
 
 mod checks;
 
@@ -75,19 +73,20 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Starts a server. It answers at once; `/readyz` says when it has everything.
+    /// Starts a server. It accepts requests at once, and `/readyz` reports when it is ready.
     pub async fn start(config: Config) -> Result<Self, StartError> {
         let range = config.service_cidr;
         range.nth(1).ok_or(StartError::ServiceRange(range))?;
         Self::start_with(config, range.into()).await
     }
 
-    /// The same with ranges of any family in place of `config.service_cidr`.
+    /// Like `start`, with ranges of any family in place of `config.service_cidr`.
     pub async fn start_with(config: Config, ranges: ServiceRanges) -> Result<Self, StartError> {
         Self::start_at(config, ranges, None).await
     }
 
-    /// The same at a given API level instead of the store's. A store at a lower one is raised for good.
+    /// Starts a server with `ranges` in place of `config.service_cidr`, and at `level` instead of
+    /// the store's API level. A store at a lower level is raised permanently.
     pub async fn start_at(
         mut config: Config,
         ranges: ServiceRanges,
@@ -202,7 +201,7 @@ impl ApiServer {
     }
 }
 
-/// What answers requests for resources.
+/// The components that serve resource requests.
 struct Backend {
     aggregation: Aggregation,
     registry: Arc<Registry>,
@@ -314,7 +313,7 @@ impl Backend {
     }
 }
 
-/// What is triggered once these tasks have ended.
+/// A signal that fires once these tasks have ended.
 fn after_end(
     serving: JoinHandle<()>,
     bootstrapping: JoinHandle<()>,
@@ -356,7 +355,7 @@ fn record_history(
     Ok(Some(registry.owner().spawn("history", shutdown, start)))
 }
 
-/// What admission compiles of objects and files, kept up to date.
+/// Connects the admission views to their caches and manifest directories.
 fn admission_policies(
     config: &Config,
     registry: &Registry,
@@ -374,7 +373,7 @@ fn admission_policies(
     Ok(policies)
 }
 
-/// Roles and bindings, kept up to date.
+/// Connects the RBAC index to its caches.
 fn policy_of(config: &Config, registry: &Registry) -> Arc<Policy> {
     let is_bare = config.cluster_defaults == ClusterDefaults::Never;
     let policy = if is_bare { Policy::bare } else { Policy::new }(view::KINDS.len());
@@ -384,7 +383,7 @@ fn policy_of(config: &Config, registry: &Registry) -> Arc<Policy> {
     policy
 }
 
-/// The requests that are answered at one time. A limit of 0 is none.
+/// The server's concurrency limit. Flags that add up to 0 mean no limit.
 fn seats(config: &Config) -> usize {
     match config.read_only_in_flight_max.saturating_add(config.mutating_in_flight_max) {
         0 => SEATS_MAX,
@@ -491,7 +490,7 @@ fn filters(
     })
 }
 
-/// Runs the repair once the cache of services can be believed.
+/// Runs the repair loop once the caches have synced.
 async fn repair_when_filled(registry: Arc<Registry>, repair: Repair, shutdown: Shutdown) {
     while !registry.unready().is_empty() {
         tokio::select! {

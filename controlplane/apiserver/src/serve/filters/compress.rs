@@ -1,7 +1,5 @@
-//! Large answers in gzip for clients that take it, as kube-apiserver has them.
-//!
-//! Owns: which answers are compressed. Must not know: what is in them. Streams are not: they would have
-//! to wait until there is enough to compress.
+//! Compresses large responses with gzip, as kube-apiserver does. Streams are not compressed,
+//! because buffering would delay them.
 
 use std::io::Write as _;
 
@@ -16,19 +14,17 @@ use kijabi_common::tasks;
 use crate::base::body;
 use crate::base::exchange::Response;
 
-/// Smaller answers are sent as they are.
 const COMPRESSED_FROM_BYTES: u64 = 128 * 1024;
 
-/// Whether a client takes gzip.
 pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let accepted = headers.get(ACCEPT_ENCODING).and_then(|one| one.to_str().ok());
     accepted.unwrap_or_default().split(',').any(|one| one.trim() == "gzip")
 }
 
-/// The same answer, in gzip if it is whole and large.
+/// Compresses a response if its size is known and large.
 pub(super) async fn compressed(response: Response) -> Response {
     let is_large = response.body().size_hint().exact() > Some(COMPRESSED_FROM_BYTES);
-    // An answer passed on from another server has its length already, and may have any.
+    // A proxied response already has a `Content-Length`, and its size is unbounded.
     let is_passed_on = response.headers().contains_key(http::header::CONTENT_LENGTH);
     if !is_large || is_passed_on || response.headers().contains_key(CONTENT_ENCODING) {
         return response;
@@ -36,21 +32,21 @@ pub(super) async fn compressed(response: Response) -> Response {
     let (mut parts, whole) = response.into_parts();
     let plain = match whole.collect().await {
         Ok(collected) => collected.to_bytes(),
-        // It has failed as it would have while being sent.
+        // Fail as the body would have while being sent.
         Err(error) => {
             let failed = futures::stream::once(async { Err(error) });
             return http::Response::from_parts(parts, crate::base::streamed::body(failed));
         }
     };
     let content = plain.clone();
-    // Megabytes take long enough for others on this thread to notice.
+    // Compressing megabytes would stall the other tasks of this thread.
     match tasks::blocking(move || gzip(&content)).await {
         Ok(Ok(bytes)) => {
             parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
             parts.headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
             http::Response::from_parts(parts, body::full(bytes))
         }
-        // The client can do without.
+        // Fall back to the uncompressed body.
         Ok(Err(_)) | Err(_) => http::Response::from_parts(parts, body::full(plain)),
     }
 }

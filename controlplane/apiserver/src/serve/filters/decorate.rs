@@ -1,7 +1,5 @@
-//! What every answer carries: audit id, cache control, warnings; and how streams end.
-//!
-//! Owns: those headers. Must not know: what was answered. A newcomer's trap: header values come
-//! from objects and clients; what cannot stand in a header is replaced, never passed on.
+//! Adds the `Audit-Id`, `Cache-Control` and `Warning` headers, and ends streams at shutdown.
+//! Warnings may quote client input, so they are escaped.
 
 use futures::StreamExt as _;
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, WARNING};
@@ -37,7 +35,7 @@ pub(super) fn decorate(
 ) -> Response {
     let headers = response.headers_mut();
     let mut audit_id = audit_id.clone();
-    // So HTTP/2 keeps it out of its table, from which it would push the values that do come again.
+    // Keeps it out of the HPACK table, where it would evict values that do repeat.
     audit_id.set_sensitive(true);
     headers.insert(AUDIT_ID, audit_id);
     if !headers.contains_key(CACHE_CONTROL) {
@@ -54,7 +52,7 @@ pub(super) fn decorate(
 /// The answer to a HEAD request: the headers alone, with the length the body would have had.
 pub(super) fn without_body(response: Response) -> Response {
     let (mut parts, content) = response.into_parts();
-    // An answer passed on from another server has it already.
+    // A proxied response already has one.
     if let Some(length) = content.size_hint().exact() {
         parts.headers.entry(CONTENT_LENGTH).or_insert(HeaderValue::from(length));
     }

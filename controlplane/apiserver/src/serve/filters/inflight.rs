@@ -1,6 +1,4 @@
-//! How many requests are answered at the moment, for the metrics.
-//!
-//! Owns: the two counts. Watches and streams are not counted.
+//! Counts in-flight requests for the metrics, without running watches and streams.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::backend::metrics::Metrics;
 use crate::base::request::RequestInfo;
 
-/// The counts.
+/// The numbers of read-only and mutating requests in flight.
 #[derive(Debug, Default)]
 pub struct InFlight {
     read_only: AtomicUsize,
@@ -31,7 +29,7 @@ impl InFlight {
         Counted { kind, count, metrics: metrics.clone() }
     }
 
-    /// Counts a request that was refused for lack of room.
+    /// Counts a request that flow control rejected.
     pub(super) fn count_dropped(&self, info: &RequestInfo, metrics: &Metrics) {
         metrics.dropped(self.of(info).0);
     }

@@ -1,9 +1,8 @@
-//! The filter chain: everything that happens to a request before a handler sees it, in order.
+//! The filter chain, in kube-apiserver's order: panic recovery, request info, authentication,
+//! impersonation, priority and fairness, authorization, timeout.
 //!
-//! Owns: that order, which is kube-apiserver's: panic guard, request info, authentication,
-//! impersonation, priority and fairness, authorization, time limit. Must not know: what handlers do. A
-//! newcomer's trap: answers made here (400, 401, 403, 429) pass through the same decoration as
-//! handlers' answers, so every answer has an audit id.
+//! Its own rejections get the same headers as handlers' responses, so every response has an audit
+//! ID.
 
 mod compress;
 mod decorate;
@@ -36,22 +35,22 @@ use crate::serve::flowcontrol::FlowControl;
 
 pub use inflight::InFlight;
 
-/// The chain.
+/// The filter chain and the router behind it.
 #[derive(Debug)]
 pub struct Filters {
-    /// Finds out who asks.
+    /// Authenticates requests.
     pub authenticator: Authenticator,
-    /// Decides whether he may.
+    /// Authorizes requests.
     pub authorizer: Authorizer,
-    /// Logs who asks for what, if that is wanted.
+    /// The audit log, if one is configured.
     pub audit: Option<Arc<Audit>>,
-    /// Lets requests wait when the server is busy.
+    /// API Priority and Fairness.
     pub flow: FlowControl,
-    /// Counts those that are answered now.
+    /// Counts requests in flight.
     pub in_flight: InFlight,
     /// How long a request may take, unless it is long-running.
     pub request_timeout: Duration,
-    /// Counts.
+    /// Request metrics.
     pub metrics: Arc<Metrics>,
     /// Where requests go.
     pub router: Router,
@@ -159,7 +158,7 @@ impl Filters {
             }
         };
         let _counted = self.in_flight.enter(info, &self.metrics);
-        // A watch gives its seats back when its answer begins.
+        // A watch releases its seats when its response starts.
         let client = (info.path == crate::endpoints::issuer::CA_PATH)
             .then(|| request.warnings.caller().address);
         let answer = self.answer(info, request).await;
@@ -172,11 +171,11 @@ impl Filters {
         Ok(answer)
     }
 
-    /// Answers a request that has its turn, if its user may make it.
+    /// Authorizes a dispatched request, and routes it within its timeout.
     async fn answer(&self, info: &RequestInfo, request: ApiRequest) -> Result<Response, ApiError> {
-        // The history decides by the rights on each object.
+        // The history authorizes each object itself.
         let is_deferred = HistoryRoutes::answers(&request.info) && !request.user.is_anonymous();
-        // Nodes take a refusal of the CAs for an older server, so no role may be needed for those.
+        // Nodes interpret a 403 for the CAs as an older server, so no role may be required.
         let is_open =
             request.info.path == crate::endpoints::issuer::CA_PATH && !request.user.is_anonymous();
         let allowed = if is_deferred || is_open {
@@ -260,7 +259,7 @@ fn asked_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
     Ok(u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos))
 }
 
-/// What the audit log has of a request while it is answered.
+/// A request's audit state. Dropping it logs a request that the client abandoned.
 struct Trail {
     asked: Option<Asked>,
     record: Option<Record>,

@@ -1,11 +1,9 @@
-//! How many seats the requests of a level want over time.
-//!
-//! Owns: the figures from which the seats are divided anew: the most that were wanted in a period, and what
-//! is mostly wanted, which falls slowly after a burst.
+//! A priority level's seat demand, for borrowing: the high watermark of each period, and a smoothed
+//! value that decays slowly after a burst.
 
 use kijabi_common::clock::Instant;
 
-/// How much of the former level of demand is left after a period without any.
+/// The fraction of smoothed demand that remains after an idle period.
 const MEMORY: f64 = 0.977;
 
 /// The demand of one level.
@@ -23,9 +21,9 @@ pub(super) struct Demand {
 /// The demand of a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Wanted {
-    /// The most at a time.
+    /// The high watermark.
     pub(super) most: usize,
-    /// What is mostly wanted, with that of the periods before.
+    /// Mean plus standard deviation, smoothed over earlier periods.
     pub(super) smoothed: f64,
 }
 
@@ -35,7 +33,7 @@ impl Demand {
         Self { now: 0, since: at, seconds: 0.0, sum, sum_of_squares, most: 0, smoothed: 0.0 }
     }
 
-    /// So many seats are wanted from `at` on.
+    /// Records that the demand is `seats` from `at` on.
     pub(super) fn set(&mut self, seats: usize, at: Instant) {
         let seconds = at.duration_since(self.since).as_secs_f64();
         let value = self.now as f64;

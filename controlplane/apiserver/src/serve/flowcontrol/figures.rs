@@ -1,4 +1,4 @@
-//! What the metrics tell of priority and fairness, with the names that Kubernetes gives them.
+//! The `apiserver_flowcontrol_*` metrics.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use prometheus::{
 
 const PLACE: [&str; 2] = ["flow_schema", "priority_level"];
 
-/// Registers something; a name that is taken already is shown by its first owner.
+/// If the name is already registered, the first collector stays.
 fn registered<T: prometheus::core::Collector + Clone + 'static>(made: &T) {
     if let Err(error) = register(Box::new(made.clone())) {
         tracing::debug!(%error, "a metric is not shown");
@@ -62,18 +62,17 @@ static WAITING: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     gauge("apiserver_flowcontrol_current_inqueue_requests", "Requests that wait for seats.")
 });
 
-/// A request got its seats.
 pub(super) fn dispatched(schema: &str, level: &str, waited: Duration) {
     DISPATCHED.with_label_values(&[schema, level]).inc();
     WAITED.with_label_values(&[schema, level]).observe(waited.as_secs_f64());
 }
 
-/// A request got none.
 pub(super) fn rejected(schema: &str, level: &str, reason: &str) {
     REJECTED.with_label_values(&[schema, level, reason]).inc();
 }
 
-/// Shows each level's name, its seats by its shares, and its seats, those taken and those who wait.
+/// Sets the gauges from each level's name, nominal limit, and current limit, used seats and queued
+/// requests.
 pub(super) fn show<'a>(levels: impl Iterator<Item = (&'a str, usize, (usize, usize, usize))>) {
     let all = [&NOMINAL, &CURRENT, &TAKEN, &WAITING];
     for gauge in all {

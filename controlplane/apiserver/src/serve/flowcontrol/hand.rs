@@ -1,7 +1,5 @@
-//! Shuffle sharding: which of a level's queues a flow may use.
-//!
-//! Owns: the choice. Two flows rarely have the same hand, so one that floods its queues leaves another at
-//! least one of its own.
+//! Shuffle sharding. Two flows rarely get the same hand of queues, so one that floods its queues
+//! leaves the other at least one.
 
 /// The hand of a flow: `size` different numbers below `queues`, from its hash alone.
 pub(super) fn deal(hash: u64, queues: u32, size: u32) -> Vec<u32> {
@@ -11,7 +9,7 @@ pub(super) fn deal(hash: u64, queues: u32, size: u32) -> Vec<u32> {
         // Less than `queues`, which is a u32.
         let mut one = (rest % left) as u32;
         rest /= left;
-        // It counts only what is not taken yet.
+        // `one` is an index among the queues that are not dealt yet.
         let mut place = 0;
         while taken.get(place).is_some_and(|lower| *lower <= one) {
             one += 1;

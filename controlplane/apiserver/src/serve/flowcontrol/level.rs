@@ -1,7 +1,5 @@
-//! One priority level at work: requests wait for seats, have them, and give them back.
-//!
-//! Owns: waking those whose turn it is, and how long clients are asked to stay away. Whoever leaves, be it
-//! from its seats or from a queue, is noticed by its guard being dropped.
+//! A priority level at run time: dispatches queued requests and computes `Retry-After`. Seats and
+//! queue entries are released by drop guards, so cancellation is safe.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +11,8 @@ use tokio::sync::oneshot;
 use super::demand::Wanted;
 use super::queues::{Arrival, Place, Queues, Queuing};
 
-/// The longest that clients are asked to stay away, in seconds.
 const RETRY_SECONDS_MAX: u64 = 32;
 
-/// A level.
 #[derive(Debug)]
 pub(super) struct Level {
     queues: Mutex<Queues<oneshot::Sender<Seat>>>,
@@ -32,7 +28,7 @@ pub(super) struct Seat {
     since: Instant,
 }
 
-/// A request that waits until it is dropped.
+/// Removes a request from its queue when dropped.
 struct Turn<'a> {
     level: &'a Arc<Level>,
     place: u32,
@@ -42,15 +38,13 @@ struct Turn<'a> {
 /// Why a request gets no seats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// There is no room to wait.
     QueueFull,
-    /// Nobody waits in this level.
+    /// The level is full and does not queue.
     Concurrency,
-    /// It has waited too long.
     Timeout,
 }
 
-/// How many were refused lately.
+/// Recent rejections, from which `Retry-After` is derived.
 #[derive(Debug)]
 struct Refused {
     second: Instant,
@@ -59,7 +53,7 @@ struct Refused {
 }
 
 impl Refusal {
-    /// The word in metrics.
+    /// The `reason` label.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::QueueFull => "queue-full",
@@ -76,25 +70,24 @@ impl Level {
         Arc::new(Self { queues: Mutex::new(Queues::new(now)), refused })
     }
 
-    /// Sets how requests wait.
     pub(super) fn configure(&self, is_exempt: bool, queuing: Queuing) {
         let mut queues = self.queues.lock();
         (queues.is_exempt, queues.queuing) = (is_exempt, queuing);
     }
 
-    /// Sets how many seats there are.
+    /// Sets the concurrency limit.
     pub(super) fn resize(self: &Arc<Self>, seats: usize) {
         self.queues.lock().seats = seats;
         self.call_next();
     }
 
-    /// Seats there are, those that are taken, and requests that wait.
+    /// The seat limit, the seats in use and the queued requests.
     pub(super) fn figures(&self) -> (usize, usize, usize) {
         let queues = self.queues.lock();
         (queues.seats, queues.used(), queues.waiting())
     }
 
-    /// What was wanted since the last time.
+    /// The demand since the last call.
     pub(super) fn take_demand(&self) -> Wanted {
         self.queues.lock().demand.take(clock::now())
     }
@@ -132,13 +125,13 @@ impl Level {
     fn call_next(self: &Arc<Self>) {
         let next = self.queues.lock().next(clock::now());
         for (waiter, width, place) in next {
-            // Whoever has just left gives the seats back by dropping them.
+            // If the request was just cancelled, dropping the seat releases it.
             drop(waiter.send(self.seat(place, width)));
         }
     }
 
-    /// Counts a refusal, and says for how many seconds the client should stay away: twice as long each
-    /// time that many are refused nevertheless.
+    /// Counts a rejection and returns `Retry-After` in seconds, which doubles while many requests
+    /// keep being rejected.
     pub(super) fn retry_after(&self) -> u64 {
         let mut refused = self.refused.lock();
         let now = clock::now();

@@ -1,8 +1,7 @@
-//! Priority and fairness: when the server is busy, requests wait by who sends them.
+//! API Priority and Fairness.
 //!
-//! Owns: the seats that FlowSchemas and PriorityLevelConfigurations give to requests. A request belongs to the
-//! first schema that fits it, which names a level; each level has seats of its own and may lend what it does
-//! not need. Must not know: authorization, which comes later.
+//! The first matching FlowSchema assigns a request to a priority level. Each level has its own
+//! seats, and may lend those that it does not use.
 
 mod demand;
 mod figures;
@@ -36,16 +35,16 @@ const LEVELS: &str = "prioritylevelconfigurations";
 
 const SCHEMA_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
-/// How long a request may wait: a quarter of the time it has.
+/// The longest wait in a queue: a quarter of the default request timeout.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Objects of a list for which it takes a seat.
+/// The work estimate of a list.
 const OBJECTS_A_SEAT: usize = 100;
 /// Seats that one request takes at most.
 const WIDTH_MAX: usize = 10;
-/// How often the seats are divided anew.
+/// How often borrowing is adjusted.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The server's seats.
+/// Admits requests by priority level.
 #[derive(Debug)]
 pub struct FlowControl {
     table: Arc<Table>,
@@ -59,7 +58,7 @@ pub(crate) struct Admitted {
     marks: Marks,
 }
 
-/// What answers say of the objects that decided.
+/// The `X-Kubernetes-PF-*` headers.
 #[derive(Clone, Debug)]
 struct Marks {
     schema: HeaderValue,
@@ -68,7 +67,7 @@ struct Marks {
 
 impl Marks {
     fn of(turn: &Turn) -> Self {
-        // Uids are made by this server; one from elsewhere that cannot stand in a header is left out.
+        // A UID that another server stored may not be a valid header value.
         let value =
             |uid: &str| HeaderValue::from_str(uid).unwrap_or_else(|_| HeaderValue::from_static(""));
         Self { schema: value(&turn.schema.uid), level: value(&turn.level.uid) }
@@ -81,19 +80,19 @@ impl Marks {
 }
 
 impl Admitted {
-    /// Marks an answer with what decided on the request.
+    /// Adds the UIDs of the FlowSchema and the priority level.
     pub(crate) fn mark<T>(&self, response: &mut HttpResponse<T>) {
         self.marks.put(response.headers_mut());
     }
 }
 
 impl FlowControl {
-    /// Views that keep `table` up to date must be kept by the registry.
+    /// The views of `table` must be registered with `registry`.
     pub(crate) fn new(table: Arc<Table>, registry: Arc<Registry>) -> Self {
         Self { table, registry }
     }
 
-    /// Seats for a request; it may wait. If there are none, the answer that refuses it.
+    /// Waits for a request's seats. The error is the 429 response.
     pub(crate) async fn enter(
         &self,
         info: &RequestInfo,
@@ -136,7 +135,7 @@ impl FlowControl {
         cache.map_or(1, |cache| cache.len().div_ceil(OBJECTS_A_SEAT)).clamp(1, WIDTH_MAX)
     }
 
-    /// Divides the seats anew from time to time, until `shutdown`.
+    /// Adjusts borrowing periodically, until `shutdown`.
     pub(crate) async fn run(table: Arc<Table>, shutdown: Shutdown) {
         let mut ticks = kijabi_common::clock::every(PERIOD);
         ticks.reset();
@@ -148,7 +147,7 @@ impl FlowControl {
         }
     }
 
-    /// Keeps the objects that every cluster has, and says of schemas whether their levels exist.
+    /// Maintains the default objects and the FlowSchemas' `Dangling` condition.
     pub(crate) async fn keep_objects(
         registry: Arc<Registry>,
         client: Loopback,

@@ -1,8 +1,7 @@
-//! The requests of one level: those that have seats, and those that wait for some.
+//! Fair queuing within one priority level.
 //!
-//! Owns: whose turn it is. Each queue has a virtual clock that its requests take forward by the time they are
-//! expected to hold their seats; the queue that is furthest behind is next, so that flows get equal parts
-//! however many requests each sends. Must not know: who waits; a waiter is whatever the caller says.
+//! A dispatched request advances its queue's virtual clock by its estimated work. The queue with
+//! the earliest clock goes next, so flows get equal shares however many requests they send.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,19 +10,19 @@ use kijabi_common::clock::Instant;
 use super::demand::Demand;
 use super::hand::deal;
 
-/// For how long a request is expected to hold its seats until it gives them back, in seconds.
+/// The estimated duration of a request in seconds, corrected when it finishes.
 const EXPECTED: f64 = 60.0;
 
-/// How a level lets requests wait.
+/// A level's queuing configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Queuing {
-    /// 0 if nobody waits.
+    /// 0 rejects instead of queuing.
     pub(super) queues: u32,
     pub(super) hand: u32,
     pub(super) length_max: usize,
 }
 
-/// Which queue a request came through; none where there are no queues.
+/// A request's queue, or `None` if the level has no queues.
 pub(super) type Place = Option<u32>;
 
 #[derive(Debug)]
@@ -36,19 +35,18 @@ struct Waiter<W> {
 #[derive(Debug)]
 struct Queue<W> {
     waiting: VecDeque<Waiter<W>>,
-    /// Requests of this queue that have seats.
+    /// Executing requests from this queue.
     served: usize,
     clock: f64,
 }
 
-/// What becomes of a request that has come.
+/// The outcome for a new request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// It has its seats.
     Served(Place),
-    /// It waits under this number.
+    /// The queue and the waiter's ID.
     Waits(u32, u64),
-    /// There is no room to wait, or nobody waits in this level.
+    /// The queue is full, or the level does not queue.
     Refused,
 }
 
@@ -56,15 +54,15 @@ pub(super) enum Arrival {
 #[derive(Debug)]
 pub(super) struct Queues<W> {
     pub(super) queuing: Queuing,
-    /// Seats there are.
+    /// The concurrency limit.
     pub(super) seats: usize,
     pub(super) is_exempt: bool,
     pub(super) demand: Demand,
     used: usize,
     wanted: usize,
-    /// Those that are not idle.
+    /// The active queues.
     all: BTreeMap<u32, Queue<W>>,
-    /// How far a queue's clock would be that always had requests.
+    /// The virtual time of a queue that was always active.
     clock: f64,
     at: Instant,
     waiters: u64,
@@ -96,7 +94,7 @@ impl<W> Queues<W> {
         self.all.values().map(|queue| queue.waiting.len()).sum()
     }
 
-    /// Lets the clock go on: the more queues share the seats, the slower.
+    /// Advances the virtual time, which runs slower the more queues share the seats.
     fn advance(&mut self, now: Instant) {
         let seconds = now.duration_since(self.at).as_secs_f64();
         self.clock += seconds * self.used.min(self.seats) as f64 / self.all.len().max(1) as f64;
@@ -113,7 +111,7 @@ impl<W> Queues<W> {
         self.is_exempt || self.used + width <= self.seats || (self.used == 0 && self.seats > 0)
     }
 
-    /// Takes a request in, or lets it wait if `whom` is still to be told.
+    /// Dispatches, queues or rejects a request. If it is queued, `next` returns `whom` later.
     pub(super) fn arrive(&mut self, flow: u64, width: usize, whom: W, now: Instant) -> Arrival {
         self.advance(now);
         let Queuing { queues, hand, length_max } = self.queuing;
@@ -152,7 +150,7 @@ impl<W> Queues<W> {
         Arrival::Waits(place, id)
     }
 
-    /// A request gives up waiting; nothing if it has its seats already.
+    /// Removes a request from its queue, unless it was already dispatched.
     pub(super) fn give_up(&mut self, place: u32, id: u64, now: Instant) {
         self.advance(now);
         let Some(queue) = self.all.get_mut(&place) else { return };
@@ -162,7 +160,7 @@ impl<W> Queues<W> {
         self.forget_if_idle(place);
     }
 
-    /// A request gives its seats back after `seconds`.
+    /// Releases the seats of a request that ran for `seconds`.
     pub(super) fn leave(&mut self, place: Place, width: usize, seconds: f64, now: Instant) {
         self.advance(now);
         self.used = self.used.saturating_sub(width);
@@ -170,7 +168,7 @@ impl<W> Queues<W> {
         let Some(place) = place else { return };
         if let Some(queue) = self.all.get_mut(&place) {
             queue.served = queue.served.saturating_sub(1);
-            // It was charged for what was expected.
+            // Replace the estimate with the actual duration.
             queue.clock -= (EXPECTED - seconds) * width as f64;
         }
         self.forget_if_idle(place);
@@ -183,7 +181,7 @@ impl<W> Queues<W> {
         }
     }
 
-    /// Those who get seats now, each with its width and place.
+    /// Dispatches the waiters that fit now. Returns each with its width and queue.
     pub(super) fn next(&mut self, now: Instant) -> Vec<(W, usize, Place)> {
         self.advance(now);
         let mut served = Vec::new();
@@ -195,7 +193,7 @@ impl<W> Queues<W> {
             else {
                 return served;
             };
-            // The others do not overtake a wide one, or it would never get in.
+            // Narrower requests must not overtake, or a wide one would starve.
             if !self.fits(width) {
                 return served;
             }

@@ -1,4 +1,4 @@
-//! FlowSchemas, compiled: which requests each is for, and what tells its flows apart.
+//! Matches requests against FlowSchemas and computes their flows.
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -17,7 +17,7 @@ pub(super) struct Schema {
     rules: Vec<Rule>,
 }
 
-/// What makes two requests of a schema one flow.
+/// `distinguisherMethod`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Distinguisher {
     Nothing,
@@ -54,7 +54,7 @@ struct PathRule {
     paths: Vec<String>,
 }
 
-/// Some words or all.
+/// A list of values, or the wildcard `*`.
 #[derive(Debug, PartialEq)]
 struct Words(Vec<String>);
 
@@ -99,12 +99,11 @@ impl Schema {
         }
     }
 
-    /// Whether a request is one of these.
     pub(super) fn is_for(&self, info: &RequestInfo, user: &User) -> bool {
         self.rules.iter().any(|rule| rule.is_for(info, user))
     }
 
-    /// The number of the request's flow.
+    /// The hash of the request's flow.
     pub(super) fn flow(&self, info: &RequestInfo, user: &User) -> u64 {
         let distinguisher = match self.distinguisher {
             Distinguisher::Nothing => "",
@@ -189,7 +188,7 @@ impl PathRule {
             path == "*"
                 || *path == info.path
                 || info.path.strip_prefix(prefix).is_some_and(|rest| {
-                    // Below it, not beside it.
+                    // Match only at a segment boundary.
                     prefix.ends_with('/') || rest.starts_with('/')
                 })
         };

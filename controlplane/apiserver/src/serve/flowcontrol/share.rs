@@ -1,16 +1,14 @@
-//! Dividing the server's seats among the levels.
-//!
-//! Owns: how many each has by its shares, what it may lend and borrow of them, and how many it has for now.
+//! Divides the server's seats among the priority levels, by nominal shares, lending and borrowing.
 
 use super::demand::Wanted;
 
-/// What an object says of its level's seats.
+/// The concurrency settings of a PriorityLevelConfiguration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Shares {
-    /// In comparison with other levels.
+    /// Relative to the other levels.
     pub(super) nominal: u32,
     pub(super) lendable_percent: u32,
-    /// Nothing if it may borrow all there are.
+    /// `None` means no borrowing limit.
     pub(super) borrowing_percent: Option<u32>,
 }
 
@@ -22,7 +20,7 @@ pub(super) struct Bounds {
     pub(super) most: usize,
 }
 
-/// A level as the division sees it.
+/// One level's input to the division.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Party {
     pub(super) is_exempt: bool,
@@ -43,7 +41,7 @@ pub(super) fn bounds(all: &[Shares], seats: usize) -> Vec<Bounds> {
     each.collect()
 }
 
-/// How many seats each has until the next division, in the same order.
+/// Each level's concurrency limit for the next period, in the same order.
 pub(super) fn divide(all: &[Party]) -> Vec<usize> {
     let lower = |one: &Party| {
         let wanted = one.wanted.most;
@@ -72,14 +70,13 @@ pub(super) fn divide(all: &[Party]) -> Vec<usize> {
     each.collect()
 }
 
-/// What a level gets when everybody gets `fair` times what he mostly wants.
+/// A level's seats if every level gets `fair` times its smoothed demand.
 fn allotted(one: &Party, low: f64, fair: f64) -> f64 {
     let target = one.wanted.smoothed.max(low).max(0.001);
     (fair * target).clamp(low, low.max(one.bounds.most as f64))
 }
 
-/// The factor with which all seats are given away. What they come to grows with it, so it is found by
-/// halving.
+/// The factor that allots all seats. The sum is monotonic in it, so it is found by bisection.
 fn fair(all: &[Party], total: f64, lower: &dyn Fn(&Party) -> usize) -> f64 {
     let limited = || all.iter().filter(|one| !one.is_exempt);
     let given =
@@ -113,7 +110,7 @@ mod tests {
         // The busy one borrows what the other does not need.
         assert_eq!(divide(&[party(0, 0), party(1, 900), party(2, 0)]), [150, 250, 0]);
         assert_eq!(divide(&[party(0, 900), party(1, 900), party(2, 0)]), [300, 100, 0]);
-        // Those who never wait take seats from those who can.
+        // The exempt level takes seats from the limited ones.
         assert_eq!(divide(&[party(0, 900), party(1, 900), party(2, 150)]), [150, 100, 150]);
         assert_eq!(bounds(&[shares(0, 0)], 100)[0].nominal, 0);
     }

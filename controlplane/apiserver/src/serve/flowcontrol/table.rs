@@ -1,7 +1,7 @@
-//! All schemas and levels as they are now.
+//! The current FlowSchemas and priority levels.
 //!
-//! Owns: what follows from a change of the objects. Levels keep their requests when they change. Before the
-//! objects are known, and if they are deleted, there are the two mandatory levels and schemas.
+//! A level keeps its requests when its object changes. The mandatory schemas and levels apply even
+//! while their objects are missing.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -25,7 +25,6 @@ const WIDTH_PART: f64 = 0.15;
 static MANDATORY_LEVELS: LazyLock<Vec<Value>> = LazyLock::new(defaults::mandatory_levels);
 static MANDATORY_SCHEMAS: LazyLock<Vec<Value>> = LazyLock::new(defaults::mandatory_schemas);
 
-/// The table.
 #[derive(Debug)]
 pub(crate) struct Table {
     seats: usize,
@@ -33,7 +32,7 @@ pub(crate) struct Table {
     now: RwLock<Arc<State>>,
 }
 
-/// The objects by name, without what does not matter.
+/// The relevant fields of the objects, by name.
 #[derive(Debug, Default)]
 struct Objects {
     schemas: BTreeMap<String, Value>,
@@ -47,7 +46,7 @@ struct State {
     levels: BTreeMap<String, Arc<Entry>>,
 }
 
-/// A level with what its object says.
+/// A priority level and its configuration.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) name: String,
@@ -59,7 +58,7 @@ pub(super) struct Entry {
     bounds: Bounds,
 }
 
-/// Where a request belongs.
+/// A request's FlowSchema, priority level and flow.
 #[derive(Debug)]
 pub(super) struct Turn {
     pub(super) schema: Arc<Schema>,
@@ -67,7 +66,7 @@ pub(super) struct Turn {
     pub(super) flow: u64,
 }
 
-/// One of the two kinds of objects.
+/// The view of either FlowSchemas or PriorityLevelConfigurations.
 #[derive(Debug)]
 struct Source {
     table: Arc<Table>,
@@ -75,7 +74,7 @@ struct Source {
 }
 
 impl Table {
-    /// A table for a server that serves so many requests at a time.
+    /// `seats` is the server's concurrency limit.
     pub(crate) fn new(seats: usize) -> Arc<Self> {
         let (objects, now) = (Mutex::default(), RwLock::default());
         let table = Self { seats, objects, now };
@@ -93,7 +92,7 @@ impl Table {
     pub(super) fn turn(&self, info: &RequestInfo, user: &User) -> Turn {
         let now = self.now.read().clone();
         let found = now.schemas.iter().find(|schema| schema.is_for(info, user));
-        // The last one is for everybody, but an odd user may be in no group at all.
+        // The catch-all schema matches by group, but a user may be in none.
         let catch_all = || now.schemas.iter().find(|schema| schema.name == CATCH_ALL);
         let schema = found.or_else(catch_all).expect("there is always a catch-all schema").clone();
         let level = now.levels.get(&schema.level).expect("schemas without a level are left out");
@@ -101,7 +100,6 @@ impl Table {
         Turn { level: level.clone(), flow, schema }
     }
 
-    /// Takes the objects in.
     fn rebuild(&self, objects: &Objects) {
         let before = self.now.read().clone();
         let levels = with(&objects.levels, &MANDATORY_LEVELS);
@@ -122,7 +120,7 @@ impl Table {
         self.divide();
     }
 
-    /// Divides the seats anew by what was wanted since the last time.
+    /// Recomputes the concurrency limits from the demand since the last call.
     pub(super) fn divide(&self) {
         let now = self.now.read().clone();
         let parties: Vec<Party> = now
@@ -215,7 +213,7 @@ impl Source {
     }
 }
 
-/// An object without its status and most of its metadata, which change more often than what counts.
+/// Drops the status and most metadata, so that their changes cause no rebuild.
 fn relevant(object: &Value) -> Value {
     let metadata = &object["metadata"];
     serde_json::json!({"metadata": {"name": metadata["name"], "uid": metadata["uid"]},

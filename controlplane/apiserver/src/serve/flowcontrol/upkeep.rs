@@ -1,8 +1,8 @@
-//! The objects that every cluster has, and the condition `Dangling` of FlowSchemas.
+//! Maintains the mandatory and suggested flow control objects, and the `Dangling` condition of
+//! FlowSchemas.
 //!
-//! Owns: what of a present object is changed. An administrator who changes a suggested object keeps it as it is
-//! by the annotation, or by having changed it before there was one. Several servers do this; what they write
-//! is the same.
+//! A suggested object is left alone if its auto-update annotation is false, or is missing and the
+//! object was edited. Every API server does this, with identical results.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use crate::base::loopback::{Loopback, Refused};
 use crate::base::status::ApiError;
 use crate::controllers::seed::Seed;
 
-/// How often it is looked whether somebody has changed or deleted one.
+/// How often the default objects are restored.
 const PERIOD: Duration = Duration::from_secs(60);
-/// The wait after something failed, and between two looks in any case.
+/// The minimum time between two passes.
 const RETRY: Duration = Duration::from_millis(500);
 /// The conditions of new objects wait so long, which leaves the processor to a server's start.
 const CONDITIONS_AFTER: Duration = Duration::from_millis(200);
@@ -66,7 +66,7 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
             looked = Some(clock::now());
         }
         tell(&schemas, &levels, client).await?;
-        // Another server may be behind: they must not answer each other at once.
+        // Delay, so that a lagging server and this one do not undo each other in a tight loop.
         tokio::time::sleep(RETRY).await;
         let goes_on = tokio::select! {
             goes_on = changed(&mut of_schemas) => goes_on?,
@@ -88,11 +88,11 @@ async fn changed(watcher: &mut Watcher) -> Result<bool, ApiError> {
     }
 }
 
-/// Makes the objects that are missing, and mends those that this server looks after.
+/// Creates missing default objects and resets the auto-updated ones.
 async fn ensure(client: &Loopback, store: &Client) -> Result<(), Refused> {
     let levels = [(true, defaults::mandatory_levels()), (false, defaults::suggested_levels())];
     let schemas = [(true, defaults::mandatory_schemas()), (false, defaults::suggested_schemas())];
-    // Levels first: a schema without its level is not obeyed.
+    // Levels first, because a schema without its level is ignored.
     for (plural, all) in [(LEVELS, levels), (SCHEMAS, schemas)] {
         let collection = format!("/apis/{GROUP}/v1/{plural}");
         let (collection, present) = (&collection, &client.list(&collection).await?);
@@ -126,17 +126,17 @@ async fn ensure_one(
     };
     let Some(mended) = mended(present, wanted, is_mandatory) else { return Ok(()) };
     match client.update(&format!("{collection}/{name}?fieldManager={PRODUCER}"), &mended).await {
-        // Who changes it meanwhile is looked at the next time.
+        // A concurrent change is handled in the next pass.
         Err(error) if !matches!(error.code, 404 | 409) => Err(error),
         _ => Ok(()),
     }
 }
 
-/// What `present` should be, if it is something else and this server's affair.
+/// The updated object, if `present` needs an update.
 fn mended(present: &Value, wanted: &Value, is_mandatory: bool) -> Option<Value> {
     let is_own = match present["metadata"]["annotations"][AUTOUPDATE].as_str() {
         Some(said) => said == "true",
-        // Nobody has changed it since it was made.
+        // Never edited.
         None => present["metadata"]["generation"] == 1,
     };
     let mut mended = present.clone();
@@ -144,7 +144,7 @@ fn mended(present: &Value, wanted: &Value, is_mandatory: bool) -> Option<Value> 
         mended["spec"] = wanted["spec"].clone();
     }
     if is_mandatory && !is_own && wanted["metadata"]["name"] == EXEMPT {
-        // What those who never wait may take is an administrator's choice.
+        // Administrators may tune the exempt level's shares.
         mended["spec"]["exempt"] = present["spec"]["exempt"].clone();
     }
     let said = if is_own { "true" } else { "false" };
@@ -158,7 +158,7 @@ fn mended(present: &Value, wanted: &Value, is_mandatory: bool) -> Option<Value> 
     (mended != *present).then_some(mended)
 }
 
-/// Says of each schema whether its level exists.
+/// Updates each FlowSchema's `Dangling` condition.
 async fn tell(
     schemas: &WatchCache,
     levels: &WatchCache,
@@ -183,7 +183,7 @@ async fn tell(
     Ok(())
 }
 
-/// Writes the condition into the schema, as its last one; `false` if it was there.
+/// Sets `Dangling` as the last condition. Returns whether it changed.
 fn judge(schema: &mut Value, levels: &BTreeSet<&str>) -> bool {
     let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
     let head =

@@ -1,6 +1,4 @@
-//! The ciphers, in the forms of kube-apiserver.
-//!
-//! Owns: what stands before and behind the encrypted bytes.
+//! The `aescbc`, `aesgcm` and `secretbox` providers, in kube-apiserver's stored formats.
 
 use aes::{Aes128, Aes192, Aes256};
 use aes_gcm::AesGcm;
@@ -16,10 +14,9 @@ const IV_BYTES: usize = 16;
 const TAG_BYTES: usize = 16;
 const FITS: &str = "the lengths were checked and an object is not that large";
 
-/// Which cipher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CipherKind {
-    /// AES-CBC, which does not notice changes of what is stored.
+    /// AES-CBC, which is not authenticated.
     Cbc,
     /// AES-GCM, bound to the object's key in the store.
     Gcm,
@@ -31,22 +28,22 @@ pub(crate) enum CipherKind {
 pub(crate) enum Cipher {
     /// AES-CBC.
     Plain(Vec<u8>),
-    /// One that notices changes.
+    /// An authenticated cipher.
     Sealed {
         cipher: Box<dyn Detached>,
         nonce_bytes: usize,
-        /// Whether an object can only be read where it was written.
+        /// Whether the object's storage key is used as associated data.
         is_bound: bool,
         tag_is_first: bool,
     },
 }
 
-/// A cipher with a tag that stands apart.
+/// An object-safe AEAD with a detached tag.
 pub(crate) trait Detached: Send + Sync {
-    /// Encrypts in place and gives the tag.
+    /// Encrypts in place and returns the tag.
     fn seal(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8]) -> Vec<u8>;
 
-    /// Decrypts in place; `false` if the tag does not fit.
+    /// Decrypts in place. Returns false if the tag is wrong.
     fn open(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool;
 }
 
@@ -75,7 +72,7 @@ fn random(bytes: usize) -> Vec<u8> {
 }
 
 impl Cipher {
-    /// A key whose length fits the cipher: 16, 24 or 32 bytes for AES, 32 for the other.
+    /// `key` must have 16, 24 or 32 bytes for AES, and 32 for secretbox.
     pub(crate) fn new(kind: CipherKind, key: &[u8]) -> Self {
         let cipher: Box<dyn Detached> = match (kind, key.len()) {
             (CipherKind::Cbc, _) => return Self::Plain(key.to_vec()),
@@ -95,7 +92,7 @@ impl Cipher {
         Self::Sealed { cipher, nonce_bytes, is_bound: !is_box, tag_is_first: is_box }
     }
 
-    /// Encrypts what is to be stored at `place`.
+    /// Encrypts the value of `place`.
     pub(crate) fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {
         match self {
             Self::Plain(key) => {
@@ -126,7 +123,7 @@ impl Cipher {
         }
     }
 
-    /// What was stored at `place`; `None` if it was not written with this key.
+    /// Decrypts the value of `place`. `None` if another key encrypted it.
     pub(crate) fn open(&self, place: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Plain(key) => {

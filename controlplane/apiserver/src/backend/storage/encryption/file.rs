@@ -26,7 +26,7 @@ struct Resources {
     providers: Vec<Providers>,
 }
 
-/// One provider; only one of these is given.
+/// Exactly one field must be set.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Providers {
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Key {
 }
 
 impl Configuration {
-    /// The rules, or what is wrong with them in Kubernetes' words.
+    /// Validates the file, with Kubernetes' error messages.
     pub(super) fn rules(self) -> Result<Vec<Rule>, String> {
         if self.resources.is_empty() {
             return Err("resources: Required value: at least one resources is required".into());
@@ -89,7 +89,7 @@ impl Configuration {
 }
 
 impl Resources {
-    /// The rule; `plugins` are the names that are taken.
+    /// `plugins` collects the KMS names, which must be unique.
     fn rule(self, path: &str, plugins: &mut BTreeSet<String>) -> Result<Rule, String> {
         for (field, is_empty) in
             [("resources", self.resources.is_empty()), ("providers", self.providers.is_empty())]
@@ -168,8 +168,8 @@ impl Providers {
 }
 
 impl Kms {
-    // Differs from Kubernetes: plugins speak version 2 of their API; the first one is off there, too, unless a
-    // feature gate is set.
+    // Differs from Kubernetes: only KMS v2 is supported. There, v1 is available behind a feature
+    // gate.
     fn provider(self, path: &str, plugins: &mut BTreeSet<String>) -> Result<Provider, String> {
         let refuse = |field: &str, value: &str, why: &str| {
             Err(format!("{path}.{field}: Invalid value: {value:?}: {why}"))

@@ -1,8 +1,8 @@
-//! Encryption at rest: which objects are encrypted in the store, and with what.
+//! Encryption at rest, with kube-apiserver's configuration file and value prefixes, so that both
+//! can read the same store.
 //!
-//! Owns: the choice of keys, in the form of kube-apiserver's configuration file and with its prefixes, so that both
-//! read the same store. The first provider of a resource writes, all of them read; an object that another one has
-//! written is written anew with its next update, even if nothing changes. Must not know: what an object means.
+//! A resource's first provider writes, and all can read. An object from another provider is stale:
+//! its next update rewrites it even if nothing changes.
 
 pub(super) mod cipher;
 mod file;
@@ -24,10 +24,10 @@ use self::kms::Plugin;
 use super::StoreError;
 use crate::base::configuration::{self, BadConfiguration};
 
-/// What the value of an encrypted object begins with.
+/// The prefix of every encrypted value.
 pub(super) const PREFIX: &[u8] = b"k8s:enc:";
 const ROOT: &str = "/registry/";
-/// How often a configuration that may change is read.
+/// How often the file is checked for changes.
 const RELOAD_PERIOD: Duration = Duration::from_secs(10);
 
 /// The configuration of a server's encryption.
@@ -37,7 +37,7 @@ pub struct Encryption {
     rules: RwLock<Arc<Vec<Rule>>>,
 }
 
-/// What holds for some resources.
+/// The providers of a set of resources.
 #[derive(Debug)]
 struct Rule {
     resources: Vec<String>,
@@ -52,7 +52,6 @@ struct Provider {
     key: Key,
 }
 
-/// What encrypts.
 #[derive(Debug)]
 enum Key {
     Nothing,
@@ -60,15 +59,15 @@ enum Key {
     Plugin(Arc<Plugin>),
 }
 
-/// A value as it was before it was encrypted.
+/// A decrypted value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Opened {
     pub(super) value: Bytes,
-    /// Whether it would be written otherwise now.
+    /// Whether a write would now use another provider or key.
     pub(super) is_stale: bool,
 }
 
-/// Group and plural of each resource of the program's own, by its place below the root.
+/// The group and plural of each built-in resource, by storage prefix.
 static PLACES: LazyLock<HashMap<&'static str, (&'static str, &'static str)>> =
     LazyLock::new(|| {
         let stored = KINDS.iter().filter(|kind| !kind.storage_prefix.is_empty());
@@ -101,7 +100,7 @@ impl Encryption {
         Ok(Arc::new(Self { path: path.to_owned(), rules }))
     }
 
-    /// Reads the file now. One that cannot be used changes nothing.
+    /// Reloads the file. An invalid one changes nothing.
     pub async fn reload(&self) -> Result<(), String> {
         let rules = rules(&self.path).map_err(|error| error.to_string())?;
         if !wait_for_plugins(&rules).await {
@@ -111,7 +110,7 @@ impl Encryption {
         Ok(())
     }
 
-    /// Follows the file until `shutdown`. One that cannot be used changes nothing.
+    /// Reloads the file whenever it changes, until `shutdown`. An invalid one changes nothing.
     pub(crate) async fn follow(self: Arc<Self>, shutdown: Shutdown) {
         let mut known = std::fs::read(&self.path).ok();
         loop {
@@ -130,7 +129,7 @@ impl Encryption {
                         tracing::error!(
                             "a KMS plugin does not answer; keeping the previous encryption configuration"
                         );
-                        // It may answer at the next look.
+                        // Retry in the next period.
                         known = None;
                         continue;
                     }
@@ -144,7 +143,7 @@ impl Encryption {
         }
     }
 
-    /// The value to be stored at `key`.
+    /// Encrypts the value of `key`, if its resource is configured for that.
     pub(super) fn seal(&self, key: &[u8], value: Vec<u8>) -> Result<Vec<u8>, StoreError> {
         let rules = self.rules.read().clone();
         let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
@@ -164,7 +163,7 @@ impl Encryption {
         provider.is_some_and(|provider| !matches!(provider.key, Key::Nothing))
     }
 
-    /// Asks plugins for what is needed to read encrypted values, each behind its key.
+    /// Fetches the KMS seeds that these key-value pairs need.
     pub(super) async fn learn(&self, values: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
         loop {
             let rules = self.rules.read().clone();
@@ -187,7 +186,7 @@ impl Encryption {
         })
     }
 
-    /// What was stored at `key`; `None` if no provider can read it.
+    /// Decrypts the value of `key`. `None` if no provider can.
     pub(super) fn open(&self, key: &[u8], value: &Bytes) -> Option<Opened> {
         let is_encrypted = value.starts_with(PREFIX);
         let rules = self.rules.read().clone();
@@ -239,8 +238,8 @@ async fn learn(rules: &[Rule], values: &[(Bytes, Bytes)]) -> Result<(), StoreErr
     Ok(())
 }
 
-/// Gives plugins some time, so that writes do not fail while they say what their keys are. Whether all
-/// have answered.
+/// Waits for each plugin's first seed, so that writes do not fail after a reload. Returns false on
+/// a timeout.
 async fn wait_for_plugins(rules: &[Rule]) -> bool {
     for provider in rules.iter().flat_map(|rule| &rule.providers) {
         if let Key::Plugin(plugin) = &provider.key

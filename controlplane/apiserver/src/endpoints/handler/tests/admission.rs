@@ -7,7 +7,7 @@ use super::*;
 use crate::base::status::ApiError;
 use crate::security::admission::{Attributes, Operation, Plugin};
 
-/// Writes down what it is asked, and sets the label `seen` where there is an object.
+/// Records each admission, and sets the label `seen` on the object.
 #[derive(Clone, Default)]
 struct Recorder(Arc<Mutex<Vec<Value>>>);
 

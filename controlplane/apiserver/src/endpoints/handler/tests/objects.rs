@@ -276,7 +276,7 @@ async fn an_event_is_one_object_in_two_groups() {
     assert_ne!(record.unwrap().lease, 0, "events expire");
 }
 
-/// A controller that is told that an object is gone makes it anew.
+/// A controller that saw the object as absent would recreate it.
 #[tokio::test]
 async fn an_object_that_cannot_be_read_is_an_error_and_never_gone() {
     let api = Api::start().await;

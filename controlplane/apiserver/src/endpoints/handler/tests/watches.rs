@@ -1,4 +1,4 @@
-//! Watches: where they begin, what they tell, how they end.
+//! Watches: their start, their events and their end.
 
 use super::*;
 
@@ -123,7 +123,7 @@ async fn a_version_that_is_no_longer_known_is_an_error_event() {
     let text = error["object"]["message"].as_str().unwrap();
     assert!(text.starts_with(&format!("too old resource version: {first} (")), "{text}");
     assert_eq!(watch.next().await, None);
-    // Whoever has missed nothing goes on, however much has happened to others.
+    // A watch that has missed nothing continues, however many other objects changed.
     api.delete(&format!("{CONFIG_MAPS}/a")).await;
     assert_eq!(quiet.told().await, "DELETED a");
 }

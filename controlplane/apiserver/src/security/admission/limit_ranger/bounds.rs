@@ -1,7 +1,6 @@
-//! Whether pods and claims keep within a LimitRange, in Kubernetes' words.
+//! Validates pods and PVCs against a LimitRange, with Kubernetes' messages.
 //!
-//! Owns: the comparison and its texts. Must not know: requests. A newcomer's trap: a resource that has a
-//! maximum must have a limit, and one that has a minimum a request.
+//! A maximum requires a limit to be set, and a minimum requires a request.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +10,13 @@ use serde_json::Value;
 
 use super::view::{Amount, Bound, Item, Limits, Rule};
 
-/// What a container or a pod has, by resource.
+/// The requests and limits of a container or a whole pod.
 struct Asked {
     requests: BTreeMap<String, Amount>,
     limits: BTreeMap<String, Amount>,
 }
 
-/// What a new pod has too much or too little of.
+/// The constraints that a pod violates.
 pub(super) fn of_pod(limits: &Limits, pod: &Value) -> Vec<String> {
     let spec = &pod["spec"];
     let mut errors = Vec::new();
@@ -40,7 +39,7 @@ pub(super) fn of_pod(limits: &Limits, pod: &Value) -> Vec<String> {
     errors
 }
 
-/// What a claim asks too much or too little of. What it had before is not looked at again.
+/// The constraints that a claim violates. Unchanged requests are not checked again.
 pub(super) fn of_claim(limits: &Limits, claim: &Value, old: Option<&Value>) -> Vec<String> {
     let requests = |claim: &Value| amounts(&claim["spec"]["resources"]["requests"]);
     let (now, before) = (requests(claim), old.map(requests).unwrap_or_default());
@@ -89,7 +88,7 @@ impl Asked {
         Self { requests: sum("requests"), limits: sum("limits") }
     }
 
-    /// What is said if the bound is not kept.
+    /// The error message, if `bound` is violated.
     fn breaks(&self, item: &Item, bound: &Bound) -> Option<String> {
         let (name, enforced) = (&*bound.resource, &bound.amount);
         let (request, limit) = (self.requests.get(name), self.limits.get(name));
@@ -120,7 +119,7 @@ impl Asked {
     }
 }
 
-/// What is wrong with the ratio of limit to request.
+/// The violation of `maxLimitRequestRatio`, if any.
 fn ratio(request: Option<&Amount>, limit: Option<&Amount>, enforced: Quantity) -> Option<String> {
     let there = |one: Option<&Amount>| one.map(|one| one.value).filter(|value| !value.is_zero());
     let Some(request) = there(request) else {
@@ -129,7 +128,7 @@ fn ratio(request: Option<&Amount>, limit: Option<&Amount>, enforced: Quantity) -
     let Some(limit) = there(limit) else {
         return Some("no limit is specified or limit is 0".into());
     };
-    // Thousandths where they can be told.
+    // Compare in milli-units unless that would overflow.
     let fine = [request, limit, enforced].iter().all(|one| one.units() <= i64::MAX / 1000);
     let number = |one: Quantity| if fine { one.milli() } else { one.units() } as f64;
     let observed = number(limit) / number(request);

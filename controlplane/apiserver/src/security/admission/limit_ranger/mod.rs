@@ -1,8 +1,6 @@
-//! LimitRanger: what a namespace's LimitRanges give to containers that say nothing, and what they refuse.
+//! LimitRanger: applies a namespace's default requests and limits, and enforces its constraints.
 //!
-//! Owns: when they are looked at. Must not know: how they are compiled (`view.rs`) or compared
-//! (`bounds.rs`). A newcomer's trap: a pod that is updated is not looked at again, since its resources
-//! cannot change.
+//! A pod update is checked only through `resize`, since no other can change its resources.
 
 mod bounds;
 mod view;
@@ -22,7 +20,6 @@ pub(crate) use view::LimitRanges;
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-/// The plugin.
 pub(super) struct LimitRanger {
     ranges: Arc<LimitRanges>,
     recent: Recent,
@@ -102,7 +99,7 @@ impl Plugin for LimitRanger {
     }
 }
 
-/// Gives each container what it does not say itself, and notes it on the pod.
+/// Sets each container's missing requests and limits, and annotates the pod.
 fn fill(pod: &mut Value, defaults: &Defaults) {
     let mut notes = Vec::new();
     for (list, word) in [("containers", "container"), ("initContainers", "init container")] {
@@ -129,7 +126,7 @@ fn fill(pod: &mut Value, defaults: &Defaults) {
     annotations[ANNOTATION] = format!("LimitRanger plugin set: {}", notes.join("; ")).into();
 }
 
-/// The names of what was set.
+/// Returns the names of the resources that were defaulted.
 fn fill_list<'a>(
     container: &mut Value,
     field: &str,

@@ -1,7 +1,4 @@
-//! LimitRanges, compiled: by namespace, with amounts that can be compared.
-//!
-//! Owns: the form in which they are looked at. Must not know: pods. A newcomer's trap: texts of amounts
-//! are kept beside the amounts, since errors show them as they were written.
+//! Parsed LimitRanges by namespace.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -26,14 +23,14 @@ pub(super) struct Limits {
     pub(super) items: Vec<Item>,
 }
 
-/// What containers get that say nothing, by resource.
+/// Container defaults, by resource.
 #[derive(Debug, Default)]
 pub(super) struct Defaults {
     pub(super) requests: Vec<(Box<str>, Box<str>)>,
     pub(super) limits: Vec<(Box<str>, Box<str>)>,
 }
 
-/// What holds for one type of thing.
+/// One `LimitRangeItem`.
 #[derive(Debug)]
 pub(super) struct Item {
     /// `Pod`, `Container`, `PersistentVolumeClaim`.
@@ -42,7 +39,7 @@ pub(super) struct Item {
     pub(super) bounds: Vec<Bound>,
 }
 
-/// One figure.
+/// A constraint on one resource.
 #[derive(Debug)]
 pub(super) struct Bound {
     pub(super) rule: Rule,
@@ -50,16 +47,15 @@ pub(super) struct Bound {
     pub(super) amount: Amount,
 }
 
-/// What a figure means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
     Min,
     Max,
-    /// Of the limit to the request.
+    /// `maxLimitRequestRatio`.
     MaxRatio,
 }
 
-/// An amount and how it was written.
+/// A quantity and its original text, which error messages quote.
 #[derive(Clone, Debug)]
 pub(super) struct Amount {
     pub(super) text: String,
@@ -80,7 +76,7 @@ impl Amount {
 }
 
 impl LimitRanges {
-    /// Those of a namespace, by name.
+    /// A namespace's LimitRanges, ordered by name.
     pub(super) fn of(&self, namespace: &str) -> Vec<Arc<Limits>> {
         self.0.read().get(namespace).into_iter().flat_map(BTreeMap::values).cloned().collect()
     }

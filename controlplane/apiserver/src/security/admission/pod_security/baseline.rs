@@ -1,7 +1,5 @@
-//! The checks of the baseline level: no known way out of a pod.
-//!
-//! Owns: what each looks at and says. Must not know: from which version on it counts, but for lists that
-//! grew. A newcomer's trap: a field that is not there is as good as one with its default.
+//! The checks of the Baseline Pod Security Standard, which prevent known privilege escalations. An
+//! unset field passes.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +25,7 @@ const CAPABILITIES: &[&str] = &[
     "SETUID",
     "SYS_CHROOT",
 ];
-/// With the version from which on each is safe.
+/// Safe sysctls, each with the first minor version that allows it.
 const SYSCTLS: &[(&str, u32)] = &[
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
@@ -85,7 +83,7 @@ pub(super) fn capabilities(subject: &Subject<'_>) -> Option<Found> {
     found("non-default capabilities", added_in_words(&bad, &added))
 }
 
-/// The containers that add other capabilities than these, and which.
+/// The containers that add capabilities outside `allowed`, and those capabilities.
 pub(super) fn added_beyond<'a>(
     subject: &Subject<'a>,
     allowed: &[&str],
@@ -180,7 +178,7 @@ pub(super) fn proc_mount(subject: &Subject<'_>) -> Option<Found> {
     masked_proc(subject)
 }
 
-/// The same for all pods.
+/// The `procMount` check without the exemption for user namespaces.
 pub(super) fn masked_proc(subject: &Subject<'_>) -> Option<Found> {
     let is_good = |kind: &str| kind == "Default";
     let (_, bad, values) = bad_values(subject, |context| &context["procMount"], is_good);
@@ -248,7 +246,7 @@ pub(super) fn seccomp_in_words(setters: &[String], values: &BTreeSet<&str>) -> O
     )
 }
 
-/// Before there was a field.
+/// The check before 1.19, when profiles were set by annotations.
 fn seccomp_annotations(subject: &Subject<'_>) -> Option<Found> {
     let containers = subject.containers().map(|one| format!("{SECCOMP_CONTAINER}{}", name_of(one)));
     let keys = std::iter::once(SECCOMP_POD.to_owned()).chain(containers);

@@ -1,7 +1,5 @@
-//! The Pod Security Standards: which check belongs to which level, from which version on.
-//!
-//! Owns: the table, and how what is found is said. Must not know: namespaces. A newcomer's trap: a
-//! restricted check may stand in place of a baseline one, which is then left out.
+//! The checks of each Pod Security level and version, and helpers for their messages. A Restricted
+//! check may override a Baseline one.
 
 use std::collections::BTreeSet;
 
@@ -11,17 +9,17 @@ use super::baseline;
 use super::policy::{Level, Standard, Version};
 use super::restricted;
 
-/// The version whose rules are the latest.
+/// The version that `latest` means.
 const NEWEST: u32 = kijabi_meta::version::MINOR;
 
-/// What is forbidden in a pod.
+/// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) reason: String,
     pub(super) detail: String,
 }
 
-/// A pod or a template of pods, at a version of the rules.
+/// A pod or pod template, and the policy version to apply.
 pub(super) struct Subject<'a> {
     pub(super) metadata: &'a Value,
     pub(super) spec: &'a Value,
@@ -29,9 +27,9 @@ pub(super) struct Subject<'a> {
 }
 
 struct Check {
-    /// The version at which it began.
+    /// The first minor version with this check.
     since: u32,
-    /// For the restricted level: the version from which a stricter one stands in its place.
+    /// The version from which a Restricted check overrides it.
     replaced: u32,
     run: fn(&Subject<'_>) -> Option<Found>,
 }
@@ -42,7 +40,7 @@ const fn check(since: u32, replaced: u32, run: fn(&Subject<'_>) -> Option<Found>
     Check { since, replaced, run }
 }
 
-/// In the order in which they are told.
+/// In the order in which violations are reported.
 const BASELINE: &[Check] = &[
     check(0, NEVER, baseline::app_armor),
     check(0, 22, baseline::capabilities),
@@ -68,7 +66,7 @@ const RESTRICTED: &[Check] = &[
     check(19, NEVER, restricted::seccomp),
 ];
 
-/// What a standard forbids of a pod.
+/// The checks of `standard` that a pod fails.
 pub(super) fn violations(standard: Standard, metadata: &Value, spec: &Value) -> Vec<Found> {
     let Version(version) = standard.version;
     let subject = Subject { metadata, spec, version: version.min(NEWEST) };
@@ -96,10 +94,8 @@ pub(super) fn in_short(found: &[Found]) -> String {
     found.iter().map(|one| one.reason.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-// === What checks share ===
-
 impl<'a> Subject<'a> {
-    /// All containers, in the order in which they are told.
+    /// All containers, in the order in which they are reported.
     pub(super) fn containers(&self) -> impl Iterator<Item = &'a Value> + use<'a> {
         let spec = self.spec;
         let lists = ["initContainers", "containers", "ephemeralContainers"].into_iter();
@@ -111,7 +107,7 @@ impl<'a> Subject<'a> {
         self.containers().filter(holds).map(name_of).collect()
     }
 
-    /// Whether the pod has users of its own, so that its root is not the node's.
+    /// Whether the pod has its own user namespace, so that its root is not the node's.
     pub(super) fn has_own_users(&self) -> bool {
         self.spec["hostUsers"] == false
     }
@@ -145,7 +141,7 @@ pub(super) fn containers_named(names: &[&str]) -> String {
     format!("{} {}", plural(names.len(), "container", "containers"), quoted(names))
 }
 
-/// Who sets something bad: the pod, containers, or both; nobody if neither does.
+/// Names the pod and the containers that set a forbidden value.
 pub(super) fn setters(pod: bool, containers: &[&str]) -> Vec<String> {
     let containers = (!containers.is_empty()).then(|| containers_named(containers));
     pod.then(|| "pod".to_owned()).into_iter().chain(containers).collect()

@@ -1,8 +1,6 @@
-//! PodSecurity: what a namespace's labels forbid its pods, or warn of.
+//! PodSecurity: enforces, audits and warns according to a namespace's labels.
 //!
-//! Owns: which requests are looked at, and what comes of it. Must not know: the single rules
-//! (`baseline.rs`, `restricted.rs`). A newcomer's trap: a Deployment is never refused, only its pods are;
-//! who creates it is warned.
+//! Only pods are rejected. A workload with a violating template gets a warning.
 
 mod baseline;
 mod checks;
@@ -25,14 +23,13 @@ use crate::base::status::{ApiError, GroupResource};
 pub(crate) use policy::Policies;
 
 const VIOLATIONS: &str = "pod-security.kubernetes.io/audit-violations";
-/// Subresources by which nothing of a pod's spec changes.
+/// Subresources that cannot change a pod's spec.
 const HARMLESS: [&str; 8] =
     ["exec", "attach", "binding", "eviction", "log", "portforward", "proxy", "status"];
-/// Pods that are looked at when a namespace asks for more, and for how long.
+/// Limits on checking existing pods when a namespace's level is tightened.
 const PODS_MAX: usize = 3_000;
 const PODS_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The plugin.
 pub(super) struct PodSecurity {
     policies: Arc<Policies>,
     objects: Arc<dyn Objects>,
@@ -65,7 +62,7 @@ impl PodSecurity {
         }
     }
 
-    /// Looks at a pod, or at the template of some.
+    /// Evaluates a pod or a pod template.
     async fn check(
         &self,
         attributes: &Attributes<'_>,
@@ -156,7 +153,7 @@ impl Plugin for PodSecurity {
     }
 }
 
-/// The template of the pods that an object makes.
+/// A workload's pod template.
 fn template<'a>(kind: (&str, &str), object: &'a Value) -> Option<&'a Value> {
     let template = match kind {
         ("", "podtemplates") => &object["template"],
@@ -169,14 +166,14 @@ fn template<'a>(kind: (&str, &str), object: &'a Value) -> Option<&'a Value> {
     Some(template).filter(|template| template.is_object())
 }
 
-/// What of a pod can change that matters: its containers and their images.
+/// The containers and images. Only a change of these makes a pod update significant.
 fn images(pod: &Value) -> Vec<(&str, &Value)> {
     let lists = ["initContainers", "containers", "ephemeralContainers"].into_iter();
     let all = lists.filter_map(|list| pod["spec"][list].as_array()).flatten();
     all.map(|container| (name_of(container), &container["image"])).collect()
 }
 
-/// What is said of the pods that are there when a namespace begins to enforce a standard.
+/// Warnings about the existing pods that violate a newly enforced level.
 fn warnings(namespace: &str, enforced: Standard, pods: &[Arc<Value>]) -> Vec<String> {
     let start = clock::now();
     let mut by_reason: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
@@ -221,7 +218,7 @@ fn warnings(namespace: &str, enforced: Standard, pods: &[Arc<Value>]) -> Vec<Str
     all
 }
 
-/// Pods of one owner are mostly alike, so the others of each come last.
+/// Pods of one controller are mostly alike, so one of each is checked first.
 fn one_of_each_owner_first(pods: &[Arc<Value>]) -> Vec<&Value> {
     let mut owners = BTreeSet::new();
     let mut is_first = |pod: &&Value| {

@@ -1,7 +1,5 @@
-//! What a namespace's labels ask of its pods.
-//!
-//! Owns: levels, versions and the labels' meaning. Must not know: what a level forbids. A newcomer's
-//! trap: who enforces a level and says nothing about warnings is warned by that level, too.
+//! Parses the `pod-security.kubernetes.io` labels of namespaces. Without a `warn` label, a stricter
+//! `enforce` level also warns.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -15,7 +13,7 @@ use crate::backend::cache::View;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
 
-/// How much is forbidden.
+/// Ordered by strictness.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     #[default]
@@ -24,7 +22,7 @@ pub(super) enum Level {
     Restricted,
 }
 
-/// A minor version of Kubernetes; the latest stands above all.
+/// A minor version of Kubernetes. `latest` is greater than all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Version(pub(super) u32);
 
@@ -39,7 +37,7 @@ pub(super) struct Standard {
     pub(super) version: Version,
 }
 
-/// All that a namespace asks for.
+/// The level of each mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
     pub(super) enforce: Standard,
@@ -87,13 +85,13 @@ fn version(text: &str) -> Result<Version, &'static str> {
     if !(plain && digits) {
         return Err(WRONG);
     }
-    // A version as far away as that is a future one.
+    // A number that overflows is a future version.
     Ok(Version(minor.parse().unwrap_or(u32::MAX - 1).min(u32::MAX - 1)))
 }
 
 impl Policy {
-    /// The policy that the labels of a namespace ask for, and what is wrong with them. What cannot be
-    /// read is enforced as the strictest.
+    /// Parses a namespace's labels and returns their errors. An invalid `enforce` level counts as
+    /// Restricted.
     fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
         let labels = &namespace["metadata"]["labels"];
         let mut errors = Vec::new();
@@ -134,7 +132,7 @@ impl Policy {
         (policy, errors)
     }
 
-    /// Whether nothing is asked for.
+    /// Whether no mode restricts anything.
     pub(super) fn is_privileged(&self) -> bool {
         [self.enforce, self.audit, self.warn].iter().all(|one| one.level == Level::Privileged)
     }
@@ -185,7 +183,7 @@ impl Policies {
         Ok(Self { by_namespace: RwLock::default(), defaults, exemptions: settings.exemptions })
     }
 
-    /// The policy that a namespace's labels make of the defaults, and what is wrong with them.
+    /// Applies a namespace's labels to the defaults, and returns their errors.
     pub(super) fn evaluate(&self, namespace: &Value) -> (Policy, Vec<FieldError>) {
         Policy::of(namespace, self.defaults)
     }

@@ -1,7 +1,4 @@
-//! The checks that the restricted level adds: what hardened pods do.
-//!
-//! Owns: what each looks at and says. Must not know: from which version on it counts, but for what was
-//! relaxed later. A newcomer's trap: here a field that is not there is mostly as bad as a wrong one.
+//! The checks that the Restricted Pod Security Standard adds. Most of them fail on an unset field.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +21,7 @@ const VOLUMES: &[&str] = &[
     "secret",
 ];
 
-/// From version 1.25 on, some rules that make no sense on Windows are not for its pods.
+/// From 1.25, Windows pods are exempt from the checks that apply only to Linux.
 fn is_exempt(subject: &Subject<'_>) -> bool {
     subject.version >= 25 && subject.is_windows()
 }
@@ -84,7 +81,7 @@ pub(super) fn volumes(subject: &Subject<'_>) -> Option<Found> {
     found("restricted volume types", detail)
 }
 
-/// Containers that say nothing themselves while the pod says nothing good.
+/// Containers that leave a field unset and inherit no valid value from the pod.
 fn saying_nothing<'a>(
     subject: &Subject<'a>,
     pod_is_good: bool,

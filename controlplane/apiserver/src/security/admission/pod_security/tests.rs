@@ -1,4 +1,4 @@
-//! The two levels in Kubernetes' words, and what comes of them.
+//! The messages and outcomes of the Baseline and Restricted levels.
 
 use kijabi_meta::catalogue;
 use serde_json::json;

@@ -1,8 +1,7 @@
-//! Admission policies: expressions have a say in what is stored.
+//! Selects the admission policies, bindings and parameters to evaluate for a request.
 //!
-//! Owns: which policies are evaluated on a request, and with which parameters. Must not know: the language. A
-//! newcomer's trap: a policy does nothing without a binding, and none is ever asked about objects of its own
-//! group, or a wrong one could not be removed.
+//! A policy needs a binding to take effect. Stored policies never apply to their own API group, or
+//! a broken one could not be removed.
 
 mod mutating;
 mod params;
@@ -42,9 +41,9 @@ pub(crate) struct Source<P> {
 /// One evaluation of a policy.
 struct Task<P> {
     policy: Arc<Policy<P>>,
-    /// None if something is wrong with the policy itself.
+    /// `None` if the policy itself is misconfigured.
     binding: Option<Arc<Binding>>,
-    /// The form in which the policy wants the object, and its parameters; or why it cannot be evaluated.
+    /// The matched version and the parameters, or the configuration error.
     work: Result<(Form, Value), String>,
 }
 
@@ -54,7 +53,7 @@ impl<P> Source<P> {
         self.bindings.all().is_some_and(|bindings| bindings.is_empty()) && self.files.is_empty()
     }
 
-    /// All policies and bindings, once the store has said which there are.
+    /// All policies and bindings. Waits for their caches to sync.
     async fn all(&self) -> Result<view::Bound<P>, ApiError> {
         if self.policies.all().is_none() {
             self.objects.list_live(GROUP, self.plurals[0]).await?;
@@ -66,7 +65,7 @@ impl<P> Source<P> {
         Ok((policies, self.bindings.all().unwrap_or_else(|| Arc::new([]))))
     }
 
-    /// What there is to evaluate for a request.
+    /// The evaluations that a request needs.
     async fn tasks(
         &self,
         question: &Question<'_>,
@@ -117,8 +116,8 @@ impl<P> Source<P> {
         Ok(tasks)
     }
 
-    /// The form in which a policy wants the object and the kind of its parameters, if the request is for it.
-    /// The inner error says what is wrong with the policy.
+    /// The matched version and the `paramKind`, if the policy matches. The inner error means a
+    /// misconfigured policy.
     async fn reached(
         &self,
         policy: &Policy<P>,
@@ -140,8 +139,8 @@ impl<P> Source<P> {
         }))
     }
 
-    /// The parameters for which a binding wants its policy evaluated, none if the request is not for it. The
-    /// inner error says what is wrong with the binding.
+    /// The parameters to evaluate with; empty if the binding does not match. The inner error means
+    /// a misconfigured binding.
     async fn params(
         &self,
         kind: Option<&KindRef>,
@@ -167,7 +166,7 @@ impl<P> Source<P> {
         })
     }
 
-    /// The variable `namespaceObject`: null for what is in no namespace, and for namespaces.
+    /// The `namespaceObject` variable, which is null for cluster-scoped objects.
     async fn namespace(&self, attributes: &Attributes<'_>) -> Result<Value, ApiError> {
         if attributes.namespace.is_empty() || attributes.is_object("", "namespaces") {
             return Ok(Value::Null);
@@ -182,12 +181,11 @@ impl<P> Source<P> {
     }
 }
 
-/// The bindings of a policy.
 fn bindings_of(all: &[Arc<Binding>], policy: &str) -> Vec<Arc<Binding>> {
     all.iter().filter(|one| one.policy == policy).cloned().collect()
 }
 
-/// A request as one policy sees it.
+/// The CEL inputs of one evaluation.
 struct Scene<'a> {
     request: Value,
     resource: cel::Question,

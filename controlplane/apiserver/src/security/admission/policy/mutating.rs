@@ -1,6 +1,4 @@
-//! MutatingAdmissionPolicy: policies that change what is stored.
-//!
-//! Owns: their order, and which are evaluated again because others changed the object after them.
+//! MutatingAdmissionPolicy: applies the policies in order, and reinvokes those that ask for it.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +19,6 @@ use crate::security::admission::{Attributes, Operation, Plugin};
 
 const NAME: &str = "MutatingAdmissionPolicy";
 
-/// The plugin.
 pub(crate) struct Mutating(pub(crate) Source<MutatingPolicy>);
 
 /// What is kept between the two mutating passes.
@@ -41,7 +38,7 @@ impl Memory {
     }
 }
 
-/// Why a request is refused: the text, and the reason if it is not the usual one.
+/// Each denial's message, and its reason unless that is the default.
 type Failures = Vec<(String, &'static str)>;
 
 impl Mutating {
@@ -73,7 +70,7 @@ impl Mutating {
     }
 }
 
-/// Evaluates one policy, if it is due.
+/// Evaluates one policy if its conditions match and this pass includes it.
 async fn step(
     task: &Task<MutatingPolicy>,
     question: &Question<'_>,
@@ -129,7 +126,7 @@ async fn step(
     Ok(())
 }
 
-/// Makes the changes of one policy, each on what the one before has left.
+/// Applies a policy's mutations, each to the result of the previous one.
 async fn run(
     task: &Task<MutatingPolicy>,
     question: &Question<'_>,
@@ -160,7 +157,7 @@ async fn run(
     Ok(())
 }
 
-/// An object with a change, or nothing if the change is not for it.
+/// The mutated object, or `None` if the patch does not apply.
 fn changed(
     kind: &Kind,
     subresource: &str,
@@ -170,7 +167,7 @@ fn changed(
     match change {
         PolicyPatch::Patch(patch) => {
             match patched(kind, subresource, object, patch.to_string().as_bytes()) {
-                // A patch may test whether it is for the object.
+                // A failed `test` operation skips the mutation.
                 Err(PatchError::Untrue) => Ok(None),
                 after => after.map(Some).map_err(|error| format!("JSON Patch: {error}")),
             }
@@ -182,7 +179,7 @@ fn changed(
     }
 }
 
-/// An object with fields that a policy sets.
+/// Merges an `ApplyConfiguration` into an object.
 fn merged(kind: &Kind, subresource: &str, object: &Value, fields: &Value) -> Result<Value, String> {
     let target = type_of(kind, subresource);
     let rules = match &kind.custom {
@@ -193,7 +190,7 @@ fn merged(kind: &Kind, subresource: &str, object: &Value, fields: &Value) -> Res
     Ok(tidied(kind, subresource, object, merged.object))
 }
 
-/// Notes what is wrong with a policy, unless it says that this does not matter.
+/// Records an error unless the `failurePolicy` is `Ignore`.
 fn fail(task: &Task<MutatingPolicy>, why: &str, reason: &'static str, failures: &mut Failures) {
     if task.policy.fails_open {
         return;
@@ -208,7 +205,7 @@ fn fail(task: &Task<MutatingPolicy>, why: &str, reason: &'static str, failures: 
     failures.push((text, reason));
 }
 
-/// The answer if something went wrong: the text of the first, and all as causes.
+/// Fails with the first failure's message, and all failures as causes.
 fn refused(
     attributes: &Attributes<'_>,
     object: &Value,

@@ -1,6 +1,4 @@
-//! Parameters of policies: which objects a binding names, and whether its author may read them.
-//!
-//! Owns: both rules. Who writes a policy must be allowed to read what it reads for him.
+//! Resolves the parameters of admission policies, and checks that a policy's author may read them.
 
 use std::sync::Arc;
 
@@ -84,7 +82,7 @@ pub(super) async fn find(
     Ok(served)
 }
 
-/// Refuses policies and bindings that read for their author what he may not read himself.
+/// Rejects policies and bindings whose author may not read their parameters.
 pub(crate) struct ParamRights {
     objects: Arc<dyn Objects>,
     authorizer: Authorizer,
@@ -132,7 +130,7 @@ impl ParamRights {
         }});
         let (verb, info) = access_question(&question);
         for is_fresh in [false, true] {
-            // What is compiled of the roles may be older than the store.
+            // The cached RBAC rules may be stale.
             if is_fresh {
                 self.authorizer.refresh().await?;
             }
@@ -158,7 +156,7 @@ impl ParamRights {
     }
 }
 
-/// A user as Go prints him.
+/// A user as Go's `%v` prints it.
 fn shown(user: &User) -> String {
     let extra: Vec<_> =
         user.extra.iter().map(|(key, values)| format!("{key}:[{}]", values.join(" "))).collect();

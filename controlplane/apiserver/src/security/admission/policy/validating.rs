@@ -1,7 +1,5 @@
-//! ValidatingAdmissionPolicy: what follows from the verdicts of policies.
-//!
-//! Owns: refusals, warnings and the audit log's annotations. All policies are evaluated, whatever the others
-//! say; the first refusal is the answer.
+//! ValidatingAdmissionPolicy: turns the policies' results into denials, warnings and audit
+//! annotations. All policies are evaluated, and the first denial is returned.
 
 use std::collections::BTreeMap;
 
@@ -15,18 +13,17 @@ use crate::security::admission::expressions::Rights;
 use crate::security::admission::matching::Question;
 use crate::security::admission::{Attributes, Operation, Plugin};
 
-/// Refusals of one request that the audit log gets.
+/// Validation failures that are audited per request.
 const FAILURES_MAX: usize = 50;
 /// Bytes of an audit annotation.
 const ANNOTATION_MAX: usize = 10 * 1024;
 
-/// The plugin.
 pub(crate) struct Validating(pub(crate) Source<ValidatingPolicy>);
 
-/// What all policies say to a request.
+/// The combined results of all policies.
 #[derive(Default)]
 struct Report {
-    /// The first refusal, as the client is told of it, and its reason.
+    /// The message and reason of the first denial.
     denied: Option<(String, String)>,
     /// For the audit log.
     failures: Vec<Value>,

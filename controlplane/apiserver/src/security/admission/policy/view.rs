@@ -1,7 +1,5 @@
-//! Policies and bindings, compiled, as the caches of their kinds have them.
-//!
-//! Owns: their order, which is that of their names. Must not know: requests. One that cannot be compiled is
-//! kept all the same, so that its failure policy decides.
+//! Compiled admission policies and bindings, ordered by name. One that fails to compile is kept, so
+//! that its failure policy applies.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -16,7 +14,7 @@ use crate::base::status::ApiError;
 use crate::security::admission::manifests::Loaded;
 use crate::security::admission::matching::{Form, Matching, Question};
 
-/// Something that is made of an object of the store.
+/// Compiled from a stored object's spec.
 pub(crate) trait Compiled: Debug + Send + Sync + Sized {
     fn new(name: &str, spec: &Value) -> Self;
 }
@@ -62,7 +60,7 @@ impl<T: Compiled> State<T> {
 }
 
 impl<T> Held<T> {
-    /// All of them; `None` before they have been read from the store.
+    /// `None` until the cache has synced.
     pub(super) fn all(&self) -> Option<Arc<[Arc<T>]>> {
         let state = self.0.read();
         state.is_filled.then(|| state.all.clone())
@@ -86,12 +84,12 @@ impl<T: Compiled> View for Held<T> {
     }
 }
 
-/// Which requests a policy or binding is for.
+/// The requests that a policy or binding applies to.
 #[derive(Debug)]
 pub(super) struct Reach {
     wanted: Matching,
     excluded: Matching,
-    /// Without rules all resources are meant.
+    /// Without rules, all resources match.
     has_rules: bool,
 }
 
@@ -106,7 +104,7 @@ impl Reach {
         })
     }
 
-    /// The form in which the object is wanted, if the request is meant.
+    /// The version in which the request matches, if it does.
     pub(super) async fn form(
         &self,
         question: &Question<'_>,
@@ -130,7 +128,7 @@ pub(super) struct ParamKind {
 }
 
 impl ParamKind {
-    /// What the field `paramKind` says.
+    /// Parses `paramKind`.
     pub(super) fn new(source: &Value) -> Option<Self> {
         let (version, kind) = (source["apiVersion"].as_str()?, source["kind"].as_str()?);
         let (group, version) = version.split_once('/').unwrap_or(("", version));
@@ -155,14 +153,13 @@ impl Program for MutatingPolicy {
     }
 }
 
-/// A policy.
 #[derive(Debug)]
 pub(crate) struct Policy<P> {
     pub(super) name: String,
     pub(super) reach: Result<Reach, String>,
     pub(super) params: Option<ParamKind>,
     pub(super) fails_open: bool,
-    /// Whether it is evaluated again if others change the object after it.
+    /// `reinvocationPolicy: IfNeeded`.
     pub(super) is_asked_again: bool,
     pub(super) program: P,
 }
@@ -180,16 +177,15 @@ impl<P: Program> Compiled for Policy<P> {
     }
 }
 
-/// A binding of a policy.
 #[derive(Debug)]
 pub(crate) struct Binding {
     pub(super) name: String,
     pub(super) policy: String,
-    /// Nothing if it is for all that the policy is for.
+    /// `None` matches everything that the policy does.
     pub(super) reach: Result<Option<Reach>, String>,
-    /// Null if it names no parameters.
+    /// `paramRef`, or null.
     pub(super) params: Value,
-    /// What follows from a refusal: `Deny`, `Warn`, `Audit`.
+    /// `validationActions`: `Deny`, `Warn` or `Audit`.
     pub(super) actions: Vec<String>,
 }
 

@@ -1,8 +1,6 @@
-//! Priority: a pod's class becomes a number, and only so.
+//! Priority: resolves a pod's PriorityClass, and allows only one global default.
 //!
-//! Owns: what pods get of their class, and that there is one default. Must not know: scheduling. A
-//! newcomer's trap: a client may send the number too, for instance when it copies a pod, but only if it
-//! is the class's.
+//! A client may set `priority` itself, as when it copies a pod, but only to the class's value.
 
 mod view;
 
@@ -22,7 +20,6 @@ pub(crate) use view::PriorityClasses;
 const GROUP: &str = "scheduling.k8s.io";
 const CLASSES: &str = "priorityclasses";
 
-/// The plugin.
 pub(super) struct Priority {
     classes: Arc<PriorityClasses>,
     objects: Arc<dyn Objects>,
@@ -44,7 +41,7 @@ impl Priority {
         Ok(known)
     }
 
-    /// The class of that name; the store is asked about one that is not known.
+    /// Looks up a class, in the store on a cache miss.
     async fn class(&self, name: &str) -> Result<Option<Class>, ApiError> {
         if let Some(class) = self.classes.get(name) {
             return Ok(Some(class));
@@ -164,7 +161,7 @@ impl Plugin for Priority {
     }
 }
 
-/// An update that does not know these fields leaves them.
+/// Preserves these fields if an update omits them.
 fn keep(attributes: &Attributes<'_>, spec: &mut Value) {
     let Some(old) = attributes.old else { return };
     for field in ["priority", "preemptionPolicy"] {

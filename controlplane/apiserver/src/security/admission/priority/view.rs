@@ -1,7 +1,6 @@
-//! PriorityClasses, compiled: what a name means, and which class is the default.
+//! Parsed PriorityClasses. The two system classes resolve even before they are stored.
 //!
-//! Owns: the two classes that are there before the store has shown them. Must not know: pods. A
-//! newcomer's trap: two servers may let two defaults in at the same moment; the lower one counts.
+//! Concurrent writes can create two global defaults. The lower value wins.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +16,7 @@ const PREEMPTS: &str = "PreemptLowerPriority";
 #[derive(Debug, Default)]
 pub(crate) struct PriorityClasses(RwLock<BTreeMap<Box<str>, Class>>);
 
-/// What a class gives to its pods.
+/// The fields that a class sets on its pods.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Class {
     pub(super) value: i64,

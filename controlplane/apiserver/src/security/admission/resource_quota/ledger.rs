@@ -1,8 +1,7 @@
-//! The charges of a namespace, one after the other, each written before its object is.
+//! Charges requests to a namespace's quotas before their objects are stored.
 //!
-//! Owns: exactness: a charge counts when the store has taken the quota's new status in place of the one
-//! it was computed from, whichever server writes beside this one. Must not know: what is charged. A
-//! newcomer's trap: requests that come while a write is under way are charged together in the next one.
+//! Each status update is a compare-and-swap, so usage stays exact with several API servers.
+//! Requests that arrive during an update are batched into the next.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,18 +17,17 @@ use crate::backend::storage::{on_behalf, own_status_update};
 use crate::base::limits::QUOTA_TRIES_MAX;
 use crate::base::status::ApiError;
 
-/// What a request is charged for.
+/// The usage that a request adds.
 pub(super) struct Asked {
     pub(super) now: Charge,
-    /// What the object counted for before, on an update.
+    /// The old object's usage, on an update.
     pub(super) before: Option<Charge>,
     pub(super) dry_run: bool,
 }
 
-/// Why a request is not let in.
 #[derive(Clone, Debug)]
 pub(super) enum Refused {
-    /// In the words of Kubernetes.
+    /// A quota denies it, with Kubernetes' message.
     Quota(String),
     /// The store failed.
     Error(ApiError),
@@ -40,14 +38,14 @@ struct Waiter {
     answer: oneshot::Sender<Result<(), Refused>>,
 }
 
-/// Those who wait in one namespace.
+/// The pending requests of one namespace.
 #[derive(Default)]
 struct Line {
     waiting: Mutex<Vec<Waiter>>,
     turn: tokio::sync::Mutex<()>,
 }
 
-/// All charges.
+/// Serializes quota updates per namespace.
 pub(super) struct Ledger {
     writer: Arc<Writer>,
     lines: Mutex<HashMap<Box<str>, Arc<Line>>>,
@@ -68,7 +66,7 @@ impl Ledger {
         if let Some(line) = lines.get(namespace) {
             return line.clone();
         }
-        // Lines in which nobody stands are only held here.
+        // Drop the queues that no request holds.
         lines.retain(|_, line| Arc::strong_count(line) > 1);
         lines.entry(namespace.into()).or_default().clone()
     }
@@ -80,7 +78,8 @@ impl Ledger {
         line.waiting.lock().push(Waiter { asked, answer });
         let (writer, namespace) = (self.writer.clone(), namespace.to_owned());
         let author = own_status_update();
-        // Others may depend on this write: it goes on if the client of this request leaves.
+        // Detached, because other requests in the batch need the write even if this client
+        // disconnects.
         tasks::detach("quota", async move {
             let _turn = line.turn.lock().await;
             let waiting = std::mem::take(&mut *line.waiting.lock());
@@ -97,7 +96,7 @@ impl Writer {
     async fn serve(&self, namespace: &str, waiting: Vec<Waiter>) {
         let mut waiting = waiting;
         let mut books = self.quotas.of(namespace);
-        // What is refused on an old state is only believed after a look at the store.
+        // A denial on cached usage is confirmed against the store.
         let mut is_fresh = false;
         for _ in 0..QUOTA_TRIES_MAX {
             let mut quotas: Vec<Quota> = books.iter().map(|book| book.quota.clone()).collect();
@@ -124,14 +123,14 @@ impl Writer {
                 Ok(changed) => books = changed,
                 Err(error) => return answer(waiting, || Err(Refused::Error(error.clone()))),
             }
-            // What is there now has just come from the store.
+            // The conflict returned the current quotas.
             is_fresh = true;
         }
         let text = "resource quota evaluation timed out";
         answer(waiting, || Err(Refused::Error(ApiError::internal(text))));
     }
 
-    /// Writes what has changed; the answer has the quotas that others have changed meanwhile.
+    /// Writes the changed quotas. Returns the current state of those that conflicted.
     async fn write(
         &self,
         namespace: &str,
@@ -154,7 +153,7 @@ impl Writer {
                     self.quotas.learn(namespace, book.clone());
                     passed.push(book);
                 }
-                // Nobody is limited by what is gone.
+                // A deleted quota limits nothing.
                 Swapped::Changed(None) => self.quotas.forget(namespace, name),
             }
         }
@@ -162,7 +161,7 @@ impl Writer {
     }
 }
 
-/// One verdict each: whether anything is to be written for the request, or why it is refused.
+/// For each request, whether it changes the usage, or why it is denied.
 fn judge(quotas: &mut [Quota], waiting: &[Waiter]) -> Vec<Result<bool, String>> {
     let each = waiting.iter().map(|Waiter { asked, .. }| {
         let (now, before) = (&asked.now, asked.before.as_ref());
@@ -176,7 +175,7 @@ fn judge(quotas: &mut [Quota], waiting: &[Waiter]) -> Vec<Result<bool, String>> 
 
 fn answer(waiting: Vec<Waiter>, with: impl Fn() -> Result<(), Refused>) {
     for waiter in waiting {
-        // Whoever has left does not need it.
+        // The client may have disconnected.
         let _ = waiter.answer.send(with());
     }
 }

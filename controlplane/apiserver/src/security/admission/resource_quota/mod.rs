@@ -1,8 +1,6 @@
-//! ResourceQuota: a namespace gets no more than its quotas allow, whoever creates there at the same time.
+//! ResourceQuota: selects the requests to charge. `kijabi_meta::quota` computes their usage.
 //!
-//! Owns: which requests are charged. Must not know: how a charge is written (`ledger.rs`) or what an
-//! object counts for (`kijabi_meta::quota`). A newcomer's trap: what was charged for an object that was
-//! not stored after all is given back by the controller, not here.
+//! If a charged object is not stored after all, the quota controller corrects the usage.
 
 mod ledger;
 mod view;
@@ -22,7 +20,6 @@ use crate::base::status::ApiError;
 
 pub(crate) use view::Quotas;
 
-/// The plugin.
 pub(super) struct ResourceQuota {
     quotas: Arc<Quotas>,
     ledger: Ledger,
@@ -122,7 +119,7 @@ impl Plugin for ResourceQuota {
     }
 }
 
-/// What a request is charged for, if it can change what is used.
+/// The usage of a request, if it can change any.
 fn asked(attributes: &Attributes<'_>, object: &Value) -> Option<Asked> {
     let (group, plural) = (attributes.kind.group, attributes.kind.plural);
     let now = Timestamp::from_millisecond(clock::wall_ms() as i64).unwrap_or_default();
@@ -133,7 +130,7 @@ fn asked(attributes: &Attributes<'_>, object: &Value) -> Option<Asked> {
             attributes.old.map(charge)
         }
         (Operation::Update, Sort::Pod) => {
-            // Its resources stay as they are, but it may come into another scope.
+            // Its resources cannot change, but it may enter the Terminating scope.
             let ends = |pod: &Value| pod["spec"]["activeDeadlineSeconds"].is_number();
             attributes.old.filter(|old| ends(old) != ends(object)).map(charge).map(Some)?
         }

@@ -1,4 +1,4 @@
-//! Charges on a store in memory, to which two servers write.
+//! Two servers charge quotas in one in-memory store.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ struct Store {
 }
 
 impl Store {
-    /// Puts a state in and tells those who follow.
+    /// Stores a quota and notifies the views.
     fn put(&self, mut quota: Value) -> Value {
         let mut there = self.quota.lock();
         let last = there.as_ref().map_or(0, revision);

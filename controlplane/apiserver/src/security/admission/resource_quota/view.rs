@@ -1,8 +1,5 @@
-//! ResourceQuotas, compiled, by namespace.
-//!
-//! Owns: the newest state that this server knows, be it from the cache or its own writes. Must not know:
-//! requests. A newcomer's trap: the cache may be behind what this server has just written; of two states
-//! the one of the later revision counts.
+//! Parsed ResourceQuotas by namespace. The watch cache may lag behind this server's own updates, so
+//! the higher revision wins.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -17,7 +14,7 @@ use crate::backend::cache::View;
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
     by_namespace: RwLock<HashMap<Box<str>, ByName>>,
-    /// What may be used only where a quota covers it.
+    /// `limitedResources`, which may be used only where a quota covers them.
     pub(super) limited: Vec<LimitedResource>,
 }
 
@@ -66,8 +63,8 @@ impl Quotas {
             .collect()
     }
 
-    /// Takes in what a write has found, unless a later state is known. A quota that is not known may be
-    /// gone since: only the cache says that there is one.
+    /// Records the result of a write unless a later state is known. Only the cache adds quotas,
+    /// because an unknown one may have been deleted since.
     pub(super) fn learn(&self, namespace: &str, book: Arc<Book>) {
         let mut all = self.by_namespace.write();
         let there = all.get_mut(namespace).and_then(|all| all.get_mut(book.quota.name.as_str()));
@@ -76,7 +73,7 @@ impl Quotas {
         }
     }
 
-    /// The quota is gone.
+    /// Removes a deleted quota.
     pub(super) fn forget(&self, namespace: &str, name: &str) {
         let mut all = self.by_namespace.write();
         let Some(there) = all.get_mut(namespace) else { return };

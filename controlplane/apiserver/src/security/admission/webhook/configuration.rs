@@ -1,8 +1,6 @@
-//! Webhook configurations, compiled, as the caches of their kinds have them.
+//! Parsed webhook configurations. Webhooks are ordered by configuration name, then as listed.
 //!
-//! Owns: the order in which webhooks are asked: configurations by name, and within one as it lists them.
-//! Must not know: requests. A webhook that cannot be compiled is asked all the same, so that its failure
-//! policy decides.
+//! An invalid webhook is kept, so that its failure policy applies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,28 +17,28 @@ use crate::backend::outbound::{Credentials, Destination};
 use crate::security::admission::manifests::Loaded;
 use crate::security::admission::matching::Matching;
 
-/// How long a webhook may take that says nothing of it.
+/// The default of `timeoutSeconds`.
 const TIMEOUT_SECONDS: u64 = 10;
 
 /// One webhook.
 #[derive(Debug)]
 pub(super) struct Hook {
-    /// The configuration it stands in.
+    /// The name of its configuration.
     pub(super) configuration: String,
     pub(super) name: String,
     /// Unique among all webhooks of a kind.
     pub(super) id: String,
     /// An error if a selector cannot be read.
     pub(super) matching: Result<Matching, String>,
-    /// Whether requests go on if it cannot be asked.
+    /// `failurePolicy: Ignore`.
     pub(super) fails_open: bool,
-    /// Whether it may be asked about dry runs.
+    /// Whether `sideEffects` permits dry runs.
     pub(super) takes_dry_runs: bool,
-    /// Whether it is asked again if others change the object after it.
+    /// `reinvocationPolicy: IfNeeded`.
     pub(super) is_asked_again: bool,
     pub(super) conditions: Conditions,
     pub(super) timeout: Duration,
-    /// The version of AdmissionReview, if it knows any of ours.
+    /// The first of `admissionReviewVersions` that this server supports.
     pub(super) review_version: Option<&'static str>,
     pub(super) destination: Result<Destination, String>,
     /// Whether its last call was answered.
@@ -84,7 +82,7 @@ struct State {
     by_name: BTreeMap<String, Vec<Arc<Hook>>>,
     all: Arc<[Arc<Hook>]>,
     is_filled: bool,
-    /// Those of a directory of manifests, which come first.
+    /// Webhooks from static manifests, which come first.
     from_files: Arc<[Arc<Hook>]>,
 }
 

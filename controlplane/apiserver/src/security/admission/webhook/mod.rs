@@ -1,8 +1,8 @@
-//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: other servers have a say in what is stored.
+//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: calls the matching webhooks, and
+//! applies their patches and failure policies.
 //!
-//! Owns: which webhooks are asked in which order, what their patches do, and what follows when one cannot
-//! be asked. Must not know: connections. A newcomer's trap: webhooks are never asked about their own
-//! configurations, or a broken one could not be removed.
+//! Stored webhooks are never called for admission configuration objects, or a broken one could not
+//! be removed.
 
 mod configuration;
 mod review;
@@ -44,9 +44,9 @@ pub(super) struct Webhooks {
 
 /// Why a request does not pass a webhook.
 enum Failure {
-    /// The webhook could not be asked: its failure policy decides.
+    /// The call failed, so the failure policy applies.
     Calling(String),
-    /// It refused, or the request cannot go on whatever its policy is.
+    /// A denial, or an error that the failure policy does not cover.
     Refused(ApiError),
 }
 
@@ -111,7 +111,7 @@ impl Webhooks {
         if let Some(hooks) = self.configurations.hooks() {
             return Ok(hooks);
         }
-        // Nothing is let past before it is known who wants to be asked.
+        // Admit nothing before the configurations have synced.
         self.objects.list_live(GROUP, self.plural()).await?;
         Ok(self.configurations.hooks().unwrap_or_default())
     }
@@ -174,7 +174,7 @@ impl Webhooks {
         Ok(())
     }
 
-    /// Lets a webhook change the object; says whether it did.
+    /// Calls a mutating webhook and applies its patch. Returns whether the object changed.
     async fn patch(
         &self,
         hook: &Hook,
@@ -226,7 +226,7 @@ impl Webhooks {
                 format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{index}");
             settle(hook, attributes, &open, outcome.map(|_| ()))
         });
-        // All are asked, whatever the others say; the first refusal is the answer.
+        // All calls run to completion, and the first denial is returned.
         let mut calls: FuturesUnordered<_> = calls.collect();
         let mut verdict = Ok(());
         while let Some(one) = calls.next().await {
@@ -235,7 +235,7 @@ impl Webhooks {
         verdict
     }
 
-    /// Asks a webhook; the answer is its patch, empty if there is none.
+    /// Calls a webhook. Returns its patch, which may be empty.
     async fn ask(
         &self,
         hook: &Hook,
@@ -290,7 +290,7 @@ fn without_response(why: &str) -> &str {
     }
 }
 
-/// The form in which a webhook wants to be asked about a request, if it does.
+/// The version in which a webhook matches the request, if it does.
 async fn form_for(
     hook: &Hook,
     question: &Question<'_>,
@@ -337,8 +337,7 @@ async fn conditions_hold(
     holds.await.map_err(|why| attributes.forbidden(&why))
 }
 
-/// What follows from a webhook's answer, or from none. Under the key `open` it is noted that a request
-/// went on without one.
+/// Applies the failure policy. Failing open adds an audit annotation with the key `open`.
 fn settle(
     hook: &Hook,
     attributes: &Attributes<'_>,
@@ -359,7 +358,7 @@ fn settle(
     Ok(())
 }
 
-/// An object with a JSON patch, in the normal form of its type.
+/// Applies a JSON patch and normalizes the result.
 pub(super) fn patched(
     kind: &Kind,
     subresource: &str,
@@ -377,7 +376,7 @@ pub(super) fn type_of(kind: &Kind, subresource: &str) -> &'static schema::Type {
     schema::type_of_kind(group, version, name).unwrap_or_else(schema::custom_object)
 }
 
-/// What an object was changed to, without what its kind does not know.
+/// Restores a mutated object's type fields, and prunes a custom resource.
 pub(super) fn tidied(kind: &Kind, subresource: &str, before: &Value, mut after: Value) -> Value {
     for field in ["kind", "apiVersion"] {
         after[field] = before[field].clone();

@@ -1,6 +1,4 @@
-//! AdmissionReviews: the question to a webhook and what it answers.
-//!
-//! Owns: both forms, v1 and v1beta1, and what is wrong with an answer. Must not know: how it came.
+//! Encodes AdmissionReview requests and validates their responses, in v1 and v1beta1.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +44,7 @@ struct Asked<'a> {
     options: &'a Value,
 }
 
-/// What a webhook is asked: `object` and `old` are of the resource `kind`.
+/// Encodes a review. `object` and `old` are in the version of `kind`.
 pub(super) fn question(
     uid: &str,
     version: &str,
@@ -82,7 +80,7 @@ pub(super) fn question(
     serde_json::to_vec(&review).expect("a JSON value always has a JSON form").into()
 }
 
-/// What a webhook says.
+/// A validated AdmissionResponse.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Verdict {
     pub(super) is_allowed: bool,
@@ -114,7 +112,7 @@ struct Response {
     warnings: Option<Vec<String>>,
 }
 
-/// Reads an answer to the question `uid`; the error says what is wrong with it.
+/// Decodes and validates the response to the review `uid`.
 pub(super) fn answer(
     bytes: &[u8],
     uid: &str,

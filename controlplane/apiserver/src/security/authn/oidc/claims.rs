@@ -1,6 +1,4 @@
-//! From the claims of a token to a user.
-//!
-//! Owns: the mappings and rules of the configuration, with their expressions compiled.
+//! Maps a JWT's claims to a user, and applies the claim and user validation rules.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +9,7 @@ use serde_json::{Value, json};
 use super::file::{Jwt, Source};
 use crate::base::user::User;
 
-/// What makes a user.
+/// An issuer's compiled claim mappings and validation rules.
 #[derive(Debug)]
 pub(super) struct Mapping {
     name: Part,
@@ -54,7 +52,7 @@ impl Expression {
         Ok(Self { program, variable })
     }
 
-    /// The value with `of` under the expression's variable.
+    /// Evaluates the expression with its variable bound to `of`.
     fn evaluate(&self, of: &Value) -> Result<Value, String> {
         let scope = [(self.variable, CelValue::plain(of))];
         let value = self.program.run(&scope, &mut Meter::new(CALL_MAX));
@@ -63,7 +61,7 @@ impl Expression {
     }
 }
 
-/// Texts, or one alone.
+/// The non-empty strings of a string or a list.
 fn texts(value: &Value) -> Result<Vec<String>, String> {
     let wrong = || "expression must return a string or a list of strings".to_owned();
     let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(wrong);
@@ -180,7 +178,7 @@ impl Mapping {
         })
     }
 
-    /// The user, or why there is none.
+    /// Maps verified claims to a user.
     pub(super) fn user(&self, claims: &Value) -> Result<User, String> {
         let failed = |what: &'static str| move |why: String| format!("oidc: {what}: {why}");
         if matches!(&self.name, Part::Claim { name, .. } if name == "email")
@@ -249,7 +247,7 @@ fn obey(rules: &[(Expression, String)], on: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Whoever takes names from mail addresses must look whether they are verified.
+/// A user name from `claims.email` requires a check of `claims.email_verified`.
 fn check_email(settings: &Jwt) -> Result<(), String> {
     let name = &settings.claim_mappings.username.expression;
     let uses = |text: &str, claim: &str| {

@@ -7,7 +7,6 @@ use serde::Deserialize;
 
 const ISSUERS_MAX: usize = 64;
 
-/// The file.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Configuration {
@@ -16,7 +15,7 @@ pub(crate) struct Configuration {
     pub(crate) anonymous: Option<Anonymous>,
 }
 
-/// Who needs no proof.
+/// The settings for anonymous requests.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Anonymous {
@@ -33,7 +32,7 @@ pub(crate) struct PathCondition {
     pub(crate) path: String,
 }
 
-/// An issuer and what its tokens mean.
+/// A `JWTAuthenticator`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Jwt {
@@ -95,7 +94,7 @@ pub(crate) struct Mappings {
     pub(crate) extra: Vec<Extra>,
 }
 
-/// A claim, perhaps with something before it, or an expression.
+/// A claim with an optional prefix, or a CEL expression.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Source {
@@ -114,8 +113,7 @@ pub(crate) struct Extra {
 }
 
 impl Configuration {
-    /// What is wrong with the file as a whole, in Kubernetes' words. `own` are the issuers of service-account
-    /// tokens.
+    /// Validates the file, with Kubernetes' messages. `own` are the service account issuers.
     pub(crate) fn check(&self, own: &[String]) -> Result<(), String> {
         if self.jwt.len() > ISSUERS_MAX {
             let count = self.jwt.len();
@@ -146,7 +144,7 @@ impl Configuration {
 }
 
 impl Issuer {
-    /// What is wrong with it.
+    /// Validates the issuer, with Kubernetes' messages.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.url.is_empty() {
             return Err("issuer.url: Required value".into());

@@ -1,7 +1,6 @@
-//! The keys of an issuer.
+//! Discovers and caches an OIDC issuer's signing keys.
 //!
-//! Owns: finding and keeping them. A token with a key that is not known makes them be read anew, but not all the
-//! time: anybody can send one.
+//! A token with an unknown key triggers a fetch. Anyone can send one, so fetches are rate-limited.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +22,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(10);
 /// The least time between two fetches. Tokens of unknown keys wait for the next one.
 const SPACING: Duration = Duration::from_secs(1);
-/// Keys of one issuer.
 const KEYS_MAX: usize = 100;
 
-/// The keys.
 pub(crate) struct Keys {
     issuer: String,
     discovery: Destination,
@@ -75,7 +72,7 @@ impl Keys {
         })
     }
 
-    /// Reads the keys until that has worked once.
+    /// Fetches the keys, retrying until it succeeds.
     pub(crate) async fn prepare(self: Arc<Self>) {
         while let Err(why) = self.refresh().await {
             tracing::warn!(
@@ -118,7 +115,7 @@ impl Keys {
             }
             tokio::time::sleep(SPACING.saturating_sub(since)).await;
         }
-        // It goes on if this client leaves, so that the others need not begin again.
+        // Detached, so that other requests still get the keys if this client disconnects.
         let keys = self.clone();
         let fetching = tasks::detach("issuer-keys-fetch", async move {
             let began = clock::now();
@@ -200,7 +197,7 @@ impl Public {
 
 #[cfg(test)]
 impl Keys {
-    /// Keys that need not be asked for.
+    /// Sets the keys without a fetch.
     pub(super) fn know(&self, jwks: &[Value]) {
         *self.known.write() = Arc::new(jwks.iter().filter_map(Key::of).collect());
     }

@@ -1,7 +1,4 @@
-//! Tokens of other issuers, by OpenID Connect.
-//!
-//! Owns: which issuers are believed, and what of a token's claims makes a user. Must not know: the tokens of
-//! service accounts. A token is looked at only if it says that one of these issuers has signed it.
+//! OIDC authentication. A token is verified only if its `iss` claim names a configured issuer.
 
 mod claims;
 mod distributed;
@@ -20,9 +17,8 @@ use crate::backend::objects::Objects;
 use crate::base::user::User;
 use crate::pki::jws::Token;
 
-/// No token is longer.
 const TOKEN_BYTES_MAX: usize = 64 * 1024;
-/// How far the clocks of issuer and reader may differ, in seconds, for the beginning of a token.
+/// The clock skew that is allowed for `nbf`.
 const LEEWAY_SECONDS: i64 = 300;
 
 /// One issuer.
@@ -37,7 +33,7 @@ pub(crate) struct Authenticator {
 }
 
 impl Authenticator {
-    /// The authenticator that `settings` describe, or what is wrong with them.
+    /// Validates and compiles `settings`.
     pub(crate) fn new(
         settings: Jwt,
         algorithms: Vec<String>,
@@ -50,12 +46,11 @@ impl Authenticator {
         Ok(Self { issuer: settings.issuer, mapping, keys, algorithms, groups_claim, objects })
     }
 
-    /// The keys, which are asked for when the server starts.
     pub(crate) fn keys(&self) -> &Arc<Keys> {
         &self.keys
     }
 
-    /// Whether a token says that it is of this issuer.
+    /// Whether the token's unverified `iss` claim names this issuer.
     pub(crate) fn is_issuer_of(&self, token: &str) -> bool {
         let token = Some(token).filter(|_| token.len() <= TOKEN_BYTES_MAX).and_then(Token::parse);
         token
@@ -63,7 +58,7 @@ impl Authenticator {
             .is_some_and(|claims| claims["iss"] == self.issuer.url.as_str())
     }
 
-    /// Whose token this is, or why it does not hold.
+    /// Verifies a token and returns its user.
     pub(crate) async fn authenticate(&self, token: &str) -> Result<User, String> {
         let token = Token::parse(token).ok_or("oidc: malformed jwt")?;
         let mut claims = self.verify(&token, &self.keys).await?;

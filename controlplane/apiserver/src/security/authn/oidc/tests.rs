@@ -1,4 +1,4 @@
-//! Tokens of an issuer whose key is at hand.
+//! OIDC tokens that are signed with a local key.
 
 use serde_json::json;
 

@@ -1,9 +1,8 @@
-//! Keys that a KMS plugin keeps: each object has a key of its own, made from a seed that is stored beside it as the
-//! plugin has encrypted it.
+//! KMS v2 envelope encryption. Each object's key is derived from a seed, which the plugin encrypts
+//! and which is stored with the object.
 //!
-//! Owns: the seed that new objects get, the seeds of those that are there, and the talk with the plugin. A newcomer's
-//! trap: when the plugin has been silent for too long nothing more is written, as nobody knows whether its key
-//! is still wanted; what was read before can still be read.
+//! If the plugin is unreachable for too long, writes fail because its key may have been rotated.
+//! Objects with cached seeds stay readable.
 
 mod messages;
 #[cfg(test)]
@@ -40,15 +39,15 @@ const SEED_BYTES: usize = 32;
 const SEED: i32 = 1;
 /// The longest that a plugin's key id and an encrypted seed may be.
 const SOURCE_BYTES_MAX: usize = 1_024;
-/// Seeds that are remembered; there is one for each start of a server and each key of the plugin.
+/// Size of the seed cache. Each server start and each key rotation adds a seed.
 const SEEDS_MAX: usize = 10_000;
 /// How often the plugin is asked for its key and health. kube-apiserver caches a health check as long.
 const PERIOD: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_secs(3);
-/// How long a seed is written with after the plugin has last confirmed its key.
+/// How long a seed is used for writes after the plugin last confirmed its key.
 const SEED_LIFE: Duration = Duration::from_secs(180);
 
-/// A plugin.
+/// The client of one KMS plugin.
 pub(super) struct Plugin {
     name: String,
     channel: Channel,
@@ -58,19 +57,19 @@ pub(super) struct Plugin {
     health: Mutex<Result<(), String>>,
 }
 
-/// What new objects are encrypted with.
+/// The seed for new writes.
 #[derive(Clone)]
 struct Own {
     seed: Arc<Seed>,
-    /// Without an object.
+    /// A template without data.
     envelope: Envelope,
     until: Instant,
 }
 
-/// An encrypted seed with its type and the plugin's key.
+/// The source type, the key ID and the encrypted seed.
 type Source = (i32, String, Bytes);
 
-/// What an object's key comes from.
+/// The source of data encryption keys (DEKs).
 enum Seed {
     Derived(Vec<u8>),
     Key(Cipher),
@@ -97,7 +96,7 @@ impl Seed {
         }
     }
 
-    /// The key that belongs to `info`.
+    /// Derives a DEK with HKDF.
     fn derive(seed: &[u8], info: &[u8]) -> Cipher {
         let mut key = [0; SEED_BYTES];
         let (seed, info) = (hkdf::Prk::new_less_safe(hkdf::HKDF_SHA256, seed), [info]);
@@ -130,7 +129,7 @@ impl Seed {
 }
 
 impl Plugin {
-    /// A plugin that is asked for its key from now on, until this is dropped.
+    /// Polls the plugin's status in the background until the client is dropped.
     pub(super) fn start(
         name: &str,
         endpoint: &str,
@@ -180,11 +179,11 @@ impl Plugin {
 
     /// Waits until objects can be encrypted.
     pub(super) async fn ready(&self) {
-        // The sender is this plugin's own.
+        // Cannot fail: `self` holds the sender.
         let _ = self.own.subscribe().wait_for(Option::is_some).await;
     }
 
-    /// Asks for the plugin's key, and makes a new seed if it is another one.
+    /// Polls the status, and generates a new seed if the key ID has changed.
     async fn refresh(&self) -> Result<(), String> {
         let until = clock::now() + SEED_LIFE;
         let status: StatusResponse = self.call(STATUS, StatusRequest {}).await?;
@@ -231,7 +230,7 @@ impl Plugin {
         seeds.insert(source, seed);
     }
 
-    /// Encrypts what is to be stored at `place`.
+    /// Encrypts the value of `place`.
     pub(super) fn seal(&self, place: &[u8], value: &[u8]) -> Result<Vec<u8>, String> {
         let own = self.own.borrow().clone().filter(|own| clock::now() < own.until);
         let own = own.ok_or_else(|| format!("the KMS plugin {} does not answer", self.name))?;
@@ -239,7 +238,7 @@ impl Plugin {
         Ok(Envelope { data, ..own.envelope }.encode_to_vec())
     }
 
-    /// What was stored at `place`, if the seed is known, and whether it would be encrypted otherwise now.
+    /// Decrypts the value of `place` if its seed is cached, and reports whether it is stale.
     pub(super) fn open(&self, place: &[u8], stored: &Bytes) -> Option<(Vec<u8>, bool)> {
         let envelope = Envelope::decode(stored.clone()).ok()?;
         let seed = self.seeds.lock().get(&envelope.print()).cloned()?;
@@ -250,9 +249,9 @@ impl Plugin {
         Some((value, is_stale))
     }
 
-    /// Asks the plugin for the seed of what was stored, unless it is known.
+    /// Has the plugin decrypt a stored value's seed, unless it is cached.
     pub(super) async fn learn(&self, stored: Bytes) -> Result<(), String> {
-        // What is no envelope cannot be read whatever the plugin says.
+        // A malformed envelope fails later, when it is opened.
         let Ok(envelope) = Envelope::decode(stored) else { return Ok(()) };
         let source = envelope.print();
         if self.seeds.lock().contains_key(&source) {

@@ -1,4 +1,4 @@
-//! A plugin that turns bytes over.
+//! Tests against a mock KMS plugin.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -75,7 +75,7 @@ impl Vault {
         })
     }
 
-    /// Serves, and says where.
+    /// Starts the plugin and returns its endpoint.
     async fn start(&self) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
