@@ -32,13 +32,13 @@ pub struct Change<'a> {
 
 /// Changes that are written together or not at all.
 pub struct Batch<'a> {
-    pub(crate) history: &'a History,
+    history: &'a History,
     /// Its lock makes this the only writer.
     pub(crate) pending: MutexGuard<'a, Pending>,
     /// Values prefetched from the database.
-    pub(crate) known: HashMap<Key, Option<DBPinnableSlice<'a>>>,
+    known: HashMap<Key, Option<DBPinnableSlice<'a>>>,
     /// Reused for the next head, because it is still in the CPU cache.
-    pub(crate) spare: Cell<Vec<u8>>,
+    spare: Cell<Vec<u8>>,
     namespaces: BTreeMap<String, Usage>,
     pub(crate) extent: Option<Extent>,
     /// Objects whose erased records must also be compacted out of the files.
@@ -138,6 +138,59 @@ impl Batch<'_> {
         };
         self.pending.put(&id.tail(), |bytes| head.encode_with(&object, bytes));
         Ok(())
+    }
+
+    /// Prefetches the latest states of `ids` in one batched read. They are kept until the next
+    /// call.
+    pub fn read_ahead<'a>(
+        &mut self,
+        ids: impl IntoIterator<Item = &'a ObjectId>,
+    ) -> Result<(), Error> {
+        self.known.clear();
+        let ids: Vec<_> = ids.into_iter().collect();
+        let exist = self.read(ids.iter().map(|id| id.head()).collect())?;
+        let existing = ids.iter().zip(exist).filter(|(_, exists)| *exists);
+        self.read(existing.map(|(id, _)| id.tail()).collect()).map(drop)
+    }
+
+    /// `None` if the object does not exist.
+    fn state(&self, id: &ObjectId) -> Result<Option<Latest>, Error> {
+        let head = self.get(&id.head(), |bytes| Head::read(bytes, self.spare.take()))?;
+        let Some(head) = head else { return Ok(None) };
+        let tail = self.get(&id.tail(), |bytes| Head::read(bytes, Vec::new()))?;
+        self.history.latest(id, head, tail).map(Some)
+    }
+
+    /// Writes `state` whole, in place of `latest`; `None` for an object that is gone.
+    fn set_head(
+        &mut self,
+        id: &ObjectId,
+        latest: Option<&Latest>,
+        state: Option<&[u8]>,
+        head: &Head,
+    ) -> Result<(), Error> {
+        let content = &self.history.content;
+        if let Some(state) = state {
+            let is_sealed = !state.is_empty() && !content.is_plain(id, state);
+            let sealed = is_sealed.then(|| content.seal(id, state.to_vec())).transpose()?;
+            let state = sealed.as_deref().unwrap_or(state);
+            self.pending.put(&id.head(), |bytes| head.encode_with(state, bytes));
+        } else {
+            self.pending.delete(&id.head());
+        }
+        if latest.is_some_and(Latest::has_tail) {
+            self.pending.delete(&id.tail());
+        }
+        Ok(())
+    }
+
+    /// Merges an object's tail into its head, so that no earlier state remains there. Returns the
+    /// bytes written.
+    pub(crate) fn fold(&mut self, id: &ObjectId) -> Result<usize, Error> {
+        let Some(latest) = self.state(id)?.filter(Latest::has_tail) else { return Ok(0) };
+        let state = &latest.head.object;
+        self.set_head(id, Some(&latest), Some(state), &latest.head.without_object())?;
+        Ok(state.len())
     }
 
     fn burst(&self) -> u64 {
@@ -264,7 +317,7 @@ impl Batch<'_> {
     }
 
     /// Prefetches keys and returns which of them exist.
-    pub(crate) fn read(&mut self, keys: Vec<Key>) -> Result<Vec<bool>, Error> {
+    fn read(&mut self, keys: Vec<Key>) -> Result<Vec<bool>, Error> {
         let values = self.history.get_all(&keys)?;
         let found = values.iter().map(Option::is_some).collect();
         self.known.extend(keys.into_iter().zip(values));
@@ -272,7 +325,7 @@ impl Batch<'_> {
     }
 
     /// The value of `key`, with the writes of this batch.
-    pub(crate) fn get<T>(
+    fn get<T>(
         &self,
         key: &[u8],
         decode: impl FnOnce(&[u8]) -> Result<T, Error>,

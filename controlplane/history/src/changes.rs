@@ -7,16 +7,7 @@ use prost::Message as _;
 use crate::database::{Cursor, below, in_order};
 use crate::limits::{ANSWER_BYTES_MAX, SCANNED_CHANGES_MAX};
 use crate::stored::Record;
-use crate::{Author, Error, History, ObjectId, Operation, State, keys};
-
-/// A change's position in the history's order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
-    /// Milliseconds since 1970.
-    pub time: u64,
-    /// The revision of the store.
-    pub revision: i64,
-}
+use crate::{Author, Error, History, ObjectId, Operation, Position, State, keys};
 
 /// Selects changes.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@
 
 use smallvec::SmallVec;
 
-use crate::{Error, Position};
+use crate::Error;
 
 pub(crate) const EXTENT: &[u8] = b"e";
 pub(crate) const USAGES: &[u8] = b"n";
@@ -83,6 +83,15 @@ impl ObjectId {
         let id = Self { resource, namespace: namespace.into(), name };
         Ok((id, Position::of_bytes(position).ok_or_else(bad_key)?))
     }
+}
+
+/// A change's position in the history's order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// Milliseconds since 1970.
+    pub time: u64,
+    /// The revision of the store.
+    pub revision: i64,
 }
 
 impl Position {

@@ -6,7 +6,7 @@
 
 use crate::limits::TAIL_SHARE;
 use crate::stored::Head;
-use crate::{Batch, Error, History, ObjectId, delta};
+use crate::{Error, History, ObjectId, delta};
 
 /// An object's latest recorded state.
 #[derive(Debug)]
@@ -54,60 +54,5 @@ impl History {
             head.object = self.content.open(id, head.object).unwrap_or_default();
         }
         Ok(Latest { head, base: None, is_plain })
-    }
-}
-
-impl Batch<'_> {
-    /// Prefetches the latest states of `ids` in one batched read. They are kept until the next
-    /// call.
-    pub fn read_ahead<'a>(
-        &mut self,
-        ids: impl IntoIterator<Item = &'a ObjectId>,
-    ) -> Result<(), Error> {
-        self.known.clear();
-        let ids: Vec<_> = ids.into_iter().collect();
-        let exist = self.read(ids.iter().map(|id| id.head()).collect())?;
-        let existing = ids.iter().zip(exist).filter(|(_, exists)| *exists);
-        self.read(existing.map(|(id, _)| id.tail()).collect()).map(drop)
-    }
-
-    /// `None` if the object does not exist.
-    pub(crate) fn state(&self, id: &ObjectId) -> Result<Option<Latest>, Error> {
-        let head = self.get(&id.head(), |bytes| Head::read(bytes, self.spare.take()))?;
-        let Some(head) = head else { return Ok(None) };
-        let tail = self.get(&id.tail(), |bytes| Head::read(bytes, Vec::new()))?;
-        self.history.latest(id, head, tail).map(Some)
-    }
-
-    /// Writes `state` whole, in place of `latest`; `None` for an object that is gone.
-    pub(crate) fn set_head(
-        &mut self,
-        id: &ObjectId,
-        latest: Option<&Latest>,
-        state: Option<&[u8]>,
-        head: &Head,
-    ) -> Result<(), Error> {
-        let content = &self.history.content;
-        if let Some(state) = state {
-            let is_sealed = !state.is_empty() && !content.is_plain(id, state);
-            let sealed = is_sealed.then(|| content.seal(id, state.to_vec())).transpose()?;
-            let state = sealed.as_deref().unwrap_or(state);
-            self.pending.put(&id.head(), |bytes| head.encode_with(state, bytes));
-        } else {
-            self.pending.delete(&id.head());
-        }
-        if latest.is_some_and(Latest::has_tail) {
-            self.pending.delete(&id.tail());
-        }
-        Ok(())
-    }
-
-    /// Merges an object's tail into its head, so that no earlier state remains there. Returns the
-    /// bytes written.
-    pub(crate) fn fold(&mut self, id: &ObjectId) -> Result<usize, Error> {
-        let Some(latest) = self.state(id)?.filter(Latest::has_tail) else { return Ok(0) };
-        let state = &latest.head.object;
-        self.set_head(id, Some(&latest), Some(state), &latest.head.without_object())?;
-        Ok(state.len())
     }
 }

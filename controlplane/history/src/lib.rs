@@ -23,10 +23,10 @@ mod stored;
 mod tests;
 
 pub use append::{Batch, Change};
-pub use changes::{Changes, Found, Position, Query};
+pub use changes::{Changes, Found, Query};
 pub use database::{History, Settings, Summary};
 pub use dump::{IMPORT_FILE, dump_directory, exists, inspect};
-pub use keys::ObjectId;
+pub use keys::{ObjectId, Position};
 pub use known::Known;
 pub use past::{Past, State};
 pub use stored::{Author, Gap, Operation};
