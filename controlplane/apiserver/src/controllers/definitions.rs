@@ -216,6 +216,7 @@ impl Emptying {
                     failures += 1;
                     // The first few may be conflicts with other API servers.
                     if failures >= 4 && failures.is_power_of_two() {
+                        let error = error.to_string();
                         tracing::warn!(error, path = self.path, "cannot delete a definition");
                     }
                 }
@@ -225,8 +226,8 @@ impl Emptying {
     }
 
     /// One pass. Returns true when the CRD is finalized.
-    async fn step(&self) -> Result<bool, String> {
-        let Some(mut definition) = self.client.get(&self.path).await.map_err(text)? else {
+    async fn step(&self) -> anyhow::Result<bool> {
+        let Some(mut definition) = self.client.get(&self.path).await? else {
             return Ok(true);
         };
         if definition["metadata"]["uid"] != *self.uid || !status::is_held(&definition) {
@@ -255,12 +256,12 @@ impl Emptying {
         Ok(true)
     }
 
-    async fn write(&self, definition: &Value) -> Result<Value, String> {
-        self.client.update(&format!("{}/status", self.path), definition).await.map_err(text)
+    async fn write(&self, definition: &Value) -> anyhow::Result<Value> {
+        Ok(self.client.update(&format!("{}/status", self.path), definition).await?)
     }
 
     /// Deletes all objects; `true` if none is left.
-    async fn delete_objects(&self, definition: &Value) -> Result<bool, String> {
+    async fn delete_objects(&self, definition: &Value) -> anyhow::Result<bool> {
         let group = definition["spec"]["group"].as_str().unwrap_or_default();
         let plural = definition["status"]["acceptedNames"]["plural"].as_str().unwrap_or_default();
         let all = self.registry.catalogue();
@@ -272,11 +273,11 @@ impl Emptying {
         let mut kinds = all.in_group(group);
         let Some(kind) = kinds.find(|kind| kind.plural == plural && is_stored(kind)) else {
             // A kube-apiserver stored this CRD, and has to finalize it.
-            return Err(format!("{plural}.{group} is not served"));
+            anyhow::bail!("{plural}.{group} is not served");
         };
-        let cache = self.registry.cache(kind).map_err(text)?;
-        cache.wait_latest().await.map_err(text)?;
-        let objects = cache.snapshot(&Selection::default()).map_err(text)?.entries;
+        let cache = self.registry.cache(kind)?;
+        cache.wait_latest().await?;
+        let objects = cache.snapshot(&Selection::default())?.entries;
         let due = objects.iter().filter(|entry| !waits_for_finalizers(&entry.object()));
         let namespaces: BTreeSet<&str> = due.map(|entry| entry.namespace()).collect();
         for namespace in &namespaces {
@@ -285,7 +286,7 @@ impl Emptying {
                 "" => format!("{base}/{plural}"),
                 namespace => format!("{base}/namespaces/{namespace}/{plural}"),
             };
-            self.client.delete_without_admission(&path).await.map_err(text)?;
+            self.client.delete_without_admission(&path).await?;
         }
         Ok(objects.is_empty() && !cache.is_closed())
     }
@@ -294,10 +295,6 @@ impl Emptying {
 fn waits_for_finalizers(object: &Value) -> bool {
     let metadata = &object["metadata"];
     metadata["deletionTimestamp"].is_string() && metadata["finalizers"][0].is_string()
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }
 
 fn name(definition: &Value) -> &str {

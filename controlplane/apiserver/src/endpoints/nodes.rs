@@ -89,7 +89,7 @@ impl Nodes {
         trust: &Trust,
         allow_loopback: bool,
     ) -> Result<Self, TlsError> {
-        let mut config = client_config(trust).map_err(TlsError)?;
+        let mut config = client_config(trust).map_err(|error| TlsError(error.to_string()))?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self { objects, connector: TlsConnector::from(Arc::new(config)), allow_loopback })
     }

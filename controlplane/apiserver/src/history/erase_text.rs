@@ -40,7 +40,7 @@ impl HistoryRoutes {
             let why = format!("erasing a text takes {least} to {most} bytes, and no resource");
             return Err(ApiError::bad_request(why));
         }
-        let mut query = query(info, &scope).map_err(ApiError::bad_request)?;
+        let mut query = query(info, &scope)?;
         let reading = recording.read().await?;
         let mut reach = Reach::new(recording, &reading, &self.authorizer, user);
         // The response confirms guesses, so it requires permission to read everything in scope.

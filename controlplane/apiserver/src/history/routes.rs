@@ -156,12 +156,12 @@ impl HistoryRoutes {
         info: &RequestInfo,
     ) -> Result<Value, ApiError> {
         let (subject, catalogue) = (self.subject(info)?, self.registry.catalogue());
-        let query = query(info, &subject).map_err(ApiError::bad_request)?;
+        let query = query(info, &subject)?;
         let is_named = query.object.is_some();
         if is_named || !subject.resource.is_empty() && !subject.namespace.is_empty() {
             self.authorizer.authorize(user, &reading_right(&catalogue, &subject)).await?;
         }
-        let sieve = Sieve::of(info, user).map_err(ApiError::bad_request)?;
+        let sieve = Sieve::of(info, user)?;
         let asks_author = !sieve.user.is_empty() && sieve.user != user.name;
         if asks_author {
             let authors = right("get", GROUP, "authors", &subject.namespace, "");
@@ -330,16 +330,16 @@ impl Write for Piped {
     }
 }
 
-pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, String> {
+pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, ApiError> {
     let given = |name| info.query.get(name).filter(|value| !value.is_empty());
-    let time = |name| given(name).map(parse_time).transpose();
+    let time = |name| given(name).map(parse_time).transpose().map_err(ApiError::bad_request);
     let until = time("until")?.into_iter().chain(info.at).min();
     let mut before = Position { time: until.map_or(NEVER, |until| until + 1), revision: 0 };
     if let Some(token) = given("continue") {
         let parts = token.split_once('-').and_then(|(time, revision)| {
             Some(Position { time: time.parse().ok()?, revision: revision.parse().ok()? })
         });
-        before = before.min(parts.ok_or("invalid continue token")?);
+        before = before.min(parts.ok_or_else(|| ApiError::bad_request("invalid continue token"))?);
     }
     let limit = given("limit").map_or(Ok(HISTORY_CHANGES_DEFAULT), str::parse::<usize>);
     Ok(Query {
@@ -350,7 +350,7 @@ pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, Str
         limit: limit
             .ok()
             .filter(|limit| *limit > 0)
-            .ok_or("limit must be a positive number")?
+            .ok_or_else(|| ApiError::bad_request("limit must be a positive number"))?
             .min(HISTORY_CHANGES_MAX),
         with_states: info.query.flag("objects"),
     })

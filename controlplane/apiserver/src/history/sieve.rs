@@ -5,6 +5,7 @@ use kijabi_history::{Found, Operation};
 use super::automatic::{is_automatic, is_manual};
 use super::origin::Origin;
 use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
 use crate::base::user::User;
 
 const OMISSIONS: [&str; 5] = ["status", "events", "automatic", "programs", "edits"];
@@ -17,11 +18,12 @@ pub(super) struct Sieve {
 }
 
 impl Sieve {
-    pub(super) fn of(info: &RequestInfo, reader: &User) -> Result<Self, String> {
+    pub(super) fn of(info: &RequestInfo, reader: &User) -> Result<Self, ApiError> {
         let given = |name| info.query.get(name).unwrap_or_default();
         let omit: Vec<&str> = given("omit").split(',').filter(|it| !it.is_empty()).collect();
         if let Some(other) = omit.iter().find(|it| !OMISSIONS.contains(it)) {
-            return Err(format!("omit takes {}, not {other:?}", OMISSIONS.join(", ")));
+            let why = format!("omit takes {}, not {other:?}", OMISSIONS.join(", "));
+            return Err(ApiError::bad_request(why));
         }
         Ok(Self {
             user: if info.query.flag("mine") { &reader.name } else { given("user") }.to_owned(),

@@ -4,6 +4,7 @@
 //! out for each request.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::uri::{PathAndQuery, Uri};
@@ -19,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::OutboundError;
 use super::trust::{self, Trust};
 use crate::base::body::RequestBody;
 use crate::base::limits::OUTBOUND_IDLE_MAX;
@@ -130,27 +132,30 @@ impl Connections {
     }
 }
 
-pub(super) async fn dial(address: SocketAddr) -> Result<TcpStream, String> {
-    let stream = TcpStream::connect(address)
-        .await
-        .map_err(|error| format!("dial tcp {address}: {}", refusal(&error)))?;
+pub(super) async fn dial(address: SocketAddr) -> Result<TcpStream, OutboundError> {
+    let stream = TcpStream::connect(address).await.map_err(|error| OutboundError::Dial {
+        address: address.to_string(),
+        cause: refusal(&error),
+    })?;
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }
 
 /// Connects to a server outside the cluster.
-pub(super) async fn dial_out(authority: &str, timeout: Duration) -> Result<TcpStream, String> {
+pub(super) async fn dial_out(
+    authority: &str,
+    timeout: Duration,
+) -> Result<TcpStream, OutboundError> {
     let target = format!("https://{authority}/")
         .parse()
-        .map_err(|_| format!("invalid host {authority:?}"))?;
+        .map_err(|_| OutboundError::Host(authority.into()))?;
     super::dial::Dialer(timeout).connect(target).await.map_err(|error| {
-        match error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>()) {
-            Some(cause) if cause.raw_os_error().is_some() => {
-                format!("dial tcp {authority}: {}", refusal(cause))
-            }
-            Some(cause) => format!("dial tcp {authority}: {cause}"),
-            None => error.to_string(),
-        }
+        let cause = match error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>()) {
+            Some(cause) if cause.raw_os_error().is_some() => refusal(cause),
+            Some(cause) => cause.to_string(),
+            None => return OutboundError::Dialer(error),
+        };
+        OutboundError::Dial { address: authority.into(), cause }
     })
 }
 
@@ -160,26 +165,25 @@ pub(super) async fn open(
     connector: &TlsConnector,
     name: ServerName<'static>,
     is_to_change: bool,
-) -> Result<Sender, String> {
+) -> Result<Sender, OutboundError> {
     let connecting = if is_to_change {
         connector.with_alpn(vec![b"http/1.1".to_vec()]).connect(name, stream)
     } else {
         connector.connect(name, stream)
     };
-    let stream = connecting.await.map_err(|error| trust::text(&error))?;
+    let stream = connecting.await.map_err(OutboundError::Handshake)?;
     let is_h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
     let stream = TokioIo::new(stream);
-    let failed = |error: hyper::Error| text(&error);
     if is_h2 {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_AFTER);
         // A slow reader must stall only its own stream.
         builder.initial_connection_window_size(1_u32 << 30);
-        let (sender, connection) = builder.handshake(stream).await.map_err(failed)?;
+        let (sender, connection) = builder.handshake(stream).await?;
         tasks::detach("outbound-connection", ended(connection));
         return Ok(Sender::Many(sender));
     }
-    let (sender, connection) = http1::handshake(stream).await.map_err(failed)?;
+    let (sender, connection) = http1::handshake(stream).await?;
     tasks::detach("outbound-connection", ended(connection.with_upgrades()));
     Ok(Sender::One(sender))
 }
@@ -188,23 +192,24 @@ pub(super) async fn open(
 pub(crate) async fn once(
     address: SocketAddr,
     is_tls: bool,
-) -> Result<http1::SendRequest<RequestBody>, String> {
+) -> Result<http1::SendRequest<RequestBody>, OutboundError> {
     let stream = dial(address).await?;
     if !is_tls {
         return single(stream).await;
     }
-    let connector = trust::connector(&Trust { takes_any: true, ..Trust::default() })?;
+    let connector =
+        trust::connector(&Trust { takes_any: true, ..Trust::default() }).map_err(Arc::new)?;
     let connector = connector.with_alpn(vec![b"http/1.1".to_vec()]);
     let name = ServerName::IpAddress(address.ip().into());
-    single(connector.connect(name, stream).await.map_err(|error| trust::text(&error))?).await
+    single(connector.connect(name, stream).await.map_err(OutboundError::Handshake)?).await
 }
 
-pub(super) async fn single<S>(stream: S) -> Result<http1::SendRequest<RequestBody>, String>
+pub(super) async fn single<S>(stream: S) -> Result<http1::SendRequest<RequestBody>, OutboundError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let connected = http1::handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = connected.map_err(|error| text(&error))?;
+    let (sender, connection) = connected?;
     tasks::detach("outbound-connection", ended(connection.with_upgrades()));
     Ok(sender)
 }
@@ -229,7 +234,7 @@ fn refusal(error: &std::io::Error) -> String {
 }
 
 /// An HTTP error in Go's wording.
-pub(crate) fn text(error: &hyper::Error) -> String {
+pub(super) fn text(error: &hyper::Error) -> String {
     if error.is_incomplete_message() {
         return "EOF".into();
     }

@@ -7,10 +7,11 @@
 mod connection;
 mod credentials;
 pub(crate) mod dial;
+mod error;
 mod place;
 pub(crate) mod trust;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -28,9 +29,10 @@ use crate::backend::objects::Objects;
 use crate::base::body::{self, RequestBody};
 use crate::base::limits::{OUTBOUND_ANSWER_BYTES_MAX, REDIRECTS_MAX};
 use crate::pki::KeyCert;
+pub(crate) use connection::once;
 use connection::{Connections, Route, Sender};
-pub(crate) use connection::{once, text};
 pub(crate) use credentials::Credentials;
+pub(crate) use error::OutboundError;
 pub(crate) use place::{Place, ready};
 use trust::Trust;
 
@@ -46,7 +48,7 @@ pub(crate) struct Destination {
     trust: Trust,
     scheme: Scheme,
     authorization: Option<header::HeaderValue>,
-    connector: OnceLock<Result<TlsConnector, String>>,
+    connector: OnceLock<Result<TlsConnector, Arc<kijabi_net::tls::Error>>>,
     connections: Connections,
 }
 
@@ -66,21 +68,21 @@ impl std::fmt::Debug for Destination {
 
 impl Destination {
     /// Parses a webhook's `clientConfig`.
-    pub(crate) fn new(config: &Value) -> Result<Self, String> {
+    pub(crate) fn new(config: &Value) -> Result<Self, OutboundError> {
         let (place, path) = Place::of(config)?;
         let bundle = config["caBundle"].as_str().unwrap_or_default();
-        let authorities = STANDARD.decode(bundle).map_err(|error| error.to_string())?;
+        let authorities = STANDARD.decode(bundle)?;
         Ok(Self::at(place, path, Trust { authorities, ..Trust::default() }))
     }
 
     /// The document at a URL, whose server has a certificate of `authorities` (PEM).
-    pub(crate) fn of_url(url: &str, authorities: &str) -> Result<Self, String> {
+    pub(crate) fn of_url(url: &str, authorities: &str) -> Result<Self, OutboundError> {
         let (place, target) = Place::of_url(url)?;
         Ok(Self::at(place, target, Trust { authorities: authorities.into(), ..Trust::default() }))
     }
 
     /// The document at an `http://` URL.
-    pub(crate) fn of_plain_url(url: &url::Url, authorities: &str) -> Result<Self, String> {
+    pub(crate) fn of_plain_url(url: &url::Url, authorities: &str) -> Result<Self, OutboundError> {
         let (host, port) = (url.host_str().unwrap_or_default(), url.port().unwrap_or(80));
         let secure = format!("https://{host}:{port}{}", &url[url::Position::BeforePath..]);
         Ok(Self { scheme: Scheme::HTTP, ..Self::of_url(&secure, authorities)? })
@@ -107,10 +109,10 @@ impl Destination {
     }
 
     /// The server behind an APIService, with `identity` as the client certificate.
-    pub(crate) fn of_api_service(spec: &Value, identity: KeyCert) -> Result<Self, String> {
+    pub(crate) fn of_api_service(spec: &Value, identity: KeyCert) -> Result<Self, OutboundError> {
         let bundle = spec["caBundle"].as_str().unwrap_or_default();
         let trust = Trust {
-            authorities: STANDARD.decode(bundle).map_err(|error| error.to_string())?,
+            authorities: STANDARD.decode(bundle)?,
             takes_any: spec["insecureSkipTLSVerify"] == true,
             identity: Some(identity),
         };
@@ -136,16 +138,16 @@ impl Destination {
         &self,
         objects: &dyn Objects,
         mut request: Request<RequestBody>,
-    ) -> Result<http::Response<Incoming>, String> {
+    ) -> Result<http::Response<Incoming>, OutboundError> {
         let authority = self.place.authority();
         let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
-        let uri = format!("https://{authority}{target}").parse();
-        *request.uri_mut() = uri.map_err(|error: http::uri::InvalidUri| error.to_string())?;
-        let host = authority.parse().map_err(|_| format!("invalid host {authority:?}"))?;
+        let uri = format!("https://{authority}{target}").parse::<http::Uri>();
+        *request.uri_mut() = uri.map_err(http::Error::from)?;
+        let host = authority.parse().map_err(|_| OutboundError::Host(authority.clone()))?;
         request.headers_mut().insert(header::HOST, host);
         let is_to_change = request.headers().contains_key(header::UPGRADE);
         let uri = request.uri().clone();
-        let mut failure = "no address".to_owned();
+        let mut failure = OutboundError::NoAddress;
         for address in self.place.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
             // Extensions and peers are in the cluster, so no proxy applies.
             let route = Some(address);
@@ -162,17 +164,17 @@ impl Destination {
                             request = again;
                             request.uri_mut().clone_from(&uri);
                         }
-                        None => return Err(connection::text(&failed.error)),
+                        None => return Err(failed.error.into()),
                     },
                 }
             }
             let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(route, is_to_change));
             let opened = opened.await;
-            match opened.unwrap_or_else(|_| Err(format!("dial tcp {address}: i/o timeout"))) {
+            match opened.unwrap_or(Err(OutboundError::DialTimeout(address))) {
                 Ok(mut sender) => {
                     self.connections.share(route, &sender);
                     let response = sender.send(request).await;
-                    return response.map_err(|failed| connection::text(&failed.error));
+                    return response.map_err(|failed| failed.error.into());
                 }
                 Err(why) => failure = why,
             }
@@ -185,16 +187,19 @@ impl Destination {
         &self,
         objects: &dyn Objects,
         timeout: Duration,
-    ) -> Result<Bytes, String> {
+    ) -> Result<Bytes, OutboundError> {
         let asking = async {
             let reply = self.follow(objects, self.path.clone(), None).await?;
-            if reply.status.is_success() { Ok(reply.bytes) } else { Err(reply.status.to_string()) }
+            if reply.status.is_success() {
+                Ok(reply.bytes)
+            } else {
+                Err(OutboundError::Status(reply.status))
+            }
         };
         let outcome = tokio::time::timeout(timeout, asking).await;
-        let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".into()));
-        outcome.map_err(|why| {
-            format!("Get \"{}://{}{}\": {why}", self.scheme, self.place.authority(), self.path)
-        })
+        let outcome = outcome.unwrap_or(Err(OutboundError::Timeout));
+        let url = format!("{}://{}{}", self.scheme, self.place.authority(), self.path);
+        outcome.map_err(|why| OutboundError::Get(url, Box::new(why)))
     }
 
     /// POSTs `body` as JSON and reads the response within `timeout`.
@@ -203,7 +208,7 @@ impl Destination {
         objects: &dyn Objects,
         body: &Bytes,
         timeout: Duration,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, OutboundError> {
         let target = format!("{}?timeout={}s", self.path, timeout.as_secs());
         // Boxed, or every request's future would have room for a TLS handshake.
         let exchange = Box::pin(self.follow(objects, target.clone(), Some(body)));
@@ -211,10 +216,10 @@ impl Destination {
         let outcome = outcome.unwrap_or_else(|_| {
             // The connections may be dead, so the next call opens a new one.
             self.connections.forget();
-            Err("context deadline exceeded".into())
+            Err(OutboundError::Timeout)
         });
         let url = format!("https://{}{target}", self.place.authority());
-        outcome.map_err(|why| format!("Post {url:?}: {why}"))
+        outcome.map_err(|why| OutboundError::Post(url, Box::new(why)))
     }
 
     /// POSTs `body`, or GETs without one, following redirects that preserve the method.
@@ -224,7 +229,7 @@ impl Destination {
         objects: &dyn Objects,
         mut target: String,
         body: Option<&Bytes>,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, OutboundError> {
         let mut elsewhere: Option<Self> = None;
         for _ in 0..REDIRECTS_MAX {
             let server = elsewhere.as_ref().unwrap_or(self);
@@ -234,14 +239,14 @@ impl Destination {
             let Some(location) = reply.location.as_deref().filter(|_| is_moved) else {
                 return Ok(reply);
             };
-            let bad = |error: url::ParseError| format!("redirect to {location:?}: {error}");
+            let bad = |error| OutboundError::InvalidRedirect(location.into(), error);
             let from = format!("{}://{}{target}", server.scheme, server.place.authority());
             let from = url::Url::parse(&from).map_err(bad)?;
             let to = from.join(location).map_err(bad)?;
             let is_same = to.origin() == from.origin();
             let is_service = matches!(server.place, Place::Service { .. });
             if to.scheme() != "https" || is_service && !is_same {
-                return Err(format!("the redirect to {location:?} is not followed"));
+                return Err(OutboundError::UnsafeRedirect(location.into()));
             }
             let place;
             (place, target) = Place::of_url(to.as_str())?;
@@ -250,7 +255,7 @@ impl Destination {
                 elsewhere = Some(Self::at(place, String::new(), trust));
             }
         }
-        Err(format!("stopped after {REDIRECTS_MAX} redirects"))
+        Err(OutboundError::TooManyRedirects)
     }
 
     async fn exchange(
@@ -258,8 +263,8 @@ impl Destination {
         objects: &dyn Objects,
         target: &str,
         body: Option<&Bytes>,
-    ) -> Result<Reply, String> {
-        let mut failure = "no address".to_owned();
+    ) -> Result<Reply, OutboundError> {
+        let mut failure = OutboundError::NoAddress;
         for address in self.routes(objects).await? {
             // The server may have just closed the idle connection; then a new one is tried.
             if let Some(mut sender) = self.connections.take(address)
@@ -270,7 +275,7 @@ impl Destination {
             match self.connect(address, false).await {
                 Ok(mut sender) => {
                     let response = sender.send(self.request(target, body)?).await;
-                    let response = response.map_err(|failed| connection::text(&failed.error))?;
+                    let response = response.map_err(|failed| failed.error)?;
                     return self.read(sender, address, response).await;
                 }
                 Err(why) => failure = why,
@@ -279,7 +284,7 @@ impl Destination {
         Err(failure)
     }
 
-    async fn routes(&self, objects: &dyn Objects) -> Result<Vec<Route>, String> {
+    async fn routes(&self, objects: &dyn Objects) -> Result<Vec<Route>, OutboundError> {
         if matches!(self.place, Place::Host { .. }) {
             return Ok(vec![None]);
         }
@@ -293,8 +298,9 @@ impl Destination {
             .collect())
     }
 
-    async fn connect(&self, address: Route, is_to_change: bool) -> Result<Sender, String> {
-        let connector = self.connector.get_or_init(|| trust::connector(&self.trust));
+    async fn connect(&self, address: Route, is_to_change: bool) -> Result<Sender, OutboundError> {
+        let connector =
+            self.connector.get_or_init(|| trust::connector(&self.trust).map_err(Arc::new));
         let connector = connector.as_ref().map_err(Clone::clone)?;
         let stream = match address {
             Some(address) => connection::dial(address).await?,
@@ -306,7 +312,11 @@ impl Destination {
         connection::open(stream, connector, self.place.server_name()?, is_to_change).await
     }
 
-    fn request(&self, target: &str, body: Option<&Bytes>) -> Result<Request<RequestBody>, String> {
+    fn request(
+        &self,
+        target: &str,
+        body: Option<&Bytes>,
+    ) -> Result<Request<RequestBody>, OutboundError> {
         let authority = self.place.authority();
         let url = format!("https://{authority}{target}");
         let mut request = match body {
@@ -322,7 +332,7 @@ impl Destination {
             .header(header::HOST, authority)
             .header(header::ACCEPT, "application/json, */*")
             .body(body::full(body.cloned().unwrap_or_default()))
-            .map_err(|error| error.to_string())
+            .map_err(OutboundError::Request)
     }
 
     /// Buffers the response and returns the connection to the pool.
@@ -331,14 +341,13 @@ impl Destination {
         sender: Sender,
         address: Route,
         response: http::Response<Incoming>,
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, OutboundError> {
         let (parts, mut body) = response.into_parts();
         let mut bytes = BytesMut::new();
         while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| connection::text(&error))?;
-            let Ok(piece) = frame.into_data() else { continue };
+            let Ok(piece) = frame?.into_data() else { continue };
             if bytes.len() + piece.len() > OUTBOUND_ANSWER_BYTES_MAX {
-                return Err(format!("the answer has more than {OUTBOUND_ANSWER_BYTES_MAX} bytes"));
+                return Err(OutboundError::TooLarge);
             }
             bytes.extend_from_slice(&piece);
         }
@@ -367,7 +376,7 @@ fn spare(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
 
 impl Reply {
     /// The body of a 2xx response, or the error in client-go's wording.
-    pub(crate) fn success(&self) -> Result<&Bytes, String> {
+    pub(crate) fn success(&self) -> Result<&Bytes, OutboundError> {
         if self.status.is_success() {
             return Ok(&self.bytes);
         }
@@ -375,39 +384,34 @@ impl Reply {
         if given["kind"] == "Status"
             && let Some(message) = given["message"].as_str()
         {
-            return Err(message.to_owned());
+            return Err(OutboundError::Body(message.to_owned()));
         }
         let text = String::from_utf8_lossy(&self.bytes);
         let text = match text.trim() {
             "" => "unknown",
             text => text,
         };
-        Err(match self.status.as_u16() {
-            400 => "the server rejected our request for an unknown reason".into(),
-            401 => "the server has asked for the client to provide credentials".into(),
-            403 | 406 | 415 => text.to_owned(),
-            404 => "the server could not find the requested resource".into(),
-            405 => "the server does not allow this method on the requested resource".into(),
-            409 => "the server reported a conflict".into(),
-            422 => "the server rejected our request due to an error in our request".into(),
-            429 => "the server has received too many requests and has asked us to try again later"
-                .into(),
-            503 => "the server is currently unable to handle the request".into(),
+        let message = match self.status.as_u16() {
+            400 => "the server rejected our request for an unknown reason",
+            401 => "the server has asked for the client to provide credentials",
+            403 | 406 | 415 => return Err(OutboundError::Body(text.to_owned())),
+            404 => "the server could not find the requested resource",
+            405 => "the server does not allow this method on the requested resource",
+            409 => "the server reported a conflict",
+            422 => "the server rejected our request due to an error in our request",
+            429 => "the server has received too many requests and has asked us to try again later",
+            503 => "the server is currently unable to handle the request",
             504 => {
                 "the server was unable to return a response in the time allotted, but may still \
                     be processing the request"
-                    .into()
             }
             500.. => {
-                format!(
+                return Err(OutboundError::Body(format!(
                     "an error on the server ({text:?}) has prevented the request from succeeding"
-                )
+                )));
             }
-            code => {
-                format!(
-                    "the server responded with the status code {code} but did not return more information"
-                )
-            }
-        })
+            code => return Err(OutboundError::UnknownStatus(code)),
+        };
+        Err(OutboundError::Rejected(message))
     }
 }

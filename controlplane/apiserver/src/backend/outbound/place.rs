@@ -8,6 +8,7 @@ use kijabi_common::rng;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 
+use super::OutboundError;
 use crate::backend::objects::{ObjectAt, Objects};
 
 const PORT: u16 = 443;
@@ -29,23 +30,23 @@ pub(crate) enum Place {
 
 impl Place {
     /// The location and path in a `clientConfig`.
-    pub(crate) fn of(config: &Value) -> Result<(Self, String), String> {
+    pub(crate) fn of(config: &Value) -> Result<(Self, String), OutboundError> {
         let service = &config["service"];
         if service.is_object() {
             let place = Self::service(service)?;
             return Ok((place, cleaned(service["path"].as_str().unwrap_or_default())));
         }
         let Some(url) = config["url"].as_str() else {
-            return Err("webhook configuration must have either service or URL".into());
+            return Err(OutboundError::NoTarget);
         };
         let (place, target) = Self::of_url(url)?;
         Ok((place, cleaned(target.split('?').next().unwrap_or_default())))
     }
 
     /// A URL's location, and its unmodified path and query.
-    pub(crate) fn of_url(url: &str) -> Result<(Self, String), String> {
-        let uri: Uri = url.parse().map_err(|error| format!("Unparsable URL: {error}"))?;
-        let authority = uri.authority().ok_or("Unparsable URL: it has no host")?;
+    pub(crate) fn of_url(url: &str) -> Result<(Self, String), OutboundError> {
+        let uri: Uri = url.parse().map_err(OutboundError::Url)?;
+        let authority = uri.authority().ok_or(OutboundError::NoHost)?;
         let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = authority.port_u16().unwrap_or(PORT);
         let place = Self::Host { authority: authority.to_string(), host, port };
@@ -54,10 +55,10 @@ impl Place {
     }
 
     /// Parses a `ServiceReference`.
-    pub(crate) fn service(reference: &Value) -> Result<Self, String> {
+    pub(crate) fn service(reference: &Value) -> Result<Self, OutboundError> {
         let text = |field: &str| reference[field].as_str().unwrap_or_default().to_owned();
         let port = reference["port"].as_u64().unwrap_or_else(|| PORT.into());
-        let port = u16::try_from(port).map_err(|_| format!("invalid port {port}"))?;
+        let port = u16::try_from(port).map_err(|_| OutboundError::Port(port))?;
         Ok(Self::Service { namespace: text("namespace"), name: text("name"), port })
     }
 
@@ -70,16 +71,19 @@ impl Place {
     }
 
     /// The name that the server's certificate must have.
-    pub(super) fn server_name(&self) -> Result<ServerName<'static>, String> {
+    pub(super) fn server_name(&self) -> Result<ServerName<'static>, OutboundError> {
         let name = match self {
             Self::Service { namespace, name, .. } => format!("{name}.{namespace}.svc"),
             Self::Host { host, .. } => host.clone(),
         };
-        ServerName::try_from(name.clone()).map_err(|_| format!("invalid host name {name:?}"))
+        ServerName::try_from(name.clone()).map_err(|_| OutboundError::ServerName(name))
     }
 
     /// The server's current addresses.
-    pub(crate) async fn addresses(&self, objects: &dyn Objects) -> Result<Vec<SocketAddr>, String> {
+    pub(crate) async fn addresses(
+        &self,
+        objects: &dyn Objects,
+    ) -> Result<Vec<SocketAddr>, OutboundError> {
         match self {
             Self::Service { namespace, name, port } => {
                 endpoints(objects, namespace, name, *port).await
@@ -102,11 +106,11 @@ fn cleaned(path: &str) -> String {
     format!("/{}", kept.join("/"))
 }
 
-async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+async fn look_up(host: &str, port: u16) -> Result<Vec<SocketAddr>, OutboundError> {
     let found = tokio::net::lookup_host((host, port)).await;
-    let found: Vec<_> =
-        found.map_err(|error| format!("dial tcp: lookup {host}: {error}"))?.collect();
-    if found.is_empty() { Err(format!("dial tcp: lookup {host}: no such host")) } else { Ok(found) }
+    let failed = |error| OutboundError::Dns(host.into(), error);
+    let found: Vec<_> = found.map_err(failed)?.collect();
+    if found.is_empty() { Err(failed(std::io::Error::other("no such host"))) } else { Ok(found) }
 }
 
 async fn endpoints(
@@ -114,20 +118,19 @@ async fn endpoints(
     namespace: &str,
     name: &str,
     port: u16,
-) -> Result<Vec<SocketAddr>, String> {
+) -> Result<Vec<SocketAddr>, OutboundError> {
     let at = |plural| ObjectAt { group: "", plural, namespace, name };
-    let service = objects.get(at("services")).await.map_err(|error| error.to_string())?;
-    let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
+    let service = objects.get(at("services")).await?;
+    let service = service.ok_or_else(|| OutboundError::NoService(name.into()))?;
     if service["spec"]["type"] == "ExternalName" {
         return look_up(service["spec"]["externalName"].as_str().unwrap_or_default(), port).await;
     }
     let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
     let found = ports.find(|one| one["port"] == port);
-    let found =
-        found.ok_or_else(|| format!("no service port {port} found for service {name:?}"))?;
+    let found = found.ok_or_else(|| OutboundError::NoServicePort(port, name.into()))?;
     let mut all = ready(objects, namespace, name, &found["name"]).await.unwrap_or_default();
     if all.is_empty() {
-        return Err(format!("no endpoints available for service {name:?}"));
+        return Err(OutboundError::NoEndpoints(name.into()));
     }
     let first = rng::below(all.len() as u64) as usize;
     all.rotate_left(first);
@@ -213,7 +216,7 @@ mod tests {
             let reference = json!({"namespace": "g", "name": name, "port": port});
             let mut found = Place::service(&reference).unwrap().addresses(&objects).await?;
             found.sort_unstable();
-            Ok::<_, String>(found)
+            Ok::<_, OutboundError>(found)
         };
         let wanted = ["10.0.0.1:8443".parse().unwrap(), "10.0.0.2:8443".parse().unwrap()];
         assert_eq!(ask("s", 443).await.unwrap(), wanted);

@@ -18,12 +18,12 @@ pub(crate) struct Trust {
     pub(crate) identity: Option<KeyCert>,
 }
 
-pub(crate) fn connector(trust: &Trust) -> Result<TlsConnector, String> {
+pub(crate) fn connector(trust: &Trust) -> Result<TlsConnector, tls::Error> {
     Ok(TlsConnector::from(Arc::new(client_config(trust)?)))
 }
 
 /// A client configuration that offers HTTP/2 and HTTP/1.1.
-pub(crate) fn client_config(trust: &Trust) -> Result<ClientConfig, String> {
+pub(crate) fn client_config(trust: &Trust) -> Result<ClientConfig, tls::Error> {
     let roots = if trust.takes_any {
         tls::Trust::Anyone
     } else if trust.authorities.trim_ascii().is_empty() {
@@ -31,10 +31,7 @@ pub(crate) fn client_config(trust: &Trust) -> Result<ClientConfig, String> {
     } else {
         tls::Trust::Bundle(&trust.authorities)
     };
-    let identity = trust.identity.as_ref().map(identity).transpose();
-    identity
-        .and_then(|identity| tls::client(roots, identity, tls::ANY_HTTP))
-        .map_err(|error| error.to_string())
+    tls::client(roots, trust.identity.as_ref().map(identity).transpose()?, tls::ANY_HTTP)
 }
 
 /// A handshake error, in Go's wording where Go has one.

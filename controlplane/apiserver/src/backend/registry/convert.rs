@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::Registry;
 use crate::backend::cache::Entry;
 use crate::backend::objects::{by_rules, served};
-use crate::backend::outbound::Destination;
+use crate::backend::outbound::{Destination, OutboundError};
 use crate::base::limits::{CONVERSION_BYTES_MAX, CONVERTED_BYTES_MAX};
 use crate::base::status::ApiError;
 
@@ -237,7 +237,9 @@ impl Registry {
         objects: &[&Value],
         texts: &[String],
     ) -> Result<Vec<Value>, String> {
-        let failed = |why: String| format!("failed: {why}");
+        fn failed(why: impl std::fmt::Display) -> String {
+            format!("failed: {why}")
+        }
         let uid = uuid::Uuid::new_v4().to_string();
         let question = conversion.question(&uid, api_version, texts).map_err(failed)?;
         let webhook = self.conversions.webhook(conversion).map_err(failed)?;
@@ -247,7 +249,7 @@ impl Registry {
 }
 
 impl Conversions {
-    fn webhook(&self, conversion: &Conversion) -> Result<Arc<Destination>, String> {
+    fn webhook(&self, conversion: &Conversion) -> Result<Arc<Destination>, OutboundError> {
         let mut all = self.webhooks.lock();
         if let Some(known) = all.get(&conversion.identity) {
             return Ok(known.clone());

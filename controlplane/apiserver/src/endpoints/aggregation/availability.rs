@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail};
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Limited};
 use kijabi_common::clock;
@@ -113,7 +114,7 @@ impl Availability {
     async fn check(&self, name: &str, remote: &Remote) -> Result<(Value, Option<String>), Reason> {
         self.check_service(&remote.spec["service"]).await?;
         let failed = |why: String| ("FailedDiscoveryCheck", why);
-        let destination = remote.destination.as_ref().map_err(|why| failed(why.clone()))?;
+        let destination = remote.destination.as_ref().map_err(|why| failed(why.to_string()))?;
         let text = |field: &str| remote.spec[field].as_str().unwrap_or_default();
         let path = match text("group") {
             "" => format!("/api/{}", text("version")),
@@ -131,20 +132,20 @@ impl Availability {
         Ok((resources, openapi))
     }
 
-    async fn ask(&self, server: &Destination, path: &str) -> Result<Value, String> {
+    async fn ask(&self, server: &Destination, path: &str) -> anyhow::Result<Value> {
         let registry = &*self.aggregation.0.registry;
         let asking = async {
             let response = server.forward(registry, own_request(path)?).await?;
             let status = response.status();
             if !status.is_success() {
-                return Err(format!("bad status from {path}: {}", status.as_u16()));
+                bail!("bad status from {path}: {}", status.as_u16());
             }
             let body = Limited::new(response.into_body(), OUTBOUND_ANSWER_BYTES_MAX);
-            let bytes = body.collect().await.map_err(|error| error.to_string())?.to_bytes();
-            serde_json::from_slice(&bytes).map_err(|error| error.to_string())
+            let bytes = body.collect().await.map_err(|error| anyhow!(error))?.to_bytes();
+            Ok(serde_json::from_slice(&bytes)?)
         };
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, asking).await;
-        answer.unwrap_or_else(|_| Err(format!("timed out waiting for {path}")))
+        answer.with_context(|| format!("timed out waiting for {path}"))?
     }
 
     /// Checks that the Service exists and has ready endpoints.

@@ -23,7 +23,7 @@ use tokio::sync::OnceCell;
 
 pub(crate) use self::authentication::Published;
 use crate::backend::cache::View;
-use crate::backend::outbound::Destination;
+use crate::backend::outbound::{Destination, OutboundError};
 use crate::backend::registry::Registry;
 use crate::base::body::{self, RequestBody};
 use crate::base::exchange::{self, ApiRequest, Response};
@@ -81,7 +81,7 @@ pub struct Remotes {
 struct Remote {
     spec: Value,
     is_available: bool,
-    destination: Result<Arc<Destination>, String>,
+    destination: Result<Arc<Destination>, Arc<OutboundError>>,
 }
 
 impl Remotes {
@@ -99,7 +99,9 @@ impl Remotes {
         let same = before.filter(|before| before.spec == *spec);
         let destination = match same {
             Some(before) => before.destination.clone(),
-            None => Destination::of_api_service(spec, self.identity.clone()).map(Arc::new),
+            None => Destination::of_api_service(spec, self.identity.clone())
+                .map(Arc::new)
+                .map_err(Arc::new),
         };
         let is_available = apiservice::available(object).is_some_and(|one| one["status"] == "True");
         Some(Arc::new(Remote { spec: spec.clone(), is_available, destination }))
@@ -236,7 +238,7 @@ fn forwarded(
     method: Method,
     mut headers: HeaderMap,
     body: RequestBody,
-) -> Result<Request<RequestBody>, String> {
+) -> Result<Request<RequestBody>, InvalidUri> {
     let mut target = utf8_percent_encode(&info.path, PATH_LETTERS).to_string();
     if !info.query.pairs().is_empty() {
         let mut query = form_urlencoded::Serializer::new(String::new());
@@ -248,7 +250,7 @@ fn forwarded(
     let mut request = Request::new(body);
     *request.method_mut() = method;
     // Escaping can make the URI too long.
-    *request.uri_mut() = target.parse().map_err(|error: InvalidUri| error.to_string())?;
+    *request.uri_mut() = target.parse()?;
     *request.headers_mut() = headers;
     Ok(request)
 }
@@ -279,7 +281,7 @@ fn identify(headers: &mut HeaderMap, user: &User) {
 }
 
 /// A GET as the aggregator's own user.
-fn own_request(path: &str) -> Result<Request<RequestBody>, String> {
+fn own_request(path: &str) -> Result<Request<RequestBody>, InvalidUri> {
     let user = User { name: OWN_USER.into(), groups: vec![MASTERS.into()], ..User::default() };
     let info = RequestInfo { path: path.into(), ..RequestInfo::default() };
     let mut headers = HeaderMap::new();

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures::{StreamExt as _, stream};
 use kijabi_meta::catalogue::Catalogue;
 use serde_json::{Value, json};
@@ -14,7 +15,6 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::limits::BOOTSTRAP_WRITES;
 use crate::base::loopback::{Loopback, PROGRAM};
-use crate::base::status::ApiError;
 use crate::controllers::seed::Seed;
 use crate::endpoints::discovery::priority;
 
@@ -41,7 +41,7 @@ impl Registration {
             let pause = match self.once().await {
                 Ok(()) => PERIOD,
                 Err(why) => {
-                    tracing::debug!(why, "the APIServices are not in place yet");
+                    tracing::debug!(why = why.to_string(), "the APIServices are not in place yet");
                     RETRY
                 }
             };
@@ -57,15 +57,13 @@ impl Registration {
         &self.aggregation.0.registry
     }
 
-    async fn once(&self) -> Result<(), String> {
-        let text = |error: ApiError| error.to_string();
-        let refused = |error: crate::base::loopback::Refused| error.to_string();
-        let kind = Registry::kind(GROUP, "v1", PLURAL).ok_or("APIServices are not served")?;
-        let cache = self.registry().cache(kind).map_err(text)?;
-        cache.wait_fresh(Revision(0)).await.map_err(text)?;
-        authentication::ensure(&self.client, &self.published).await.map_err(refused)?;
+    async fn once(&self) -> anyhow::Result<()> {
+        let kind = Registry::kind(GROUP, "v1", PLURAL).context("APIServices are not served")?;
+        let cache = self.registry().cache(kind)?;
+        cache.wait_fresh(Revision(0)).await?;
+        authentication::ensure(&self.client, &self.published).await?;
         let wanted = wanted(&self.registry().catalogue());
-        let there = cache.snapshot(&Selection::default()).map_err(|error| error.to_string())?;
+        let there = cache.snapshot(&Selection::default())?;
         let present: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();
         if present.is_empty()
             && let Some(seed) = Seed::new(PROGRAM, wanted.values().map(|one| (kind, one.clone())))
@@ -76,14 +74,14 @@ impl Registration {
         let missing = wanted.iter().filter(|(name, _)| !present.contains(name.as_str()));
         let writes: Vec<_> = missing.map(|(_, object)| self.client.ensure(PATH, object)).collect();
         let written: Vec<_> = stream::iter(writes).buffered(BOOTSTRAP_WRITES).collect().await;
-        written.into_iter().collect::<Result<(), _>>().map_err(refused)?;
+        written.into_iter().collect::<Result<(), _>>()?;
         // Before the definitions are read it is not known which custom resources there are.
         if *self.registry().served().borrow() == 0 {
             return Ok(());
         }
         for entry in &there.entries {
             if entry.label(MANAGED) == Some("true") && !wanted.contains_key(entry.name()) {
-                self.client.delete(&format!("{PATH}/{}", entry.name())).await.map_err(refused)?;
+                self.client.delete(&format!("{PATH}/{}", entry.name())).await?;
             }
         }
         Ok(())

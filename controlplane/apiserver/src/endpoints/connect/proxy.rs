@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::Connections;
 use super::links::{Pages, Rewriter};
-use crate::backend::outbound;
+use crate::backend::outbound::{self, OutboundError};
 use crate::base::body::RequestBody;
 use crate::base::exchange::{self, ApiRequest, Response};
 use crate::base::request::RequestInfo;
@@ -184,18 +184,15 @@ impl Connections {
         &self,
         backend: &Backend,
         request: Request<RequestBody>,
-    ) -> Result<http::Response<Incoming>, String> {
+    ) -> anyhow::Result<http::Response<Incoming>> {
         let (address, is_tls) = match backend {
-            Backend::Agent(agent) => {
-                let sent = self.nodes.send(agent, request).await;
-                return sent.map_err(|error| error.to_string());
-            }
+            Backend::Agent(agent) => return Ok(self.nodes.send(agent, request).await?),
             Backend::Address { address, is_tls } => (*address, *is_tls),
         };
         let connected =
             tokio::time::timeout(CONNECT_TIMEOUT, outbound::once(address, is_tls)).await;
-        let mut sender = connected.map_err(|_| format!("dial tcp {address}: i/o timeout"))??;
-        sender.send_request(request).await.map_err(|error| outbound::text(&error))
+        let mut sender = connected.map_err(|_| OutboundError::DialTimeout(address))??;
+        Ok(sender.send_request(request).await.map_err(OutboundError::Http)?)
     }
 }
 

@@ -4,6 +4,7 @@
 //! Only v5 can close stdin, and not every runtime supports it. Other protocols are proxied
 //! unchanged.
 
+use anyhow::{anyhow, bail};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::{SinkExt as _, Stream, StreamExt as _};
 use http::{HeaderValue, Method, Request, StatusCode};
@@ -87,22 +88,20 @@ impl Session {
         all.into_iter().filter(|one| one.2).map(|(channel, name, _)| (channel, name)).collect()
     }
 
-    async fn connect(&self) -> Result<TokioIo<Upgraded>, String> {
+    async fn connect(&self) -> anyhow::Result<TokioIo<Upgraded>> {
         let mut request = Request::new(body::full(""));
         *request.method_mut() = Method::POST;
-        *request.uri_mut() =
-            self.target.parse().map_err(|error: http::uri::InvalidUri| error.to_string())?;
+        *request.uri_mut() = self.target.parse()?;
         let headers = request.headers_mut();
         forward::ask_for(headers, HeaderValue::from_static("SPDY/3.1"));
         headers.insert("x-stream-protocol-version", HeaderValue::from_static(NODE_PROTOCOL));
         let sent = self.nodes.ask(&self.agent, request).await;
-        let mut answer = sent.map_err(|error| format!("error sending request: {error}"))?;
+        let mut answer = sent.map_err(|error| anyhow!("error sending request: {error}"))?;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             let text = nodes::read_error(answer).await;
-            return Err(format!("unable to upgrade connection: {}", text.trim_end()));
+            bail!("unable to upgrade connection: {}", text.trim_end());
         }
-        let upgraded = hyper::upgrade::on(&mut answer).await;
-        upgraded.map(TokioIo::new).map_err(|error| error.to_string())
+        Ok(TokioIo::new(hyper::upgrade::on(&mut answer).await?))
     }
 }
 

@@ -23,7 +23,7 @@ impl Handlers {
             items.push(status(name, self.check_leader(&format!("kube-{name}")).await));
         }
         let store = self.registry().client().check_health().await;
-        items.push(status("etcd-0", store.map_err(|error| error.to_string())));
+        items.push(status("etcd-0", store.map_err(Into::into)));
         if call.info.verb == "get" {
             let item = items.iter().find(|item| meta(item, "name") == call.name);
             return call.output.object(
@@ -41,14 +41,14 @@ impl Handlers {
     }
 
     // Differs from Kubernetes: the leader lease is checked, not a port on the server's own machine.
-    async fn check_leader(&self, name: &str) -> Result<(), String> {
+    async fn check_leader(&self, name: &str) -> anyhow::Result<()> {
         let at = ObjectAt {
             group: "coordination.k8s.io",
             plural: "leases",
             namespace: "kube-system",
             name,
         };
-        let lease = self.registry().get(at).await.map_err(|error| error.to_string())?;
+        let lease = self.registry().get(at).await?;
         let expiry = lease.and_then(|lease| {
             let spec = &lease["spec"];
             let renewed: Timestamp = spec["renewTime"].as_str()?.parse().ok()?;
@@ -57,12 +57,13 @@ impl Handlers {
         if expiry.is_some_and(|expiry| expiry >= managed::now().as_second()) {
             return Ok(());
         }
-        Err(format!("the leader election Lease kube-system/{name} has no holder"))
+        anyhow::bail!("the leader election Lease kube-system/{name} has no holder")
     }
 }
 
-fn status(name: &str, health: Result<(), String>) -> Value {
-    let (status, message) = health.map_or_else(|why| ("False", why), |()| ("True", "ok".into()));
+fn status(name: &str, health: anyhow::Result<()>) -> Value {
+    let (status, message) =
+        health.map_or_else(|why| ("False", why.to_string()), |()| ("True", "ok".into()));
     json!({
         "kind": "ComponentStatus",
         "apiVersion": "v1",

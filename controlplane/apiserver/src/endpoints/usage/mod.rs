@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail};
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, Limited};
 use kijabi_common::clock::{self, Instant};
@@ -136,6 +137,7 @@ impl Usage {
                 match self.ask(&name, &node, known).await {
                     Ok(reading) => Some((name, (clock::now(), Arc::new(reading)))),
                     Err(why) => {
+                        let why = why.to_string();
                         tracing::debug!(node = name, why, "a node does not say what it uses");
                         Some((name, before.filter(|(at, _)| at.elapsed() < STALE_MAX)?))
                     }
@@ -151,30 +153,29 @@ impl Usage {
         name: &str,
         node: &Value,
         before: Option<&Reading>,
-    ) -> Result<Reading, String> {
+    ) -> anyhow::Result<Reading> {
         if let Some(summary) = self.local.get().and_then(|summary_of| summary_of.0(name)) {
-            return Reading::parse(&summary, None).map_err(|error| error.to_string());
+            return Ok(Reading::parse(&summary, None)?);
         }
         if node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().unwrap_or(0) == 0 {
-            return Err("it names no port".into());
+            bail!("it names no port");
         }
         let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
         let mut ready = conditions.filter(|it| it["type"] == "Ready");
         if ready.any(|it| it["status"] == "Unknown") {
-            return Err("nobody hears of it".into());
+            bail!("nobody hears of it");
         }
         let asking = async {
-            let agent = self.nodes.agent_of(node, name).map_err(|error| error.to_string())?;
-            let answer =
-                self.nodes.get(&agent, SUMMARY).await.map_err(|error| error.to_string())?;
+            let agent = self.nodes.agent_of(node, name)?;
+            let answer = self.nodes.get(&agent, SUMMARY).await?;
             if !answer.status().is_success() {
-                return Err(answer.status().to_string());
+                bail!(answer.status());
             }
             let body = Limited::new(answer.into_body(), SUMMARY_BYTES_MAX);
-            let body = body.collect().await.map_err(|error| error.to_string())?;
-            Reading::parse(&body.to_bytes(), before).map_err(|error| error.to_string())
+            let body = body.collect().await.map_err(|error| anyhow!(error))?;
+            Ok(Reading::parse(&body.to_bytes(), before)?)
         };
-        tokio::time::timeout(PATIENCE, asking).await.map_err(|_| "it does not answer".to_owned())?
+        tokio::time::timeout(PATIENCE, asking).await.context("it does not answer")?
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reinvocation: mutating plugins run at most once more if a later plugin has changed the object.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -40,5 +40,21 @@ impl Passes {
         let is_wanted = self.is_wanted.load(Ordering::Relaxed);
         self.is_second.store(is_wanted, Ordering::Relaxed);
         is_wanted
+    }
+}
+
+/// The webhooks or policies that one plugin must call again in the second pass.
+#[derive(Default)]
+pub(super) struct Reinvocation {
+    /// The object as the plugin left it.
+    pub(super) output: Option<serde_json::Value>,
+    /// Those with `reinvocationPolicy: IfNeeded` that were called since the last change.
+    pub(super) invoked: BTreeSet<String>,
+    pub(super) to_reinvoke: BTreeSet<String>,
+}
+
+impl Reinvocation {
+    pub(super) fn object_changed(&mut self) {
+        self.to_reinvoke.append(&mut self.invoked);
     }
 }

@@ -51,15 +51,14 @@ impl Webhook {
         user: &User,
         verb: &str,
         info: &RequestInfo,
-    ) -> Result<Decision, String> {
+    ) -> anyhow::Result<Decision> {
         let review = Bytes::from(self.review(user, verb, info).to_string());
         let known = self.kept.lock().get(&review).filter(|kept| self.is_fresh(kept)).cloned();
         if let Some((decision, _)) = known {
             return Ok(decision);
         }
         let reply = self.destination.post(objects, &review, TIMEOUT).await?;
-        let answer: Value =
-            serde_json::from_slice(reply.success()?).map_err(|error| error.to_string())?;
+        let answer: Value = serde_json::from_slice(reply.success()?)?;
         let status = &answer["status"];
         let reason = status["reason"].as_str().unwrap_or_default().to_owned();
         let decision = match (status["denied"] == true, status["allowed"] == true) {

@@ -10,6 +10,8 @@ use crate::Config;
 use crate::backend::registry::Registry;
 use crate::endpoints::health::{Check, Health, KMS_PROVIDERS};
 
+type Outcome = BoxFuture<'static, Result<(), String>>;
+
 pub(super) fn health(
     config: &Config,
     registry: &Arc<Registry>,
@@ -19,17 +21,17 @@ pub(super) fn health(
 ) -> Health {
     fn check<F>(name: &'static str, live: bool, run: F) -> Check
     where
-        F: Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync + 'static,
+        F: Fn() -> Outcome + Send + Sync + 'static,
     {
         Check { name, live, run: Box::new(run) }
     }
     let store = registry.clone();
-    let etcd = move || -> BoxFuture<'static, Result<(), String>> {
+    let etcd = move || -> Outcome {
         let client = store.client().clone();
         Box::pin(async move { client.check_health().await.map_err(|error| error.to_string()) })
     };
     let caches = registry.clone();
-    let synced = move || -> BoxFuture<'static, Result<(), String>> {
+    let synced = move || -> Outcome {
         let missing = caches.unready();
         let outcome =
             if missing.is_empty() { Ok(()) } else { Err(format!("not filled: {missing:?}")) };
@@ -38,7 +40,7 @@ pub(super) fn health(
     };
     let is_done = |done: &Arc<AtomicBool>| {
         let done = done.clone();
-        move || -> BoxFuture<'static, Result<(), String>> {
+        move || -> Outcome {
             let done = done.load(Ordering::Relaxed);
             let outcome = if done { Ok(()) } else { Err("not yet".to_owned()) };
             Box::pin(std::future::ready(outcome))
@@ -46,22 +48,19 @@ pub(super) fn health(
     };
     let (system, definitions) = (is_done(bootstrapped), is_done(definitions));
     let stopping = shutdown.clone();
-    let not_stopping = move || -> BoxFuture<'static, Result<(), String>> {
+    let not_stopping = move || -> Outcome {
         let outcome =
             if stopping.is_triggered() { Err("shutting down".to_owned()) } else { Ok(()) };
         Box::pin(std::future::ready(outcome))
     };
     let owner = registry.owner();
-    let running = move || -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(std::future::ready(owner.check()))
-    };
+    let running = move || -> Outcome { Box::pin(std::future::ready(owner.check())) };
     let mut checks = vec![check("etcd", true, etcd.clone()), check("etcd-readiness", false, etcd)];
     if let Some(encryption) = registry.client().encryption()
         && (config.encryption_provider_config_reloads || encryption.has_plugins())
     {
-        let plugins = move || -> BoxFuture<'static, Result<(), String>> {
-            Box::pin(std::future::ready(encryption.check_plugins()))
-        };
+        let plugins =
+            move || -> Outcome { Box::pin(std::future::ready(encryption.check_plugins())) };
         checks.push(check(KMS_PROVIDERS, false, plugins));
     }
     checks.extend([

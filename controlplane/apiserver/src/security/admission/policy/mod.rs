@@ -126,7 +126,7 @@ impl<P> Source<P> {
     ) -> Result<Result<Option<(Form, Option<KindRef>)>, String>, ApiError> {
         let reach = match &policy.reach {
             Ok(reach) => reach,
-            Err(why) => return Ok(Err(why.clone())),
+            Err(why) => return Ok(Err(why.0.clone())),
         };
         let Some(form) = reach.form(question, object).await? else { return Ok(Ok(None)) };
         let Some(wanted) = &policy.params else { return Ok(Ok(Some((form, None)))) };
@@ -155,7 +155,7 @@ impl<P> Source<P> {
                     return Ok(Ok(Vec::new()));
                 }
             }
-            Err(why) => return Ok(Err(why.clone())),
+            Err(why) => return Ok(Err(why.0.clone())),
         }
         Ok(match kind {
             Some(kind) if !binding.params.is_null() => {

@@ -1,7 +1,5 @@
 //! MutatingAdmissionPolicy: applies the policies in order, and reinvokes those that ask for it.
 
-use std::collections::BTreeSet;
-
 use futures::future::BoxFuture;
 use kijabi_meta::kind::Kind;
 use kijabi_meta::managed::{Rules, merge_fields};
@@ -14,29 +12,13 @@ use super::{Scene, Source, Task};
 use crate::base::status::ApiError;
 use crate::security::admission::expressions::Rights;
 use crate::security::admission::matching::Question;
+use crate::security::admission::passes::Reinvocation;
 use crate::security::admission::webhook::{patched, tidied, type_of};
 use crate::security::admission::{Attributes, Operation, Plugin};
 
 const NAME: &str = "MutatingAdmissionPolicy";
 
 pub(crate) struct Mutating(pub(crate) Source<MutatingPolicy>);
-
-/// What is kept between the two mutating passes.
-#[derive(Default)]
-struct Memory {
-    /// The object after the last policy.
-    output: Option<Value>,
-    /// Those that were evaluated and want to be so again if others change the object.
-    done: BTreeSet<String>,
-    /// Those that are to be evaluated again.
-    again: BTreeSet<String>,
-}
-
-impl Memory {
-    fn object_changed(&mut self) {
-        self.again.append(&mut self.done);
-    }
-}
 
 /// Each denial's message, and its reason unless that is the default.
 type Failures = Vec<(String, &'static str)>;
@@ -54,7 +36,7 @@ impl Mutating {
             return Ok(());
         }
         let passes = &attributes.passes;
-        passes.remember(NAME, |memory: &mut Memory| {
+        passes.remember(NAME, |memory: &mut Reinvocation| {
             if passes.is_second() && memory.output.as_ref() != Some(&*object) {
                 memory.object_changed();
             }
@@ -65,7 +47,7 @@ impl Mutating {
         for task in &tasks {
             step(task, &question, object, &namespace, &rights, &mut failures).await?;
         }
-        passes.remember(NAME, |memory: &mut Memory| memory.output = Some(object.clone()));
+        passes.remember(NAME, |memory: &mut Reinvocation| memory.output = Some(object.clone()));
         refused(attributes, object, &failures)
     }
 }
@@ -105,7 +87,8 @@ async fn step(
     let place = |field: &str| params["metadata"][field].as_str().unwrap_or_default();
     let binding = task.binding.as_ref().map_or("", |binding| &*binding.name);
     let id = format!("{}/{binding}/{}/{}", task.policy.name, place("namespace"), place("name"));
-    let is_due = |memory: &mut Memory| !passes.is_second() || memory.again.contains(&id);
+    let is_due =
+        |memory: &mut Reinvocation| !passes.is_second() || memory.to_reinvoke.contains(&id);
     if !passes.remember(NAME, is_due) {
         return Ok(());
     }
@@ -115,12 +98,12 @@ async fn step(
     if is_changed {
         passes.ask_again();
     }
-    passes.remember(NAME, |memory: &mut Memory| {
+    passes.remember(NAME, |memory: &mut Reinvocation| {
         if is_changed {
             memory.object_changed();
         }
         if task.policy.is_asked_again {
-            memory.done.insert(id);
+            memory.invoked.insert(id);
         }
     });
     Ok(())

@@ -6,6 +6,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use kijabi_meta::policy::{MutatingPolicy, ValidatingPolicy};
+use kijabi_meta::selector::SelectorError;
 use parking_lot::RwLock;
 use serde_json::Value;
 
@@ -94,8 +95,8 @@ pub(super) struct Reach {
 }
 
 impl Reach {
-    fn new(source: &Value) -> Result<Self, String> {
-        let read = |rules: &str| Matching::new(source, rules).map_err(|error| error.0);
+    fn new(source: &Value) -> Result<Self, SelectorError> {
+        let read = |rules: &str| Matching::new(source, rules);
         let has_rules = source["resourceRules"].as_array().is_some_and(|all| !all.is_empty());
         Ok(Self {
             wanted: read("resourceRules")?,
@@ -156,7 +157,7 @@ impl Program for MutatingPolicy {
 #[derive(Debug)]
 pub(crate) struct Policy<P> {
     pub(super) name: String,
-    pub(super) reach: Result<Reach, String>,
+    pub(super) reach: Result<Reach, SelectorError>,
     pub(super) params: Option<ParamKind>,
     pub(super) fails_open: bool,
     /// `reinvocationPolicy: IfNeeded`.
@@ -182,7 +183,7 @@ pub(crate) struct Binding {
     pub(super) name: String,
     pub(super) policy: String,
     /// `None` matches everything that the policy does.
-    pub(super) reach: Result<Option<Reach>, String>,
+    pub(super) reach: Result<Option<Reach>, SelectorError>,
     /// `paramRef`, or null.
     pub(super) params: Value,
     /// `validationActions`: `Deny`, `Warn` or `Audit`.

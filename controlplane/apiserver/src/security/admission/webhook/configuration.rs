@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use kijabi_meta::kinds::client_config::REVIEW_VERSIONS;
 use kijabi_meta::policy::Conditions;
+use kijabi_meta::selector::SelectorError;
 use parking_lot::RwLock;
 use serde_json::Value;
 
 use crate::backend::cache::View;
-use crate::backend::outbound::{Credentials, Destination};
+use crate::backend::outbound::{Credentials, Destination, OutboundError};
 use crate::security::admission::manifests::Loaded;
 use crate::security::admission::matching::Matching;
 
@@ -29,7 +30,7 @@ pub(super) struct Hook {
     /// Unique among all webhooks of a kind.
     pub(super) id: String,
     /// An error if a selector cannot be read.
-    pub(super) matching: Result<Matching, String>,
+    pub(super) matching: Result<Matching, SelectorError>,
     /// `failurePolicy: Ignore`.
     pub(super) fails_open: bool,
     /// Whether `sideEffects` permits dry runs.
@@ -40,7 +41,7 @@ pub(super) struct Hook {
     pub(super) timeout: Duration,
     /// The first of `admissionReviewVersions` that this server supports.
     pub(super) review_version: Option<&'static str>,
-    pub(super) destination: Result<Destination, String>,
+    pub(super) destination: Result<Destination, OutboundError>,
     /// Whether its last call was answered.
     pub(super) has_answered: AtomicBool,
 }
@@ -56,7 +57,7 @@ impl Hook {
             configuration: configuration.to_owned(),
             name: text("name").to_owned(),
             id: format!("{configuration}/{}/{index}", text("name")),
-            matching: Matching::new(source, "rules").map_err(|error| error.0),
+            matching: Matching::new(source, "rules"),
             fails_open: text("failurePolicy") == "Ignore",
             takes_dry_runs: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
             is_asked_again: text("reinvocationPolicy") == "IfNeeded",

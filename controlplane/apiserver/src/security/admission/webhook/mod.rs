@@ -7,7 +7,6 @@
 mod configuration;
 mod review;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -23,8 +22,10 @@ use serde_json::{Value, json};
 use super::expressions::{self, Rights};
 use super::matching::{Form, Question};
 use super::{Attributes, Objects, Operation, Plugin};
+use crate::backend::outbound::OutboundError;
 use crate::base::failures::{self, Failures, Source};
 use crate::base::status::ApiError;
+use crate::security::admission::passes::Reinvocation;
 use crate::security::authz::Authorizer;
 pub(super) use configuration::Configurations;
 use configuration::Hook;
@@ -45,25 +46,42 @@ pub(super) struct Webhooks {
 /// Why a request does not pass a webhook.
 enum Failure {
     /// The call failed, so the failure policy applies.
-    Calling(String),
+    Calling(CallError),
     /// A denial, or an error that the failure policy does not cover.
     Refused(ApiError),
 }
 
-/// What is kept between the two mutating passes.
-#[derive(Default)]
-struct Memory {
-    /// The object after the last webhook.
-    output: Option<Value>,
-    /// The webhooks that were asked and want to be asked again if others change the object.
-    asked: BTreeSet<String>,
-    /// Those that are to be asked again.
-    again: BTreeSet<String>,
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    #[error(
+        "could not create admission objects: webhook does not accept known AdmissionReview \
+         versions (v1, v1beta1)"
+    )]
+    NoReviewVersion,
+    #[error("could not get REST client: {0}")]
+    ClientConfig(String),
+    #[error("failed to call webhook: {0}")]
+    Request(OutboundError),
+    #[error("{0}")]
+    InvalidResponse(String),
 }
 
-impl Memory {
-    fn object_changed(&mut self) {
-        self.again.append(&mut self.asked);
+impl CallError {
+    /// The cause without any text from the webhook, which may quote the object, such as a Secret.
+    fn redacted(&self) -> String {
+        match self {
+            Self::Request(OutboundError::Body(_)) | Self::InvalidResponse(_) => {
+                "it answered with an error, or with no valid AdmissionReview".into()
+            }
+            Self::Request(cause) => cause.to_string(),
+            Self::NoReviewVersion | Self::ClientConfig(_) => self.to_string(),
+        }
+    }
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        Self::Calling(error)
     }
 }
 
@@ -98,7 +116,7 @@ impl Webhooks {
             resource: format!("{}.{GROUP}", self.plural()),
             name: hook.configuration.clone(),
             key: hook.name.clone(),
-            message: why.map_or("", |it| without_response(it)).into(),
+            message: why.map(CallError::redacted).unwrap_or_default(),
             count: why.is_some().into(),
             ..Default::default()
         });
@@ -134,7 +152,7 @@ impl Webhooks {
         let rights = Rights::new(&self.authorizer, attributes.user);
         let passes = &attributes.passes;
         let is_second = passes.is_second();
-        passes.remember(MUTATING, |memory: &mut Memory| {
+        passes.remember(MUTATING, |memory: &mut Reinvocation| {
             if is_second && memory.output.as_ref() != Some(&*object) {
                 memory.object_changed();
             }
@@ -142,7 +160,8 @@ impl Webhooks {
         for (index, hook) in hooks.iter().enumerate() {
             let form = form_for(hook, &question, object, &rights).await?;
             let Some(form) = form else { continue };
-            let is_due = |memory: &mut Memory| !is_second || memory.again.contains(&hook.id);
+            let is_due =
+                |memory: &mut Reinvocation| !is_second || memory.to_reinvoke.contains(&hook.id);
             if !passes.remember(MUTATING, is_due) {
                 continue;
             }
@@ -152,12 +171,12 @@ impl Webhooks {
             if is_changed {
                 passes.ask_again();
             }
-            passes.remember(MUTATING, |memory: &mut Memory| {
+            passes.remember(MUTATING, |memory: &mut Reinvocation| {
                 if is_changed {
                     memory.object_changed();
                 }
                 if hook.is_asked_again {
-                    memory.asked.insert(hook.id.clone());
+                    memory.invoked.insert(hook.id.clone());
                 }
             });
             let place = format!("round_{}_index_{index}", u8::from(is_second));
@@ -168,8 +187,8 @@ impl Webhooks {
             let open = format!("failed-open.mutation.webhook.admission.k8s.io/{place}");
             settle(hook, attributes, &open, outcome.map(|_| ()))?;
         }
-        passes.remember(MUTATING, |memory: &mut Memory| {
-            memory.output = (!memory.asked.is_empty()).then(|| object.clone());
+        passes.remember(MUTATING, |memory: &mut Reinvocation| {
+            memory.output = (!memory.invoked.is_empty()).then(|| object.clone());
         });
         Ok(())
     }
@@ -248,13 +267,9 @@ impl Webhooks {
             let text = format!("admission webhook {:?} does not support dry run", hook.name);
             return Err(Failure::Refused(ApiError::bad_request(text)));
         }
-        let version = hook.review_version.ok_or_else(|| {
-            let why = "webhook does not accept known AdmissionReview versions (v1, v1beta1)";
-            Failure::Calling(format!("could not create admission objects: {why}"))
-        })?;
-        let unreachable =
-            |why: &String| Failure::Calling(format!("could not get REST client: {why}"));
-        let destination = hook.destination.as_ref().map_err(unreachable)?;
+        let version = hook.review_version.ok_or(CallError::NoReviewVersion)?;
+        let destination =
+            hook.destination.as_ref().map_err(|why| CallError::ClientConfig(why.to_string()))?;
         let uid = uuid::Uuid::new_v4().to_string();
         let old = match attributes.old {
             Some(old) => Some(question.shown(form, old).await.map_err(Failure::Refused)?),
@@ -263,12 +278,11 @@ impl Webhooks {
         let object = question.shown(form, object).await.map_err(Failure::Refused)?;
         let kind = question.kind(form);
         let body = review::question(&uid, version, attributes, kind, &object, old.as_deref());
-        let failed = |why: String| Failure::Calling(format!("failed to call webhook: {why}"));
         let call = destination.post(&*self.objects, &body, hook.timeout);
-        let reply = attributes.notes.wait(call).await.map_err(failed)?;
-        let bytes = reply.success().map_err(failed)?;
+        let reply = attributes.notes.wait(call).await.map_err(CallError::Request)?;
+        let bytes = reply.success().map_err(CallError::Request)?;
         let verdict = review::answer(bytes, &uid, version, self.is_mutating);
-        let verdict = verdict.map_err(Failure::Calling)?;
+        let verdict = verdict.map_err(CallError::InvalidResponse)?;
         for (key, value) in verdict.annotations {
             attributes.notes.annotate(format!("{}/{key}", hook.name), value);
         }
@@ -280,16 +294,6 @@ impl Webhooks {
     }
 }
 
-/// Why a call failed, but not what the webhook said: that may quote the object, such as a Secret.
-fn without_response(why: &str) -> &str {
-    let cause = why.trim_start_matches("failed to call webhook: ");
-    if ["Post \"", "the server ", "could not "].iter().any(|own| cause.starts_with(own)) {
-        cause
-    } else {
-        "it answered with an error, or with no valid AdmissionReview"
-    }
-}
-
 /// The version in which a webhook matches the request, if it does.
 async fn form_for(
     hook: &Hook,
@@ -297,7 +301,7 @@ async fn form_for(
     object: &Value,
     rights: &Rights<'_>,
 ) -> Result<Option<Form>, ApiError> {
-    let matching = hook.matching.as_ref().map_err(ApiError::internal)?;
+    let matching = hook.matching.as_ref().map_err(|error| ApiError::internal(&error.0))?;
     let Some(form) = matching.form(question) else { return Ok(None) };
     let is_wanted = matching.selects(question, object).await?
         && conditions_hold(hook, question, &form, object, rights).await?;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::Authenticator;
 use super::file::Issuer;
 use super::keys::{Keys, TIMEOUT};
-use crate::backend::outbound::Destination;
+use crate::backend::outbound::{Destination, OutboundError};
 use crate::pki::jws::Token;
 
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,7 @@ pub(super) enum Error {
     #[error("access_token: {0}")]
     AccessToken(#[from] http::header::InvalidHeaderValue),
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(OutboundError),
     #[error("verify distributed claim token: {0}")]
     Rejected(String),
     #[error("the endpoint did not return a JWT with the claim")]
@@ -61,7 +61,9 @@ impl Authenticator {
         }
         let certificate_authority = self.issuer.certificate_authority.clone();
         let other = Issuer { url, certificate_authority, ..Issuer::default() };
-        Keys::new(&other, self.objects.clone()).map(Arc::new).map_err(Error::Rejected)
+        Keys::new(&other, self.objects.clone())
+            .map(Arc::new)
+            .map_err(|why| Error::Rejected(why.to_string()))
     }
 }
 

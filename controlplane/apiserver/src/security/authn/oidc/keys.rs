@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kijabi_common::clock::{self, Instant};
@@ -14,7 +15,7 @@ use serde_json::Value;
 
 use super::file::Issuer;
 use crate::backend::objects::Objects;
-use crate::backend::outbound::Destination;
+use crate::backend::outbound::{Destination, OutboundError};
 use crate::pki::jws::{self, Algorithm, Token};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +58,7 @@ enum Public {
 }
 
 impl Keys {
-    pub(super) fn new(issuer: &Issuer, objects: Arc<dyn Objects>) -> Result<Self, String> {
+    pub(super) fn new(issuer: &Issuer, objects: Arc<dyn Objects>) -> Result<Self, OutboundError> {
         let url = match issuer.discovery_url.as_str() {
             "" => format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/')),
             url => url.to_owned(),
@@ -77,7 +78,7 @@ impl Keys {
         while let Err(why) = self.refresh().await {
             tracing::warn!(
                 issuer = self.issuer,
-                why,
+                why = why.to_string(),
                 "cannot fetch the OIDC issuer's keys, retrying"
             );
             tokio::time::sleep(PAUSE).await;
@@ -85,7 +86,7 @@ impl Keys {
     }
 
     /// Whether one of the keys has signed the token.
-    pub(super) async fn verify(self: &Arc<Self>, token: &Token<'_>) -> Result<bool, String> {
+    pub(super) async fn verify(self: &Arc<Self>, token: &Token<'_>) -> anyhow::Result<bool> {
         let id = token.header["kid"].as_str().unwrap_or_default();
         let has_signed = || {
             let known = self.known.read().clone();
@@ -98,14 +99,15 @@ impl Keys {
         if self.known.read().is_empty() {
             self.refresh()
                 .await
-                .map_err(|why| format!("oidc: authenticator not initialized: {why}"))?;
+                .map_err(|why| anyhow!("oidc: authenticator not initialized: {why}"))?;
         } else if let Err(why) = self.refresh().await {
+            let why = why.to_string();
             tracing::debug!(issuer = self.issuer, why, "the issuer's keys are not read anew");
         }
         Ok(has_signed())
     }
 
-    async fn refresh(self: &Arc<Self>) -> Result<(), String> {
+    async fn refresh(self: &Arc<Self>) -> anyhow::Result<()> {
         let asked = clock::now();
         let mut read = self.read.clone().lock_owned().await;
         if let Some(Fetch { began, has_failed }) = *read {
@@ -123,17 +125,18 @@ impl Keys {
             *read = Some(Fetch { began, has_failed: fetched.is_err() });
             fetched
         });
-        fetching.await.map_err(|error| error.to_string())?
+        fetching.await?
     }
 
-    async fn fetch(&self) -> Result<(), String> {
+    async fn fetch(&self) -> anyhow::Result<()> {
         let found = self.ask(&self.discovery).await?;
         if found["issuer"] != self.issuer.as_str() {
-            return Err(format!(
+            bail!(
                 "issuer URL provided to client ({:?}) did not match the issuer URL returned by \
                  provider ({})",
-                self.issuer, found["issuer"]
-            ));
+                self.issuer,
+                found["issuer"]
+            );
         }
         let url = found["jwks_uri"].as_str().unwrap_or_default();
         let destination = match url::Url::parse(url) {
@@ -147,15 +150,15 @@ impl Keys {
         let keys = keys["keys"].as_array().into_iter().flatten().take(KEYS_MAX);
         let keys: Vec<Key> = keys.filter_map(Key::of).collect();
         if keys.is_empty() {
-            return Err("the issuer has no keys that can be used".into());
+            bail!("the issuer has no keys that can be used");
         }
         *self.known.write() = Arc::new(keys);
         Ok(())
     }
 
-    async fn ask(&self, destination: &Destination) -> Result<Value, String> {
+    async fn ask(&self, destination: &Destination) -> anyhow::Result<Value> {
         let bytes = destination.get(&*self.objects, TIMEOUT).await?;
-        serde_json::from_slice(&bytes).map_err(|error| error.to_string())
+        Ok(serde_json::from_slice(&bytes)?)
     }
 }
 

@@ -41,7 +41,8 @@ impl Authenticator {
     ) -> Result<Self, String> {
         settings.issuer.check()?;
         let mapping = Mapping::new(&settings)?;
-        let keys = Arc::new(Keys::new(&settings.issuer, objects.clone())?);
+        let keys =
+            Arc::new(Keys::new(&settings.issuer, objects.clone()).map_err(|why| why.to_string())?);
         let groups_claim = settings.claim_mappings.groups.claim;
         Ok(Self { issuer: settings.issuer, mapping, keys, algorithms, groups_claim, objects })
     }
@@ -77,7 +78,7 @@ impl Authenticator {
         if !self.algorithms.iter().any(|one| one == algorithm) {
             return Err(format!("oidc: id token signed with unsupported algorithm {algorithm:?}"));
         }
-        if !keys.verify(token).await? {
+        if !keys.verify(token).await.map_err(|why| why.to_string())? {
             return Err("oidc: failed to verify signature".into());
         }
         let claims = token.claims().ok_or("oidc: malformed jwt payload")?;
