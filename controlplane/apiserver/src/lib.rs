@@ -6,6 +6,7 @@
 
 mod backend;
 mod base;
+mod compat;
 pub mod config;
 mod controllers;
 #[cfg(test)]

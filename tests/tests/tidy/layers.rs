@@ -140,7 +140,7 @@ fn the_api_server_keeps_the_order_of_its_layers() {
         found.unwrap_or_else(|| panic!("add {module} to API_SERVER_LAYERS"))
     };
     let mut upward = edges(&crates(&sources())["controlplane/apiserver"]);
-    upward.retain(|(user, _)| !matches!(user.as_str(), "e2e" | "testing"));
+    upward.retain(|(user, _)| !matches!(user.as_str(), "compat" | "e2e" | "testing"));
     upward.retain(|(user, used)| layer(used) < layer(user));
     assert!(upward.is_empty(), "these modules use one of a higher layer: {upward:?}");
 }

@@ -4,13 +4,10 @@
 use kijabi_meta::version::{Level, MINOR};
 use serde_json::{Value, json};
 
+pub use crate::compat::version;
+
 /// The version of Kubernetes whose API is served.
 pub const GIT_VERSION: &str = kijabi_meta::version::GIT_VERSION;
-
-/// The `/version` response at the current API level.
-pub fn version() -> Value {
-    version_at(Level::CURRENT)
-}
 
 /// The `/version` response with `level` as the emulated version.
 pub(crate) fn version_at(level: Level) -> Value {

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kijabi_common::backoff::Backoff;
-use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use kijabi_meta::custom::definition;
 use kijabi_meta::kind::Kind;
@@ -23,6 +22,7 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
+use crate::base::stamps::now;
 use crate::base::status::ApiError;
 
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -318,10 +318,4 @@ fn made_of(definition: &Value) -> String {
 /// A definition is named `PLURAL.GROUP`.
 fn group_of(name: &str) -> &str {
     name.split_once('.').map_or("", |(_, group)| group)
-}
-
-/// The wall clock in whole seconds, as conditions have it.
-fn now() -> jiff::Timestamp {
-    let seconds = (clock::wall_ms() / 1_000) as i64;
-    jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH)
 }

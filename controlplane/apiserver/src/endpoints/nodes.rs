@@ -25,7 +25,6 @@ use crate::backend::objects::{ObjectAt, Objects};
 use crate::backend::outbound::trust::{TlsError, Trust, client_config};
 use crate::base::body::{self, RequestBody};
 use crate::base::status::{ApiError, GroupResource};
-use crate::pki::Pki;
 
 /// The default kubelet port.
 const AGENT_PORT: u64 = 10_250;
@@ -69,20 +68,6 @@ impl std::fmt::Debug for Nodes {
 }
 
 impl Nodes {
-    /// Those of the nodes in `objects`, reached with the cluster's own CA and client certificate.
-    pub fn new(
-        objects: Arc<dyn Objects>,
-        pki: &Pki,
-        allow_loopback: bool,
-    ) -> Result<Self, TlsError> {
-        let trust = Trust {
-            authorities: pki.ca_pem().into(),
-            takes_any: false,
-            identity: Some(pki.kubelet_client().clone()),
-        };
-        Self::with_trust(objects, &trust, allow_loopback)
-    }
-
     /// A client of the kubelets of the Nodes in `objects`.
     pub(crate) fn with_trust(
         objects: Arc<dyn Objects>,

@@ -5,10 +5,10 @@
 // not one bitmap; service addresses are keys of the form that IPAddress objects have.
 
 use kijabi_common::ip::Family;
-use kijabi_common::{clock, rng};
 use serde_json::{Value, json};
 
 use crate::backend::storage::{Cas, Client, Key, KeyRange, Pages, Revision, encode};
+use crate::base::stamps::{new_uid, timestamp};
 use crate::base::status::ApiError;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,11 +113,7 @@ impl Pool {
 
     /// The stored form of a claim, an IPAddress object for addresses.
     fn object(&self, name: &str, owner: &Owner) -> Value {
-        let mut bytes = [0; 16];
-        rng::fill(&mut bytes);
-        let uid = uuid::Builder::from_random_bytes(bytes).into_uuid().to_string();
-        let seconds = (clock::wall_ms() / 1_000) as i64;
-        let created = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
+        let uid = new_uid();
         let parent = json!({
             "resource": "services",
             "namespace": owner.namespace,
@@ -126,7 +122,7 @@ impl Pool {
         let metadata = json!({
             "name": name,
             "uid": uid,
-            "creationTimestamp": created.to_string(),
+            "creationTimestamp": timestamp(),
             "labels": {
                 "ipaddress.kubernetes.io/ip-family": Family::of_text(name).name(),
                 "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",

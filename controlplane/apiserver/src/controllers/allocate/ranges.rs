@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_common::clock;
 use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use kijabi_common::tasks::Shutdown;
 use parking_lot::RwLock;
@@ -18,8 +17,9 @@ use crate::backend::cache::{Selection, Start, View, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
+use crate::base::stamps::timestamp;
 use crate::base::status::ApiError;
-use crate::config::{Ipv4Cidr, ServiceRanges};
+use crate::config::ServiceRanges;
 
 const GROUP: &str = "networking.k8s.io";
 const PLURAL: &str = "servicecidrs";
@@ -39,11 +39,6 @@ pub struct Ranges {
 }
 
 impl Ranges {
-    /// A server's own range and no other yet.
-    pub fn new(own: Ipv4Cidr) -> Arc<Self> {
-        Self::of(own.into())
-    }
-
     pub(crate) fn of(own: ServiceRanges) -> Arc<Self> {
         Arc::new(Self { own, others: RwLock::default() })
     }
@@ -194,10 +189,8 @@ fn next(object: &mut Value, is_going: bool, is_used: bool) -> Option<Write> {
         return None;
     }
     all.retain(|one| one["type"] != "Ready");
-    let seconds = (clock::wall_ms() / 1_000) as i64;
-    let now = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
     all.push(json!({"type": "Ready", "status": status, "reason": reason, "message": message,
-        "lastTransitionTime": now.to_string()}));
+        "lastTransitionTime": timestamp()}));
     object["status"] = json!({"conditions": all});
     Some(Write::Status)
 }

@@ -82,12 +82,6 @@ enum NotYet {
 }
 
 impl Bootstrap {
-    /// Reconciles until `shutdown`, then removes this server from the endpoints.
-    pub async fn run(self, shutdown: Shutdown) {
-        let dns_address = self.dns_address.map(IpAddr::V4);
-        self.run_with(false, dns_address, shutdown).await;
-    }
-
     /// Reconciles until `shutdown`, then removes this server from the endpoints. `wants_trash`
     /// enables a new cluster's trash. `dns_address` overrides the field and may be IPv6.
     pub(crate) async fn run_with(

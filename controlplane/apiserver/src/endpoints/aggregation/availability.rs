@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow, bail};
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Limited};
-use kijabi_common::clock;
 use kijabi_meta::kinds::apiservice;
 use serde_json::{Value, json};
 
@@ -19,6 +18,7 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::limits::OUTBOUND_ANSWER_BYTES_MAX;
 use crate::base::loopback::Loopback;
+use crate::base::stamps::timestamp;
 use crate::base::status::ApiError;
 use crate::endpoints::discovery::RemoteVersion;
 
@@ -210,7 +210,7 @@ impl Availability {
         }
         let time = match &before["lastTransitionTime"] {
             Value::String(time) if before["status"] == status => time.clone(),
-            _ => now(),
+            _ => timestamp(),
         };
         let available = json!({"type": "Available", "status": status,
             "lastTransitionTime": time, "reason": reason, "message": message});
@@ -223,11 +223,4 @@ impl Availability {
         }
         Ok(())
     }
-}
-
-/// The wall clock as conditions have it.
-fn now() -> String {
-    let seconds = (clock::wall_ms() / 1_000) as i64;
-    let at = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    at.to_string()
 }

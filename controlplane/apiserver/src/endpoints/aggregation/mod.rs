@@ -32,7 +32,7 @@ use crate::base::request::RequestInfo;
 use crate::base::user::{MASTERS, User};
 use crate::endpoints::discovery::RemoteVersion;
 use crate::endpoints::forward;
-use crate::pki::{FrontProxy, KeyCert};
+use crate::pki::KeyCert;
 
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 pub(crate) const PLURAL: &str = "apiservices";
@@ -137,22 +137,6 @@ impl Aggregation {
             described: RwLock::default(),
             loaded: OnceCell::new(),
         }))
-    }
-
-    /// Starts the APIService controllers with the cluster's own CAs.
-    pub fn run(
-        &self,
-        client: &Loopback,
-        front_proxy: &FrontProxy,
-        ca_pem: &str,
-        shutdown: &Shutdown,
-    ) {
-        let published = Published {
-            client_ca: ca_pem.to_owned(),
-            proxy_ca: front_proxy.ca_pem.clone(),
-            proxy_names: vec![PROXY_NAME.to_owned()],
-        };
-        self.run_with(client, published, shutdown);
     }
 
     /// Starts the registration and availability controllers, which run until `shutdown`.

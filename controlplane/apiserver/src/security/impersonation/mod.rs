@@ -13,6 +13,8 @@ use crate::base::status::ApiError;
 use crate::base::user::{ANONYMOUS, AUTHENTICATED, SERVICE_ACCOUNTS, UNAUTHENTICATED, User};
 use crate::security::authz::Authorizer;
 
+pub use crate::compat::impersonate;
+
 pub(crate) const USER: &str = "impersonate-user";
 const UID: &str = "impersonate-uid";
 const GROUP: &str = "impersonate-group";
@@ -20,17 +22,7 @@ const EXTRA_PREFIX: &str = "impersonate-extra-";
 
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// The effective user, which is `user` without impersonation. Only the unconstrained verb
-/// `impersonate` counts.
-pub async fn impersonate(
-    authorizer: &Authorizer,
-    user: User,
-    headers: &mut HeaderMap,
-) -> Result<User, ApiError> {
-    impersonate_for(authorizer, user, headers, None).await
-}
-
-/// Like `impersonate`, but also accepts constrained impersonation for `request`.
+/// The effective user. Constrained impersonation applies only if `request` is given.
 pub(crate) async fn impersonate_for(
     authorizer: &Authorizer,
     user: User,

@@ -19,6 +19,7 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem, Watcher};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Client, Revision};
 use crate::base::loopback::{Loopback, Refused};
+use crate::base::stamps::timestamp;
 use crate::base::status::ApiError;
 use crate::controllers::seed::Seed;
 
@@ -204,9 +205,7 @@ fn judge(schema: &mut Value, levels: &BTreeSet<&str>) -> bool {
         return false;
     }
     all.retain(|one| one["type"] != "Dangling");
-    let seconds = (clock::wall_ms() / 1_000) as i64;
-    let now = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    all.push(json!({"type": "Dangling", "status": status, "lastTransitionTime": now.to_string(),
+    all.push(json!({"type": "Dangling", "status": status, "lastTransitionTime": timestamp(),
         "reason": reason, "message": message}));
     schema["status"] = json!({"conditions": all});
     true

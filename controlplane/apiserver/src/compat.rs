@@ -1,0 +1,87 @@
+//! Items that only callers of earlier releases use.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use kijabi_common::tasks::Shutdown;
+use kijabi_meta::version::Level;
+use serde_json::Value;
+
+use crate::backend::objects::Objects;
+use crate::backend::outbound::trust::{TlsError, Trust};
+use crate::base::loopback::Loopback;
+use crate::base::status::ApiError;
+use crate::base::user::User;
+use crate::base::version::version_at;
+use crate::config::Ipv4Cidr;
+use crate::controllers::allocate::Ranges;
+use crate::controllers::bootstrap::Bootstrap;
+use crate::endpoints::aggregation::{Aggregation, PROXY_NAME, Published};
+use crate::endpoints::nodes::Nodes;
+use crate::pki::{FrontProxy, Pki};
+use crate::security::authz::Authorizer;
+use crate::security::impersonation::impersonate_for;
+
+impl Bootstrap {
+    #[doc(hidden)]
+    pub async fn run(self, shutdown: Shutdown) {
+        let dns_address = self.dns_address.map(IpAddr::V4);
+        self.run_with(false, dns_address, shutdown).await;
+    }
+}
+
+impl Ranges {
+    #[doc(hidden)]
+    pub fn new(own: Ipv4Cidr) -> Arc<Self> {
+        Self::of(own.into())
+    }
+}
+
+impl Aggregation {
+    #[doc(hidden)]
+    pub fn run(
+        &self,
+        client: &Loopback,
+        front_proxy: &FrontProxy,
+        ca_pem: &str,
+        shutdown: &Shutdown,
+    ) {
+        let published = Published {
+            client_ca: ca_pem.to_owned(),
+            proxy_ca: front_proxy.ca_pem.clone(),
+            proxy_names: vec![PROXY_NAME.to_owned()],
+        };
+        self.run_with(client, published, shutdown);
+    }
+}
+
+impl Nodes {
+    #[doc(hidden)]
+    pub fn new(
+        objects: Arc<dyn Objects>,
+        pki: &Pki,
+        allow_loopback: bool,
+    ) -> Result<Self, TlsError> {
+        let trust = Trust {
+            authorities: pki.ca_pem().into(),
+            takes_any: false,
+            identity: Some(pki.kubelet_client().clone()),
+        };
+        Self::with_trust(objects, &trust, allow_loopback)
+    }
+}
+
+#[doc(hidden)]
+pub fn version() -> Value {
+    version_at(Level::CURRENT)
+}
+
+#[doc(hidden)]
+pub async fn impersonate(
+    authorizer: &Authorizer,
+    user: User,
+    headers: &mut HeaderMap,
+) -> Result<User, ApiError> {
+    impersonate_for(authorizer, user, headers, None).await
+}
