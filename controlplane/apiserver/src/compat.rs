@@ -65,7 +65,7 @@ impl Nodes {
     ) -> Result<Self, TlsError> {
         let trust = Trust {
             authorities: pki.ca_pem().into(),
-            takes_any: false,
+            skip_verify: false,
             identity: Some(pki.kubelet_client().clone()),
         };
         Self::with_trust(objects, &trust, allow_loopback)

@@ -7,7 +7,7 @@ use parking_lot::MutexGuard;
 use prost::Message;
 use rocksdb::DBPinnableSlice;
 
-use crate::database::{below, in_order};
+use crate::database::{item_with_prefix, total_order};
 use crate::keys::Key;
 use crate::latest::Latest;
 use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE};
@@ -36,9 +36,9 @@ pub struct Batch<'a> {
     /// Its lock makes this the only writer.
     pub(crate) pending: MutexGuard<'a, Pending>,
     /// Values prefetched from the database.
-    known: HashMap<Key, Option<DBPinnableSlice<'a>>>,
+    prefetched: HashMap<Key, Option<DBPinnableSlice<'a>>>,
     /// Reused for the next head, because it is still in the CPU cache.
-    spare: Cell<Vec<u8>>,
+    spare_buffer: Cell<Vec<u8>>,
     namespaces: BTreeMap<String, Usage>,
     pub(crate) extent: Option<Extent>,
     /// Objects whose erased records must also be compacted out of the files.
@@ -60,8 +60,8 @@ impl History {
         Batch {
             history: self,
             pending,
-            known: HashMap::new(),
-            spare: Cell::default(),
+            prefetched: HashMap::new(),
+            spare_buffer: Cell::default(),
             namespaces: BTreeMap::new(),
             extent: None,
             erased: Vec::new(),
@@ -87,7 +87,7 @@ impl Batch<'_> {
         let mut record = Record { missing_since: change.missing_since, ..Record::default() };
         if let Some(latest) = self.state(id)? {
             self.record_after(&latest, change, record)?;
-            self.spare.set(latest.into_buffer());
+            self.spare_buffer.set(latest.into_buffer());
         } else if change.object.is_some() {
             record.set_operation(Operation::Created);
             let (Position { time, revision }, _) = self.add(change, &record, change.author, false);
@@ -146,7 +146,7 @@ impl Batch<'_> {
         &mut self,
         ids: impl IntoIterator<Item = &'a ObjectId>,
     ) -> Result<(), Error> {
-        self.known.clear();
+        self.prefetched.clear();
         let ids: Vec<_> = ids.into_iter().collect();
         let exist = self.read(ids.iter().map(|id| id.head()).collect())?;
         let existing = ids.iter().zip(exist).filter(|(_, exists)| *exists);
@@ -155,7 +155,7 @@ impl Batch<'_> {
 
     /// `None` if the object does not exist.
     fn state(&self, id: &ObjectId) -> Result<Option<Latest>, Error> {
-        let head = self.get(&id.head(), |bytes| Head::read(bytes, self.spare.take()))?;
+        let head = self.get(&id.head(), |bytes| Head::read(bytes, self.spare_buffer.take()))?;
         let Some(head) = head else { return Ok(None) };
         let tail = self.get(&id.tail(), |bytes| Head::read(bytes, Vec::new()))?;
         self.history.latest(id, head, tail).map(Some)
@@ -245,13 +245,13 @@ impl Batch<'_> {
     pub fn erase(&mut self, change: &Change<'_>) -> Result<(), Error> {
         self.write()?;
         let (id, prefix) = (&change.id, change.id.prefix());
-        let mut cursor = self.history.db.raw_iterator_opt(in_order());
+        let mut cursor = self.history.db.raw_iterator_opt(total_order());
         cursor.seek(&prefix);
-        if below(&cursor, &prefix)?.is_none() {
+        if item_with_prefix(&cursor, &prefix)?.is_none() {
             return Ok(());
         }
-        while let Some((rest, value)) = below(&cursor, &prefix)? {
-            if let Some(at) = Position::of_bytes(rest) {
+        while let Some((rest, value)) = item_with_prefix(&cursor, &prefix)? {
+            if let Some(at) = Position::from_bytes(rest) {
                 self.remove(id, at, size(id, value.len()));
             }
             cursor.next();
@@ -291,7 +291,7 @@ impl Batch<'_> {
     }
 
     fn write(&mut self) -> Result<(), Error> {
-        self.known.clear();
+        self.prefetched.clear();
         for (namespace, usage) in &self.namespaces {
             if *usage == Usage::default() {
                 self.pending.delete(&keys::usage(namespace));
@@ -320,7 +320,7 @@ impl Batch<'_> {
     fn read(&mut self, keys: Vec<Key>) -> Result<Vec<bool>, Error> {
         let values = self.history.get_all(&keys)?;
         let found = values.iter().map(Option::is_some).collect();
-        self.known.extend(keys.into_iter().zip(values));
+        self.prefetched.extend(keys.into_iter().zip(values));
         Ok(found)
     }
 
@@ -330,7 +330,7 @@ impl Batch<'_> {
         key: &[u8],
         decode: impl FnOnce(&[u8]) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        match self.pending.get(key).or_else(|| self.known.get(key).map(Option::as_deref)) {
+        match self.pending.get(key).or_else(|| self.prefetched.get(key).map(Option::as_deref)) {
             Some(value) => value.map(decode).transpose(),
             None => self.history.db.get_pinned(key)?.as_deref().map(decode).transpose(),
         }

@@ -4,7 +4,7 @@ use std::collections::BinaryHeap;
 
 use prost::Message as _;
 
-use crate::database::{Cursor, below, in_order};
+use crate::database::{Cursor, item_with_prefix, total_order};
 use crate::limits::{ANSWER_BYTES_MAX, SCANNED_CHANGES_MAX};
 use crate::stored::Record;
 use crate::{Author, Error, History, ObjectId, Operation, Position, State, keys};
@@ -75,7 +75,7 @@ impl History {
         holds: &dyn Fn(&Found) -> bool,
     ) -> Result<Changes, Error> {
         let snapshot = self.db.snapshot();
-        let [mut index, mut objects] = [(); 2].map(|()| snapshot.raw_iterator_opt(in_order()));
+        let [mut index, mut objects] = [(); 2].map(|()| snapshot.raw_iterator_opt(total_order()));
         let starts = match (&query.object, &query.namespace) {
             (Some(id), _) => vec![(id.namespace.clone(), id.prefix().to_vec())],
             (None, Some(namespace)) => vec![(namespace.clone(), keys::index(namespace))],
@@ -127,7 +127,7 @@ impl History {
         let key = id.record(at);
         cursor.seek(&key);
         let missing = || Error::Damaged("the index names a change that is not there".into());
-        let record = Record::decode(below(cursor, &key)?.ok_or_else(missing)?.1)?;
+        let record = Record::decode(item_with_prefix(cursor, &key)?.ok_or_else(missing)?.1)?;
         let (operation, mut before, mut after) = (record.operation(), None, None);
         if with_states && matches!(operation, Operation::Created | Operation::Updated) {
             cursor.next();
@@ -158,10 +158,10 @@ pub(crate) fn previous(
     }
     let prefix =
         query.object.as_ref().map_or_else(|| keys::index(namespace), |id| id.prefix().to_vec());
-    let Some((rest, _)) = below(cursor, &prefix)? else { return Ok(None) };
+    let Some((rest, _)) = item_with_prefix(cursor, &prefix)? else { return Ok(None) };
     let (id, at) = match &query.object {
-        Some(id) => (id.clone(), Position::of_bytes(rest).unwrap_or_default()),
-        None => ObjectId::of_index(namespace, rest)?,
+        Some(id) => (id.clone(), Position::from_bytes(rest).unwrap_or_default()),
+        None => ObjectId::from_index(namespace, rest)?,
     };
     Ok((at.time >= query.since).then(|| (at, id, [&prefix[..], rest].concat())))
 }

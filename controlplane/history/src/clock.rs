@@ -3,7 +3,7 @@
 //! A jump of the clock cannot be told from a machine that was off. So nothing expires by the new time
 //! until it has held for a day, and if the clock returns, records from the future get a new date.
 
-use crate::database::{below, in_order};
+use crate::database::{item_with_prefix, total_order};
 use crate::limits::{CLOCK_AHEAD_MAX, CLOCK_BEHIND_MAX, CLOCK_DOUBT, DROPPED_RECORDS_MAX};
 use crate::{Error, History, ObjectId, Position, keys};
 
@@ -43,21 +43,21 @@ impl History {
         let (mut batch, prefix) = (self.batch(), keys::index(namespace));
         let future = Position { time: now + CLOCK_BEHIND_MAX, revision: 0 };
         let future = [&prefix[..], &future.bytes()].concat();
-        let mut cursor = self.db.raw_iterator_opt(in_order());
+        let mut cursor = self.db.raw_iterator_opt(total_order());
         cursor.seek_for_prev(&future);
         let mut last = Position { time, revision: 0 };
-        if let Some((rest, _)) = below(&cursor, &prefix)? {
-            last = last.max(ObjectId::of_index(namespace, rest)?.1);
+        if let Some((rest, _)) = item_with_prefix(&cursor, &prefix)? {
+            last = last.max(ObjectId::from_index(namespace, rest)?.1);
         }
         let usage = batch.usage(namespace);
         usage.begins = usage.begins.min(last.time);
         cursor.seek(&future);
         for _ in 0..DROPPED_RECORDS_MAX {
-            let Some((rest, indexed)) = below(&cursor, &prefix)? else {
+            let Some((rest, indexed)) = item_with_prefix(&cursor, &prefix)? else {
                 batch.usage(namespace).latest = last.time;
                 return batch.commit().map(|()| false);
             };
-            let (id, at) = ObjectId::of_index(namespace, rest)?;
+            let (id, at) = ObjectId::from_index(namespace, rest)?;
             // Revisions go back at a restore.
             last = Position { time: last.time + u64::from(at.revision < last.revision), ..at };
             if last.time >= now + CLOCK_BEHIND_MAX {

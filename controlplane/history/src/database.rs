@@ -159,7 +159,7 @@ impl History {
     pub fn clear(&self) -> Result<(), Error> {
         let _writer = self.writer.lock();
         *self.totals.write() = Totals::default();
-        let mut cursor = self.db.raw_iterator_opt(in_order());
+        let mut cursor = self.db.raw_iterator_opt(total_order());
         cursor.seek_to_first();
         if cursor.valid() {
             let mut batch = rocksdb::WriteBatch::default();
@@ -188,9 +188,9 @@ impl Totals {
     pub(crate) fn read(db: &DB) -> Result<Self, Error> {
         let extent = db.get(keys::EXTENT)?.as_deref().map(Extent::read).transpose()?;
         let mut totals = Self { extent, ..Self::default() };
-        let mut cursor = db.raw_iterator_opt(in_order());
+        let mut cursor = db.raw_iterator_opt(total_order());
         cursor.seek(keys::USAGES);
-        while let Some((namespace, value)) = below(&cursor, keys::USAGES)? {
+        while let Some((namespace, value)) = item_with_prefix(&cursor, keys::USAGES)? {
             let usage = Usage::decode(value)?;
             totals.bytes += usage.bytes;
             totals.namespaces.insert(keys::text(Some(namespace))?, usage);
@@ -204,7 +204,10 @@ impl Totals {
 type Item<'a> = (&'a [u8], &'a [u8]);
 
 /// The cursor's current item, if its key has `prefix`.
-pub(crate) fn below<'a>(cursor: &'a Cursor<'_>, prefix: &[u8]) -> Result<Option<Item<'a>>, Error> {
+pub(crate) fn item_with_prefix<'a>(
+    cursor: &'a Cursor<'_>,
+    prefix: &[u8],
+) -> Result<Option<Item<'a>>, Error> {
     let Some((key, value)) = cursor.item() else {
         cursor.status()?;
         return Ok(None);
@@ -213,7 +216,7 @@ pub(crate) fn below<'a>(cursor: &'a Cursor<'_>, prefix: &[u8]) -> Result<Option<
 }
 
 /// Options for every cursor: a prefix seek would consult the Bloom filters and miss keys.
-pub(crate) fn in_order() -> ReadOptions {
+pub(crate) fn total_order() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_total_order_seek(true);
     options

@@ -10,7 +10,7 @@ use std::path::Path;
 use lz4_flex::frame::{FrameDecoder, FrameEncoder, FrameInfo};
 use rocksdb::{DB, WriteBatch};
 
-use crate::database::{DATABASE, Totals, check_logs, in_order, options};
+use crate::database::{DATABASE, Totals, check_logs, options, total_order};
 use crate::limits::{IMPORT_BATCH_BYTES, VALUE_BYTES_MAX};
 use crate::stored::Extent;
 use crate::{Error, History, Summary, keys};
@@ -85,7 +85,7 @@ fn write(db: &DB, to: &mut dyn Write) -> Result<(), Error> {
         frame.write_all(&(part.len() as u32).to_le_bytes())?;
         frame.write_all(part)
     };
-    let mut reading = in_order();
+    let mut reading = total_order();
     reading.fill_cache(false);
     let mut cursor = db.raw_iterator_opt(reading);
     cursor.seek_to_first();

@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 
-use crate::database::{below, in_order};
+use crate::database::{item_with_prefix, total_order};
 use crate::limits::{DROPPED_RECORDS_MAX, FOLDED_BYTES_MAX};
 use crate::stored::{Indexed, Usage};
 use crate::{Error, History, ObjectId, Position, keys};
@@ -49,14 +49,14 @@ impl History {
     fn drop_oldest(&self, namespace: &str, horizon: u64, bytes: u64) -> Result<bool, Error> {
         let mut batch = self.batch();
         let prefix = keys::index(namespace);
-        let mut cursor = self.db.raw_iterator_opt(in_order());
+        let mut cursor = self.db.raw_iterator_opt(total_order());
         // Past the tombstones of earlier rounds.
         let begins = Position { time: batch.usage(namespace).begins, revision: 0 };
         cursor.seek([&prefix[..], &begins.bytes()].concat());
         let (mut dropped, mut folded) = (0, 0);
         for _ in 0..DROPPED_RECORDS_MAX {
-            let Some((rest, value)) = below(&cursor, &prefix)? else { break };
-            let (id, at) = ObjectId::of_index(namespace, rest)?;
+            let Some((rest, value)) = item_with_prefix(&cursor, &prefix)? else { break };
+            let (id, at) = ObjectId::from_index(namespace, rest)?;
             if at.time >= horizon || dropped >= bytes || folded >= FOLDED_BYTES_MAX {
                 break;
             }

@@ -68,20 +68,20 @@ impl ObjectId {
     }
 
     /// The object of a record's or a head's key, and the record's position.
-    pub(crate) fn of_key(key: &[u8]) -> Result<(Self, Option<Position>), Error> {
+    pub(crate) fn from_key(key: &[u8]) -> Result<(Self, Option<Position>), Error> {
         let mut parts = key[1..].splitn(4, |byte| *byte == 0);
         let mut next = || text(parts.next());
         let id = Self { resource: next()?, namespace: next()?, name: next()? };
-        Ok((id, parts.next().and_then(Position::of_bytes)))
+        Ok((id, parts.next().and_then(Position::from_bytes)))
     }
 
     /// The object and position of what follows the namespace in a key of the index.
-    pub(crate) fn of_index(namespace: &str, rest: &[u8]) -> Result<(Self, Position), Error> {
+    pub(crate) fn from_index(namespace: &str, rest: &[u8]) -> Result<(Self, Position), Error> {
         let (position, rest) = rest.split_at_checked(POSITION_BYTES).ok_or_else(bad_key)?;
         let mut parts = rest.splitn(2, |byte| *byte == 0);
         let (resource, name) = (text(parts.next())?, text(parts.next())?);
         let id = Self { resource, namespace: namespace.into(), name };
-        Ok((id, Position::of_bytes(position).ok_or_else(bad_key)?))
+        Ok((id, Position::from_bytes(position).ok_or_else(bad_key)?))
     }
 }
 
@@ -99,7 +99,7 @@ impl Position {
         ((u128::from(self.time) << 64) | u128::from(self.revision as u64)).to_be_bytes()
     }
 
-    pub(crate) fn of_bytes(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let both = u128::from_be_bytes(bytes.try_into().ok()?);
         Some(Self { time: (both >> 64) as u64, revision: both as i64 })
     }

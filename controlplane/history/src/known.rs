@@ -1,7 +1,7 @@
 //! Lists every object that the history knows, deleted ones included, without reading all its changes.
 
 use crate::changes::previous;
-use crate::database::in_order;
+use crate::database::total_order;
 use crate::{Error, Found, History, ObjectId, Query, State, keys};
 
 /// An object that exists or has recorded changes.
@@ -27,10 +27,10 @@ impl History {
         visit: &mut dyn FnMut(Known),
     ) -> Result<(), Error> {
         let snapshot = self.db.snapshot();
-        let mut cursor = snapshot.raw_iterator_opt(in_order());
+        let mut cursor = snapshot.raw_iterator_opt(total_order());
         cursor.seek(keys::OBJECTS);
         while let Some(key) = cursor.key().filter(|key| key.starts_with(keys::OBJECTS)) {
-            let (id, first) = ObjectId::of_key(key)?;
+            let (id, first) = ObjectId::from_key(key)?;
             if let Some(wanted) = namespace.filter(|wanted| *wanted != id.namespace) {
                 cursor.seek(if id.namespace.as_str() < wanted {
                     keys::objects(&[&id.resource, wanted])

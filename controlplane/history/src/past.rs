@@ -2,7 +2,7 @@
 
 use prost::Message as _;
 
-use crate::database::{Cursor, below, in_order};
+use crate::database::{Cursor, item_with_prefix, total_order};
 use crate::stored::{Head, Record};
 use crate::{Error, History, ObjectId, Operation, Position, delta, keys};
 
@@ -36,10 +36,10 @@ impl History {
         time: u64,
         visit: &mut dyn FnMut(Past) -> bool,
     ) -> Result<(), Error> {
-        let (prefix, mut cursor) = (keys::objects(parts), self.db.raw_iterator_opt(in_order()));
+        let (prefix, mut cursor) = (keys::objects(parts), self.db.raw_iterator_opt(total_order()));
         cursor.seek(after.map(ObjectId::end).as_deref().unwrap_or_default().max(&prefix));
         while let Some(key) = cursor.key().filter(|key| key.starts_with(&prefix)) {
-            let (id, first) = ObjectId::of_key(key)?;
+            let (id, first) = ObjectId::from_key(key)?;
             if first.is_some_and(|first| first.time <= time) {
                 cursor.seek(id.record(Position { time: time + 1, revision: 0 }));
             }
@@ -58,10 +58,10 @@ impl History {
 
     /// The objects that exist now, for which `is_wanted` holds.
     pub fn existing(&self, is_wanted: &dyn Fn(&ObjectId) -> bool) -> Result<Vec<ObjectId>, Error> {
-        let (mut found, mut cursor) = (Vec::new(), self.db.raw_iterator_opt(in_order()));
+        let (mut found, mut cursor) = (Vec::new(), self.db.raw_iterator_opt(total_order()));
         cursor.seek(keys::OBJECTS);
         while let Some(key) = cursor.key().filter(|key| key.starts_with(keys::OBJECTS)) {
-            let (id, record) = ObjectId::of_key(key)?;
+            let (id, record) = ObjectId::from_key(key)?;
             if record.is_some() {
                 cursor.seek(id.head());
                 continue;
@@ -81,8 +81,8 @@ impl History {
         cursor: &mut Cursor<'_>,
     ) -> Result<(Option<State>, u64), Error> {
         let (prefix, mut chain, mut state) = (id.prefix(), Vec::<Record>::new(), None);
-        while let Some((rest, value)) = below(cursor, &prefix)? {
-            if Position::of_bytes(rest).is_none() {
+        while let Some((rest, value)) = item_with_prefix(cursor, &prefix)? {
+            if Position::from_bytes(rest).is_none() {
                 let (head, tail) = (Head::read(value, Vec::new())?, tail_after(id, cursor)?);
                 let Head { revision, object, .. } = self.latest(id, head, tail)?.head;
                 state = Some(State { revision, object });
@@ -128,7 +128,7 @@ impl History {
 /// Moves from an object's head to the next object, and returns the tail between.
 fn tail_after(id: &ObjectId, cursor: &mut Cursor<'_>) -> Result<Option<Head>, Error> {
     cursor.next();
-    let Some((_, value)) = below(cursor, &id.tail())? else { return Ok(None) };
+    let Some((_, value)) = item_with_prefix(cursor, &id.tail())? else { return Ok(None) };
     let tail = Head::read(value, Vec::new())?;
     cursor.next();
     Ok(Some(tail))

@@ -89,7 +89,7 @@ fn long(sort: u8, own: &str) -> String {
 fn is_stored(history: &History, text: &str) -> bool {
     let mut all = history
         .db
-        .iterator_opt(rocksdb::IteratorMode::Start, database::in_order())
+        .iterator_opt(rocksdb::IteratorMode::Start, database::total_order())
         .map(Result::unwrap);
     all.any(|(_, value)| value.windows(text.len()).any(|window| window == text.as_bytes()))
 }

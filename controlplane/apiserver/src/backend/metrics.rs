@@ -40,13 +40,13 @@ const CERTIFICATE_BUCKETS: &[f64] = &[
 ];
 /// Changes of the served kinds within this time share one pass over all series.
 const PRUNE_AFTER: Duration = Duration::from_secs(5);
-const PLACE: [&str; 6] = ["verb", "group", "version", "resource", "subresource", "scope"];
+const REQUEST_LABELS: [&str; 6] = ["verb", "group", "version", "resource", "subresource", "scope"];
 
-static OWN_DURATIONS: LazyLock<HistogramVec> = LazyLock::new(|| {
+static SLI_DURATIONS: LazyLock<HistogramVec> = LazyLock::new(|| {
     let help =
         "How long answers took, less the time in webhooks and in the queues of flow control.";
     let name = "apiserver_request_sli_duration_seconds";
-    ApiServer.histogram(name, help, &PLACE, &DURATION_BUCKETS[2..])
+    ApiServer.histogram(name, help, &REQUEST_LABELS, &DURATION_BUCKETS[2..])
 });
 static CERTIFICATES: LazyLock<Histogram> = LazyLock::new(|| {
     let help = "The remaining life of the certificate that a request was authenticated with.";
@@ -110,16 +110,16 @@ impl Metrics {
             registry.register(Box::new(made.clone()))?;
             Ok::<_, prometheus::Error>(made)
         };
-        let place = PLACE;
+        let request_labels = REQUEST_LABELS;
         let requests = counter(
             "apiserver_request_total",
             "Requests by verb, resource, scope and answer code.",
-            &[&place[..], &["code"]].concat(),
+            &[&request_labels[..], &["code"]].concat(),
         )?;
         let terminations = counter(
             "apiserver_request_terminations_total",
             "Requests that the server ended in self-defense.",
-            &[&place[..], &["code"]].concat(),
+            &[&request_labels[..], &["code"]].concat(),
         )?;
         let dropped = counter(
             "apiserver_dropped_requests_total",
@@ -131,8 +131,11 @@ impl Metrics {
             "Requests in flight by kind.",
             &["request_kind"],
         )?;
-        let long_running =
-            gauge("apiserver_longrunning_requests", "Watches and streams that are open.", &place)?;
+        let long_running = gauge(
+            "apiserver_longrunning_requests",
+            "Watches and streams that are open.",
+            &request_labels,
+        )?;
         let objects = gauge(
             "apiserver_resource_objects",
             "Objects in the watch caches.",
@@ -151,7 +154,7 @@ impl Metrics {
                 "How long answers took, watches and streams apart.",
             )
             .buckets(DURATION_BUCKETS.to_vec()),
-            &place,
+            &request_labels,
         )?;
         registry.register(Box::new(durations.clone()))?;
         Ok(Self {
@@ -183,25 +186,25 @@ impl Metrics {
             remove_unserved(&self.terminations, kinds);
             remove_unserved(&self.long_running, kinds);
             remove_unserved(&self.durations, kinds);
-            remove_unserved(&*OWN_DURATIONS, kinds);
+            remove_unserved(&*SLI_DURATIONS, kinds);
         }
     }
 
     /// Counts a finished request.
     pub fn finished(&self, info: &RequestInfo, served: bool, code: u16, took: Duration) {
-        let place = labels(info, served);
+        let request_labels = labels(info, served);
         let code = code.to_string();
-        let with_code = [&place[..], &[code.as_str()]].concat();
+        let with_code = [&request_labels[..], &[code.as_str()]].concat();
         self.requests.with_label_values(&with_code).inc();
         if !info.is_long_running() {
-            self.durations.with_label_values(&place).observe(took.as_secs_f64());
+            self.durations.with_label_values(&request_labels).observe(took.as_secs_f64());
         }
     }
 
     /// Records a request's latency without the time in webhooks and queues.
-    pub(crate) fn worked(info: &RequestInfo, served: bool, took: Duration) {
+    pub(crate) fn observe_sli(info: &RequestInfo, served: bool, took: Duration) {
         if !info.is_long_running() {
-            OWN_DURATIONS.with_label_values(&labels(info, served)).observe(took.as_secs_f64());
+            SLI_DURATIONS.with_label_values(&labels(info, served)).observe(took.as_secs_f64());
         }
     }
 
@@ -245,7 +248,7 @@ impl Metrics {
     }
 }
 
-/// For series with the labels of [`PLACE`].
+/// For series with the labels of [`REQUEST_LABELS`].
 fn remove_unserved<T: MetricVecBuilder>(
     series: &MetricVec<T>,
     kinds: &crate::backend::registry::Registry,

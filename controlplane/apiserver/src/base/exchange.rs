@@ -55,13 +55,13 @@ const ANNOTATIONS_MAX: usize = 256;
 
 /// Collects a request's client warnings and audit annotations. Clones share the collection.
 #[derive(Clone, Debug, Default)]
-pub struct Warnings(Arc<Mutex<Remarks>>);
+pub struct Warnings(Arc<Mutex<RequestContext>>);
 
 #[derive(Debug, Default)]
-struct Remarks {
+struct RequestContext {
     warnings: Vec<String>,
     annotations: BTreeMap<String, String>,
-    audited: Audited,
+    audited: AuditLevel,
     requested: Option<Value>,
     caller: Caller,
     /// The time spent waiting for others, and the end of the last such wait.
@@ -81,9 +81,9 @@ pub(crate) struct Caller {
 
 /// How much of the request object is kept for the audit log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Audited {
+pub(crate) enum AuditLevel {
     #[default]
-    Not,
+    None,
     /// Only the fields that identify the object.
     Metadata,
     Object,
@@ -119,30 +119,30 @@ impl Warnings {
     }
 
     pub(crate) fn caller(&self) -> parking_lot::MappedMutexGuard<'_, Caller> {
-        parking_lot::MutexGuard::map(self.0.lock(), |remarks| &mut remarks.caller)
+        parking_lot::MutexGuard::map(self.0.lock(), |context| &mut context.caller)
     }
 
     /// Sets the audit level.
-    pub(crate) fn audit(&self, audited: Audited) {
+    pub(crate) fn audit(&self, audited: AuditLevel) {
         self.0.lock().audited = audited;
     }
 
     /// Whether the request is logged.
     pub(crate) fn is_audited(&self) -> bool {
-        self.0.lock().audited != Audited::Not
+        self.0.lock().audited != AuditLevel::None
     }
 
     /// Records the request object for the audit log.
     pub(crate) fn requested(&self, object: &Value) {
-        let mut remarks = self.0.lock();
-        remarks.requested = match remarks.audited {
-            Audited::Not => return,
-            Audited::Metadata => {
+        let mut context = self.0.lock();
+        context.requested = match context.audited {
+            AuditLevel::None => return,
+            AuditLevel::Metadata => {
                 let named = |field: &str| (field.to_owned(), object["metadata"][field].clone());
                 let names = ["namespace", "name", "uid", "resourceVersion"].map(named);
                 Some(serde_json::json!({"metadata": serde_json::Map::from_iter(names)}))
             }
-            Audited::Object => Some(object.clone()),
+            AuditLevel::Object => Some(object.clone()),
         };
     }
 

@@ -138,17 +138,17 @@ impl Loopback {
             .handle(ApiRequest { info, user, method, headers, body, warnings, upgrade: None })
             .await;
         let code = response.status();
-        let answer = response.into_body().collect().await.map_err(unreadable)?.to_bytes();
+        let payload = response.into_body().collect().await.map_err(unreadable)?.to_bytes();
         if code.is_success() {
-            return Ok(answer);
+            return Ok(payload);
         }
-        let message = parse(&answer)?["message"].as_str().unwrap_or_default().to_owned();
+        let message = parse(&payload)?["message"].as_str().unwrap_or_default().to_owned();
         Err(Refused { code: code.as_u16(), message })
     }
 }
 
-fn parse(answer: &[u8]) -> Result<Value, Refused> {
-    serde_json::from_slice(answer).map_err(unreadable)
+fn parse(payload: &[u8]) -> Result<Value, Refused> {
+    serde_json::from_slice(payload).map_err(unreadable)
 }
 
 fn unreadable(error: impl std::fmt::Display) -> Refused {

@@ -22,13 +22,14 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
-use crate::base::stamps::now;
 use crate::base::status::ApiError;
+use crate::base::system_fields::now;
 
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const RETRY: Duration = Duration::from_millis(500);
 /// The backoff between passes over a terminating CRD.
-const EMPTYING: Backoff = Backoff { min: Duration::from_millis(250), max: Duration::from_secs(5) };
+const FINALIZE_BACKOFF: Backoff =
+    Backoff { min: Duration::from_millis(250), max: Duration::from_secs(5) };
 
 /// Keeps the registry's custom kinds in sync with the CRDs.
 pub struct Definitions {
@@ -36,11 +37,11 @@ pub struct Definitions {
     client: Loopback,
     served: Arc<AtomicBool>,
     /// Each CRD's fingerprint and kinds, by name.
-    made: BTreeMap<String, (String, Vec<Arc<Kind>>)>,
+    compiled: BTreeMap<String, (String, Vec<Arc<Kind>>)>,
     /// For each API group that needs no more work, the revisions its definitions had then.
     settled: BTreeMap<String, Vec<Revision>>,
     /// The definitions whose objects are being deleted, by uid.
-    emptying: Arc<Mutex<BTreeSet<String>>>,
+    finalizing: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl std::fmt::Debug for Definitions {
@@ -52,8 +53,15 @@ impl std::fmt::Debug for Definitions {
 impl Definitions {
     /// The definitions of a registry. `client` writes their status.
     pub fn new(registry: Arc<Registry>, client: Loopback) -> Self {
-        let (served, emptying) = (Arc::default(), Arc::default());
-        Self { registry, client, served, made: BTreeMap::new(), settled: BTreeMap::new(), emptying }
+        let (served, finalizing) = (Arc::default(), Arc::default());
+        Self {
+            registry,
+            client,
+            served,
+            compiled: BTreeMap::new(),
+            settled: BTreeMap::new(),
+            finalizing,
+        }
     }
 
     /// A new controller that shares only the readiness flag.
@@ -120,7 +128,7 @@ impl Definitions {
         let mut all: Vec<Value> = entries.map(|entry| entry.object()).collect();
         let changed = status::settle(&mut all, now());
         self.serve(&all, &snapshot.entries.iter().map(|entry| entry.name()).collect())?;
-        if !self.served.swap(true, Ordering::Relaxed) && self.made.is_empty() {
+        if !self.served.swap(true, Ordering::Relaxed) && self.compiled.is_empty() {
             self.registry.nothing_defined();
         }
         let mut is_settled = true;
@@ -133,7 +141,7 @@ impl Definitions {
             }
         }
         for definition in all.iter().filter(|one| status::is_held(one)) {
-            self.empty(definition, shutdown);
+            self.finalize(definition, shutdown);
         }
         if is_settled {
             self.settled = groups;
@@ -143,12 +151,12 @@ impl Definitions {
 
     /// Gives the registry the kinds of all definitions, if one of `due` changed or one is gone.
     fn serve(&mut self, due: &[Value], present: &BTreeSet<&str>) -> Result<(), ApiError> {
-        let before = self.made.len();
-        self.made.retain(|known, _| present.contains(known.as_str()));
-        let mut is_new = self.made.len() != before;
+        let before = self.compiled.len();
+        self.compiled.retain(|known, _| present.contains(known.as_str()));
+        let mut is_new = self.compiled.len() != before;
         for one in due {
-            let made_of = made_of(one);
-            if self.made.get(name(one)).is_some_and(|(known, _)| *known == made_of) {
+            let fingerprint = fingerprint(one);
+            if self.compiled.get(name(one)).is_some_and(|(known, _)| *known == fingerprint) {
                 continue;
             }
             let kinds = definition::kinds(one).unwrap_or_else(|why| {
@@ -159,14 +167,14 @@ impl Definitions {
                 );
                 Vec::new()
             });
-            self.made.insert(name(one).to_owned(), (made_of, kinds));
+            self.compiled.insert(name(one).to_owned(), (fingerprint, kinds));
             is_new = true;
         }
         if is_new {
-            let kinds = self.made.values().flat_map(|(_, kinds)| kinds).cloned();
+            let kinds = self.compiled.values().flat_map(|(_, kinds)| kinds).cloned();
             if let Err(error) = self.registry.serve(kinds.collect()) {
                 // Nothing was installed, so the next pass must rebuild everything.
-                self.made.clear();
+                self.compiled.clear();
                 return Err(error.into());
             }
         }
@@ -174,23 +182,23 @@ impl Definitions {
     }
 
     /// Deletes a CRD's objects in the background, then removes its finalizer.
-    fn empty(&self, definition: &Value, shutdown: &Shutdown) {
+    fn finalize(&self, definition: &Value, shutdown: &Shutdown) {
         let uid = definition["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
-        if !self.emptying.lock().insert(uid.clone()) {
+        if !self.finalizing.lock().insert(uid.clone()) {
             return;
         }
-        let emptying = Emptying {
+        let finalizing = Finalizer {
             registry: self.registry.clone(),
             client: self.client.clone(),
             path: format!("{PATH}/{}", name(definition)),
             uid,
         };
-        let under_way = self.emptying.clone();
+        let under_way = self.finalizing.clone();
         self.registry.owner().spawn_until("definition-deletion", shutdown, move || {
-            let (emptying, under_way) = (emptying.clone(), under_way.clone());
+            let (finalizing, under_way) = (finalizing.clone(), under_way.clone());
             async move {
-                emptying.run().await;
-                under_way.lock().remove(&emptying.uid);
+                finalizing.run().await;
+                under_way.lock().remove(&finalizing.uid);
             }
         });
     }
@@ -198,16 +206,16 @@ impl Definitions {
 
 /// The deletion of one definition.
 #[derive(Clone)]
-struct Emptying {
+struct Finalizer {
     registry: Arc<Registry>,
     client: Loopback,
     path: String,
     uid: String,
 }
 
-impl Emptying {
+impl Finalizer {
     async fn run(&self) {
-        let (mut waits, mut failures) = (EMPTYING.retries(), 0_u64);
+        let (mut waits, mut failures) = (FINALIZE_BACKOFF.retries(), 0_u64);
         loop {
             match self.step().await {
                 Ok(true) => return,
@@ -302,7 +310,7 @@ fn name(definition: &Value) -> &str {
 }
 
 /// The fields that determine a CRD's kinds.
-fn made_of(definition: &Value) -> String {
+fn fingerprint(definition: &Value) -> String {
     let (metadata, status_of) = (&definition["metadata"], &definition["status"]);
     let conditions = ["NamesAccepted", "Established", "Terminating"];
     let conditions = conditions.map(|condition| status::is_true(definition, condition));

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::backend::storage::{Client, Key, encode};
 use crate::base::limits::BOOTSTRAP_WRITES;
-use crate::base::stamps::{empty, fill_metadata, meta, with_write_by};
+use crate::base::system_fields::{empty, fill_metadata, meta, with_write_by};
 
 /// Objects in their stored form, by kind.
 #[derive(Debug)]

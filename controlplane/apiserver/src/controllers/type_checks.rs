@@ -49,7 +49,7 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     let mut watcher = policies.watch(Start::Now, Selection::default())?;
     let mut refused = BTreeMap::new();
     loop {
-        let is_settled = settle(&policies, &definitions, client, &mut refused).await?;
+        let is_settled = reconcile(&policies, &definitions, client, &mut refused).await?;
         tokio::select! {
             step = watcher.next() => match step {
                 WatchItem::Events(_) | WatchItem::InitialEnd => {}
@@ -63,7 +63,7 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
 
 /// Checks the changed policies. Returns false if it must be retried. `refused` holds the versions
 /// whose status update was permanently rejected.
-async fn settle(
+async fn reconcile(
     policies: &WatchCache,
     definitions: &WatchCache,
     client: &Loopback,

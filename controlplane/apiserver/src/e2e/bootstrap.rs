@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::{Client, Cluster, config};
-use crate::base::stamps::meta;
+use crate::base::system_fields::meta;
 use crate::pki::{Pki, PkiOptions};
 use crate::{ApiServer, ClusterDefaults};
 

@@ -262,7 +262,7 @@ async fn paths_are_cleaned_and_redirects_followed() {
     let get = async |path: &str| {
         let url = format!("https://{}{path}", server.address);
         let destination =
-            crate::backend::outbound::Destination::of_url(&url, pki.ca_pem()).unwrap();
+            crate::backend::outbound::Destination::from_url(&url, pki.ca_pem()).unwrap();
         let objects = crate::backend::objects::fixture::Fixture::default();
         destination.get(&objects, std::time::Duration::from_secs(10)).await
     };

@@ -11,7 +11,7 @@ use kijabi_net::conversation as net;
 use crate::base::body;
 use crate::base::exchange::Response;
 
-const OF_CONNECTIONS: [HeaderName; 8] = [
+const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     header::HOST,
     header::PROXY_AUTHENTICATE,
@@ -24,13 +24,13 @@ const OF_CONNECTIONS: [HeaderName; 8] = [
 
 /// Removes the hop-by-hop headers.
 pub(crate) fn strip(headers: &mut HeaderMap) {
-    for name in OF_CONNECTIONS {
+    for name in HOP_BY_HOP {
         headers.remove(name);
     }
 }
 
 /// Sets the headers of a protocol upgrade.
-pub(crate) fn ask_for(headers: &mut HeaderMap, protocol: HeaderValue) {
+pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, protocol);
 }

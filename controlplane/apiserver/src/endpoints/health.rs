@@ -42,7 +42,7 @@ pub struct Health {
 /// The results of one check at one endpoint.
 #[derive(Debug, Default)]
 struct Tally {
-    is_well: bool,
+    is_healthy: bool,
     successes: u64,
     errors: u64,
 }
@@ -64,8 +64,8 @@ impl Health {
         let outcome = (check.run)().await;
         let mut tallies = self.tallies.lock();
         let tally = tallies.entry((check.name, endpoint)).or_default();
-        tally.is_well = outcome.is_ok();
-        *if tally.is_well { &mut tally.successes } else { &mut tally.errors } += 1;
+        tally.is_healthy = outcome.is_ok();
+        *if tally.is_healthy { &mut tally.successes } else { &mut tally.errors } += 1;
         outcome
     }
 
@@ -78,8 +78,8 @@ impl Health {
                          # TYPE kubernetes_healthchecks_total counter\n"
             .to_owned();
         for ((name, endpoint), tally) in &*self.tallies.lock() {
-            let well = u8::from(tally.is_well);
-            writeln!(last, "kubernetes_healthcheck{{name={name:?},type={endpoint:?}}} {well}")
+            let healthy = u8::from(tally.is_healthy);
+            writeln!(last, "kubernetes_healthcheck{{name={name:?},type={endpoint:?}}} {healthy}")
                 .expect("a String takes all");
             for (status, runs) in [("error", tally.errors), ("success", tally.successes)] {
                 if runs > 0 {
@@ -97,15 +97,16 @@ impl Health {
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
         let endpoint = parts.next()?;
         let endpoint = ["healthz", "livez", "readyz"].into_iter().find(|one| *one == endpoint)?;
-        let asked = |check: &&Check| {
+        let is_included = |check: &&Check| {
             check.live
                 || endpoint == "readyz"
                 || (endpoint, check.name) == ("healthz", KMS_PROVIDERS)
         };
         match parts.next() {
-            None => Some(self.all(endpoint, query, asked).await),
+            None => Some(self.all(endpoint, query, is_included).await),
             Some(name) => {
-                let check = self.checks.iter().filter(asked).find(|check| check.name == name)?;
+                let check =
+                    self.checks.iter().filter(is_included).find(|check| check.name == name)?;
                 Some(match self.run(check, endpoint).await {
                     Ok(()) => exchange::text(StatusCode::OK, "ok"),
                     Err(why) => {
@@ -122,11 +123,11 @@ impl Health {
         &self,
         endpoint: &'static str,
         query: &Query,
-        asked: impl Fn(&&Check) -> bool,
+        is_included: impl Fn(&&Check) -> bool,
     ) -> Response {
         let mut excluded: Vec<&str> = query.all("exclude").collect();
         let (mut report, mut failed) = (String::new(), Vec::new());
-        for check in self.checks.iter().filter(asked) {
+        for check in self.checks.iter().filter(is_included) {
             let name = check.name;
             let line = if let Some(at) = excluded.iter().position(|one| *one == name) {
                 excluded.swap_remove(at);

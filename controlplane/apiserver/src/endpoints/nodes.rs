@@ -142,11 +142,11 @@ impl Nodes {
         let uri: Uri = target.parse().map_err(|error| failed(&error))?;
         let mut request = Request::new(body::full(""));
         *request.uri_mut() = uri;
-        self.ask(agent, request).await.map_err(|error| failed(&error))
+        self.round_trip(agent, request).await.map_err(|error| failed(&error))
     }
 
     /// Like `send`, with a timeout for the response headers.
-    pub(crate) async fn ask(
+    pub(crate) async fn round_trip(
         &self,
         agent: &Agent,
         request: Request<RequestBody>,

@@ -2,7 +2,8 @@
 
 use super::content::SECRETS;
 use super::routes::{
-    CHANGES_PATH, DUMP_PATH, FAILURES_PATH, GROUP, HistoryRoutes, TRASH_PATH, reading_right, right,
+    CHANGES_PATH, DUMP_PATH, FAILURES_PATH, GROUP, HistoryRoutes, TRASH_PATH, permission,
+    read_permission,
 };
 use super::trash::VOLUMES;
 use crate::base::request::RequestInfo;
@@ -18,8 +19,8 @@ impl HistoryRoutes {
         let given = |name| info.query.get(name).unwrap_or_default();
         let (namespace, id) = (given("namespace"), given("id"));
         Some(match (info.verb, info.path.as_str()) {
-            ("get", FAILURES_PATH) => super::failures::log_right(""),
-            ("get", DUMP_PATH) => right("list", "*", "*", "", ""),
+            ("get", FAILURES_PATH) => super::failures::log_permission(""),
+            ("get", DUMP_PATH) => permission("list", "*", "*", "", ""),
             ("get", TRASH_PATH) if !id.is_empty() => {
                 // Requests without credentials must not cause reads of the store.
                 let trash = self.recording.as_deref().and_then(|it| it.trash.get());
@@ -27,23 +28,23 @@ impl HistoryRoutes {
                     Some(trash) => Box::pin(trash.secret_name(namespace, id)).await,
                     None => None,
                 };
-                right("get", "", SECRETS, namespace, &name.unwrap_or_default())
+                permission("get", "", SECRETS, namespace, &name.unwrap_or_default())
             }
             ("get", TRASH_PATH) if given("resource") == VOLUMES || !given("node").is_empty() => {
-                right("list", "", VOLUMES, "", given("name"))
+                permission("list", "", VOLUMES, "", given("name"))
             }
-            ("get", TRASH_PATH) => right("list", "", SECRETS, namespace, given("name")),
-            ("post", TRASH_PATH) if !id.is_empty() => right("create", "", VOLUMES, "", id),
-            ("post" | "put", TRASH_PATH) => right("update", GROUP, "trash", "", ""),
-            ("delete", TRASH_PATH) => right("delete", GROUP, "trash", namespace, ""),
+            ("get", TRASH_PATH) => permission("list", "", SECRETS, namespace, given("name")),
+            ("post", TRASH_PATH) if !id.is_empty() => permission("create", "", VOLUMES, "", id),
+            ("post" | "put", TRASH_PATH) => permission("update", GROUP, "trash", "", ""),
+            ("delete", TRASH_PATH) => permission("delete", GROUP, "trash", namespace, ""),
             ("get", CHANGES_PATH) if given("resource").is_empty() => {
-                right("list", "*", "*", namespace, "")
+                permission("list", "*", "*", namespace, "")
             }
             ("get", CHANGES_PATH) => {
-                reading_right(&self.registry.catalogue(), &self.subject(info).ok()?)
+                read_permission(&self.registry.catalogue(), &self.subject(info).ok()?)
             }
             ("delete", CHANGES_PATH) => {
-                right("delete", GROUP, "changes", &self.subject(info).ok()?.namespace, "")
+                permission("delete", GROUP, "changes", &self.subject(info).ok()?.namespace, "")
             }
             _ => return None,
         })

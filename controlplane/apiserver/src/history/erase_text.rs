@@ -11,8 +11,8 @@ use kijabi_history::{Error, History, ObjectId, Position, Query, State};
 use serde_json::{Value, json};
 
 use super::content::{SECRETS, object_of};
-use super::routes::{GROUP, HistoryRoutes, query, resource_name, right};
-use super::{Reach, Recording, erase};
+use super::routes::{GROUP, HistoryRoutes, permission, query, resource_name};
+use super::{Recording, Visibility, erase};
 use crate::base::limits::{HISTORY_CHANGES_MAX, HISTORY_SEARCH_TIME, HISTORY_TEXT_BYTES};
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
@@ -42,13 +42,13 @@ impl HistoryRoutes {
         }
         let mut query = query(info, &scope)?;
         let reading = recording.read().await?;
-        let mut reach = Reach::new(recording, &reading, &self.authorizer, user);
+        let mut visibility = Visibility::new(recording, &reading, &self.authorizer, user);
         // The response confirms guesses, so it requires permission to read everything in scope.
-        let rights = [("delete", GROUP, "changes"), ("list", "*", "*")]
-            .map(|(verb, group, resource)| right(verb, group, resource, &scope.namespace, ""));
-        for needed in &rights {
+        let permissions = [("delete", GROUP, "changes"), ("list", "*", "*")]
+            .map(|(verb, group, resource)| permission(verb, group, resource, &scope.namespace, ""));
+        for needed in &permissions {
             self.authorizer.authorize(user, needed).await?;
-            query.since = query.since.max(reach.since(needed).await?.unwrap_or(0));
+            query.since = query.since.max(visibility.since(needed).await?.unwrap_or(0));
         }
         let (wanted, since) = (text.to_owned(), query.since);
         let found = reading.with(move |history| search(history, query, &wanted)).await?;

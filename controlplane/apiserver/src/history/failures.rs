@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::peers::Peers;
-use super::routes::{FAILURES_PATH, HistoryRoutes, right};
+use super::routes::{FAILURES_PATH, HistoryRoutes, permission};
 use crate::backend::objects::{ObjectAt, Objects as _};
 use crate::base::body;
 use crate::base::exchange::ApiRequest;
@@ -75,22 +75,25 @@ fn place(failure: &Failure) -> ObjectAt<'_> {
     ObjectAt { group, plural, namespace: &failure.namespace, name: &failure.name }
 }
 
-pub(super) fn log_right(namespace: &str) -> RequestInfo {
-    RequestInfo { subresource: "log".into(), ..right("get", "", "pods", namespace, "") }
+pub(super) fn log_permission(namespace: &str) -> RequestInfo {
+    RequestInfo { subresource: "log".into(), ..permission("get", "", "pods", namespace, "") }
 }
 
 /// An error that a workload received counts as its log. An admission message may also quote the
 /// object.
-fn rights_to_read(failure: &Failure) -> Vec<RequestInfo> {
+fn read_permissions(failure: &Failure) -> Vec<RequestInfo> {
     let at = place(failure);
     match (failure.source, &failure.request) {
         (Source::Ingress | Source::Webhook, _) => {
-            vec![right("list", at.group, at.plural, at.namespace, "")]
+            vec![permission("list", at.group, at.plural, at.namespace, "")]
         }
         (Source::Admission, Some(it)) => {
-            vec![log_right(at.namespace), right("list", &it.group, &it.resource, &it.namespace, "")]
+            vec![
+                log_permission(at.namespace),
+                permission("list", &it.group, &it.resource, &it.namespace, ""),
+            ]
         }
-        _ => vec![log_right(at.namespace)],
+        _ => vec![log_permission(at.namespace)],
     }
 }
 
@@ -107,20 +110,20 @@ impl HistoryRoutes {
     async fn list_failures(&self, user: &User, is_local: bool) -> Result<Value, ApiError> {
         let List { items, unreached } =
             if is_local { List::default() } else { self.failures.of_peers().await };
-        let (mut shown, mut verdicts) = (Vec::new(), HashMap::new());
+        let (mut shown, mut decisions) = (Vec::new(), HashMap::new());
         'failures: for failure in
             items.into_iter().chain(self.failures.own.recent(clock::wall_ms()))
         {
-            for needed in rights_to_read(&failure) {
+            for needed in read_permissions(&failure) {
                 let key = (
                     needed.verb,
                     [&needed.api_group, &needed.resource, &needed.namespace].map(String::clone),
                 );
-                let may = match verdicts.get(&key) {
+                let may = match decisions.get(&key) {
                     Some(may) => *may,
                     None => self.authorizer.allows(user, &needed).await?,
                 };
-                verdicts.insert(key, may);
+                decisions.insert(key, may);
                 if !may {
                     continue 'failures;
                 }
@@ -152,7 +155,7 @@ impl HistoryRoutes {
         let verb = VERBS.into_iter().find(|verb| *verb == it.verb).unwrap_or_default();
         let info = RequestInfo {
             subresource: it.subresource.clone(),
-            ..right(verb, &it.group, &it.resource, &it.namespace, &it.name)
+            ..permission(verb, &it.group, &it.resource, &it.namespace, &it.name)
         };
         let mut account = User::of_account(&failure.namespace, &it.account, "");
         account.groups.push(AUTHENTICATED.into());
@@ -184,7 +187,7 @@ impl HistoryRoutes {
             let at = place(&item);
             let needed = RequestInfo {
                 subresource: "status".into(),
-                ..right("patch", at.group, at.plural, at.namespace, at.name)
+                ..permission("patch", at.group, at.plural, at.namespace, at.name)
             };
             self.authorizer.authorize(user, &needed).await?;
             let object = self.object_of(&item).await;

@@ -6,18 +6,18 @@
 mod audited;
 mod authors;
 mod automatic;
+mod change_filter;
 mod content;
 mod erase;
 mod erase_text;
 mod failures;
 mod origin;
 mod peers;
-mod reach;
 mod recorder;
 mod relist;
 mod routes;
-mod sieve;
 pub(crate) mod trash;
+mod visibility;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,9 +40,9 @@ use crate::security::authz::Authorizer;
 pub(crate) use content::{key_of, refuse_if_not_kept};
 pub(crate) use failures::ClusterFailures;
 pub(crate) use peers::Peers;
-pub(crate) use reach::Reach;
 pub(crate) use recorder::Recorder;
 pub use routes::HistoryRoutes;
+pub(crate) use visibility::Visibility;
 
 /// The warning on a response that was served without the store.
 pub(crate) const LOCAL: &str = "the store does not answer, and may have no quorum: this is one \
@@ -86,7 +86,7 @@ pub(crate) struct Recording {
     client: Client,
     progress: watch::Sender<Progress>,
     /// Whether the last read failed to reach the store.
-    is_cut_off: AtomicBool,
+    is_store_unreachable: AtomicBool,
     pub(crate) authors: authors::Authors,
     pub(crate) trash: OnceLock<Arc<trash::Trash>>,
 }
@@ -112,7 +112,7 @@ impl Recording {
             config: config.clone(),
             client: client.clone(),
             progress: watch::Sender::default(),
-            is_cut_off: AtomicBool::new(false),
+            is_store_unreachable: AtomicBool::new(false),
             authors: authors::Authors::default(),
             trash: OnceLock::new(),
         }))
@@ -130,14 +130,15 @@ impl Recording {
         authorizer: &Authorizer,
         user: &User,
     ) -> Result<Reading, ApiError> {
-        let is_cut_off = self.is_cut_off.load(Ordering::Relaxed);
-        let patience = if is_cut_off { HISTORY_QUORUM_WAIT_AGAIN } else { HISTORY_QUORUM_WAIT };
+        let is_store_unreachable = self.is_store_unreachable.load(Ordering::Relaxed);
+        let wait_max =
+            if is_store_unreachable { HISTORY_QUORUM_WAIT_AGAIN } else { HISTORY_QUORUM_WAIT };
         let written =
-            tokio::time::timeout(patience, self.written()).await.ok().and_then(Result::ok);
-        self.is_cut_off.store(written.is_none(), Ordering::Relaxed);
+            tokio::time::timeout(wait_max, self.written()).await.ok().and_then(Result::ok);
+        self.is_store_unreachable.store(written.is_none(), Ordering::Relaxed);
         if let Some(written) = written {
             self.read_up_to(written).await
-        } else if authorizer.allows(user, &routes::right("*", "*", "*", "", "")).await? {
+        } else if authorizer.allows(user, &routes::permission("*", "*", "*", "", "")).await? {
             Ok(Reading { is_local: true, ..self.read_up_to(0).await? })
         } else {
             self.read().await

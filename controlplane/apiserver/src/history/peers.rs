@@ -79,8 +79,8 @@ impl Peers {
         path: &str,
     ) -> Result<http::Response<hyper::body::Incoming>, body::BoxError> {
         let identity = self.pki.client("kubernetes-admin", Some(MASTERS))?;
-        let server = Destination::of_url(&format!("https://{peer}/"), self.pki.ca_pem())?;
-        let server = server.presenting(identity);
+        let server = Destination::from_url(&format!("https://{peer}/"), self.pki.ca_pem())?;
+        let server = server.with_client_certificate(identity);
         let request = http::Request::get(path).body(body::full(""))?;
         let asking = server.forward(&*self.registry, request);
         let response = timeout(HISTORY_PEER_SILENCE_MAX, asking).await??;

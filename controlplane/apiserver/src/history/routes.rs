@@ -16,11 +16,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::automatic::{actor, is_automatic};
+use super::change_filter::ChangeFilter;
 use super::content::{NAMESPACES, SECRETS, object_of, resource_of};
 use super::origin::Origin;
-use super::reach::{NEVER, Reach};
 use super::recorder::ERASED;
-use super::sieve::Sieve;
+use super::visibility::{NEVER, Visibility};
 use super::{LOCAL, Reading, Recording, authors, erase, parse_time, text, turned_off};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Key, on_behalf};
@@ -159,12 +159,12 @@ impl HistoryRoutes {
         let query = query(info, &subject)?;
         let is_named = query.object.is_some();
         if is_named || !subject.resource.is_empty() && !subject.namespace.is_empty() {
-            self.authorizer.authorize(user, &reading_right(&catalogue, &subject)).await?;
+            self.authorizer.authorize(user, &read_permission(&catalogue, &subject)).await?;
         }
-        let sieve = Sieve::of(info, user)?;
-        let asks_author = !sieve.user.is_empty() && sieve.user != user.name;
+        let change_filter = ChangeFilter::of(info, user)?;
+        let asks_author = !change_filter.user.is_empty() && change_filter.user != user.name;
         if asks_author {
-            let authors = right("get", GROUP, "authors", &subject.namespace, "");
+            let authors = permission("get", GROUP, "authors", &subject.namespace, "");
             self.authorizer.authorize(user, &authors).await?;
         }
         let reading = recording.read_as(&self.authorizer, user).await?;
@@ -173,7 +173,7 @@ impl HistoryRoutes {
         } else {
             reading.begins(&subject.namespace)
         };
-        let since = query.since.max(authors::start_of(&sieve.action).unwrap_or(0));
+        let since = query.since.max(authors::start_of(&change_filter.action).unwrap_or(0));
         let query = Query { since: since.max(reading.summary.begins), ..query };
         let (authorizer, reader, kinds) =
             (self.authorizer.clone(), user.clone(), catalogue.clone());
@@ -182,8 +182,8 @@ impl HistoryRoutes {
             .with(move |history| {
                 // A failing authorizer shows nothing.
                 let may_list = |all: &ObjectId| {
-                    let right = reading_right(&kinds, all);
-                    runtime.block_on(authorizer.allows(&reader, &right)).unwrap_or(false)
+                    let permission = read_permission(&kinds, all);
+                    runtime.block_on(authorizer.allows(&reader, &permission)).unwrap_or(false)
                 };
                 let mut listable = HashMap::new();
                 let mut is_wanted = |id: &ObjectId| {
@@ -192,11 +192,12 @@ impl HistoryRoutes {
                         || (subject.resource.is_empty() || subject.resource == id.resource)
                             && *listable.entry(all()).or_insert_with_key(may_list)
                 };
-                history.changes_where(&query, &mut is_wanted, &|change| sieve.passes(change))
+                history
+                    .changes_where(&query, &mut is_wanted, &|change| change_filter.passes(change))
             })
             .await?;
-        let reach = Reach::new(recording, &reading, &self.authorizer, user);
-        let mut shown = self.within_reach(reach, user, page.found, is_named).await?;
+        let visibility = Visibility::new(recording, &reading, &self.authorizer, user);
+        let mut shown = self.visible_changes(visibility, user, page.found, is_named).await?;
         shown.retain(|(_, with_author)| *with_author || !asks_author);
         let items = tasks::blocking(move || {
             let items =
@@ -215,9 +216,9 @@ impl HistoryRoutes {
     }
 
     /// The changes that the user's permissions cover, each with whether its author may be shown.
-    async fn within_reach(
+    async fn visible_changes(
         &self,
-        mut reach: Reach<'_>,
+        mut visibility: Visibility<'_>,
         user: &User,
         changes: Vec<Found>,
         is_named: bool,
@@ -232,10 +233,10 @@ impl HistoryRoutes {
             let (since, authors_since) = if let Some(times) = known.get(&asked) {
                 *times
             } else {
-                let authors = right("get", GROUP, "authors", &asked.namespace, "");
+                let authors = permission("get", GROUP, "authors", &asked.namespace, "");
                 let may_see = self.authorizer.allows(user, &authors).await.unwrap_or(false);
-                let authors = if may_see { reach.since(&authors).await? } else { Some(NEVER) };
-                let objects = reach.since(&reading_right(&catalogue, &asked)).await?;
+                let authors = if may_see { visibility.since(&authors).await? } else { Some(NEVER) };
+                let objects = visibility.since(&read_permission(&catalogue, &asked)).await?;
                 *known.entry(asked).or_insert((objects, authors.unwrap_or(0)))
             };
             // An erasure is recent even if the object that it names was an earlier tenant's.
@@ -258,10 +259,11 @@ impl HistoryRoutes {
         if id.name.is_empty() {
             return Err(ApiError::bad_request("erasing needs a resource and a name"));
         }
-        let needed = right("delete", GROUP, "changes", &id.namespace, "");
+        let needed = permission("delete", GROUP, "changes", &id.namespace, "");
         self.authorizer.authorize(user, &needed).await?;
         let (reading, catalogue) = (recording.read().await?, self.registry.catalogue());
-        let since = Reach::new(recording, &reading, &self.authorizer, user).since(&needed).await?;
+        let since =
+            Visibility::new(recording, &reading, &self.authorizer, user).since(&needed).await?;
         let (kinds, with_dependents) = (catalogue.clone(), info.query.flag("dependents"));
         let scope = if id.resource == NAMESPACES { &id.name } else { &id.namespace }.clone();
         let levels = reading
@@ -298,7 +300,7 @@ impl HistoryRoutes {
     }
 
     async fn dump(&self, recording: &Recording, user: &User) -> Result<Response, ApiError> {
-        self.authorizer.authorize(user, &right("list", "*", "*", "", "")).await?;
+        self.authorizer.authorize(user, &permission("list", "*", "*", "", "")).await?;
         let Reading { history, stopped: None, .. } = recording.read().await? else {
             return Err(ApiError::service_unavailable("this server's history has stopped"));
         };
@@ -356,7 +358,7 @@ pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, Api
     })
 }
 
-pub(super) fn right(
+pub(super) fn permission(
     verb: &'static str,
     group: &str,
     resource: &str,
@@ -375,11 +377,11 @@ pub(super) fn right(
 }
 
 /// The permission to get the object, or without a name to list its resource.
-pub(super) fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
+pub(super) fn read_permission(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
     let (group, plural, _) = resource_of(catalogue, id);
     // The path of a Namespace names it as the request's namespace, too.
     let namespace = if id.resource == "namespaces" { &id.name } else { &id.namespace };
-    right(if id.name.is_empty() { "list" } else { "get" }, group, plural, namespace, &id.name)
+    permission(if id.name.is_empty() { "list" } else { "get" }, group, plural, namespace, &id.name)
 }
 
 /// `deployments.apps`.

@@ -66,7 +66,7 @@ impl Certificates {
             proxy_ca: proxy_ca.unwrap_or_else(|| own_proxy.ca_pem.clone()),
             proxy_client: or_own(files.proxy_client.as_ref(), &own_proxy.client)?,
             nodes: Trust {
-                takes_any: node_ca.is_none() && files.is_pki_temporary,
+                skip_verify: node_ca.is_none() && files.is_pki_temporary,
                 authorities: node_ca.unwrap_or_else(|| pki.ca_pem().to_owned()).into(),
                 identity: Some(or_own(files.kubelet_client.as_ref(), pki.kubelet_client())?),
             },

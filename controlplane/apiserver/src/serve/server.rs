@@ -76,7 +76,7 @@ pub(crate) async fn run(
     shutdown: Shutdown,
 ) {
     let files = getrlimit(Resource::Nofile).current.map_or(usize::MAX, |files| files as usize);
-    let room = Shares::new(CONNECTIONS_MAX.min(files));
+    let slots = Shares::new(CONNECTIONS_MAX.min(files));
     let mut warned = None;
     let connections = Connections { tls, filters, shutdown: shutdown.clone() };
     let mut open = tokio::task::JoinSet::new();
@@ -90,7 +90,7 @@ pub(crate) async fn run(
             Ok((stream, peer)) => {
                 let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
                 let host = shares::host(peer.ip());
-                let Some(place) = room.take(host) else {
+                let Some(slot) = slots.take(host) else {
                     if warned.replace(host) != Some(host) {
                         tracing::warn!(%host, "a host has too many connections; closing its new ones");
                     }
@@ -98,7 +98,7 @@ pub(crate) async fn run(
                 };
                 let connections = connections.clone();
                 open.spawn(async move {
-                    let _place = place;
+                    let _slot = slot;
                     let _ =
                         panics::catch_async("connection", connections.serve(stream, peer)).await;
                 });
@@ -172,14 +172,14 @@ impl Connections {
                 () = self.shutdown.wait() => {}
             }
         };
-        if let Err(error) = converse(stream, answer, closing).await {
+        if let Err(error) = serve_http(stream, answer, closing).await {
             tracing::debug!(%from, %error, "connection ended");
         }
     }
 }
 
 /// Answers a connection's requests until it ends; from `closing` on it takes no new ones.
-async fn converse<S, F, A>(
+async fn serve_http<S, F, A>(
     stream: S,
     answer: F,
     closing: impl Future<Output = ()>,
@@ -262,7 +262,7 @@ mod tests {
     async fn answer_to(said: &'static [u8]) -> Vec<u8> {
         let (mut client, server) = tokio::io::duplex(4_096);
         let answer = |_request| async { http::Response::new(full("answer")) };
-        let serving = converse(server, answer, std::future::pending());
+        let serving = serve_http(server, answer, std::future::pending());
         let client = async {
             client.write_all(said).await.unwrap();
             let mut got = Vec::new();

@@ -56,13 +56,13 @@ impl ServerTls {
             verifier: client_verifier(&certificates.proxy_ca)?,
             headers: Arc::new(headers.clone()),
         };
-        let shown = Shown {
+        let shown = ServingCertificates {
             usual: certified(&certificates.serving)?,
             loopback: certificates.loopback.as_ref().map(certified).transpose()?,
         };
         let newest = [&rustls::version::TLS13];
         let versions = if settings.requires_tls13 { &newest[..] } else { rustls::DEFAULT_VERSIONS };
-        let clients = Arc::new(AskOnly(verifier.clone()));
+        let clients = Arc::new(RequestClientCert(verifier.clone()));
         let config = tls::restricted_server(
             (provider, versions),
             Arc::new(shown),
@@ -102,12 +102,12 @@ impl ServerTls {
 
 /// The serving certificates.
 #[derive(Debug)]
-struct Shown {
+struct ServingCertificates {
     usual: Arc<CertifiedKey>,
     loopback: Option<Arc<CertifiedKey>>,
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for ServingCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let own = self.loopback.as_ref().filter(|_| hello.server_name() == Some(LOOPBACK_NAME));
         Some(own.unwrap_or(&self.usual).clone())
@@ -170,11 +170,12 @@ fn identity_of(cert: &X509Certificate<'_>, der: &[u8]) -> PeerIdentity {
     let Some(name) = names.into_iter().next_back().filter(|name| !name.is_empty()) else {
         return PeerIdentity::Refused;
     };
-    let print = Sha256::digest(der).iter().fold(String::from("X509SHA256="), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a String takes all");
-        text
-    });
-    let extra = BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![print])]);
+    let fingerprint =
+        Sha256::digest(der).iter().fold(String::from("X509SHA256="), |mut text, byte| {
+            write!(text, "{byte:02x}").expect("a String takes all");
+            text
+        });
+    let extra = BTreeMap::from([(CREDENTIAL_ID.to_owned(), vec![fingerprint])]);
     let user = User { name, groups, extra, ..User::default() };
     PeerIdentity::Verified { user, not_after: cert.validity().not_after.timestamp() }
 }
@@ -189,9 +190,9 @@ fn failed(error: impl std::fmt::Display) -> TlsError {
 
 /// Asks for a client certificate and checks that the client holds its key, no more.
 #[derive(Debug)]
-struct AskOnly(Arc<dyn ClientCertVerifier>);
+struct RequestClientCert(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for AskOnly {
+impl ClientCertVerifier for RequestClientCert {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -26,7 +26,7 @@ impl WatchCache {
     }
 
     /// Whether it is filled on demand, and is not filled now.
-    pub(crate) fn is_resting(&self) -> bool {
+    pub(crate) fn is_dormant(&self) -> bool {
         self.demand.get().is_some() && !self.is_ready()
     }
 
@@ -50,7 +50,7 @@ impl WatchCache {
     }
 
     /// Returns once the cache is wanted. Meanwhile its objects are counted for the metrics.
-    pub(super) async fn rest(&self) {
+    pub(super) async fn wait_for_demand(&self) {
         let Some(demand) = self.demand.get() else { return };
         while demand.used.lock().is_none() {
             if let Ok(page) = self.client.page(&self.range, self.range.start(), 1, None).await {

@@ -12,8 +12,8 @@ use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 use kijabi_meta::kind::Kind;
 
-use super::state::{Arrival, State};
-use super::{Entry, Progress, WatchCache, interest};
+use super::state::{Delta, State};
+use super::{Entry, Progress, WatchCache, watcher_index};
 use crate::backend::storage::{
     self, Feed, FeedItem, KeyEvent, Pages, Record, Revision, StoreError,
 };
@@ -34,7 +34,7 @@ impl WatchCache {
         while !shutdown.is_triggered() {
             tokio::select! {
                 () = shutdown.wait() => {}
-                () = self.follow_for_ever() => {}
+                () = self.list_and_watch() => {}
                 // The cache is filled again, with that level's defaults.
                 _ = level.changed(), if has_new_defaults => {}
             }
@@ -44,17 +44,17 @@ impl WatchCache {
     /// Fills the cache of a store to which nothing was ever written, without asking it.
     pub(crate) fn begin_empty(&self) {
         self.replace(State::listed(Vec::new(), storage::FIRST));
-        self.is_begun.store(true, Ordering::Relaxed);
+        self.skips_first_list.store(true, Ordering::Relaxed);
     }
 
-    async fn follow_for_ever(&self) {
+    async fn list_and_watch(&self) {
         let mut retries = RETRY.retries();
-        let mut filled = self.is_begun.swap(false, Ordering::Relaxed);
+        let mut filled = self.skips_first_list.swap(false, Ordering::Relaxed);
         // An outage is logged once, not for each try.
         let mut failed_at = None;
         let mut corruptions = self.client.corruptions();
         loop {
-            self.rest().await;
+            self.wait_for_demand().await;
             let before = self.revision();
             let outcome = if filled { self.follow().await } else { self.fill().await };
             match outcome {
@@ -84,7 +84,7 @@ impl WatchCache {
 
     /// Reads everything and replaces the cache in one step.
     async fn fill(&self) -> Result<(), StoreError> {
-        let state = match self.since_the_past().await {
+        let state = match self.list_and_replay().await {
             // Another process may have compacted the store.
             Err(StoreError::Compacted) => self.list(None).await?,
             state => state?,
@@ -97,8 +97,8 @@ impl WatchCache {
     /// server can resume watches from before this one started.
     // Differs from Kubernetes: there a newly started server ends such watches, and all clients
     // relist.
-    async fn since_the_past(&self) -> Result<State, StoreError> {
-        if !self.asks_progress() {
+    async fn list_and_replay(&self) -> Result<State, StoreError> {
+        if !self.supports_progress() {
             return self.list(None).await;
         }
         let (history, now) = storage::history(&self.client).await?;
@@ -115,17 +115,17 @@ impl WatchCache {
 
     /// The objects at one revision: the present one if none is given.
     async fn list(&self, at: Option<Revision>) -> Result<State, StoreError> {
-        let mut arrivals = Vec::new();
+        let mut deltas = Vec::new();
         let mut revision = Revision::default();
         let mut pages = Pages::new(&self.client, &self.range).at(at);
         while let Some(page) = pages.next().await? {
             revision = page.revision;
-            arrivals.extend(page.records.iter().filter_map(|record| {
+            deltas.extend(page.records.iter().filter_map(|record| {
                 let place = self.range.rest_of(&record.key)?.into();
-                Some(Arrival { revision: record.revision, place, now: self.read(record).map(Some) })
+                Some(Delta { revision: record.revision, place, now: self.read(record).map(Some) })
             }));
         }
-        Ok(State::listed(arrivals, revision))
+        Ok(State::listed(deltas, revision))
     }
 
     /// Applies the changes up to `now`.
@@ -139,7 +139,7 @@ impl WatchCache {
             tokio::select! {
                 item = feed.next() => {
                     let item = item?;
-                    state.apply(self.arrivals(&item), item.revision);
+                    state.apply(self.deltas(&item), item.revision);
                 }
                 // Hundreds of caches fill at once. At a fixed rate, their requests would pile up at a
                 // slow store until it closed the connection that all requests share.
@@ -158,16 +158,16 @@ impl WatchCache {
             let there = fresh.readable().map(|(place, entry)| (place, entry.object()));
             view.replace(&there.collect::<Vec<_>>());
         }
-        let mut asleep = Vec::new();
+        let mut to_wake = Vec::new();
         {
             let mut state = self.state.write();
             state.replace(fresh);
             // The new generation makes them terminate.
-            self.interest.lock().restart(&mut asleep);
+            self.watcher_index.lock().restart(&mut to_wake);
             let (generation, revision) = (state.generation(), state.revision());
             self.progress.send_replace(Progress { generation, revision });
         }
-        interest::wake(&asleep);
+        watcher_index::wake(&to_wake);
     }
 
     /// Applies changes until the watch fails or the cache becomes dormant.
@@ -180,7 +180,7 @@ impl WatchCache {
                 // Support for progress requests may be detected during this wait, so a guard on
                 // this branch could leave a quiet cache without progress for ever.
                 () = self.progress_is_due() => {
-                    if self.asks_progress() {
+                    if self.supports_progress() {
                         feed.request_progress();
                     }
                 }
@@ -194,36 +194,36 @@ impl WatchCache {
         if self.waiting.load(Ordering::Relaxed) == 0 {
             tokio::select! {
                 () = tokio::time::sleep(CACHE_IDLE_PROGRESS_PERIOD) => {}
-                () = self.nudge.notified() => {}
+                () = self.progress_wanted.notified() => {}
             }
         } else {
             tokio::select! {
                 () = tokio::time::sleep(CACHE_PROGRESS_PERIOD) => {}
-                () = self.nudge.notified() => {}
+                () = self.progress_wanted.notified() => {}
             }
         }
     }
 
-    fn arrivals(&self, item: &FeedItem) -> Vec<Arrival> {
-        item.changes.iter().filter_map(|change| self.arrival(change)).collect()
+    fn deltas(&self, item: &FeedItem) -> Vec<Delta> {
+        item.changes.iter().filter_map(|change| self.delta(change)).collect()
     }
 
     fn take(&self, item: FeedItem) {
-        let arrivals = self.arrivals(&item);
+        let deltas = self.deltas(&item);
         if let Some(view) = self.view.get() {
-            for one in &arrivals {
+            for one in &deltas {
                 let object =
                     one.now.as_ref().ok().and_then(|now| now.as_deref().map(Entry::object));
                 view.change(&one.place, object.as_ref());
             }
         }
-        let mut asleep = Vec::new();
+        let mut to_wake = Vec::new();
         {
             let mut state = self.state.write();
             let before = state.revision();
             // A progress notification may be stale. The revision never decreases.
-            state.apply(arrivals, item.revision);
-            self.interest.lock().tell(&state, before, &mut asleep);
+            state.apply(deltas, item.revision);
+            self.watcher_index.lock().notify(&state, before, &mut to_wake);
             let revision = state.revision();
             self.progress.send_if_modified(|progress| {
                 let grew = progress.revision < revision;
@@ -233,13 +233,13 @@ impl WatchCache {
         }
         self.pending.prune(item.revision);
         // After unlocking, because woken watchers take the lock first.
-        interest::wake(&asleep);
+        watcher_index::wake(&to_wake);
     }
 
-    fn arrival(&self, change: &KeyEvent) -> Option<Arrival> {
+    fn delta(&self, change: &KeyEvent) -> Option<Delta> {
         let place = self.range.rest_of(&change.key)?.into();
         let now = change.now.as_ref().map(|record| self.read(record)).transpose();
-        Some(Arrival { revision: change.revision, place, now })
+        Some(Delta { revision: change.revision, place, now })
     }
 
     fn read(&self, record: &Record) -> Result<Arc<Entry>, StoreError> {

@@ -35,7 +35,7 @@ struct Frame {
 
 /// The recent events whose frames are cached. Watchers that lag further are too few to share any.
 #[derive(Debug, Default)]
-pub(super) struct Framed {
+pub(super) struct FrameCache {
     events: VecDeque<Arc<Event>>,
     /// The size of their objects, which approximates that of the frames.
     bytes: usize,
@@ -78,10 +78,10 @@ impl Frames {
     }
 }
 
-impl Framed {
+impl FrameCache {
     /// Adds an event and evicts the oldest ones over the limits.
     pub(super) fn push(&mut self, event: &Arc<Event>) {
-        self.bytes += event.shown_bytes();
+        self.bytes += event.object_bytes();
         self.events.push_back(Arc::clone(event));
         while self.events.len() > CACHE_FRAMED_EVENTS_MAX
             || (self.bytes > CACHE_FRAMED_BYTES_MAX && self.events.len() > 1)
@@ -106,7 +106,7 @@ impl Framed {
 
     fn pop(&mut self) {
         if let Some(event) = self.events.pop_front() {
-            self.bytes -= event.shown_bytes();
+            self.bytes -= event.object_bytes();
             event.frames.close();
         }
     }
@@ -121,11 +121,11 @@ mod tests {
 
     #[test]
     fn frames_are_kept_for_a_time() {
-        let (mut framed, event) =
-            (Framed::default(), Arc::new(Event::new(Revision(1), None, None)));
-        framed.push(&event);
+        let (mut frame_cache, event) =
+            (FrameCache::default(), Arc::new(Event::new(Revision(1), None, None)));
+        frame_cache.push(&event);
         for (age, is_kept) in [(CACHE_FRAMED_AGE_MAX, true), (CACHE_FRAMED_AGE_MAX * 2, false)] {
-            framed.expire(event.at + age);
+            frame_cache.expire(event.at + age);
             assert_eq!(event.frames.0.lock().is_some(), is_kept);
         }
     }

@@ -5,11 +5,10 @@
 //! that it still needs.
 
 mod demand;
-mod earlier;
 mod entry;
 mod feed;
 mod frames;
-mod interest;
+mod historical;
 mod node_index;
 mod packed;
 mod pending;
@@ -18,6 +17,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod watcher;
+mod watcher_index;
 mod window;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,9 +28,9 @@ use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 
-pub(crate) use earlier::EarlierPage;
 pub use entry::{Entry, SELECTABLE};
 pub use frames::Form;
+pub(crate) use historical::HistoricalPage;
 pub use pending::PendingWrite;
 pub use selection::Selection;
 pub use state::{Event, EventKind};
@@ -40,9 +40,9 @@ use crate::backend::storage::{Client, KeyRange, Revision, StoreError};
 use crate::base::limits::CACHE_FRESH_WAIT;
 use crate::base::status::ApiError;
 use demand::Demand;
-use interest::Interest;
 use pending::PendingWrites;
 use state::State;
+use watcher_index::WatcherIndex;
 
 /// State derived from a resource's objects. It is updated before the cache's revision advances.
 pub trait View: std::fmt::Debug + Send + Sync {
@@ -69,18 +69,18 @@ pub struct WatchCache {
     range: KeyRange,
     state: RwLock<State>,
     /// Lock order: `state` first.
-    interest: Mutex<Interest>,
+    watcher_index: Mutex<WatcherIndex>,
     pending: PendingWrites,
     progress: watch::Sender<Progress>,
     waiting: AtomicUsize,
-    nudge: Notify,
+    progress_wanted: Notify,
     /// Whether the store can be asked for progress (etcd before 3.4.31 answers it wrongly).
-    asks_progress: Arc<AtomicBool>,
+    supports_progress: Arc<AtomicBool>,
     view: OnceLock<Arc<dyn View>>,
     is_closed: AtomicBool,
     /// Lets the first run skip the list. A run after a panic must relist, or it would meet the
     /// cause again.
-    is_begun: AtomicBool,
+    skips_first_list: AtomicBool,
     /// Set if it is filled on demand.
     demand: OnceLock<Demand>,
     watchers: AtomicUsize,
@@ -102,7 +102,7 @@ impl WatchCache {
     pub fn new(
         kind: KindRef,
         client: Client,
-        asks_progress: Arc<AtomicBool>,
+        supports_progress: Arc<AtomicBool>,
     ) -> Result<Arc<Self>, StoreError> {
         let range = KeyRange::resource(kind.storage_prefix, "")?;
         Ok(Arc::new(Self {
@@ -110,15 +110,15 @@ impl WatchCache {
             client,
             range,
             state: RwLock::new(State::default()),
-            interest: Mutex::default(),
+            watcher_index: Mutex::default(),
             pending: PendingWrites::default(),
             progress: watch::Sender::new(Progress::default()),
             waiting: AtomicUsize::new(0),
-            nudge: Notify::new(),
-            asks_progress,
+            progress_wanted: Notify::new(),
+            supports_progress,
             view: OnceLock::new(),
             is_closed: AtomicBool::new(false),
-            is_begun: AtomicBool::new(false),
+            skips_first_list: AtomicBool::new(false),
             demand: OnceLock::new(),
             watchers: AtomicUsize::new(0),
             counted: AtomicUsize::new(0),
@@ -177,7 +177,7 @@ impl WatchCache {
     /// Encodes an object, in its storage version, that the caller is about to write.
     pub fn begin_write(&self, namespace: &str, name: &str, object: &Value) -> Arc<PendingWrite> {
         let place = place(namespace, name);
-        if self.is_resting() {
+        if self.is_dormant() {
             return PendingWrite::new(Entry::unselectable(&place, object));
         }
         self.pending.add(Entry::new(&self.kind, &place, Revision(0), object))
@@ -190,7 +190,7 @@ impl WatchCache {
 
     /// Number of objects.
     pub fn len(&self) -> usize {
-        if self.is_resting() {
+        if self.is_dormant() {
             self.counted.load(Ordering::Relaxed)
         } else {
             self.state.read().len()
@@ -219,13 +219,13 @@ impl WatchCache {
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    fn asks_progress(&self) -> bool {
-        self.asks_progress.load(Ordering::Relaxed)
+    fn supports_progress(&self) -> bool {
+        self.supports_progress.load(Ordering::Relaxed)
     }
 
     /// Requests a progress notification from the store.
     pub fn request_progress(&self) {
-        self.nudge.notify_one();
+        self.progress_wanted.notify_one();
     }
 
     /// Waits until the cache has everything that was written before this call; `false` if the
@@ -235,7 +235,7 @@ impl WatchCache {
         if self.is_ready() && self.revision() >= current {
             return Ok(true);
         }
-        if !self.asks_progress() {
+        if !self.supports_progress() {
             return Ok(false);
         }
         self.wait_fresh(current).await?;
@@ -307,7 +307,7 @@ struct Waiting<'a>(&'a WatchCache);
 impl<'a> Waiting<'a> {
     fn new(cache: &'a WatchCache) -> Self {
         cache.waiting.fetch_add(1, Ordering::Relaxed);
-        cache.nudge.notify_one();
+        cache.progress_wanted.notify_one();
         Self(cache)
     }
 }

@@ -79,7 +79,7 @@ impl Event {
     }
 
     /// The size of the object that a watcher receives.
-    pub(super) fn shown_bytes(&self) -> usize {
+    pub(super) fn object_bytes(&self) -> usize {
         let shown = self.now.as_ref().or(self.before.as_ref());
         shown.map_or(0, |entry| entry.encoded.bytes().len())
     }
@@ -94,7 +94,7 @@ impl Event {
 
 /// A decoded change from the store.
 #[derive(Debug)]
-pub(super) struct Arrival {
+pub(super) struct Delta {
     pub(super) revision: Revision,
     pub(super) place: Box<str>,
     /// The new object, `None` after a deletion, or the decoding error.
@@ -125,9 +125,9 @@ pub(super) struct State {
 
 impl State {
     /// The state after a list at `revision`.
-    pub(super) fn listed(listed: Vec<Arrival>, revision: Revision) -> Self {
+    pub(super) fn listed(listed: Vec<Delta>, revision: Revision) -> Self {
         let mut state = Self { floor: revision, revision, ..Self::default() };
-        for Arrival { place, now, .. } in listed {
+        for Delta { place, now, .. } in listed {
             match now {
                 Ok(Some(entry)) => {
                     state.by_node.update(None, Some(&entry));
@@ -141,9 +141,9 @@ impl State {
     }
 
     /// Applies changes and advances to `revision`.
-    pub(super) fn apply(&mut self, arrivals: Vec<Arrival>, revision: Revision) {
+    pub(super) fn apply(&mut self, deltas: Vec<Delta>, revision: Revision) {
         self.window.pack();
-        for Arrival { revision, place, now } in arrivals {
+        for Delta { revision, place, now } in deltas {
             if self.unreadable.remove(&place).is_some() {
                 self.readable_since = revision;
             }
@@ -294,20 +294,20 @@ mod tests {
         Arc::new(Entry::new(kind, place, Revision(revision), &object))
     }
 
-    fn arrival(place: &str, revision: i64) -> Arrival {
+    fn delta(place: &str, revision: i64) -> Delta {
         let now = Ok(Some(entry(place, revision, "x")));
-        Arrival { revision: Revision(revision), place: place.into(), now }
+        Delta { revision: Revision(revision), place: place.into(), now }
     }
 
     fn put(state: &mut State, place: &str, revision: i64, label: &str) {
         let now = Ok(Some(entry(place, revision, label)));
-        let arrival = Arrival { revision: Revision(revision), place: place.into(), now };
-        state.apply(vec![arrival], Revision(revision));
+        let delta = Delta { revision: Revision(revision), place: place.into(), now };
+        state.apply(vec![delta], Revision(revision));
     }
 
     fn remove(state: &mut State, place: &str, revision: i64) {
-        let arrival = Arrival { revision: Revision(revision), place: place.into(), now: Ok(None) };
-        state.apply(vec![arrival], Revision(revision));
+        let delta = Delta { revision: Revision(revision), place: place.into(), now: Ok(None) };
+        state.apply(vec![delta], Revision(revision));
     }
 
     fn told(state: &State, cursor: i64, selector: &str) -> Vec<String> {
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn entering_and_leaving_a_selection_look_like_adding_and_deleting() {
-        let mut state = State::listed(vec![arrival("g/a", 3)], Revision(5));
+        let mut state = State::listed(vec![delta("g/a", 3)], Revision(5));
         put(&mut state, "g/a", 6, "y");
         put(&mut state, "g/a", 7, "y");
         put(&mut state, "g/a", 8, "x");
@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn a_deletion_shows_the_last_state_under_the_version_of_the_deletion() {
-        let mut state = State::listed(vec![arrival("g/a", 3)], Revision(5));
+        let mut state = State::listed(vec![delta("g/a", 3)], Revision(5));
         remove(&mut state, "g/a", 9);
         let (events, reached) = state.since(Revision(5), 10, &Selection::default()).unwrap();
         let (kind, gone) = events[0].seen_by(&Selection::default()).unwrap();
@@ -388,7 +388,7 @@ mod tests {
     #[test]
     fn a_revision_is_never_cut_in_two() {
         let mut state = State::listed(Vec::new(), Revision(1));
-        let all = ["g/a", "g/b", "g/c"].map(|place| arrival(place, 2));
+        let all = ["g/a", "g/b", "g/c"].map(|place| delta(place, 2));
         state.apply(all.into(), Revision(2));
         put(&mut state, "g/d", 3, "x");
         let (events, reached) = state.since(Revision(1), 1, &Selection::default()).unwrap();
@@ -411,9 +411,9 @@ mod tests {
 
     #[test]
     fn what_cannot_be_read_is_neither_gone_nor_left_out() {
-        let mut state = State::listed(vec![arrival("a/x", 3), arrival("b/x", 4)], Revision(5));
+        let mut state = State::listed(vec![delta("a/x", 3), delta("b/x", 4)], Revision(5));
         let why = StoreError::Corrupt { key: "/registry/pods/a/x".into(), why: "bad".into() };
-        let broken = Arrival { revision: Revision(6), place: "a/x".into(), now: Err(why.clone()) };
+        let broken = Delta { revision: Revision(6), place: "a/x".into(), now: Err(why.clone()) };
         state.apply(vec![broken], Revision(6));
         let list = |state: &State, namespace: &str| {
             state.snapshot(&Selection::all_in(namespace)).map(|all| all.entries.len())

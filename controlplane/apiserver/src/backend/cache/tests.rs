@@ -30,10 +30,10 @@ async fn started(client: Client, shutdown: &Shutdown) -> Arc<WatchCache> {
 async fn started_asking(
     client: Client,
     shutdown: &Shutdown,
-    asks_progress: Arc<AtomicBool>,
+    supports_progress: Arc<AtomicBool>,
 ) -> Arc<WatchCache> {
     let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();
-    let cache = WatchCache::new(config_maps, client, asks_progress).unwrap();
+    let cache = WatchCache::new(config_maps, client, supports_progress).unwrap();
     tasks::spawn("cache", cache.clone().run(shutdown.clone()));
     cache.wait_fresh(Revision(0)).await.unwrap();
     cache
@@ -75,12 +75,12 @@ async fn a_broken_connection_is_made_up_for_without_the_watchers_noticing() {
 async fn a_quiet_cache_learns_of_revisions_elsewhere_once_the_store_can_be_asked() {
     let etcd = Etcd::start().await;
     let (client, shutdown) = (etcd.client(), Shutdown::new());
-    let asks_progress = Arc::new(AtomicBool::new(false));
-    let cache = started_asking(client.clone(), &shutdown, asks_progress.clone()).await;
+    let supports_progress = Arc::new(AtomicBool::new(false));
+    let cache = started_asking(client.clone(), &shutdown, supports_progress.clone()).await;
     // One change of its own: after that the feed waits.
     let own = write(&client, "a").await;
     until_fresh(&cache, own).await;
-    asks_progress.store(true, std::sync::atomic::Ordering::Relaxed);
+    supports_progress.store(true, std::sync::atomic::Ordering::Relaxed);
     let elsewhere = Key::object("secrets", "g", "s").unwrap();
     let Cas::Done(revision) = client.create(&elsewhere, b"{}".to_vec(), 0).await.unwrap() else {
         panic!("it is new")
@@ -150,7 +150,7 @@ async fn a_cache_on_demand_rests_until_it_is_watched_and_again_when_nobody_uses_
     let (stop, later) =
         (shutdown.child(), kijabi_common::clock::now() + Duration::from_secs(3_600));
     let first = tasks::spawn("cache", cache.clone().run(stop.clone()));
-    assert!(cache.is_resting() && !cache.serves_reads());
+    assert!(cache.is_dormant() && !cache.serves_reads());
 
     until_fresh(&cache, Revision(0)).await;
     let watcher = cache.watch(Start::Now, Selection::default()).unwrap();

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::interest::{Alarm, Place};
+use super::watcher_index::{Notifier, Registration};
 use super::{Entry, Event, EventKind, Form, Selection, WatchCache};
 use crate::backend::storage::{Revision, StoreError};
 use crate::base::limits::WATCH_BATCH_EVENTS_MAX;
@@ -60,8 +60,8 @@ pub struct Watcher {
     /// Whether events may follow the cursor even without a notification.
     behind: bool,
     generation: u64,
-    alarm: Arc<Alarm>,
-    place: Place,
+    notifier: Arc<Notifier>,
+    registration: Registration,
 }
 
 impl WatchedEvent {
@@ -91,7 +91,7 @@ impl Watcher {
         start: Start,
         selection: Selection,
     ) -> Result<Self, StoreError> {
-        let alarm = Arc::default();
+        let notifier = Arc::default();
         let state = cache.state.read();
         let (initial, cursor) = match start {
             Start::After(revision) => (None, revision),
@@ -106,10 +106,10 @@ impl Watcher {
             // Makes the first poll end the watch.
             (behind, generation) = (true, 0);
         }
-        let place = cache.interest.lock().add(&selection, &alarm);
+        let registration = cache.watcher_index.lock().add(&selection, &notifier);
         drop(state);
         cache.watchers.fetch_add(1, Ordering::Relaxed);
-        Ok(Self { cache, selection, initial, cursor, behind, generation, alarm, place })
+        Ok(Self { cache, selection, initial, cursor, behind, generation, notifier, registration })
     }
 
     /// The revision up to which events were delivered, or `None` during the initial events.
@@ -120,7 +120,7 @@ impl Watcher {
         let state = self.cache.state.read();
         if !self.behind && state.generation() == self.generation {
             // Under this lock, every relevant change has been notified.
-            let missed = self.alarm.missed().map(|missed| Revision(missed.0 - 1));
+            let missed = self.notifier.missed().map(|missed| Revision(missed.0 - 1));
             self.cursor = self.cursor.max(missed.unwrap_or(state.revision()));
         }
         Some(self.cursor)
@@ -149,7 +149,7 @@ impl Watcher {
         }
         loop {
             if !self.behind {
-                self.alarm.told().await;
+                self.notifier.notified().await;
             }
             match self.advance() {
                 Err(end) => return end,
@@ -166,7 +166,7 @@ impl Watcher {
             if state.generation() != self.generation {
                 return Err(WatchItem::Ended);
             }
-            if let Some(missed) = self.alarm.take_missed()
+            if let Some(missed) = self.notifier.take_missed()
                 && !self.behind
             {
                 // Nothing before it is for this watcher.
@@ -191,7 +191,7 @@ impl Watcher {
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.cache.interest.lock().remove(&self.place);
+        self.cache.watcher_index.lock().remove(&self.registration);
         self.cache.watchers.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kijabi_common::clock::Instant;
 
-use super::frames::Framed;
+use super::frames::FrameCache;
 use super::packed::{Packer, Version};
 use super::{Event, Selection};
 use crate::backend::storage::Revision;
@@ -18,16 +18,16 @@ use crate::base::limits::{
 
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    old: VecDeque<Old>,
-    young: VecDeque<Arc<Event>>,
+    old: VecDeque<PackedEvent>,
+    recent: VecDeque<Arc<Event>>,
     old_bytes: usize,
-    young_bytes: usize,
-    framed: Framed,
+    recent_bytes: usize,
+    frame_cache: FrameCache,
     packer: Packer,
 }
 
 #[derive(Debug)]
-struct Old {
+struct PackedEvent {
     revision: Revision,
     now: Option<Version>,
     before: Option<Version>,
@@ -35,7 +35,7 @@ struct Old {
     bytes: usize,
 }
 
-impl Old {
+impl PackedEvent {
     fn event_for(&self, selection: &Selection) -> Option<Arc<Event>> {
         let mut states = self.now.iter().chain(&self.before);
         states.any(|state| selection.matches(state.outline())).then(|| {
@@ -47,27 +47,27 @@ impl Old {
 
 impl Window {
     pub(super) fn len(&self) -> usize {
-        self.old.len() + self.young.len()
+        self.old.len() + self.recent.len()
     }
 
     pub(super) fn push(&mut self, event: Event) {
         let event = Arc::new(event);
-        self.young_bytes += event.bytes();
-        self.framed.push(&event);
-        self.young.push_back(event);
+        self.recent_bytes += event.bytes();
+        self.frame_cache.push(&event);
+        self.recent.push_back(event);
     }
 
-    fn pop_young(&mut self) -> Option<Arc<Event>> {
-        let event = self.young.pop_front()?;
-        self.young_bytes -= event.bytes();
-        self.framed.forget(&event);
+    fn pop_recent(&mut self) -> Option<Arc<Event>> {
+        let event = self.recent.pop_front()?;
+        self.recent_bytes -= event.bytes();
+        self.frame_cache.forget(&event);
         Some(event)
     }
 
     /// Compresses the oldest uncompressed events.
     pub(super) fn pack(&mut self) {
-        while self.young_bytes > CACHE_UNPACKED_BYTES_MAX
-            && let Some(event) = self.pop_young()
+        while self.recent_bytes > CACHE_UNPACKED_BYTES_MAX
+            && let Some(event) = self.pop_recent()
         {
             let before = event.before.as_ref().map(|it| self.packer.pack(it, event.now.as_ref()));
             if let Some(before) = &before {
@@ -76,7 +76,7 @@ impl Window {
             let (revision, at, bytes) = (event.revision, event.at, event.bytes());
             let now = event.now.clone().map(Version::Whole);
             self.old_bytes += bytes;
-            self.old.push_back(Old { revision, now, before, at, bytes });
+            self.old.push_back(PackedEvent { revision, now, before, at, bytes });
         }
     }
 
@@ -93,13 +93,13 @@ impl Window {
 
     /// Evicts events over the size or age limit. Returns the last evicted revision.
     pub(super) fn shrink(&mut self, now: Instant) -> Option<Revision> {
-        self.framed.expire(now);
+        self.frame_cache.expire(now);
         let mut dropped = None;
         while let Some(at) =
-            self.old.front().map(|old| old.at).or_else(|| self.young.front().map(|it| it.at))
+            self.old.front().map(|old| old.at).or_else(|| self.recent.front().map(|it| it.at))
         {
             let too_many = self.len() > CACHE_WINDOW_EVENTS_MAX
-                || (self.old_bytes + self.young_bytes > CACHE_WINDOW_BYTES_MAX && self.len() > 1);
+                || (self.old_bytes + self.recent_bytes > CACHE_WINDOW_BYTES_MAX && self.len() > 1);
             if !too_many && now.duration_since(at) <= CACHE_WINDOW_AGE_MAX {
                 return dropped;
             }
@@ -108,20 +108,20 @@ impl Window {
                     self.old_bytes -= old.bytes;
                     Some(old.revision)
                 }
-                None => self.pop_young().map(|event| event.revision),
+                None => self.pop_recent().map(|event| event.revision),
             };
         }
         *self = Self::default();
         dropped
     }
 
-    fn old_after(&self, cursor: Revision) -> impl Iterator<Item = &Old> {
+    fn old_after(&self, cursor: Revision) -> impl Iterator<Item = &PackedEvent> {
         self.old.range(self.old.partition_point(|old| old.revision <= cursor)..)
     }
 
     /// The uncompressed events after `cursor`. These include all since the last call of `pack`.
-    pub(super) fn young_after(&self, cursor: Revision) -> impl Iterator<Item = &Arc<Event>> {
-        self.young.range(self.young.partition_point(|event| event.revision <= cursor)..)
+    pub(super) fn recent_after(&self, cursor: Revision) -> impl Iterator<Item = &Arc<Event>> {
+        self.recent.range(self.recent.partition_point(|event| event.revision <= cursor)..)
     }
 
     /// The key and previous version of each change after `cursor`.
@@ -130,7 +130,7 @@ impl Window {
             let place = &old.now.as_ref().or(old.before.as_ref())?.outline().place;
             Some((&**place, old.before.clone()))
         });
-        old.chain(self.young_after(cursor).filter_map(|event| {
+        old.chain(self.recent_after(cursor).filter_map(|event| {
             let place = &event.now.as_ref().or(event.before.as_ref())?.place;
             Some((&**place, event.before.clone().map(Version::Whole)))
         }))
@@ -158,7 +158,7 @@ impl Window {
             }
             events.extend(old.event_for(selection));
         }
-        for event in self.young_after(cursor) {
+        for event in self.recent_after(cursor) {
             if !goes_on(event.revision) {
                 return (events, Some(last));
             }

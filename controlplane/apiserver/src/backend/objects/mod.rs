@@ -39,7 +39,7 @@ pub trait Objects: Send + Sync {
         to: &'a Kind,
         object: Value,
     ) -> BoxFuture<'a, Result<Value, ApiError>> {
-        Box::pin(std::future::ready(Ok(by_rules(from, to, object))))
+        Box::pin(std::future::ready(Ok(convert_locally(from, to, object))))
     }
 
     /// An object, as fresh as the watch cache and this server's own updates.
@@ -141,7 +141,7 @@ pub struct ObjectAt<'a> {
 }
 
 /// Converts an object from `from` to `to` without a webhook.
-pub(crate) fn by_rules(from: &Kind, to: &Kind, mut object: Value) -> Value {
+pub(crate) fn convert_locally(from: &Kind, to: &Kind, mut object: Value) -> Value {
     // A custom object only needs the other version's schema applied.
     if from.custom.is_none() && !from.is_storage_form() {
         from.rules().to_storage(&mut object);

@@ -36,8 +36,8 @@ pub(super) type Route = Option<SocketAddr>;
 /// One open connection.
 #[derive(Debug)]
 pub(super) enum Sender {
-    One(http1::SendRequest<RequestBody>),
-    Many(http2::SendRequest<RequestBody>),
+    Http1(http1::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>),
 }
 
 impl Sender {
@@ -45,32 +45,32 @@ impl Sender {
     pub(super) async fn send(
         &mut self,
         request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, Unsent> {
+    ) -> Result<Response<Incoming>, SendError> {
         let sent = match self {
-            Self::One(sender) => {
+            Self::Http1(sender) => {
                 if let Err(error) = sender.ready().await {
-                    return Err(Unsent { error, request: Some(Box::new(request)) });
+                    return Err(SendError { error, request: Some(Box::new(request)) });
                 }
                 sender.try_send_request(with_path_only(request)).await
             }
-            Self::Many(sender) => sender.try_send_request(request).await,
+            Self::Http2(sender) => sender.try_send_request(request).await,
         };
         sent.map_err(|mut failed| {
             let request = failed.take_message().map(Box::new);
-            Unsent { error: failed.into_error(), request }
+            SendError { error: failed.into_error(), request }
         })
     }
 
     fn is_closed(&self) -> bool {
         match self {
-            Self::One(sender) => sender.is_closed(),
-            Self::Many(sender) => sender.is_closed(),
+            Self::Http1(sender) => sender.is_closed(),
+            Self::Http2(sender) => sender.is_closed(),
         }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Unsent {
+pub(super) struct SendError {
     pub(super) error: hyper::Error,
     /// The request, if nothing of it has been sent.
     pub(super) request: Option<Box<Request<RequestBody>>>,
@@ -102,9 +102,9 @@ impl Connections {
         all.retain(|one| !one.sender.is_closed() && now.duration_since(one.since) < IDLE_TIME);
         let at = all.iter().position(|one| one.address == address)?;
         let one = all.get_mut(at)?;
-        if let Sender::Many(sender) = &one.sender {
+        if let Sender::Http2(sender) = &one.sender {
             one.since = now;
-            return Some(Sender::Many(sender.clone()));
+            return Some(Sender::Http2(sender.clone()));
         }
         Some(all.swap_remove(at).sender)
     }
@@ -112,7 +112,7 @@ impl Connections {
     /// Returns a connection to the pool after its response was fully read.
     pub(super) fn keep(&self, address: Route, sender: Sender) {
         let mut all = self.0.lock();
-        let is_there = matches!(sender, Sender::Many(_))
+        let is_there = matches!(sender, Sender::Http2(_))
             && all.iter().any(|one| one.address == address && !one.sender.is_closed());
         if all.len() < OUTBOUND_IDLE_MAX && !is_there && !sender.is_closed() {
             all.push(Idle { address, sender, since: clock::now() });
@@ -121,8 +121,8 @@ impl Connections {
 
     /// Pools an HTTP/2 connection while it is still in use.
     pub(super) fn share(&self, address: Route, sender: &Sender) {
-        if let Sender::Many(sender) = sender {
-            self.keep(address, Sender::Many(sender.clone()));
+        if let Sender::Http2(sender) = sender {
+            self.keep(address, Sender::Http2(sender.clone()));
         }
     }
 
@@ -135,7 +135,7 @@ impl Connections {
 pub(super) async fn dial(address: SocketAddr) -> Result<TcpStream, OutboundError> {
     let stream = TcpStream::connect(address).await.map_err(|error| OutboundError::Dial {
         address: address.to_string(),
-        cause: refusal(&error),
+        cause: describe_connect_error(&error),
     })?;
     let _ = stream.set_nodelay(true);
     Ok(stream)
@@ -151,7 +151,7 @@ pub(super) async fn dial_out(
         .map_err(|_| OutboundError::Host(authority.into()))?;
     super::dial::Dialer(timeout).connect(target).await.map_err(|error| {
         let cause = match error.source().and_then(|cause| cause.downcast_ref::<std::io::Error>()) {
-            Some(cause) if cause.raw_os_error().is_some() => refusal(cause),
+            Some(cause) if cause.raw_os_error().is_some() => describe_connect_error(cause),
             Some(cause) => cause.to_string(),
             None => return OutboundError::Dialer(error),
         };
@@ -164,9 +164,9 @@ pub(super) async fn open(
     stream: TcpStream,
     connector: &TlsConnector,
     name: ServerName<'static>,
-    is_to_change: bool,
+    is_upgrade: bool,
 ) -> Result<Sender, OutboundError> {
-    let connecting = if is_to_change {
+    let connecting = if is_upgrade {
         connector.with_alpn(vec![b"http/1.1".to_vec()]).connect(name, stream)
     } else {
         connector.connect(name, stream)
@@ -181,11 +181,11 @@ pub(super) async fn open(
         builder.initial_connection_window_size(1_u32 << 30);
         let (sender, connection) = builder.handshake(stream).await?;
         tasks::detach("outbound-connection", ended(connection));
-        return Ok(Sender::Many(sender));
+        return Ok(Sender::Http2(sender));
     }
     let (sender, connection) = http1::handshake(stream).await?;
     tasks::detach("outbound-connection", ended(connection.with_upgrades()));
-    Ok(Sender::One(sender))
+    Ok(Sender::Http1(sender))
 }
 
 /// Opens a connection for one request, without verifying the server's certificate.
@@ -198,7 +198,7 @@ pub(crate) async fn once(
         return single(stream).await;
     }
     let connector =
-        trust::connector(&Trust { takes_any: true, ..Trust::default() }).map_err(Arc::new)?;
+        trust::connector(&Trust { skip_verify: true, ..Trust::default() }).map_err(Arc::new)?;
     let connector = connector.with_alpn(vec![b"http/1.1".to_vec()]);
     let name = ServerName::IpAddress(address.ip().into());
     single(connector.connect(name, stream).await.map_err(OutboundError::Handshake)?).await
@@ -222,7 +222,7 @@ async fn ended(connection: impl Future<Output = hyper::Result<()>>) {
 }
 
 /// A connect error in Go's wording.
-fn refusal(error: &std::io::Error) -> String {
+fn describe_connect_error(error: &std::io::Error) -> String {
     use std::io::ErrorKind;
     match error.kind() {
         ErrorKind::ConnectionRefused => "connect: connection refused".into(),

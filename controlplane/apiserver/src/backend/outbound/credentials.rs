@@ -11,7 +11,7 @@ use kijabi_meta::codec::yaml;
 use serde_json::Value;
 
 use super::trust::Trust;
-use super::{Destination, Place};
+use super::{Destination, Upstream};
 use crate::backend::objects::items;
 use crate::base::configuration::{BadConfiguration, bad};
 use crate::pki::KeyCert;
@@ -33,11 +33,11 @@ fn kubeconfig(path: &Path) -> Result<Value, BadConfiguration> {
 
 impl Destination {
     /// The server of a kubeconfig's current context, with that context's credentials.
-    pub(crate) fn of_kubeconfig(path: &Path) -> Result<Self, BadConfiguration> {
-        Self::of_context(&kubeconfig(path)?, path).map_err(|why| bad(path, &why))
+    pub(crate) fn from_kubeconfig(path: &Path) -> Result<Self, BadConfiguration> {
+        Self::from_context(&kubeconfig(path)?, path).map_err(|why| bad(path, &why))
     }
 
-    fn of_context(config: &Value, path: &Path) -> Result<Self, Box<dyn Error>> {
+    fn from_context(config: &Value, path: &Path) -> Result<Self, Box<dyn Error>> {
         let entry = |what: &str, name: &Value| {
             let found = items(&config[format!("{what}s")]).iter().find(|one| one["name"] == *name);
             found.map(|one| one[what].clone()).unwrap_or_default()
@@ -49,11 +49,11 @@ impl Destination {
         let authorities = content(&cluster, "certificate-authority", path)?.unwrap_or_default();
         let Credential { identity, authorization } =
             Credential::of(&entry("user", &context["user"]), path)?;
-        let takes_any = cluster["insecure-skip-tls-verify"] == true;
-        let trust = Trust { authorities: authorities.into(), takes_any, identity };
+        let skip_verify = cluster["insecure-skip-tls-verify"] == true;
+        let trust = Trust { authorities: authorities.into(), skip_verify, identity };
         super::trust::connector(&trust)?;
-        let (place, path) = Place::of(&serde_json::json!({ "url": url }))?;
-        Ok(Self { authorization, ..Self::at(place, path, trust) })
+        let (upstream, path) = Upstream::of(&serde_json::json!({ "url": url }))?;
+        Ok(Self { authorization, ..Self::at(upstream, path, trust) })
     }
 }
 

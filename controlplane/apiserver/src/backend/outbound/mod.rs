@@ -8,8 +8,8 @@ mod connection;
 mod credentials;
 pub(crate) mod dial;
 mod error;
-mod place;
 pub(crate) mod trust;
+mod upstream;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -33,8 +33,8 @@ pub(crate) use connection::once;
 use connection::{Connections, Route, Sender};
 pub(crate) use credentials::Credentials;
 pub(crate) use error::OutboundError;
-pub(crate) use place::{Place, ready};
 use trust::Trust;
+pub(crate) use upstream::{Upstream, ready};
 
 // Differs from Kubernetes: webhooks are reached at an endpoint, not at a cluster IP.
 /// Endpoints that are tried before a call fails.
@@ -43,7 +43,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A remote server and its connection pool.
 pub(crate) struct Destination {
-    place: Place,
+    upstream: Upstream,
     path: String,
     trust: Trust,
     scheme: Scheme,
@@ -62,30 +62,34 @@ pub(crate) struct Reply {
 
 impl std::fmt::Debug for Destination {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Destination").field(&self.place).finish()
+        f.debug_tuple("Destination").field(&self.upstream).finish()
     }
 }
 
 impl Destination {
     /// Parses a webhook's `clientConfig`.
     pub(crate) fn new(config: &Value) -> Result<Self, OutboundError> {
-        let (place, path) = Place::of(config)?;
+        let (upstream, path) = Upstream::of(config)?;
         let bundle = config["caBundle"].as_str().unwrap_or_default();
         let authorities = STANDARD.decode(bundle)?;
-        Ok(Self::at(place, path, Trust { authorities, ..Trust::default() }))
+        Ok(Self::at(upstream, path, Trust { authorities, ..Trust::default() }))
     }
 
     /// The document at a URL, whose server has a certificate of `authorities` (PEM).
-    pub(crate) fn of_url(url: &str, authorities: &str) -> Result<Self, OutboundError> {
-        let (place, target) = Place::of_url(url)?;
-        Ok(Self::at(place, target, Trust { authorities: authorities.into(), ..Trust::default() }))
+    pub(crate) fn from_url(url: &str, authorities: &str) -> Result<Self, OutboundError> {
+        let (upstream, target) = Upstream::from_url(url)?;
+        Ok(Self::at(
+            upstream,
+            target,
+            Trust { authorities: authorities.into(), ..Trust::default() },
+        ))
     }
 
     /// The document at an `http://` URL.
-    pub(crate) fn of_plain_url(url: &url::Url, authorities: &str) -> Result<Self, OutboundError> {
+    pub(crate) fn from_plain_url(url: &url::Url, authorities: &str) -> Result<Self, OutboundError> {
         let (host, port) = (url.host_str().unwrap_or_default(), url.port().unwrap_or(80));
         let secure = format!("https://{host}:{port}{}", &url[url::Position::BeforePath..]);
-        Ok(Self { scheme: Scheme::HTTP, ..Self::of_url(&secure, authorities)? })
+        Ok(Self { scheme: Scheme::HTTP, ..Self::from_url(&secure, authorities)? })
     }
 
     /// Sets the `Authorization` header.
@@ -95,7 +99,7 @@ impl Destination {
 
     /// Uses the entry of `credentials` that matches this server, if any.
     pub(crate) fn authenticated(mut self, credentials: &Credentials) -> Self {
-        if let Some(found) = credentials.find(&self.place.authority()) {
+        if let Some(found) = credentials.find(&self.upstream.authority()) {
             self.trust.identity.clone_from(&found.identity);
             self.authorization.clone_from(&found.authorization);
         }
@@ -103,26 +107,26 @@ impl Destination {
     }
 
     /// Sets the client certificate.
-    pub(crate) fn presenting(mut self, identity: KeyCert) -> Self {
+    pub(crate) fn with_client_certificate(mut self, identity: KeyCert) -> Self {
         self.trust.identity = Some(identity);
         self
     }
 
     /// The server behind an APIService, with `identity` as the client certificate.
-    pub(crate) fn of_api_service(spec: &Value, identity: KeyCert) -> Result<Self, OutboundError> {
+    pub(crate) fn from_api_service(spec: &Value, identity: KeyCert) -> Result<Self, OutboundError> {
         let bundle = spec["caBundle"].as_str().unwrap_or_default();
         let trust = Trust {
             authorities: STANDARD.decode(bundle)?,
-            takes_any: spec["insecureSkipTLSVerify"] == true,
+            skip_verify: spec["insecureSkipTLSVerify"] == true,
             identity: Some(identity),
         };
-        Ok(Self::at(Place::service(&spec["service"])?, String::new(), trust))
+        Ok(Self::at(Upstream::service(&spec["service"])?, String::new(), trust))
     }
 
-    fn at(place: Place, path: String, trust: Trust) -> Self {
+    fn at(upstream: Upstream, path: String, trust: Trust) -> Self {
         let (connector, connections) = (OnceLock::new(), Connections::default());
         Self {
-            place,
+            upstream,
             path,
             trust,
             scheme: Scheme::HTTPS,
@@ -139,27 +143,27 @@ impl Destination {
         objects: &dyn Objects,
         mut request: Request<RequestBody>,
     ) -> Result<http::Response<Incoming>, OutboundError> {
-        let authority = self.place.authority();
+        let authority = self.upstream.authority();
         let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
         let uri = format!("https://{authority}{target}").parse::<http::Uri>();
         *request.uri_mut() = uri.map_err(http::Error::from)?;
         let host = authority.parse().map_err(|_| OutboundError::Host(authority.clone()))?;
         request.headers_mut().insert(header::HOST, host);
-        let is_to_change = request.headers().contains_key(header::UPGRADE);
+        let is_upgrade = request.headers().contains_key(header::UPGRADE);
         let uri = request.uri().clone();
         let mut failure = OutboundError::NoAddress;
-        for address in self.place.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
+        for address in self.upstream.addresses(objects).await?.into_iter().take(ENDPOINTS_TRIED) {
             // Extensions and peers are in the cluster, so no proxy applies.
             let route = Some(address);
-            if let Some(mut sender) = self.connections.take(route).filter(|_| !is_to_change) {
-                let spare = spare(&request);
+            if let Some(mut sender) = self.connections.take(route).filter(|_| !is_upgrade) {
+                let retry_copy = retry_copy(&request);
                 match sender.send(request).await {
                     Ok(response) => {
                         self.connections.share(route, &sender);
                         return Ok(response);
                     }
                     // The server may have just closed the idle connection.
-                    Err(failed) => match failed.request.map(|request| *request).or(spare) {
+                    Err(failed) => match failed.request.map(|request| *request).or(retry_copy) {
                         Some(again) => {
                             request = again;
                             request.uri_mut().clone_from(&uri);
@@ -168,7 +172,7 @@ impl Destination {
                     },
                 }
             }
-            let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(route, is_to_change));
+            let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.connect(route, is_upgrade));
             let opened = opened.await;
             match opened.unwrap_or(Err(OutboundError::DialTimeout(address))) {
                 Ok(mut sender) => {
@@ -198,7 +202,7 @@ impl Destination {
         };
         let outcome = tokio::time::timeout(timeout, asking).await;
         let outcome = outcome.unwrap_or(Err(OutboundError::Timeout));
-        let url = format!("{}://{}{}", self.scheme, self.place.authority(), self.path);
+        let url = format!("{}://{}{}", self.scheme, self.upstream.authority(), self.path);
         outcome.map_err(|why| OutboundError::Get(url, Box::new(why)))
     }
 
@@ -218,7 +222,7 @@ impl Destination {
             self.connections.forget();
             Err(OutboundError::Timeout)
         });
-        let url = format!("https://{}{target}", self.place.authority());
+        let url = format!("https://{}{target}", self.upstream.authority());
         outcome.map_err(|why| OutboundError::Post(url, Box::new(why)))
     }
 
@@ -230,9 +234,9 @@ impl Destination {
         mut target: String,
         body: Option<&Bytes>,
     ) -> Result<Reply, OutboundError> {
-        let mut elsewhere: Option<Self> = None;
+        let mut redirected: Option<Self> = None;
         for _ in 0..REDIRECTS_MAX {
-            let server = elsewhere.as_ref().unwrap_or(self);
+            let server = redirected.as_ref().unwrap_or(self);
             let reply = server.exchange(objects, &target, body).await?;
             let code = reply.status.as_u16();
             let is_moved = matches!(code, 307 | 308) || body.is_none() && matches!(code, 301..=303);
@@ -240,19 +244,19 @@ impl Destination {
                 return Ok(reply);
             };
             let bad = |error| OutboundError::InvalidRedirect(location.into(), error);
-            let from = format!("{}://{}{target}", server.scheme, server.place.authority());
+            let from = format!("{}://{}{target}", server.scheme, server.upstream.authority());
             let from = url::Url::parse(&from).map_err(bad)?;
             let to = from.join(location).map_err(bad)?;
             let is_same = to.origin() == from.origin();
-            let is_service = matches!(server.place, Place::Service { .. });
+            let is_service = matches!(server.upstream, Upstream::Service { .. });
             if to.scheme() != "https" || is_service && !is_same {
                 return Err(OutboundError::UnsafeRedirect(location.into()));
             }
-            let place;
-            (place, target) = Place::of_url(to.as_str())?;
+            let upstream;
+            (upstream, target) = Upstream::from_url(to.as_str())?;
             if !is_same {
                 let trust = Trust { identity: None, ..self.trust.clone() };
-                elsewhere = Some(Self::at(place, String::new(), trust));
+                redirected = Some(Self::at(upstream, String::new(), trust));
             }
         }
         Err(OutboundError::TooManyRedirects)
@@ -285,11 +289,11 @@ impl Destination {
     }
 
     async fn routes(&self, objects: &dyn Objects) -> Result<Vec<Route>, OutboundError> {
-        if matches!(self.place, Place::Host { .. }) {
+        if matches!(self.upstream, Upstream::Host { .. }) {
             return Ok(vec![None]);
         }
         Ok(self
-            .place
+            .upstream
             .addresses(objects)
             .await?
             .into_iter()
@@ -298,18 +302,18 @@ impl Destination {
             .collect())
     }
 
-    async fn connect(&self, address: Route, is_to_change: bool) -> Result<Sender, OutboundError> {
+    async fn connect(&self, address: Route, is_upgrade: bool) -> Result<Sender, OutboundError> {
         let connector =
             self.connector.get_or_init(|| trust::connector(&self.trust).map_err(Arc::new));
         let connector = connector.as_ref().map_err(Clone::clone)?;
         let stream = match address {
             Some(address) => connection::dial(address).await?,
-            None => connection::dial_out(&self.place.authority(), CONNECT_TIMEOUT).await?,
+            None => connection::dial_out(&self.upstream.authority(), CONNECT_TIMEOUT).await?,
         };
         if self.scheme == Scheme::HTTP {
-            return connection::single(stream).await.map(Sender::One);
+            return connection::single(stream).await.map(Sender::Http1);
         }
-        connection::open(stream, connector, self.place.server_name()?, is_to_change).await
+        connection::open(stream, connector, self.upstream.server_name()?, is_upgrade).await
     }
 
     fn request(
@@ -317,7 +321,7 @@ impl Destination {
         target: &str,
         body: Option<&Bytes>,
     ) -> Result<Request<RequestBody>, OutboundError> {
-        let authority = self.place.authority();
+        let authority = self.upstream.authority();
         let url = format!("https://{authority}{target}");
         let mut request = match body {
             Some(_) => Request::post(url)
@@ -362,16 +366,16 @@ impl Destination {
 }
 
 /// Copies a request that is safe to retry: a GET or HEAD without a body.
-fn spare(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+fn retry_copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     let may_be_sent_twice = matches!(*request.method(), Method::GET | Method::HEAD);
     if !may_be_sent_twice || !request.body().is_end_stream() {
         return None;
     }
-    let mut spare = Request::new(body::full(""));
-    *spare.method_mut() = request.method().clone();
-    *spare.uri_mut() = request.uri().clone();
-    *spare.headers_mut() = request.headers().clone();
-    Some(spare)
+    let mut retry_copy = Request::new(body::full(""));
+    *retry_copy.method_mut() = request.method().clone();
+    *retry_copy.uri_mut() = request.uri().clone();
+    *retry_copy.headers_mut() = request.headers().clone();
+    Some(retry_copy)
 }
 
 impl Reply {

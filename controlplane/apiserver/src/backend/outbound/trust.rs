@@ -13,7 +13,7 @@ use crate::pki::KeyCert;
 pub(crate) struct Trust {
     /// The CA bundle in PEM. If empty, the system's roots are used.
     pub(crate) authorities: Vec<u8>,
-    pub(crate) takes_any: bool,
+    pub(crate) skip_verify: bool,
     /// The client certificate.
     pub(crate) identity: Option<KeyCert>,
 }
@@ -24,7 +24,7 @@ pub(crate) fn connector(trust: &Trust) -> Result<TlsConnector, tls::Error> {
 
 /// A client configuration that offers HTTP/2 and HTTP/1.1.
 pub(crate) fn client_config(trust: &Trust) -> Result<ClientConfig, tls::Error> {
-    let roots = if trust.takes_any {
+    let roots = if trust.skip_verify {
         tls::Trust::Anyone
     } else if trust.authorities.trim_ascii().is_empty() {
         tls::Trust::System

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::Registry;
 use crate::backend::cache::Entry;
-use crate::backend::objects::{by_rules, served};
+use crate::backend::objects::{convert_locally, served};
 use crate::backend::outbound::{Destination, OutboundError};
 use crate::base::limits::{CONVERSION_BYTES_MAX, CONVERTED_BYTES_MAX};
 use crate::base::status::ApiError;
@@ -32,12 +32,12 @@ const WEBHOOKS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Conversions {
     webhooks: Mutex<BTreeMap<String, Arc<Destination>>>,
-    converted: Mutex<Converted>,
+    converted: Mutex<ConvertedCache>,
 }
 
 /// A FIFO cache of converted objects, since many clients read the same ones.
 #[derive(Debug, Default)]
-struct Converted {
+struct ConvertedCache {
     objects: HashMap<Key, Bytes>,
     order: VecDeque<Key>,
     bytes: usize,
@@ -65,7 +65,7 @@ impl Key {
     }
 }
 
-impl Converted {
+impl ConvertedCache {
     /// Returns JSON, so that the caller parses it outside the lock.
     fn get(&self, key: &Key) -> Option<Bytes> {
         self.objects.get(key).cloned()
@@ -93,7 +93,7 @@ fn conversion_of(kind: &Kind) -> Option<&Conversion> {
 
 impl Registry {
     /// Converts stored objects to `kind`, preserving their order.
-    pub(crate) async fn shown_all(
+    pub(crate) async fn all_to_served(
         &self,
         kind: &Kind,
         mut objects: Vec<Value>,
@@ -142,7 +142,8 @@ impl Registry {
             && let Some(conversion) = custom.conversion()
             && object["apiVersion"] != custom.stored_api_version()
         {
-            let all = self.ask(conversion, custom.stored_api_version(), &[&object]).await?;
+            let all =
+                self.call_webhook(conversion, custom.stored_api_version(), &[&object]).await?;
             object = all.into_iter().next().unwrap_or_default();
         }
         kind.rules().to_storage(&mut object);
@@ -159,10 +160,10 @@ impl Registry {
         if let Some(conversion) = conversion_of(to)
             && object["apiVersion"] != to.api_version()
         {
-            let all = self.ask(conversion, &to.api_version(), &[&object]).await?;
+            let all = self.call_webhook(conversion, &to.api_version(), &[&object]).await?;
             object = all.into_iter().next().unwrap_or_default();
         }
-        Ok(by_rules(from, to, object))
+        Ok(convert_locally(from, to, object))
     }
 
     /// Converts the stored objects that are not yet in `api_version`.
@@ -190,7 +191,7 @@ impl Registry {
         let originals: Vec<&Value> = missing.iter().filter_map(|at| objects.get(*at)).collect();
         let keys: Vec<Key> =
             originals.iter().map(|one| Key::new(conversion, one, api_version)).collect();
-        let converted = self.ask(conversion, api_version, &originals).await?;
+        let converted = self.call_webhook(conversion, api_version, &originals).await?;
         for ((at, key), object) in missing.into_iter().zip(keys).zip(converted) {
             let bytes = Bytes::from(object.to_string());
             known.lock().put(key, bytes);
@@ -200,7 +201,7 @@ impl Registry {
     }
 
     /// Calls the webhook in batches of bounded size.
-    async fn ask(
+    async fn call_webhook(
         &self,
         conversion: &Conversion,
         api_version: &str,
@@ -219,7 +220,7 @@ impl Registry {
                 texts.push(text);
             }
             let (now, later) = rest.split_at(texts.len());
-            let outcome = self.ask_once(conversion, api_version, now, &texts).await;
+            let outcome = self.review(conversion, api_version, now, &texts).await;
             converted.extend(outcome.map_err(|why| {
                 let text = |field: &str| first[field].as_str().unwrap_or_default();
                 let kind = format!("{}, Kind={}", text("apiVersion"), text("kind"));
@@ -230,7 +231,7 @@ impl Registry {
         Ok(converted)
     }
 
-    async fn ask_once(
+    async fn review(
         &self,
         conversion: &Conversion,
         api_version: &str,

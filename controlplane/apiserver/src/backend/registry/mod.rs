@@ -41,7 +41,7 @@ pub struct Registry {
     level_max: OnceLock<Level>,
     reading_level: tokio::sync::Mutex<()>,
     caches: RwLock<BTreeMap<&'static str, Running>>,
-    asks_progress: Arc<AtomicBool>,
+    supports_progress: Arc<AtomicBool>,
     leases: LeasePool,
     conversions: Conversions,
     /// Counts updates of the custom kinds; 0 before the CRDs were read.
@@ -64,10 +64,10 @@ struct Running {
 impl Registry {
     /// The resources of [`KINDS`] on a store. Nothing is read before [`Registry::run`].
     pub fn new(client: Client, shutdown: Shutdown) -> Result<Arc<Self>, StoreError> {
-        let asks_progress = Arc::new(AtomicBool::new(false));
+        let supports_progress = Arc::new(AtomicBool::new(false));
         let mut caches = BTreeMap::new();
         for kind in KINDS.iter().filter(|kind| is_stored(kind) && kind.is_storage_form()) {
-            let progress = Arc::clone(&asks_progress);
+            let progress = Arc::clone(&supports_progress);
             let cache =
                 WatchCache::new(kind.into(), client.for_resource(kind.storage_prefix), progress)?;
             let running =
@@ -81,7 +81,7 @@ impl Registry {
             level_max: OnceLock::new(),
             reading_level: tokio::sync::Mutex::default(),
             caches: RwLock::new(caches),
-            asks_progress,
+            supports_progress,
             leases: LeasePool::new(EVENT_TTL_SECONDS),
             conversions: Conversions::default(),
             served: watch::Sender::new(0),
@@ -114,7 +114,8 @@ impl Registry {
         &self,
         prepare: impl Fn(bool) -> F + Clone + Send + Sync + 'static,
     ) {
-        let (owner, client, asks) = (self.owner, self.client.clone(), self.asks_progress.clone());
+        let (owner, client, asks) =
+            (self.owner, self.client.clone(), self.supports_progress.clone());
         let caches = self.caches.read();
         let caches = caches.values().map(|running| (running.cache.clone(), running.stop.clone()));
         let caches: Vec<_> = caches.collect();
@@ -175,7 +176,7 @@ impl Registry {
             if self.caches.read().get(prefix).is_some_and(|running| running.identity == *identity) {
                 continue;
             }
-            let progress = Arc::clone(&self.asks_progress);
+            let progress = Arc::clone(&self.supports_progress);
             let kind = KindRef::Custom(kind.clone());
             let cache = WatchCache::new(kind, self.client.clone(), progress)?;
             let identity = identity.clone();
@@ -320,7 +321,7 @@ impl Running {
 }
 
 fn is_available(cache: &WatchCache) -> bool {
-    cache.is_resting() || cache.is_ready()
+    cache.is_dormant() || cache.is_ready()
 }
 
 /// After a panic the cache is filled again, and its watchers start over.
@@ -334,12 +335,12 @@ fn is_stored(kind: &Kind) -> bool {
 }
 
 /// Detects whether progress requests are reliable, as they are from etcd 3.4.31 and 3.5.13.
-async fn probe_progress(client: Client, asks_progress: Arc<AtomicBool>) {
+async fn probe_progress(client: Client, supports_progress: Arc<AtomicBool>) {
     let mut is_reliable = true;
     for store in client.stores() {
         is_reliable &= progress_is_reliable(&version_of(&store).await);
     }
-    asks_progress.store(is_reliable, Ordering::Relaxed);
+    supports_progress.store(is_reliable, Ordering::Relaxed);
 }
 
 /// Waits for the store. A wrong address or certificate shows here first, so it is logged.

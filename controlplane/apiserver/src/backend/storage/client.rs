@@ -135,7 +135,7 @@ impl Client {
     }
 
     /// Replaces `/registry/` with the configured prefix.
-    pub(super) fn outer(&self, key: Bytes) -> Bytes {
+    pub(super) fn stored_key(&self, key: Bytes) -> Bytes {
         match (&self.root, key.strip_prefix(ROOT.as_bytes())) {
             (Some(root), Some(rest)) => [root.as_bytes(), rest].concat().into(),
             _ => key,
@@ -143,7 +143,7 @@ impl Client {
     }
 
     /// Copies a stored key, replacing the configured prefix with `/registry/`.
-    pub(super) fn inner(&self, key: &[u8]) -> Bytes {
+    pub(super) fn registry_key(&self, key: &[u8]) -> Bytes {
         match self.root.as_ref().and_then(|root| key.strip_prefix(root.as_bytes())) {
             Some(rest) => [ROOT.as_bytes(), rest].concat().into(),
             None => Bytes::copy_from_slice(key),
@@ -154,13 +154,13 @@ impl Client {
     pub(super) fn record(&self, kv: KeyValue) -> Record {
         // Slices of the whole response are copied: one small object must not keep a page alive.
         let (key, value) = (Bytes::copy_from_slice(&kv.key), Bytes::copy_from_slice(&kv.value));
-        self.passing_record(KeyValue { key, value, ..kv })
+        self.borrowed_record(KeyValue { key, value, ..kv })
     }
 
     /// Like `record`, without the copy, for a record that is dropped soon.
-    pub(super) fn passing_record(&self, kv: KeyValue) -> Record {
+    pub(super) fn borrowed_record(&self, kv: KeyValue) -> Record {
         let (key, value) =
-            (if self.root.is_some() { self.inner(&kv.key) } else { kv.key }, kv.value);
+            (if self.root.is_some() { self.registry_key(&kv.key) } else { kv.key }, kv.value);
         let opened = self.encryption.as_ref().and_then(|one| one.open(&key, &value));
         let (value, is_stale) = opened.map_or((value, false), |one| (one.value, one.is_stale));
         let revision = Revision(kv.mod_revision);
@@ -188,7 +188,7 @@ impl Client {
     }
 
     /// An error unless the store can still be read `at` this revision.
-    pub(crate) async fn check_kept(
+    pub(crate) async fn check_not_compacted(
         &self,
         within: &KeyRange,
         at: Revision,
@@ -230,7 +230,7 @@ impl Client {
         for tries_left in (0..STORE_TRIES_MAX).rev() {
             match self.range_once(request.clone(), STORE_REQUEST_TIMEOUT).await {
                 Ok(response) => {
-                    self.learn(sealed(response.kvs.iter())).await?;
+                    self.fetch_seeds(sealed(response.kvs.iter())).await?;
                     return Ok(self.page_of(response));
                 }
                 Err(status) if tries_left == 0 || !is_unreachable(&status) => {
@@ -294,7 +294,7 @@ impl Client {
         value: Vec<u8>,
         lease: i64,
     ) -> Result<request_op::Request, StoreError> {
-        let (key, value) = (self.outer(key.bytes()), self.seal(|| key.bytes(), value)?.into());
+        let (key, value) = (self.stored_key(key.bytes()), self.seal(|| key.bytes(), value)?.into());
         Ok(request_op::Request::RequestPut(PutRequest { key, value, lease, ..Default::default() }))
     }
 
@@ -302,7 +302,7 @@ impl Client {
         Compare {
             result: compare::CompareResult::Equal.into(),
             target: compare::CompareTarget::Mod.into(),
-            key: self.outer(key.bytes()),
+            key: self.stored_key(key.bytes()),
             target_union: Some(compare::TargetUnion::ModRevision(expected.0)),
             ..Default::default()
         }
@@ -310,7 +310,7 @@ impl Client {
 
     /// Removes the object if its last write was `expected`.
     pub async fn delete(&self, key: &Key, expected: Revision) -> Result<Cas, StoreError> {
-        let delete = DeleteRangeRequest { key: self.outer(key.bytes()), ..Default::default() };
+        let delete = DeleteRangeRequest { key: self.stored_key(key.bytes()), ..Default::default() };
         let delete = request_op::Request::RequestDeleteRange(delete);
         self.swap(key, vec![self.is_at(key, expected)], delete).await
     }
@@ -325,9 +325,9 @@ impl Client {
         if response.succeeded {
             return Ok(Cas::Done(revision_of(response.header.as_ref())));
         }
-        let there = first_kv(response);
-        self.learn(sealed(there.iter())).await?;
-        Ok(Cas::Changed(there.map(|kv| self.record(kv))))
+        let current = first_kv(response);
+        self.fetch_seeds(sealed(current.iter())).await?;
+        Ok(Cas::Changed(current.map(|kv| self.record(kv))))
     }
 
     /// Claims a compaction round. On failure, also returns the other server's claim.
@@ -358,13 +358,13 @@ impl Client {
         write: request_op::Request,
     ) -> Result<TxnResponse, StoreError> {
         let read = request_op::Request::RequestRange(RangeRequest {
-            key: self.outer(key.bytes()),
+            key: self.stored_key(key.bytes()),
             limit: 1,
             ..range()
         });
         let is_main = std::ptr::eq(self.members_for(&key.bytes()), &raw const *self.members);
         let note = author::note().filter(|_| is_main).map(|note| {
-            let key = self.outer(Bytes::from_static(AUTHOR_KEY.as_bytes()));
+            let key = self.stored_key(Bytes::from_static(AUTHOR_KEY.as_bytes()));
             request_op::Request::RequestPut(PutRequest {
                 key,
                 value: note.into(),
@@ -408,13 +408,13 @@ impl Client {
     /// Drops the history before `revision`.
     pub(crate) async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         let request = CompactionRequest { revision: revision.0, physical: false };
-        self.ask::<CompactionResponse>("/etcdserverpb.KV/Compact", &request).await.map(drop)
+        self.call::<CompactionResponse>("/etcdserverpb.KV/Compact", &request).await.map(drop)
     }
 
     /// A new lease.
     pub(crate) async fn grant_lease(&self, ttl_seconds: i64) -> Result<i64, StoreError> {
         let request = LeaseGrantRequest { ttl: ttl_seconds, id: 0 };
-        Ok(self.ask::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", &request).await?.id)
+        Ok(self.call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", &request).await?.id)
     }
 
     /// The store's version, such as `3.6.8`.
@@ -423,10 +423,10 @@ impl Client {
     }
 
     pub(super) async fn status(&self) -> Result<StatusResponse, StoreError> {
-        self.ask("/etcdserverpb.Maintenance/Status", &StatusRequest {}).await
+        self.call("/etcdserverpb.Maintenance/Status", &StatusRequest {}).await
     }
 
-    async fn ask<A: prost::Message + Default>(
+    async fn call<A: prost::Message + Default>(
         &self,
         path: &'static str,
         question: &impl prost::Message,
@@ -449,8 +449,8 @@ impl Client {
         limit: Duration,
     ) -> Result<RangeResponse, Status> {
         let members = self.members_for(&request.key);
-        request.key = self.outer(request.key);
-        request.range_end = self.outer(request.range_end);
+        request.key = self.stored_key(request.key);
+        request.range_end = self.stored_key(request.range_end);
         members.unary("/etcdserverpb.KV/Range", &request, limit).await
     }
 }

@@ -34,14 +34,14 @@ impl Client {
             return Some(value);
         }
         let (key, value) = (key(), Bytes::from(value));
-        self.learn(vec![(key.clone(), value.clone())]).await.ok()?;
+        self.fetch_seeds(vec![(key.clone(), value.clone())]).await.ok()?;
         Some(self.encryption.as_ref()?.open(&key, &value)?.value.into())
     }
 
     /// Fetches the KMS seeds that these key-value pairs need.
-    pub(super) async fn learn(&self, sealed: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
+    pub(super) async fn fetch_seeds(&self, sealed: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
         match &self.encryption {
-            Some(encryption) => Box::pin(encryption.learn(sealed)).await,
+            Some(encryption) => Box::pin(encryption.fetch_seeds(sealed)).await,
             None => Ok(()),
         }
     }

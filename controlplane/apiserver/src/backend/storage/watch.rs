@@ -44,7 +44,7 @@ pub struct FeedItem {
 }
 
 /// The calls to KMS plugins for the seeds of one response. As `Shared`, it is `Sync` and `Debug`.
-type Learning = Shared<BoxFuture<'static, Result<(), StoreError>>>;
+type SeedFetch = Shared<BoxFuture<'static, Result<(), StoreError>>>;
 
 /// An open watch.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ pub struct Feed {
     /// Changes of a revision whose other fragments are still to come.
     partial: Vec<KeyEvent>,
     /// A response that has left the stream and is not delivered yet.
-    received: Option<(WatchResponse, Option<Learning>)>,
+    received: Option<(WatchResponse, Option<SeedFetch>)>,
 }
 
 impl Feed {
@@ -79,8 +79,8 @@ impl Feed {
     ) -> Result<Self, StoreError> {
         let (requests, queue) = mpsc::channel(WATCH_REQUEST_QUEUE_MAX);
         let create = WatchCreateRequest {
-            key: client.outer(range.start()),
-            range_end: client.outer(range.end()),
+            key: client.stored_key(range.start()),
+            range_end: client.stored_key(range.end()),
             start_revision: after.0 + 1,
             progress_notify: true,
             fragment: true,
@@ -107,7 +107,7 @@ impl Feed {
 
     /// For a reader that keeps no change: they are slices of the store's responses, not copies.
     pub(crate) fn without_copies(self) -> Self {
-        Self { record: Client::passing_record, ..self }
+        Self { record: Client::borrowed_record, ..self }
     }
 
     /// Requests a progress notification.
@@ -122,8 +122,8 @@ impl Feed {
     /// Cancel safe: the next call continues with the same response and the same call to a KMS plugin.
     pub async fn next(&mut self) -> Result<FeedItem, StoreError> {
         loop {
-            if let Some((_, Some(learning))) = &self.received {
-                learning.clone().await?;
+            if let Some((_, Some(seed_fetch))) = &self.received {
+                seed_fetch.clone().await?;
             }
             if let Some((response, _)) = self.received.take()
                 && let Some(item) = self.take(response)?
@@ -140,11 +140,11 @@ impl Feed {
                 continue;
             }
             let values = sealed(response.events.iter().filter_map(|event| event.kv.as_ref()));
-            let learning = (!values.is_empty()).then(|| {
+            let seed_fetch = (!values.is_empty()).then(|| {
                 let client = self.client.clone();
-                async move { client.learn(values).await }.boxed().shared()
+                async move { client.fetch_seeds(values).await }.boxed().shared()
             });
-            self.received = Some((response, learning));
+            self.received = Some((response, seed_fetch));
         }
     }
 
@@ -175,7 +175,7 @@ impl Feed {
         let kv = event.kv.ok_or_else(|| StoreError::Other("an event without a key".into()))?;
         let revision = Revision(kv.mod_revision);
         if removed {
-            return Ok(KeyEvent { revision, key: self.client.inner(&kv.key), now: None });
+            return Ok(KeyEvent { revision, key: self.client.registry_key(&kv.key), now: None });
         }
         let now = (self.record)(&self.client, kv);
         Ok(KeyEvent { revision, key: now.key.clone(), now: Some(now) })

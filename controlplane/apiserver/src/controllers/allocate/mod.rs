@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use crate::backend::storage::Client;
 use crate::base::status::ApiError;
 use crate::security::admission::{Allocator, Attributes, Operation, Reservation};
-use pool::{Member, Owner, Pool};
+use pool::{Owner, Pool, PoolKind};
 
 pub use ranges::Ranges;
 pub use repair::Repair;
@@ -45,8 +45,8 @@ pub struct Services {
 impl Services {
     /// An allocator of the given ranges in a store.
     pub fn new(client: Client, ranges: Arc<Ranges>, port_range: (u16, u16)) -> Self {
-        let addresses = Pool::new(client.clone(), Member::Address);
-        Self { addresses, ports: Pool::new(client, Member::Port), ranges, port_range }
+        let addresses = Pool::new(client.clone(), PoolKind::Address);
+        Self { addresses, ports: Pool::new(client, PoolKind::Port), ranges, port_range }
     }
 
     async fn reserve_all(
@@ -54,7 +54,7 @@ impl Services {
         attributes: &Attributes<'_>,
         service: &mut Value,
     ) -> Result<Reservation, ApiError> {
-        let mut taking = Taking {
+        let mut allocation = Allocation {
             services: self,
             owner: owner(attributes, service),
             dry_run: attributes.dry_run,
@@ -62,8 +62,8 @@ impl Services {
             errors: Vec::new(),
         };
         let old = attributes.old.map_or(Value::Null, |old| old["spec"].clone());
-        let outcome = taking.take(service, &old).await;
-        let Taking { owner, taken, errors, .. } = taking;
+        let outcome = allocation.take(service, &old).await;
+        let Allocation { owner, taken, errors, .. } = allocation;
         let failed = match outcome {
             Err(error) => Some(error),
             Ok(()) if errors.is_empty() => None,
@@ -74,12 +74,18 @@ impl Services {
                 taken.abort().await;
                 Err(error)
             }
-            None => Ok(self.freeing(taken, &old, &service["spec"], &owner, attributes.dry_run)),
+            None => Ok(self.release_on_commit(
+                taken,
+                &old,
+                &service["spec"],
+                &owner,
+                attributes.dry_run,
+            )),
         }
     }
 
     /// On commit, releases what the old spec held and the new one does not.
-    fn freeing(
+    fn release_on_commit(
         &self,
         mut taken: Reservation,
         old: &Value,
@@ -162,7 +168,7 @@ impl Allocator for Services {
 }
 
 /// The allocations of one Service write.
-struct Taking<'a> {
+struct Allocation<'a> {
     services: &'a Services,
     owner: Owner,
     dry_run: bool,
@@ -170,10 +176,10 @@ struct Taking<'a> {
     errors: Vec<FieldError>,
 }
 
-impl Taking<'_> {
+impl Allocation<'_> {
     async fn take(&mut self, service: &mut Value, old: &Value) -> Result<(), ApiError> {
         if needs_cluster_ip(&service["spec"]) {
-            self.take_addresses(&mut service["spec"], old).await?;
+            self.allocate_addresses(&mut service["spec"], old).await?;
         }
         if !self.errors.is_empty() {
             return Ok(());
@@ -181,16 +187,16 @@ impl Taking<'_> {
         // A LoadBalancer with `allocateLoadBalancerNodePorts: false` may still request ports.
         let spec = &service["spec"];
         if needs_node_ports(spec) || spec["type"] == "LoadBalancer" {
-            self.take_ports(&mut service["spec"], old).await?;
+            self.allocate_ports(&mut service["spec"], old).await?;
         }
         if self.errors.is_empty() && needs_health_check_port(&service["spec"]) {
-            self.take_health_check_port(&mut service["spec"], old).await?;
+            self.allocate_health_check_port(&mut service["spec"], old).await?;
         }
         Ok(())
     }
 
     /// One for each of the service's families.
-    async fn take_addresses(&mut self, spec: &mut Value, old: &Value) -> Result<(), ApiError> {
+    async fn allocate_addresses(&mut self, spec: &mut Value, old: &Value) -> Result<(), ApiError> {
         if spec["clusterIP"] == "None" {
             return Ok(());
         }
@@ -210,7 +216,7 @@ impl Taking<'_> {
                 let full = || ApiError::internal("failed to allocate a serviceIP: range is full");
                 *address = self.next_address(family).await?.ok_or_else(full)?;
             } else if !held.contains(&canonical(address))
-                && let Some(why) = self.refusal_of_address(address).await?
+                && let Some(why) = self.try_allocate_address(address).await?
             {
                 let detail = format!("failed to allocate IP {address}: {why}");
                 self.errors.push(FieldError::invalid("spec.clusterIPs", &shown, &detail));
@@ -223,9 +229,9 @@ impl Taking<'_> {
     }
 
     /// Allocates a requested address. Returns the reason if that is not possible.
-    async fn refusal_of_address(&mut self, asked: &str) -> Result<Option<String>, ApiError> {
+    async fn try_allocate_address(&mut self, requested: &str) -> Result<Option<String>, ApiError> {
         const ELSEWHERE: &str = "the provided network does not match the current range";
-        let Ok(address) = asked.parse::<IpAddr>() else { return Ok(Some(ELSEWHERE.into())) };
+        let Ok(address) = requested.parse::<IpAddr>() else { return Ok(Some(ELSEWHERE.into())) };
         let mut ranges = self.services.ranges.all(address.family()).into_iter();
         let Some(range) = ranges.find(|it| it.contains(&address)) else {
             return Ok(Some(ELSEWHERE.into()));
@@ -235,7 +241,7 @@ impl Taking<'_> {
                 "the provided IP ({address}) is not in the valid range. The range of valid IPs is {range}"
             )));
         }
-        let taken = self.claim(Member::Address, &address.to_string()).await?;
+        let taken = self.claim(PoolKind::Address, &address.to_string()).await?;
         Ok((!taken).then(|| "provided IP is already allocated".into()))
     }
 
@@ -246,7 +252,7 @@ impl Taking<'_> {
                 ip::nth(range, offset.into()).map(|it| it.to_string()).unwrap_or_default()
             };
             for offsets in [reserved..all.end, all.start..reserved] {
-                if let Some(found) = self.next(Member::Address, offsets, name).await? {
+                if let Some(found) = self.next(PoolKind::Address, offsets, name).await? {
                     return Ok(Some(found));
                 }
             }
@@ -254,9 +260,9 @@ impl Taking<'_> {
         Ok(None)
     }
 
-    async fn take_ports(&mut self, spec: &mut Value, old: &Value) -> Result<(), ApiError> {
+    async fn allocate_ports(&mut self, spec: &mut Value, old: &Value) -> Result<(), ApiError> {
         let held = ports_of(old);
-        let may_draw = needs_node_ports(spec);
+        let may_allocate = needs_node_ports(spec);
         let count = spec["ports"].as_array().map_or(0, Vec::len);
         let mut own: BTreeSet<(i64, String)> = BTreeSet::new();
         // In a new service, a port has the same node port for all protocols.
@@ -267,60 +273,60 @@ impl Taking<'_> {
             .collect();
         for at in 0..count {
             let port = &mut spec["ports"][at];
-            let (number, mut asked) =
+            let (number, mut requested) =
                 (port["port"].as_i64(), port["nodePort"].as_i64().unwrap_or(0));
             if let Some(same) =
-                by_port.get(&number).filter(|_| asked == 0 && may_draw && old.is_null())
+                by_port.get(&number).filter(|_| requested == 0 && may_allocate && old.is_null())
             {
-                asked = *same;
-                port["nodePort"] = asked.into();
+                requested = *same;
+                port["nodePort"] = requested.into();
             }
             let protocol = port["protocol"].as_str().unwrap_or("TCP").to_owned();
-            if asked == 0 {
-                if may_draw {
-                    let drawn = self.next_port().await?;
-                    own.insert((drawn, protocol));
-                    by_port.insert(number, drawn);
-                    spec["ports"][at]["nodePort"] = drawn.into();
+            if requested == 0 {
+                if may_allocate {
+                    let allocated = self.next_port().await?;
+                    own.insert((allocated, protocol));
+                    by_port.insert(number, allocated);
+                    spec["ports"][at]["nodePort"] = allocated.into();
                 }
                 continue;
             }
             // The same number for TCP and UDP of one service is one claim.
-            let shared = own.iter().any(|(one, _)| *one == asked)
-                && !own.contains(&(asked, protocol.clone()));
-            if !shared && !held.contains(&asked) {
+            let shared = own.iter().any(|(one, _)| *one == requested)
+                && !own.contains(&(requested, protocol.clone()));
+            if !shared && !held.contains(&requested) {
                 let field = format!("spec.ports[{at}].nodePort");
-                self.take_port(asked, field).await?;
+                self.allocate_port(requested, field).await?;
             }
-            own.insert((asked, protocol));
+            own.insert((requested, protocol));
         }
         Ok(())
     }
 
-    async fn take_health_check_port(
+    async fn allocate_health_check_port(
         &mut self,
         spec: &mut Value,
         old: &Value,
     ) -> Result<(), ApiError> {
-        let asked = spec["healthCheckNodePort"].as_i64().unwrap_or(0);
-        if asked == 0 {
+        let requested = spec["healthCheckNodePort"].as_i64().unwrap_or(0);
+        if requested == 0 {
             spec["healthCheckNodePort"] = self.next_port().await?.into();
-        } else if old["healthCheckNodePort"].as_i64() != Some(asked) {
-            self.take_port(asked, "spec.healthCheckNodePort".into()).await?;
+        } else if old["healthCheckNodePort"].as_i64() != Some(requested) {
+            self.allocate_port(requested, "spec.healthCheckNodePort".into()).await?;
         }
         Ok(())
     }
 
-    async fn take_port(&mut self, asked: i64, field: String) -> Result<(), ApiError> {
+    async fn allocate_port(&mut self, requested: i64, field: String) -> Result<(), ApiError> {
         let (first, last) = self.services.port_range;
-        if self.services.port_offset(asked).is_none() {
+        if self.services.port_offset(requested).is_none() {
             let detail = format!(
                 "provided port is not in the valid range. The range of valid ports is {first}-{last}"
             );
-            self.errors.push(FieldError::invalid(field, &asked.into(), &detail));
-        } else if !self.claim(Member::Port, &asked.to_string()).await? {
+            self.errors.push(FieldError::invalid(field, &requested.into(), &detail));
+        } else if !self.claim(PoolKind::Port, &requested.to_string()).await? {
             let detail = "provided port is already allocated";
-            self.errors.push(FieldError::invalid(field, &asked.into(), detail));
+            self.errors.push(FieldError::invalid(field, &requested.into(), detail));
         }
         Ok(())
     }
@@ -328,7 +334,7 @@ impl Taking<'_> {
     async fn next_port(&mut self) -> Result<i64, ApiError> {
         let services = self.services;
         let name = |offset: u64| services.port_at(offset as u32);
-        let found = self.next(Member::Port, 0..services.port_count().into(), name).await?;
+        let found = self.next(PoolKind::Port, 0..services.port_count().into(), name).await?;
         let port = found.and_then(|port| port.parse().ok());
         port.ok_or_else(|| ApiError::internal("failed to allocate a nodePort: range is full"))
     }
@@ -336,7 +342,7 @@ impl Taking<'_> {
     /// Allocates any free value with an offset in `offsets`.
     async fn next(
         &mut self,
-        member: Member,
+        kind: PoolKind,
         offsets: std::ops::Range<u64>,
         name: impl Fn(u64) -> String,
     ) -> Result<Option<String>, ApiError> {
@@ -347,17 +353,17 @@ impl Taking<'_> {
         let any = || offsets.start + rng::below(count);
         for _ in 0..GUESSES {
             let guess = name(any());
-            if self.claim(member, &guess).await? {
+            if self.claim(kind, &guess).await? {
                 return Ok(Some(guess));
             }
         }
         for _ in 0..ROUNDS {
-            let claims = self.pool(member).claims().await?;
+            let claims = self.pool(kind).claims().await?;
             let used: BTreeSet<String> = claims.into_iter().map(|claim| claim.name).collect();
             let start = any();
             let mut candidates = (start..offsets.end).chain(offsets.start..start).map(&name);
             let Some(free) = candidates.find(|one| !used.contains(one)) else { return Ok(None) };
-            if self.claim(member, &free).await? {
+            if self.claim(kind, &free).await? {
                 return Ok(Some(free));
             }
         }
@@ -365,8 +371,8 @@ impl Taking<'_> {
     }
 
     /// Allocates one value, to be released if the Service is not stored.
-    async fn claim(&mut self, member: Member, name: &str) -> Result<bool, ApiError> {
-        let pool = self.pool(member).clone();
+    async fn claim(&mut self, kind: PoolKind, name: &str) -> Result<bool, ApiError> {
+        let pool = self.pool(kind).clone();
         if self.dry_run {
             return Ok(!pool.is_taken(name).await?);
         }
@@ -376,10 +382,10 @@ impl Taking<'_> {
         Ok(true)
     }
 
-    fn pool(&self, member: Member) -> &Pool {
-        match member {
-            Member::Address => &self.services.addresses,
-            Member::Port => &self.services.ports,
+    fn pool(&self, kind: PoolKind) -> &Pool {
+        match kind {
+            PoolKind::Address => &self.services.addresses,
+            PoolKind::Port => &self.services.ports,
         }
     }
 }

@@ -8,11 +8,11 @@ use kijabi_common::ip::Family;
 use serde_json::{Value, json};
 
 use crate::backend::storage::{Cas, Client, Key, KeyRange, Pages, Revision, encode};
-use crate::base::stamps::{new_uid, timestamp};
 use crate::base::status::ApiError;
+use crate::base::system_fields::{new_uid, timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Member {
+pub(super) enum PoolKind {
     Address,
     Port,
 }
@@ -21,7 +21,7 @@ pub(super) enum Member {
 #[derive(Clone, Debug)]
 pub(super) struct Pool {
     client: Client,
-    member: Member,
+    kind: PoolKind,
 }
 
 /// The service that holds a claim.
@@ -41,14 +41,14 @@ pub(super) struct Claim {
 }
 
 impl Pool {
-    pub(super) fn new(client: Client, member: Member) -> Self {
-        Self { client, member }
+    pub(super) fn new(client: Client, kind: PoolKind) -> Self {
+        Self { client, kind }
     }
 
     fn prefix(&self) -> &'static str {
-        match self.member {
-            Member::Address => "ipaddresses",
-            Member::Port => "ranges/servicenodeports",
+        match self.kind {
+            PoolKind::Address => "ipaddresses",
+            PoolKind::Port => "ranges/servicenodeports",
         }
     }
 
@@ -128,14 +128,14 @@ impl Pool {
                 "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io",
             },
         });
-        match self.member {
-            Member::Address => json!({
+        match self.kind {
+            PoolKind::Address => json!({
                 "kind": "IPAddress",
                 "apiVersion": "networking.k8s.io/v1",
                 "metadata": metadata,
                 "spec": {"parentRef": parent},
             }),
-            Member::Port => json!({
+            PoolKind::Port => json!({
                 "metadata": {"name": name, "uid": uid},
                 "spec": {"parentRef": parent},
             }),

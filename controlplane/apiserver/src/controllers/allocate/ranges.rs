@@ -17,15 +17,15 @@ use crate::backend::cache::{Selection, Start, View, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
-use crate::base::stamps::timestamp;
 use crate::base::status::ApiError;
+use crate::base::system_fields::timestamp;
 use crate::config::ServiceRanges;
 
 const GROUP: &str = "networking.k8s.io";
 const PLURAL: &str = "servicecidrs";
 const PATH: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 /// The default ServiceCIDR.
-const OWN: &str = "kubernetes";
+const DEFAULT_NAME: &str = "kubernetes";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// The resync period.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ impl Ranges {
         cache.wait_fresh(Revision(0)).await?;
         let mut watcher = cache.watch(Start::Now, Selection::default())?;
         loop {
-            self.look(registry, &cache, client).await?;
+            self.reconcile(registry, &cache, client).await?;
             tokio::select! {
                 step = watcher.next() => match step {
                     // Delay, so that a lagging server and this one do not undo each other in a
@@ -97,30 +97,30 @@ impl Ranges {
         }
     }
 
-    async fn look(
+    async fn reconcile(
         &self,
         registry: &Registry,
         cache: &WatchCache,
         client: &Loopback,
     ) -> Result<(), ApiError> {
         let cidrs: Vec<_> = self.own.all().iter().map(|it| it.to_string()).collect();
-        if cache.get("", OWN)?.is_none() {
-            let own = json!({"metadata": {"name": OWN}, "spec": {"cidrs": cidrs}});
+        if cache.get("", DEFAULT_NAME)?.is_none() {
+            let own = json!({"metadata": {"name": DEFAULT_NAME}, "spec": {"cidrs": cidrs}});
             client.ensure(PATH, &own).await.map_err(ApiError::internal)?;
         }
         for entry in cache.snapshot(&Selection::default())?.entries {
             let mut object = entry.object();
-            let is_going = !object["metadata"]["deletionTimestamp"].is_null();
-            let is_used = is_going && self.is_needed(registry, &object)?;
+            let is_terminating = !object["metadata"]["deletionTimestamp"].is_null();
+            let is_used = is_terminating && self.is_needed(registry, &object)?;
             let path = format!("{PATH}/{}", entry.name());
-            let gains_a_family = entry.name() == OWN
+            let gains_a_family = entry.name() == DEFAULT_NAME
                 && cidrs.len() == 2
                 && object["spec"]["cidrs"] == json!(cidrs[..1]);
             let write = if gains_a_family {
                 object["spec"]["cidrs"] = json!(cidrs);
                 Some(Write::Object)
             } else {
-                next(&mut object, is_going, is_used)
+                next(&mut object, is_terminating, is_used)
             };
             let outcome = match write {
                 None => continue,
@@ -138,7 +138,7 @@ impl Ranges {
     /// Whether an allocated address is covered only by this ServiceCIDR.
     fn is_needed(&self, registry: &Registry, object: &Value) -> Result<bool, ApiError> {
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
-        let going = ranges_of(object);
+        let terminating = ranges_of(object);
         let others = self.others.read().clone();
         let others: Vec<IpNet> = others
             .into_iter()
@@ -150,7 +150,7 @@ impl Ranges {
         let taken = registry.cache(kind)?.snapshot(&Selection::default())?.entries;
         let mut taken = taken.iter().filter_map(|entry| entry.name().parse::<IpAddr>().ok());
         let is_in = |all: &[IpNet], one: IpAddr| all.iter().any(|range| range.contains(&one));
-        Ok(taken.any(|one| is_in(&going, one) && !is_in(&others, one)))
+        Ok(taken.any(|one| is_in(&terminating, one) && !is_in(&others, one)))
     }
 }
 
@@ -161,20 +161,20 @@ enum Write {
 }
 
 /// Applies the next finalizer or status change. Returns the write that is needed, if any.
-fn next(object: &mut Value, is_going: bool, is_used: bool) -> Option<Write> {
+fn next(object: &mut Value, is_terminating: bool, is_used: bool) -> Option<Write> {
     let mut finalizers = object["metadata"]["finalizers"].as_array().cloned().unwrap_or_default();
     let is_held = finalizers.iter().any(|one| one == FINALIZER);
-    if is_going && !is_used {
+    if is_terminating && !is_used {
         finalizers.retain(|one| one != FINALIZER);
         object["metadata"]["finalizers"] = finalizers.into();
         return is_held.then_some(Write::Object);
     }
-    if !is_going && !is_held {
+    if !is_terminating && !is_held {
         finalizers.push(FINALIZER.into());
         object["metadata"]["finalizers"] = finalizers.into();
         return Some(Write::Object);
     }
-    let (status, reason, message) = if is_going {
+    let (status, reason, message) = if is_terminating {
         let why = "There are still IPAddresses referencing the ServiceCIDR, please remove them or \
                    create a new ServiceCIDR";
         ("False", "Terminating", why)

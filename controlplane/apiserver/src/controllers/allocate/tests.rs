@@ -99,8 +99,8 @@ async fn one_port_may_serve_two_protocols_of_one_service() {
         {"port": 80, "protocol": "TCP"},
     ]});
     let service = setup.create("dns", both).await.unwrap();
-    let drawn = service["spec"]["ports"][2]["nodePort"].as_i64().unwrap();
-    assert!((30_000..=30_010).contains(&drawn) && drawn != 30_005);
+    let allocated = service["spec"]["ports"][2]["nodePort"].as_i64().unwrap();
+    assert!((30_000..=30_010).contains(&allocated) && allocated != 30_005);
     assert_eq!(setup.services.ports.claims().await.unwrap().len(), 2);
 }
 

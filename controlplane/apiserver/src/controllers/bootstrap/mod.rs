@@ -3,10 +3,10 @@
 //!
 //! Several API servers run this concurrently, so every step must be idempotent.
 
-mod peers;
+mod identity;
+mod master_leases;
 mod policy;
 mod priority;
-mod servers;
 mod service;
 mod storage;
 
@@ -21,8 +21,8 @@ use kijabi_common::ip::OfFamily as _;
 use kijabi_common::tasks::Shutdown;
 use serde_json::json;
 
-use self::peers::Peers;
-use self::servers::Servers;
+use self::identity::IdentityLeases;
+use self::master_leases::MasterLeases;
 use crate::backend::storage::{Client, StoreError};
 use crate::base::loopback::{Loopback, Refused};
 use crate::config::ClusterDefaults;
@@ -74,7 +74,7 @@ struct Progress {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum NotYet {
+enum BootstrapError {
     #[error(transparent)]
     Refused(#[from] Refused),
     #[error(transparent)]
@@ -90,13 +90,14 @@ impl Bootstrap {
         dns_address: Option<IpAddr>,
         shutdown: Shutdown,
     ) {
-        let mut peers = Peers::new(&self.hostname, self.address, self.port);
-        let mut servers = self.servers();
+        let mut identity = IdentityLeases::new(&self.hostname, self.address, self.port);
+        let mut master_leases = self.master_leases();
         let has_defaults = self.defaults == ClusterDefaults::Never;
         let mut progress =
             Progress { has_defaults, wants_trash, dns_address, ..Progress::default() };
         while !shutdown.is_triggered() {
-            let pause = match self.once(&mut progress, &mut peers, servers.as_mut()).await {
+            let pause = match self.once(&mut progress, &mut identity, master_leases.as_mut()).await
+            {
                 Ok(()) => PERIOD,
                 Err(error) => {
                     tracing::warn!(%error, "cannot create the bootstrap objects, retrying");
@@ -109,8 +110,8 @@ impl Bootstrap {
                 () = shutdown.wait() => {}
             }
         }
-        let Some(servers) = servers.as_mut() else { return };
-        match tokio::time::timeout(LEAVE_MAX, self.leave(servers)).await {
+        let Some(master_leases) = master_leases.as_mut() else { return };
+        match tokio::time::timeout(LEAVE_MAX, self.leave(master_leases)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(%error, "cannot leave the endpoints of the Service kubernetes");
@@ -123,21 +124,21 @@ impl Bootstrap {
 
     /// The endpoint leases, if this server's address can be an endpoint: it must have the Service's
     /// family and not be loopback.
-    fn servers(&self) -> Option<Servers> {
+    fn master_leases(&self) -> Option<MasterLeases> {
         let address = self.address;
         if address.is_loopback() || address.family() != self.service_address.family() {
             tracing::warn!(%address, "the advertised address is not reachable from pods; not adding it as an endpoint");
             return None;
         }
-        Some(Servers::new(self.store.clone(), address))
+        Some(MasterLeases::new(self.store.clone(), address))
     }
 
     async fn once(
         &self,
         progress: &mut Progress,
-        peers: &mut Peers,
-        servers: Option<&mut Servers>,
-    ) -> Result<(), NotYet> {
+        identity: &mut IdentityLeases,
+        master_leases: Option<&mut MasterLeases>,
+    ) -> Result<(), BootstrapError> {
         let with_extras = self.defaults != ClusterDefaults::Never;
         let plan = (!progress.has_policy).then(|| policy::plan(&self.client, with_extras));
         let namespaces = join_all(NAMESPACES.map(|name| self.ensure_namespace(name)));
@@ -148,26 +149,27 @@ impl Bootstrap {
         if is_new && progress.wants_trash {
             crate::history::trash::turn_on(&self.store).await?;
         }
-        let (at_once, servers) = if is_new { (servers, None) } else { (None, servers) };
+        let (at_once, master_leases) =
+            if is_new { (master_leases, None) } else { (None, master_leases) };
         let service = async {
             service::ensure(&self.client, self.service_address, self.port).await?;
             self.advertise(at_once).await
         };
         let needed = async { tokio::join!(self.ensure_policy(plan), service) };
         // Runs concurrently, and is awaited below.
-        let lease = peers.renew(&self.client).shared();
+        let lease = identity.renew(&self.client).shared();
         let (policy, service) = tokio::select! {
             both = needed => both,
             never = lease.clone().then(|_| pending()) => never,
         };
         progress.has_policy = policy.is_ok();
-        policy.map_err(NotYet::from).and(service)?;
+        policy.map_err(BootstrapError::from).and(service)?;
         // These writes pass admission at every start. A dead webhook must not keep the server unready,
         // or the webhook's own pod could never come back.
         let mut upkeep = std::pin::pin!(async {
             let (defaults, lease, endpoints) =
-                tokio::join!(self.ensure_defaults(progress), lease, self.advertise(servers));
-            defaults.and(lease).map_err(NotYet::from).and(endpoints)
+                tokio::join!(self.ensure_defaults(progress), lease, self.advertise(master_leases));
+            defaults.and(lease).map_err(BootstrapError::from).and(endpoints)
         });
         let early = tokio::time::timeout(UPKEEP_WAIT, upkeep.as_mut()).await;
         self.done.store(true, Ordering::Relaxed);
@@ -194,9 +196,12 @@ impl Bootstrap {
         policy.and(priorities)
     }
 
-    async fn advertise(&self, servers: Option<&mut Servers>) -> Result<(), NotYet> {
-        let Some(servers) = servers else { return Ok(()) };
-        let alive = servers.renew().await?;
+    async fn advertise(
+        &self,
+        master_leases: Option<&mut MasterLeases>,
+    ) -> Result<(), BootstrapError> {
+        let Some(master_leases) = master_leases else { return Ok(()) };
+        let alive = master_leases.renew().await?;
         Ok(service::reconcile_endpoints(&self.client, &alive, self.port).await?)
     }
 
@@ -233,8 +238,8 @@ impl Bootstrap {
         Ok(())
     }
 
-    async fn leave(&self, servers: &mut Servers) -> Result<(), NotYet> {
-        let left = servers.leave().await?;
+    async fn leave(&self, master_leases: &mut MasterLeases) -> Result<(), BootstrapError> {
+        let left = master_leases.leave().await?;
         Ok(service::reconcile_endpoints(&self.client, &left, self.port).await?)
     }
 }

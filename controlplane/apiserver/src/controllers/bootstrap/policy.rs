@@ -82,7 +82,7 @@ pub(super) async fn reconcile(
     // Concurrent tasks use all cores, and let the store batch its syncs.
     let writes = stream::iter(steps).map(|(step, wanted)| {
         let client = client.clone();
-        let write = async move { carry_out(&client, &wanted, step).await };
+        let write = async move { execute(&client, &wanted, step).await };
         AbortOnDropHandle::new(tasks::detach("bootstrap-write", write))
     });
     let panicked = |error: JoinError| Err(Refused { code: 500, message: error.to_string() });
@@ -95,7 +95,7 @@ fn is_at(one: &Value, other: &Value) -> bool {
     one["kind"] == other["kind"] && ["name", "namespace"].iter().all(is_same)
 }
 
-async fn carry_out(client: &Loopback, wanted: &Value, step: ReconcileStep) -> Result<(), Refused> {
+async fn execute(client: &Loopback, wanted: &Value, step: ReconcileStep) -> Result<(), Refused> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let plural = format!("{}s", text(&wanted["kind"]).to_lowercase());
     let collection = match text(&wanted["metadata"]["namespace"]) {

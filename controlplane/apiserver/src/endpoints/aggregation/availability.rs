@@ -18,8 +18,8 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::limits::OUTBOUND_ANSWER_BYTES_MAX;
 use crate::base::loopback::Loopback;
-use crate::base::stamps::timestamp;
 use crate::base::status::ApiError;
+use crate::base::system_fields::timestamp;
 use crate::endpoints::discovery::RemoteVersion;
 
 /// The timeout of a discovery request.
@@ -57,7 +57,7 @@ impl Availability {
         cache.wait_fresh(Revision(0)).await?;
         let mut watcher = cache.watch(Start::Now, Selection::default())?;
         loop {
-            let pause = if self.look(&cache).await? { PERIOD } else { RETRY };
+            let pause = if self.probe_all(&cache).await? { PERIOD } else { RETRY };
             tokio::select! {
                 step = watcher.next() => match step {
                     // Delay, so that servers that disagree do not overwrite each other in a tight
@@ -72,17 +72,17 @@ impl Availability {
     }
 
     /// Probes all servers once. Returns whether all are available.
-    async fn look(&self, cache: &WatchCache) -> Result<bool, ApiError> {
+    async fn probe_all(&self, cache: &WatchCache) -> Result<bool, ApiError> {
         let all = self.aggregation.0.remotes.by_name.read().clone();
-        let looks = all.iter().map(|(name, remote)| async move {
+        let probes = all.iter().map(|(name, remote)| async move {
             let outcome = self.check(name, remote).await;
             (name, remote, outcome)
         });
-        let (mut described, mut verdicts, mut all_well) = (Vec::new(), Vec::new(), true);
+        let (mut described, mut verdicts, mut all_available) = (Vec::new(), Vec::new(), true);
         let before = self.aggregation.described();
-        for (name, remote, outcome) in join_all(looks).await {
-            let is_well = outcome.is_ok();
-            all_well &= is_well;
+        for (name, remote, outcome) in join_all(probes).await {
+            let is_available = outcome.is_ok();
+            all_available &= is_available;
             let known = || before.iter().find(|one| one.is(&remote.spec)).cloned();
             let description = match &outcome {
                 Ok((resources, openapi)) => {
@@ -104,10 +104,10 @@ impl Availability {
             verdicts.iter().map(|(name, why)| (name.as_str(), why.as_ref().map(|it| it.0)));
         crate::backend::metrics::set_availability(states);
         // Last, because a client that sees `Available` must find the resources in discovery.
-        for (name, trouble) in verdicts {
-            self.tell(cache, name, trouble).await?;
+        for (name, failure) in verdicts {
+            self.set_condition(cache, name, failure).await?;
         }
-        Ok(all_well)
+        Ok(all_available)
     }
 
     /// A server's resources and OpenAPI URL, or why it is unavailable.
@@ -120,11 +120,11 @@ impl Availability {
             "" => format!("/api/{}", text("version")),
             group => format!("/apis/{group}/{}", text("version")),
         };
-        let mut list = self.ask(destination, &path).await.map_err(|why| {
+        let mut list = self.get_json(destination, &path).await.map_err(|why| {
             failed(format!("failing or missing response from {path} of {name}: {why}"))
         })?;
         // OpenAPI is optional.
-        let index = self.ask(destination, "/openapi/v3").await.unwrap_or_default();
+        let index = self.get_json(destination, "/openapi/v3").await.unwrap_or_default();
         let openapi = &index["paths"][path.trim_start_matches('/')]["serverRelativeURL"];
         let is_own = |url: &&str| url.starts_with(&format!("/openapi/v3{path}"));
         let openapi = openapi.as_str().filter(is_own).map(str::to_owned);
@@ -132,7 +132,7 @@ impl Availability {
         Ok((resources, openapi))
     }
 
-    async fn ask(&self, server: &Destination, path: &str) -> anyhow::Result<Value> {
+    async fn get_json(&self, server: &Destination, path: &str) -> anyhow::Result<Value> {
         let registry = &*self.aggregation.0.registry;
         let asking = async {
             let response = server.forward(registry, own_request(path)?).await?;
@@ -187,20 +187,20 @@ impl Availability {
     }
 
     /// Updates the condition if it has changed.
-    async fn tell(
+    async fn set_condition(
         &self,
         cache: &WatchCache,
         name: &str,
-        trouble: Option<Reason>,
+        failure: Option<Reason>,
     ) -> Result<(), ApiError> {
         let Some(entry) = cache.get("", name)? else { return Ok(()) };
         let mut object = entry.object();
-        let is_well = trouble.is_none();
+        let is_available = failure.is_none();
         let (reason, message) =
-            trouble.unwrap_or_else(|| ("Passed", "all checks passed".to_owned()));
+            failure.unwrap_or_else(|| ("Passed", "all checks passed".to_owned()));
         let status = match reason {
             "ServiceAccessError" => "Unknown",
-            _ if is_well => "True",
+            _ if is_available => "True",
             _ => "False",
         };
         let before = apiservice::available(&object).cloned().unwrap_or_default();

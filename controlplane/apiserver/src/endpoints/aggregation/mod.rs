@@ -43,7 +43,7 @@ const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 /// The user of the aggregator's own requests.
 const OWN_USER: &str = "system:kube-aggregator";
 /// The characters to escape in a path.
-const PATH_LETTERS: &AsciiSet = &NON_ALPHANUMERIC
+const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'/')
     .remove(b'-')
     .remove(b'.')
@@ -52,7 +52,7 @@ const PATH_LETTERS: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b':')
     .remove(b'@');
 /// The characters to escape in a header name.
-const HEADER_LETTERS: &AsciiSet =
+const HEADER_ESCAPES: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The servers that extend this one.
@@ -99,7 +99,7 @@ impl Remotes {
         let same = before.filter(|before| before.spec == *spec);
         let destination = match same {
             Some(before) => before.destination.clone(),
-            None => Destination::of_api_service(spec, self.identity.clone())
+            None => Destination::from_api_service(spec, self.identity.clone())
                 .map(Arc::new)
                 .map_err(Arc::new),
         };
@@ -198,7 +198,7 @@ impl Aggregation {
         };
         let change = upgrade.zip(protocol);
         if let Some((_, protocol)) = &change {
-            forward::ask_for(forwarded.headers_mut(), protocol.clone());
+            forward::set_upgrade(forwarded.headers_mut(), protocol.clone());
         }
         match (destination.forward(&*self.0.registry, forwarded).await, change) {
             (Ok(response), Some((client, _)))
@@ -223,14 +223,14 @@ fn forwarded(
     mut headers: HeaderMap,
     body: RequestBody,
 ) -> Result<Request<RequestBody>, InvalidUri> {
-    let mut target = utf8_percent_encode(&info.path, PATH_LETTERS).to_string();
+    let mut target = utf8_percent_encode(&info.path, PATH_ESCAPES).to_string();
     if !info.query.pairs().is_empty() {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(info.query.pairs());
         target = format!("{target}?{}", query.finish());
     }
     forward::strip(&mut headers);
-    identify(&mut headers, user);
+    set_identity_headers(&mut headers, user);
     let mut request = Request::new(body);
     *request.method_mut() = method;
     // Escaping can make the URI too long.
@@ -240,26 +240,26 @@ fn forwarded(
 }
 
 /// Sets the `X-Remote-*` headers.
-fn identify(headers: &mut HeaderMap, user: &User) {
-    let mut say = |name: &str, value: &str| {
+fn set_identity_headers(headers: &mut HeaderMap, user: &User) {
+    let mut append = |name: &str, value: &str| {
         if let (Ok(name), Ok(value)) =
             (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_str(value))
         {
             headers.append(name, value);
         }
     };
-    say("x-remote-user", &user.name);
+    append("x-remote-user", &user.name);
     if !user.uid.is_empty() {
-        say("x-remote-uid", &user.uid);
+        append("x-remote-uid", &user.uid);
     }
     for group in &user.groups {
-        say("x-remote-group", group);
+        append("x-remote-group", group);
     }
     for (key, values) in &user.extra {
-        let name = utf8_percent_encode(key, HEADER_LETTERS);
+        let name = utf8_percent_encode(key, HEADER_ESCAPES);
         let name = format!("x-remote-extra-{}", name.to_string().to_lowercase());
         for value in values {
-            say(&name, value);
+            append(&name, value);
         }
     }
 }

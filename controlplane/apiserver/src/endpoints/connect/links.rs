@@ -33,12 +33,12 @@ const LINKS: [(&str, &[&str]); 25] = [
     ("video", &["poster", "src"]),
 ];
 /// Raw text elements, which contain no tags.
-const TEXTS: [&str; 8] =
+const RAW_TEXT_ELEMENTS: [&str; 8] =
     ["iframe", "noembed", "noframes", "script", "style", "textarea", "title", "xmp"];
 
 /// Maps the backend's URLs to the proxy's.
 #[derive(Clone, Debug)]
-pub(super) struct Pages {
+pub(super) struct UrlMapping {
     /// The proxy path to prepend.
     pub(super) prefix: String,
     /// The backend's host and port.
@@ -47,7 +47,7 @@ pub(super) struct Pages {
     pub(super) host: String,
 }
 
-impl Pages {
+impl UrlMapping {
     /// Rewrites one link.
     pub(super) fn link(&self, link: &str) -> String {
         let (scheme, rest) = match link.split_once("://") {
@@ -79,7 +79,7 @@ impl Pages {
 /// Rewrites a page that comes in pieces.
 #[derive(Debug)]
 pub(super) struct Rewriter {
-    pages: Pages,
+    url_mapping: UrlMapping,
     /// Input that has not been processed yet.
     held: Vec<u8>,
     /// The terminator of the current comment or raw text element.
@@ -87,8 +87,8 @@ pub(super) struct Rewriter {
 }
 
 impl Rewriter {
-    pub(super) fn new(pages: Pages) -> Self {
-        Self { pages, held: Vec::new(), until: None }
+    pub(super) fn new(url_mapping: UrlMapping) -> Self {
+        Self { url_mapping, held: Vec::new(), until: None }
     }
 
     /// Consumes a chunk and returns the output that is ready.
@@ -162,14 +162,14 @@ impl Rewriter {
         while let Some((before, attribute, value, after)) = next_value(rest) {
             out.extend_from_slice(before.as_bytes());
             if links.contains(&attribute.to_ascii_lowercase().as_str()) {
-                out.extend_from_slice(self.pages.link(value).as_bytes());
+                out.extend_from_slice(self.url_mapping.link(value).as_bytes());
             } else {
                 out.extend_from_slice(value.as_bytes());
             }
             rest = after;
         }
         out.extend_from_slice(rest.as_bytes());
-        if TEXTS.contains(&name.as_str()) && !text.ends_with("/>") {
+        if RAW_TEXT_ELEMENTS.contains(&name.as_str()) && !text.ends_with("/>") {
             self.until = Some(format!("</{name}"));
         }
     }
@@ -215,8 +215,8 @@ fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    fn pages() -> Pages {
-        Pages {
+    fn url_mapping() -> UrlMapping {
+        UrlMapping {
             prefix: "/api/v1/namespaces/g/pods/p/proxy".into(),
             backend: "10.0.0.1:80".into(),
             host: "localhost:8001".into(),
@@ -236,7 +236,7 @@ mod tests {
             ("https://example.org/a", "https://example.org/a"),
             ("/api/v1/namespaces/g/pods/p/proxy/a", "/api/v1/namespaces/g/pods/p/proxy/a"),
         ] {
-            assert_eq!(pages().link(link), want);
+            assert_eq!(url_mapping().link(link), want);
         }
     }
 
@@ -244,10 +244,10 @@ mod tests {
     fn a_page_is_the_same_in_whatever_pieces_it_comes() {
         let page = "<!DOCTYPE html><!-- <a href=\"/no\"> --><HTML><a class=x HREF='/yes' data-href=\"/no\">1 < 2</a>\
             <script src=/yes>if (a<b) { \"<a href='/no'>\" }</SCRIPT><img alt=\"a>b\" src = \"/yes\"/><p title=\"=\">";
-        let prefix = &pages().prefix;
+        let prefix = &url_mapping().prefix;
         let want = page.replace("/yes", &format!("{prefix}/yes"));
         for size in [1, 2, 3, 7, page.len()] {
-            let mut rewriter = Rewriter::new(pages());
+            let mut rewriter = Rewriter::new(url_mapping());
             let mut got = Vec::new();
             for piece in page.as_bytes().chunks(size) {
                 got.extend(rewriter.push(piece));
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn what_never_ends_is_not_held() {
-        let mut rewriter = Rewriter::new(pages());
+        let mut rewriter = Rewriter::new(url_mapping());
         let endless = [&b"<a href=\""[..], &vec![b'x'; HTML_TAG_BYTES_MAX]].concat();
         assert_eq!(rewriter.push(&endless), endless);
     }

@@ -46,7 +46,7 @@ pub struct Connections {
     nodes: Nodes,
     admission: Chain,
     authorizer: Authorizer,
-    room: Arc<Shares<String>>,
+    slot: Arc<Shares<String>>,
 }
 
 /// A protocol upgrade to forward to a kubelet.
@@ -56,7 +56,7 @@ struct UpgradeRequest {
     agent: Agent,
     /// Path and query of the request to the agent.
     target: String,
-    room: Slot<String>,
+    slot: Slot<String>,
 }
 
 impl Connections {
@@ -67,8 +67,8 @@ impl Connections {
         admission: Chain,
         authorizer: Authorizer,
     ) -> Self {
-        let room = Shares::new(STREAMS_MAX);
-        Self { registry, nodes, admission, authorizer, room }
+        let slot = Shares::new(STREAMS_MAX);
+        Self { registry, nodes, admission, authorizer, slot }
     }
 
     /// Whether a request is for one of these subresources.
@@ -124,19 +124,19 @@ impl Connections {
         let agent = self.nodes.agent(node).await?;
         let client = upgrade.filter(|_| headers.contains_key(header::UPGRADE));
         let client = client.ok_or_else(|| ApiError::bad_request("Upgrade request required"))?;
-        let room = self.room.take(namespace.clone()).ok_or_else(|| {
+        let slot = self.slot.take(namespace.clone()).ok_or_else(|| {
             ApiError::too_many_requests("too many connections to pods, please try again later", 1)
         })?;
         let target = format!("{path}?{}", options::for_node(&options));
-        let change = UpgradeRequest { headers, client, agent, target, room };
-        let offered = websocket_protocols(&change.headers);
+        let pending = UpgradeRequest { headers, client, agent, target, slot };
+        let offered = websocket_protocols(&pending.headers);
         if info.subresource != "portforward" && offered.contains(&session::PROTOCOL) {
-            return self.translate(change, options);
+            return self.translate(pending, options);
         }
         if offered.iter().any(|protocol| protocol.starts_with(TUNNEL)) {
-            return self.tunnel(change).await;
+            return self.tunnel(pending).await;
         }
-        self.pass_on(change).await
+        self.proxy_upgrade(pending).await
     }
 
     /// The options of a request, after admission.
@@ -154,7 +154,7 @@ impl Connections {
             return Err(ApiError::unknown_resource());
         }
         let (_, _, options_kind) = kind.object_kind(&info.subresource);
-        let mut options = options::of_query(options_kind, &info.query, &info.proxied.path)?;
+        let mut options = options::from_query(options_kind, &info.query, &info.proxied.path)?;
         let attributes = Attributes {
             subresource: &info.subresource,
             namespace: &info.namespace,
@@ -167,36 +167,36 @@ impl Connections {
     }
 
     /// Speaks WebSocket with the client and SPDY with the node.
-    fn translate(&self, change: UpgradeRequest, options: Value) -> Result<Response, ApiError> {
-        let UpgradeRequest { headers, client, agent, target, room } = change;
+    fn translate(&self, pending: UpgradeRequest, options: Value) -> Result<Response, ApiError> {
+        let UpgradeRequest { headers, client, agent, target, slot } = pending;
         let response = websocket::accept(&headers, session::PROTOCOL)?;
         let session = Session { nodes: self.nodes.clone(), agent, target, options };
         tasks::spawn_isolated("pod-session", self.registry.shutdown().clone(), async move {
-            let _room = room;
+            let _slot = slot;
             session.run(client).await;
         });
         Ok(response)
     }
 
     /// Unwraps the client's SPDY from its WebSocket messages.
-    async fn tunnel(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
+    async fn tunnel(&self, pending: UpgradeRequest) -> Result<Response, ApiError> {
         let mut headers = HeaderMap::new();
-        let offered = websocket_protocols(&change.headers);
+        let offered = websocket_protocols(&pending.headers);
         for protocol in offered.iter().filter_map(|one| one.strip_prefix(TUNNEL)) {
             let protocol = HeaderValue::from_str(protocol);
             headers.append(STREAM_PROTOCOL, protocol.map_err(ApiError::internal)?);
         }
-        forward::ask_for(&mut headers, HeaderValue::from_static("SPDY/3.1"));
-        let mut answer = self.ask(&change, Method::POST, headers).await?;
+        forward::set_upgrade(&mut headers, HeaderValue::from_static("SPDY/3.1"));
+        let mut answer = self.round_trip(&pending, Method::POST, headers).await?;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(forward::answer(answer));
         }
         let agreed = answer.headers().get(STREAM_PROTOCOL).and_then(|one| one.to_str().ok());
         let protocol = format!("{TUNNEL}{}", agreed.unwrap_or_default());
-        let response = websocket::accept(&change.headers, &protocol)?;
-        let (client, room) = (change.client, change.room);
+        let response = websocket::accept(&pending.headers, &protocol)?;
+        let (client, slot) = (pending.client, pending.slot);
         tasks::spawn_isolated("pod-tunnel", self.registry.shutdown().clone(), async move {
-            let _room = room;
+            let _slot = slot;
             if let Ok(node) = hyper::upgrade::on(&mut answer).await {
                 websocket::tunnel(client, TokioIo::new(node)).await;
             }
@@ -205,22 +205,22 @@ impl Connections {
     }
 
     /// Proxies the upgrade unchanged, so that the client and the kubelet negotiate.
-    async fn pass_on(&self, change: UpgradeRequest) -> Result<Response, ApiError> {
-        let mut headers = change.headers.clone();
+    async fn proxy_upgrade(&self, pending: UpgradeRequest) -> Result<Response, ApiError> {
+        let mut headers = pending.headers.clone();
         let protocol = headers.get(header::UPGRADE).cloned();
         forward::strip(&mut headers);
         headers.remove(header::CONTENT_LENGTH);
         if let Some(protocol) = protocol {
-            forward::ask_for(&mut headers, protocol);
+            forward::set_upgrade(&mut headers, protocol);
         }
         // A WebSocket handshake must be a GET.
         let is_websocket = headers.contains_key(header::SEC_WEBSOCKET_KEY);
         let method = if is_websocket { Method::GET } else { Method::POST };
-        let answer = self.ask(&change, method, headers).await?;
+        let answer = self.round_trip(&pending, method, headers).await?;
         match answer.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 let shutdown = self.registry.shutdown();
-                Ok(forward::join(change.client, answer, shutdown, change.room))
+                Ok(forward::join(pending.client, answer, shutdown, pending.slot))
             }
             status if status.as_u16() < 400 => {
                 let text = format!("invalid upgrade response: status code {}", status.as_u16());
@@ -230,17 +230,17 @@ impl Connections {
         }
     }
 
-    async fn ask(
+    async fn round_trip(
         &self,
-        change: &UpgradeRequest,
+        pending: &UpgradeRequest,
         method: Method,
         headers: HeaderMap,
     ) -> Result<http::Response<hyper::body::Incoming>, ApiError> {
         let mut request = Request::new(body::full(""));
         *request.method_mut() = method;
-        *request.uri_mut() = change.target.parse().map_err(ApiError::internal)?;
+        *request.uri_mut() = pending.target.parse().map_err(ApiError::internal)?;
         *request.headers_mut() = headers;
-        let answer = self.nodes.ask(&change.agent, request).await;
+        let answer = self.nodes.round_trip(&pending.agent, request).await;
         answer.map_err(|error| ApiError::generic(format!("error dialing backend: {error}")))
     }
 }

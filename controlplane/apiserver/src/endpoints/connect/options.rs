@@ -12,7 +12,7 @@ const STREAMS: [(&str, &str); 4] =
     [("stderr", "error"), ("stdin", "input"), ("stdout", "output"), ("tty", "tty")];
 
 /// `PodExecOptions` and the like of a query, or the options of a proxy with its path.
-pub(super) fn of_query(kind: &str, query: &Query, path: &str) -> Result<Value, ApiError> {
+pub(super) fn from_query(kind: &str, query: &Query, path: &str) -> Result<Value, ApiError> {
     let mut options = Map::new();
     options.insert("kind".into(), kind.into());
     options.insert("apiVersion".into(), "v1".into());
@@ -117,12 +117,12 @@ mod tests {
             ("PodPortForwardOptions", "ports=80,443&ports=1", "port=80%2C443%2C1"),
             ("PodPortForwardOptions", "stdin=true", ""),
         ] {
-            let options = of_query(kind, &Query::parse(query), "").unwrap();
+            let options = from_query(kind, &Query::parse(query), "").unwrap();
             assert_eq!(for_node(&options), want, "{kind} {query}");
         }
         for port in ["x", "-1", "65536", ""] {
             let query = Query::parse(&format!("ports={port}"));
-            assert!(of_query("PodPortForwardOptions", &query, "").is_err(), "{port:?}");
+            assert!(from_query("PodPortForwardOptions", &query, "").is_err(), "{port:?}");
         }
     }
 

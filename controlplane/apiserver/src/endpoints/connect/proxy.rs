@@ -15,7 +15,7 @@ use kijabi_common::rng;
 use serde_json::Value;
 
 use super::Connections;
-use super::links::{Pages, Rewriter};
+use super::links::{Rewriter, UrlMapping};
 use crate::backend::outbound::{self, OutboundError};
 use crate::base::body::RequestBody;
 use crate::base::exchange::{self, ApiRequest, Response};
@@ -27,7 +27,7 @@ use crate::endpoints::nodes::{Agent, is_reachable};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Removed, because the backend's CORS policy must not apply to this server's origin.
-const OF_ORIGINS: [header::HeaderName; 4] = [
+const CORS_HEADERS: [header::HeaderName; 4] = [
     header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
     header::ACCESS_CONTROL_ALLOW_HEADERS,
     header::ACCESS_CONTROL_ALLOW_METHODS,
@@ -84,7 +84,7 @@ impl Connections {
         {
             return to_root(&info);
         }
-        let pages = pages(&info, &headers, &backend);
+        let url_mapping = url_mapping(&info, &headers, &backend);
         let asked = request_of(&info, method, headers, body, is_upgrade);
         let answer = match self.send(&backend, asked).await {
             Ok(answer) => answer,
@@ -94,14 +94,14 @@ impl Connections {
             }
         };
         match upgrade.filter(|_| answer.status() == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(client) => match self.room.take(info.namespace.clone()) {
-                Some(room) => forward::join(client, answer, self.registry.shutdown(), room),
+            Some(client) => match self.slot.take(info.namespace.clone()) {
+                Some(slot) => forward::join(client, answer, self.registry.shutdown(), slot),
                 None => exchange::error(&ApiError::too_many_requests(
                     "too many connections to pods, please try again later",
                     1,
                 )),
             },
-            None => rewritten(answer, &pages),
+            None => rewritten(answer, &url_mapping),
         }
     }
 
@@ -230,13 +230,13 @@ fn to_root(info: &RequestInfo) -> Response {
     response
 }
 
-fn pages(info: &RequestInfo, headers: &HeaderMap, backend: &Backend) -> Pages {
+fn url_mapping(info: &RequestInfo, headers: &HeaderMap, backend: &Backend) -> UrlMapping {
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let backend = match backend {
         Backend::Agent(agent) => SocketAddr::new(agent.address(), agent.port()),
         Backend::Address { address, .. } => *address,
     };
-    Pages {
+    UrlMapping {
         prefix: info.path.clone(),
         backend: backend.to_string(),
         host: host.unwrap_or_default().into(),
@@ -255,7 +255,7 @@ fn request_of(
     let host = headers.get(header::HOST).cloned();
     forward::strip(&mut headers);
     if let Some(protocol) = protocol {
-        forward::ask_for(&mut headers, protocol);
+        forward::set_upgrade(&mut headers, protocol);
     }
     // Keep the client's `Host`, for backends with virtual hosts.
     if let Some(host) = host {
@@ -293,14 +293,14 @@ fn join_cookies(headers: &mut HeaderMap) {
 }
 
 /// The backend's answer with its links and redirects changed.
-fn rewritten(answer: http::Response<Incoming>, pages: &Pages) -> Response {
+fn rewritten(answer: http::Response<Incoming>, url_mapping: &UrlMapping) -> Response {
     let mut response = forward::answer(answer);
     let headers = response.headers_mut();
-    for name in OF_ORIGINS {
+    for name in CORS_HEADERS {
         headers.remove(name);
     }
     let text = |name| headers.get(name).and_then(|one: &HeaderValue| one.to_str().ok());
-    if let Some(place) = text(header::LOCATION).map(|place| pages.link(place)) {
+    if let Some(place) = text(header::LOCATION).map(|place| url_mapping.link(place)) {
         if let Ok(place) = HeaderValue::from_str(&place) {
             headers.insert(header::LOCATION, place);
         }
@@ -312,7 +312,7 @@ fn rewritten(answer: http::Response<Incoming>, pages: &Pages) -> Response {
     }
     headers.remove(header::CONTENT_LENGTH);
     response.map(|page| {
-        let mut rewriter = Rewriter::new(pages.clone());
+        let mut rewriter = Rewriter::new(url_mapping.clone());
         let rewritten = streamed::parts(page).map(move |part| match part? {
             Part::Data(piece) => Ok(Part::Data(rewriter.push(&piece).into())),
             Part::Finished => Ok(Part::Data(rewriter.finish().into())),

@@ -64,7 +64,7 @@ impl Session {
         let status = match self.connect().await {
             Ok(node) => {
                 let streams = self.streams();
-                converse(node, &streams, &mut to_client, &mut from_client).await
+                relay(node, &streams, &mut to_client, &mut from_client).await
             }
             Err(why) => Some(ApiError::internal(why).to_json()),
         };
@@ -93,9 +93,9 @@ impl Session {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = self.target.parse()?;
         let headers = request.headers_mut();
-        forward::ask_for(headers, HeaderValue::from_static("SPDY/3.1"));
+        forward::set_upgrade(headers, HeaderValue::from_static("SPDY/3.1"));
         headers.insert("x-stream-protocol-version", HeaderValue::from_static(NODE_PROTOCOL));
-        let sent = self.nodes.ask(&self.agent, request).await;
+        let sent = self.nodes.round_trip(&self.agent, request).await;
         let mut answer = sent.map_err(|error| anyhow!("error sending request: {error}"))?;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             let text = nodes::read_error(answer).await;
@@ -106,7 +106,7 @@ impl Session {
 }
 
 /// Relays both directions. Returns the exit Status, or `None` if the client disconnects first.
-async fn converse<N, R>(
+async fn relay<N, R>(
     node: N,
     streams: &[(u8, &str)],
     to_client: &mut impl Sender,
@@ -129,13 +129,13 @@ where
     let (pongs, pings) = mpsc::channel(PINGS_MAX);
     let decoder = Decoder::new(BufReader::with_capacity(2 * PIECE_BYTES_MAX, reader));
     tokio::select! {
-        status = listen(decoder, &opened, to_client, pongs) => status,
-        () = talk(from_client, &opened, writer, pings) => None,
+        status = copy_output(decoder, &opened, to_client, pongs) => status,
+        () = copy_input(from_client, &opened, writer, pings) => None,
     }
 }
 
 /// Copies output to the client until the kubelet has closed all output streams.
-async fn listen(
+async fn copy_output(
     mut node: Decoder<impl AsyncRead + Unpin>,
     streams: &Streams,
     to_client: &mut impl Sender,
@@ -166,11 +166,11 @@ async fn listen(
         };
         open.retain(|one| Some(one.1) != ended);
     }
-    Some(told(&status))
+    Some(exit_status(&status))
 }
 
 /// Copies input to the kubelet until the client disconnects.
-async fn talk(
+async fn copy_input(
     from_client: &mut (impl Stream<Item = Result<Message, Error>> + Unpin),
     streams: &Streams,
     mut node: impl AsyncWrite + Unpin,
@@ -178,22 +178,26 @@ async fn talk(
 ) {
     let stream_of = |channel| streams.iter().find(|one| one.0 == channel).map(|one| one.1);
     // After a write error input is discarded. The output side ends the session.
-    let mut is_heard = true;
+    let mut is_writable = true;
     loop {
-        let said = tokio::select! {
+        let received = tokio::select! {
             Some(ping) = pings.recv() => {
-                is_heard = is_heard
+                is_writable = is_writable
                     && node.write_all(&ping).await.is_ok()
                     && node.flush().await.is_ok();
                 continue;
             }
-            said = from_client.next() => said,
+            received = from_client.next() => received,
         };
-        let Some(Ok(said)) = said else { return };
-        if said.is_close() {
+        let Some(Ok(received)) = received else { return };
+        if received.is_close() {
             return;
         }
-        let bytes = if said.is_binary() || said.is_text() { said.into_data() } else { continue };
+        let bytes = if received.is_binary() || received.is_text() {
+            received.into_data()
+        } else {
+            continue;
+        };
         let (stream, input, is_last) = match bytes.split_first() {
             Some((&CLOSE, [channel, ..])) => (stream_of(*channel), &[][..], true),
             Some((channel, input)) if !input.is_empty() => (stream_of(*channel), input, false),
@@ -201,12 +205,14 @@ async fn talk(
         };
         let Some(stream) = stream else { continue };
         if is_last {
-            is_heard = is_heard && node.write_all(&spdy::data(stream, &[], true)).await.is_ok();
+            is_writable =
+                is_writable && node.write_all(&spdy::data(stream, &[], true)).await.is_ok();
         }
         for piece in input.chunks(PIECE_BYTES_MAX) {
-            is_heard = is_heard && node.write_all(&spdy::data(stream, piece, false)).await.is_ok();
+            is_writable =
+                is_writable && node.write_all(&spdy::data(stream, piece, false)).await.is_ok();
         }
-        is_heard = is_heard && node.flush().await.is_ok();
+        is_writable = is_writable && node.flush().await.is_ok();
     }
 }
 
@@ -219,7 +225,7 @@ fn message(channel: u8, bytes: &[u8]) -> Message {
 }
 
 /// Converts the kubelet's exit Status to the client's.
-fn told(status: &[u8]) -> Vec<u8> {
+fn exit_status(status: &[u8]) -> Vec<u8> {
     if status.is_empty() {
         return ApiError::internal("error reading from error stream: unexpected EOF").to_json();
     }
@@ -282,7 +288,7 @@ mod tests {
         let input = input.map(|bytes| Ok(Message::Binary(Bytes::copy_from_slice(bytes))));
         let mut from_client = stream::iter(input).chain(stream::pending());
         let streams = [(ERROR, "error"), (0, "stdin"), (STDOUT, "stdout")];
-        let conversing = converse(near, &streams, &mut to_client, &mut from_client);
+        let conversing = relay(near, &streams, &mut to_client, &mut from_client);
         let serving = async {
             for _ in streams {
                 assert_eq!(frame(&mut node).await.0, 0x8003_0001);
@@ -291,12 +297,12 @@ mod tests {
             assert_eq!(frame(&mut node).await, (3, 1, Vec::new()));
             let status = br#"{"status": "Failure", "reason": "NonZeroExitCode",
                 "details": {"causes": [{"reason": "ExitCode", "message": "3"}]}}"#;
-            for said in [
+            for received in [
                 spdy::data(5, b"out", false),
                 spdy::data(1, status, true),
                 spdy::data(5, b"put", true),
             ] {
-                node.write_all(&said).await.unwrap();
+                node.write_all(&received).await.unwrap();
             }
         };
         let (status, ()) = tokio::join!(conversing, serving);
@@ -315,10 +321,14 @@ mod tests {
             (r#"{"status": "Failure", "message": "no such file"}"#, "no such file"),
             (r#"{"status": "Failure", "reason": "NonZeroExitCode"}"#, "no ExitCode cause"),
         ] {
-            let told: Value = serde_json::from_slice(&told(status.as_bytes())).unwrap();
-            assert_eq!(told["status"], "Failure");
-            assert!(told["message"].as_str().unwrap().contains(want), "{told}");
+            let exit_status: Value =
+                serde_json::from_slice(&exit_status(status.as_bytes())).unwrap();
+            assert_eq!(exit_status["status"], "Failure");
+            assert!(exit_status["message"].as_str().unwrap().contains(want), "{exit_status}");
         }
-        assert_eq!(told(br#"{"status": "Success"}"#), br#"{"metadata":{},"status":"Success"}"#);
+        assert_eq!(
+            exit_status(br#"{"status": "Success"}"#),
+            br#"{"metadata":{},"status":"Success"}"#
+        );
     }
 }

@@ -12,7 +12,7 @@ const SYN_STREAM: u16 = 1;
 const RST_STREAM: u16 = 3;
 const PING: u16 = 6;
 /// The flag that half-closes a stream.
-const LAST: u8 = 1;
+const FLAG_FIN: u8 = 1;
 /// An empty stored block: zlib's sync flush.
 const FLUSH: [u8; 5] = [0, 0, 0, 0xff, 0xff];
 
@@ -73,7 +73,7 @@ impl Encoder {
 pub(super) fn data(stream: u32, bytes: &[u8], is_last: bool) -> Bytes {
     let mut frame = BytesMut::with_capacity(8 + bytes.len());
     frame.put_u32(stream);
-    frame.put_u32(u32::from(if is_last { LAST } else { 0 }) << 24 | bytes.len() as u32);
+    frame.put_u32(u32::from(if is_last { FLAG_FIN } else { 0 }) << 24 | bytes.len() as u32);
     frame.put_slice(bytes);
     frame.freeze()
 }
@@ -104,7 +104,7 @@ impl<R: AsyncRead + Unpin> Decoder<R> {
             let length = u32::from_be_bytes([0, length[0], length[1], length[2]]) as usize;
             if a & 0x80 == 0 {
                 let stream = u32::from_be_bytes([a, b, c, d]);
-                self.open = Some((stream, length, flags & LAST != 0));
+                self.open = Some((stream, length, flags & FLAG_FIN != 0));
                 continue;
             }
             match (u16::from_be_bytes([c, d]), length) {
@@ -184,7 +184,7 @@ mod tests {
         let large = vec![7; PIECE_BYTES_MAX + 1];
         let ping = [0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 2];
         let reset = [0x80, 3, 0, 3, 0, 0, 0, 8, 0, 0, 0, 5, 0, 0, 0, 5];
-        let said =
+        let received =
             [&reply[..], &data(3, &large, true), &data(1, b"", true), &ping, &reset].concat();
         let piece = |bytes: &[u8], stream, is_last| Event::Data {
             stream,
@@ -198,7 +198,7 @@ mod tests {
             Event::Ping(ping),
             Event::Reset { stream: 5 },
         ];
-        assert_eq!(events(&said).await, want);
-        assert_eq!(events(&said[..20]).await, []);
+        assert_eq!(events(&received).await, want);
+        assert_eq!(events(&received[..20]).await, []);
     }
 }

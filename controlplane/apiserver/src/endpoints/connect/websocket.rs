@@ -45,7 +45,7 @@ pub(super) fn accept(headers: &HeaderMap, protocol: &str) -> Result<Response, Ap
     let mut response = http::Response::new(body::full(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
-    crate::endpoints::forward::ask_for(headers, HeaderValue::from_static("websocket"));
+    crate::endpoints::forward::set_upgrade(headers, HeaderValue::from_static("websocket"));
     headers.insert(header::SEC_WEBSOCKET_ACCEPT, accepted);
     if !protocol.is_empty() {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, protocol);
@@ -76,12 +76,12 @@ where
     R: Stream<Item = Result<Message, Error>> + Unpin,
 {
     let frame = CloseFrame { code, reason: "".into() };
-    let goodbye = async {
+    let closing = async {
         if to_client.send(Message::Close(Some(frame))).await.is_ok() {
             while let Some(Ok(_)) = from_client.next().await {}
         }
     };
-    let _ = tokio::time::timeout(LINGER, goodbye).await;
+    let _ = tokio::time::timeout(LINGER, closing).await;
 }
 
 /// Where messages to a client go.
@@ -109,8 +109,8 @@ pub(super) async fn tunnel(client: OnUpgrade, node: impl AsyncRead + AsyncWrite)
     let back = async {
         let mut piece = vec![0; PIECE_BYTES_MAX];
         while let Ok(count @ 1..) = reader.read(&mut piece).await {
-            let said = Bytes::copy_from_slice(piece.get(..count).unwrap_or_default());
-            if to_client.send(Message::Binary(said)).await.is_err() {
+            let received = Bytes::copy_from_slice(piece.get(..count).unwrap_or_default());
+            if to_client.send(Message::Binary(received)).await.is_err() {
                 return;
             }
         }
@@ -181,7 +181,7 @@ async fn relay(client: OnUpgrade, answer: Response, messages: impl Fn(Bytes) -> 
     let Some(socket) = open(client).await else { return };
     let (mut to_client, mut from_client) = socket.split();
     let mut pieces = BodyDataStream::new(answer.into_body());
-    let telling = async {
+    let sending = async {
         while let Some(piece) = pieces.next().await {
             for message in messages(piece.ok()?) {
                 to_client.send(message).await.ok()?;
@@ -192,7 +192,7 @@ async fn relay(client: OnUpgrade, answer: Response, messages: impl Fn(Bytes) -> 
     let code = tokio::select! {
         // Detect a disconnect even while the stream is idle.
         () = async { while let Some(Ok(_)) = from_client.next().await {} } => return,
-        finished = telling => finished.unwrap_or(CloseCode::Error),
+        finished = sending => finished.unwrap_or(CloseCode::Error),
     };
     close_with(code, &mut to_client, from_client).await;
 }

@@ -41,14 +41,14 @@ impl Handlers {
         config: &Value,
         duplicates: Option<&str>,
     ) -> Result<Response, ApiError> {
-        let wished = |present: &Value| applied(call, options, config, duplicates, present);
-        let mut wish = wished;
+        let desired = |present: &Value| applied(call, options, config, duplicates, present);
+        let mut try_update = desired;
         let change = GuaranteedUpdate {
             call,
             options,
             rules: update::rules_of(call.subresource()),
             tracking: Tracking::None,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         if let Some(changed) = self.change(change).await? {
             return changed.response(call, StatusCode::OK);
@@ -56,7 +56,7 @@ impl Handlers {
         if !call.subresource().is_empty() {
             return Err(call.not_found());
         }
-        let object = wished(&tracking::empty(&call.kind))?;
+        let object = desired(&tracking::empty(&call.kind))?;
         if !super::meta(&object, "uid").is_empty() {
             return Err(call.not_found());
         }

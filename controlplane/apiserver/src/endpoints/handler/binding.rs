@@ -39,13 +39,13 @@ impl Handlers {
         self.admission().validate(&attributes, Some(&binding)).await?;
         let pods = Registry::kind("", "v1", "pods").ok_or_else(ApiError::unknown_resource)?;
         let pod_call = call.about(pods, &name);
-        let mut wish = |old: &Value| bound(&name, old, &binding);
+        let mut try_update = |old: &Value| bound(&name, old, &binding);
         let change = GuaranteedUpdate {
             call: &pod_call,
             options: &options,
             rules: Rules::Own,
             tracking: Tracking::None,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         self.change(change).await?.ok_or_else(|| pod_call.not_found())?;
         Ok(delete::status_response(call, StatusCode::CREATED, &Status::success_code(201)))

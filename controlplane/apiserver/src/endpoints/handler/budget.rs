@@ -53,13 +53,13 @@ impl Handlers {
     ) -> Result<(), ApiError> {
         let kind = Registry::kind("policy", "v1", "poddisruptionbudgets");
         let of_budget = call.about(kind.ok_or_else(ApiError::unknown_resource)?, budget);
-        let mut wish = |budget: &Value| taken(budget, &call.name, &timestamp());
+        let mut try_update = |budget: &Value| decremented(budget, &call.name, &timestamp());
         let change = GuaranteedUpdate {
             call: &of_budget,
             options,
             rules: Rules::Own,
             tracking: Tracking::None,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         // A budget that is gone refuses nothing.
         self.change(change).await.map(drop)
@@ -67,13 +67,13 @@ impl Handlers {
 }
 
 /// Whether budgets do not apply, because the pod is pending, finished or terminating.
-pub(super) fn is_free(pod: &Value) -> bool {
+pub(super) fn ignores_budget(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str().unwrap_or_default();
     matches!(phase, "Succeeded" | "Failed" | "Pending") || is_terminating(pod)
 }
 
 /// Whether an unready pod may be evicted without decrementing the budget.
-pub(super) fn spares_unready(budget: &Value, pod: &Value) -> bool {
+pub(super) fn may_evict_unready(budget: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let is_ready = { conditions }.any(|one| one["type"] == "Ready" && one["status"] == "True");
     let count = |field: &str| budget["status"][field].as_i64().unwrap_or(0);
@@ -89,7 +89,7 @@ pub(super) fn in_progress(budget: &str) -> ApiError {
 }
 
 /// Decrements the budget and adds the pod to `disruptedPods`.
-fn taken(budget: &Value, pod: &str, now: &str) -> Result<Value, ApiError> {
+fn decremented(budget: &Value, pod: &str, now: &str) -> Result<Value, ApiError> {
     let (name, status) = (meta(budget, "name"), &budget["status"]);
     let count = |field: &str| status[field].as_i64().unwrap_or(0);
     if count("observedGeneration") < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
@@ -112,7 +112,7 @@ fn taken(budget: &Value, pod: &str, now: &str) -> Result<Value, ApiError> {
     if allowed == 0 {
         return Err(ApiError::too_many_requests(REFUSED, 0).with_cause(
             CAUSE,
-            &why_not(budget),
+            &denial_cause(budget),
             "",
         ));
     }
@@ -126,7 +126,7 @@ fn taken(budget: &Value, pod: &str, now: &str) -> Result<Value, ApiError> {
     Ok(budget)
 }
 
-fn why_not(budget: &Value) -> String {
+fn denial_cause(budget: &Value) -> String {
     let (name, status) = (meta(budget, "name"), &budget["status"]);
     let conditions = status["conditions"].as_array().into_iter().flatten();
     let failed =

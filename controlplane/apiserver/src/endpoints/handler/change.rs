@@ -69,7 +69,7 @@ pub(super) enum Rules {
 }
 
 /// Computes the new object from the current one. It is called again after a conflict.
-pub(super) type Wish<'a> = dyn FnMut(&Value) -> Result<Value, ApiError> + Send + 'a;
+pub(super) type TryUpdate<'a> = dyn FnMut(&Value) -> Result<Value, ApiError> + Send + 'a;
 
 pub(super) struct GuaranteedUpdate<'a> {
     pub(super) call: &'a Call,
@@ -77,7 +77,7 @@ pub(super) struct GuaranteedUpdate<'a> {
     pub(super) rules: Rules,
     /// How the managed fields are kept.
     pub(super) tracking: managed::Tracking,
-    pub(super) wish: &'a mut Wish<'a>,
+    pub(super) try_update: &'a mut TryUpdate<'a>,
 }
 
 enum Plan {
@@ -110,8 +110,8 @@ impl Handlers {
             }
             let Some(stored) = present.as_ref() else { return Ok(None) };
             let plan = self.plan(&mut change, stored).await;
-            let doubtful = !from_store && matches!(plan, Err(_) | Ok((Plan::Keep(_), _)));
-            if doubtful {
+            let needs_live_check = !from_store && matches!(plan, Err(_) | Ok((Plan::Keep(_), _)));
+            if needs_live_check {
                 let fresh = read(registry, &call.kind, &call.namespace, &call.name).await?;
                 from_store = true;
                 let is_same = |one: &Stored| one.revision == stored.revision && !one.is_stale;
@@ -120,18 +120,18 @@ impl Handlers {
                     continue;
                 }
             }
-            let (plan, taken) = plan?;
+            let (plan, reservation) = plan?;
             let expected = stored.revision;
             // Freed before waiting for the store: see `write.rs`.
             drop(present);
             // After a store error the write may have been applied, so the allocations are kept.
-            match self.carry_out(call, plan, expected).await? {
+            match self.execute(call, plan, expected).await? {
                 Ok(written) => {
-                    taken.commit().await;
+                    reservation.commit().await;
                     return Ok(Some(written));
                 }
                 Err(record) => {
-                    taken.abort().await;
+                    reservation.abort().await;
                     let found = Stored::of(registry, &call.kind, record).await?;
                     present = Box::pin(contention.retry(self, call, &call.name, found)).await?;
                     from_store = true;
@@ -141,7 +141,7 @@ impl Handlers {
     }
 
     /// Executes the plan. The inner error is the conflicting record.
-    async fn carry_out(
+    async fn execute(
         &self,
         call: &Call,
         plan: Plan,
@@ -173,7 +173,7 @@ impl Handlers {
         stored: &Stored,
     ) -> Result<(Plan, Reservation), ApiError> {
         let old = &stored.object;
-        let mut new = (change.wish)(old)?;
+        let mut new = (change.try_update)(old)?;
         super::level::check_read_whole(change.call, change.options, &mut new, old)?;
         if change.rules != Rules::Own {
             self.check_update(change, stored, &mut new).await?;
@@ -194,7 +194,7 @@ impl Handlers {
             return Ok((plan, Reservation::none()));
         }
         let attributes = call.attributes(Operation::Update, &call.name, Some(old), dry_run);
-        let taken = self.admission().reserve(&attributes, &mut new).await?;
+        let reservation = self.admission().reserve(&attributes, &mut new).await?;
         let plan = if dry_run {
             // A conversion webhook may still refuse it.
             self.registry().stored(&call.kind, &new).await.map(drop).map(|()| Plan::DryRun(new))
@@ -202,9 +202,9 @@ impl Handlers {
             self.prepare_write(call, &call.name, new).await.map(Plan::Write)
         };
         match plan {
-            Ok(plan) => Ok((plan, taken)),
+            Ok(plan) => Ok((plan, reservation)),
             Err(error) => {
-                taken.abort().await;
+                reservation.abort().await;
                 Err(error)
             }
         }
@@ -285,7 +285,7 @@ impl Handlers {
         });
         call.kind.validate_at(new, old, call.level, &mut errors);
         if errors.is_empty() && rules == Rules::Status {
-            errors = self.status_rights(call, new, old).await?;
+            errors = self.status_authorization(call, new, old).await?;
         }
         if !errors.is_empty() {
             return Err(call.invalid(&call.name, &errors));
@@ -296,14 +296,14 @@ impl Handlers {
 
 /// A UID in the new object is a precondition.
 fn check_uid(call: &Call, new: &Value, old: &Value) -> Result<(), ApiError> {
-    let (wanted, there) = (meta(new, "uid"), meta(old, "uid"));
-    if wanted.is_empty() || wanted == there {
+    let (wanted, existing) = (meta(new, "uid"), meta(old, "uid"));
+    if wanted.is_empty() || wanted == existing {
         return Ok(());
     }
     let key = Registry::key(&call.kind, &call.namespace, &call.name)?;
     let why = format!(
         "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: 0, AdditionalErrorMsg: \
-         Precondition failed: UID in precondition: {wanted}, UID in object meta: {there}"
+         Precondition failed: UID in precondition: {wanted}, UID in object meta: {existing}"
     );
     Err(ApiError::conflict(call.resource(), &call.name, &why))
 }

@@ -29,7 +29,7 @@ impl Handlers {
             ));
         }
         let page = self.page(&call.kind, &list).await?;
-        let objects = self.shown_page(&call.kind, &list, &page).await?;
+        let objects = self.served_page(&call.kind, &list, &page).await?;
         let names: Vec<String> = objects.iter().map(|one| meta(one, "name").to_owned()).collect();
         let options = &options;
         futures::stream::iter(names)

@@ -17,8 +17,8 @@ use crate::base::body::RequestBody;
 use crate::base::exchange::Response;
 use crate::base::limits::{GENERATE_NAME_TRIES, TYPICAL_OBJECT_BYTES};
 use crate::base::request::RequestInfo;
-use crate::base::stamps::fill_metadata;
 use crate::base::status::ApiError;
+use crate::base::system_fields::fill_metadata;
 use crate::base::user::user_info;
 use crate::security::admission::Operation;
 
@@ -154,9 +154,11 @@ impl Handlers {
         let key = Registry::key(&call.kind, &call.namespace, &name)?;
         if options.dry_run {
             self.admission().reserve(&attributes, &mut object).await?.commit().await;
-            let there = change::read(self.registry(), &call.kind, &call.namespace, &name).await?;
-            return there
-                .map_or(Ok(Written::Object(object)), |there| Err(exists(call, &name, &there)));
+            let existing =
+                change::read(self.registry(), &call.kind, &call.namespace, &name).await?;
+            return existing.map_or(Ok(Written::Object(object)), |existing| {
+                Err(exists(call, &name, &existing))
+            });
         }
         if has_version {
             let text = "resourceVersion should not be set on objects to be created";
@@ -164,7 +166,7 @@ impl Handlers {
         }
         let lease = self.registry().lease(&call.kind).await?;
         super::completion::begin_writes();
-        let taken = self.admission().reserve(&attributes, &mut object).await?;
+        let reservation = self.admission().reserve(&attributes, &mut object).await?;
         let stored = match self.prepare_write(call, &name, object).await {
             // After a store error the object may exist, so the allocations are kept.
             Ok(mut write) => {
@@ -175,28 +177,28 @@ impl Handlers {
         let (outcome, prepared) = match stored {
             Ok(stored) => stored,
             Err(error) => {
-                taken.abort().await;
+                reservation.abort().await;
                 return Err(error);
             }
         };
         match self.finish_write(call, outcome, prepared).await {
             Ok(written) => {
-                taken.commit().await;
+                reservation.commit().await;
                 Ok(written)
             }
-            Err(there) => {
-                taken.abort().await;
-                let there = Stored::of(self.registry(), &call.kind, there).await?;
+            Err(existing) => {
+                reservation.abort().await;
+                let existing = Stored::of(self.registry(), &call.kind, existing).await?;
                 let unknown = || ApiError::already_exists(call.resource(), &name);
-                Err(there.map_or_else(unknown, |there| exists(call, &name, &there)))
+                Err(existing.map_or_else(unknown, |existing| exists(call, &name, &existing)))
             }
         }
     }
 }
 
-fn exists(call: &Call, name: &str, there: &Stored) -> ApiError {
+fn exists(call: &Call, name: &str, existing: &Stored) -> ApiError {
     let error = ApiError::already_exists(call.resource(), name);
-    if is_terminating(&there.object) {
+    if is_terminating(&existing.object) {
         return error.with_prefix("object is being deleted");
     }
     error

@@ -5,7 +5,7 @@ use http::StatusCode;
 use kijabi_meta::codec::Expected;
 use serde_json::{Value, json};
 
-use super::budget::{in_progress, is_free, spares_unready};
+use super::budget::{ignores_budget, in_progress, may_evict_unready};
 use super::change::{GuaranteedUpdate, Rules};
 use super::delete::status_response;
 use super::deletion::check_preconditions;
@@ -55,9 +55,9 @@ impl Handlers {
             let pod = self.live(call).await?;
             // Checked first, because a retry cannot fix a failed precondition.
             check_preconditions(&call.kind, &pod, delete)?;
-            let budget = if is_free(&pod) { None } else { self.budget_of(&pod).await? };
+            let budget = if ignores_budget(&pod) { None } else { self.budget_of(&pod).await? };
             let name = budget.as_ref().map(|budget| meta(budget, "name").to_owned());
-            let is_spared = budget.as_ref().is_some_and(|budget| spares_unready(budget, &pod));
+            let is_spared = budget.as_ref().is_some_and(|budget| may_evict_unready(budget, &pod));
             if let Some(name) = name.as_deref().filter(|_| !is_spared) {
                 self.take_disruption(call, name, options).await?;
             }
@@ -84,7 +84,7 @@ impl Handlers {
         options: &WriteOptions,
         expected: Option<&str>,
     ) -> Result<(), ApiError> {
-        let mut wish = |pod: &Value| {
+        let mut try_update = |pod: &Value| {
             check_preconditions(&call.kind, pod, delete)?;
             match expected {
                 Some(version) if version != meta(pod, "resourceVersion") => {
@@ -98,7 +98,7 @@ impl Handlers {
             options,
             rules: Rules::Own,
             tracking: Tracking::None,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         let noted = self.change(change).await?.ok_or_else(|| call.not_found())?;
         let mut delete = delete.clone();

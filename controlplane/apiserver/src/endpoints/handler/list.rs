@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::options::{ListOptions, Match, resource_version};
 use super::{Call, Handlers, converted_fields};
-use crate::backend::cache::{EarlierPage, Entry, Selection, WatchCache};
+use crate::backend::cache::{Entry, HistoricalPage, Selection, WatchCache};
 use crate::backend::storage::{Client, Pages, Revision, StoreError, parse};
 use crate::base::exchange::Response;
 use crate::base::status::ApiError;
@@ -49,7 +49,7 @@ impl Handlers {
         let items = if call.kind.is_storage_form() {
             ListWriter::Cached(page.entries)
         } else {
-            ListWriter::Objects(self.shown_page(&call.kind, &options, &page).await?)
+            ListWriter::Objects(self.served_page(&call.kind, &options, &page).await?)
         };
         call.output.list(&call.kind, &page.meta, items)
     }
@@ -82,14 +82,14 @@ impl Handlers {
     }
 
     /// The objects of a page as objects of `kind`.
-    pub(super) async fn shown_page(
+    pub(super) async fn served_page(
         &self,
         kind: &Kind,
         options: &ListOptions,
         page: &Page,
     ) -> Result<Vec<Value>, ApiError> {
         let stored = page.entries.iter().map(|entry| entry.object()).collect();
-        let mut objects = self.registry().shown_all(kind, stored).await?;
+        let mut objects = self.registry().all_to_served(kind, stored).await?;
         let fields = &options.converted_fields;
         if !fields.is_empty() {
             objects.retain(|object| converted_fields::select(kind, fields, object));
@@ -236,10 +236,10 @@ impl StoreList<'_> {
         )?;
         let limit = if self.options.limit == 0 { usize::MAX } else { self.options.limit };
         if let Some(at) = at.filter(|at| *at > Revision(0))
-            && let Some(EarlierPage { entries, behind }) =
+            && let Some(HistoricalPage { entries, behind }) =
                 self.cache.page_at(at, &self.options.selection, start, limit)
         {
-            self.client.check_kept(&range, at).await?;
+            self.client.check_not_compacted(&range, at).await?;
             return Ok(self.cut(entries, at, behind as i64));
         }
         let mut pages =

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::Call;
 use super::options::WriteOptions;
-use crate::base::stamps::with_write_by;
-pub(super) use crate::base::stamps::{empty, now};
+use crate::base::system_fields::with_write_by;
+pub(super) use crate::base::system_fields::{empty, now};
 
 /// How a change is attributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

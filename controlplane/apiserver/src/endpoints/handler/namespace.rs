@@ -29,7 +29,7 @@ impl Handlers {
         if is_terminating(&present) && !held(&present) {
             return self.remove(call, &call.name, options).await;
         }
-        let mut wish = |old: &Value| {
+        let mut try_update = |old: &Value| {
             check_preconditions(&call.kind, old, options)?;
             let mut new = old.clone();
             if !is_terminating(old) {
@@ -44,7 +44,7 @@ impl Handlers {
             options: &write,
             rules: Rules::Own,
             tracking: Tracking::None,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
         Ok(Removed { object: changed.into_object(), gone: false })

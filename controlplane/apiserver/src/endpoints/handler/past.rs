@@ -20,7 +20,7 @@ use crate::base::limits::{WATCH_SECONDS_MAX, WATCH_SECONDS_MIN};
 use crate::base::status::{ApiError, GroupResource};
 use crate::base::streamed::{self, Part};
 use crate::endpoints::negotiate::{ListMeta, ListWriter};
-use crate::history::{self, Reach, Reading, key_of};
+use crate::history::{self, Reading, Visibility, key_of};
 
 impl Handlers {
     /// Answers a read of the time `at`.
@@ -37,7 +37,7 @@ impl Handlers {
             (options.limit, options.continue_token) = (0, String::new());
         }
         let page = self.past_page(&call, &options, at).await?;
-        let objects = self.shown_page(&call.kind, &options, &page).await?;
+        let objects = self.served_page(&call.kind, &options, &page).await?;
         match call.info.verb {
             "list" => call.output.list(&call.kind, &page.meta, ListWriter::Objects(objects)),
             "get" => {
@@ -77,8 +77,8 @@ impl Handlers {
         if reading.is_local {
             call.warnings.add(history::LOCAL);
         }
-        let mut reach = Reach::new(recording, &reading, authorizer, &call.user);
-        if reach.since(&call.info).await?.is_some_and(|since| at < since) {
+        let mut visibility = Visibility::new(recording, &reading, authorizer, &call.user);
+        if visibility.since(&call.info).await?.is_some_and(|since| at < since) {
             let namespace = &call.info.namespace;
             let why = format!("rights in namespace {namespace:?} reach back only to its creation");
             return Err(ApiError::forbidden(GroupResource::of(&call.kind), &call.name, &why));

@@ -137,7 +137,7 @@ impl Handlers {
         };
         let patch = Patch { kind, body };
         let target = call.kind.schema_type();
-        let mut wish = |old: &Value| {
+        let mut try_update = |old: &Value| {
             let mut object = patch.apply(call, &options, old, target)?;
             decode::match_name(call, &object)?;
             decode::match_namespace(call, &mut object)?;
@@ -149,7 +149,7 @@ impl Handlers {
             options: &options,
             rules: update::rules_of(call.subresource()),
             tracking: Tracking::Update,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
         changed.response(call, StatusCode::OK)

@@ -11,7 +11,7 @@ use crate::base::body::RequestBody;
 use crate::base::exchange::Response;
 use crate::base::status::ApiError;
 use crate::base::user::{AUTHENTICATED, User, user_info};
-use crate::security::authz::{Authorizer, access_question};
+use crate::security::authz::{Authorizer, review_attributes};
 
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
@@ -32,17 +32,17 @@ impl Handlers {
         decode::match_namespace(call, &mut review)?;
         let authorizer = self.authorizer().ok_or_else(ApiError::unknown_resource)?;
         let answer = match call.kind.kind {
-            "SelfSubjectReview" => who_am_i(call),
-            "SelfSubjectRulesReview" => what_may_i(call, authorizer, &review)?,
+            "SelfSubjectReview" => self_subject_review(call),
+            "SelfSubjectRulesReview" => rules_review(call, authorizer, &review)?,
             "TokenReview" => {
                 managed::created(call, &options, &mut review);
-                review["status"] = self.whose_token(&review["spec"]).await?;
+                review["status"] = self.token_review(&review["spec"]).await?;
                 review
             }
             "SelfSubjectAccessReview" => {
                 managed::created(call, &options, &mut review);
                 check_attributes(&review["spec"])?;
-                review["status"] = may(authorizer, &call.user, &review["spec"]).await?;
+                review["status"] = access_review(authorizer, &call.user, &review["spec"]).await?;
                 review
             }
             "SubjectAccessReview" | "LocalSubjectAccessReview" => {
@@ -53,7 +53,7 @@ impl Handlers {
                     check_local(call, &review)?;
                 }
                 let user = subject(&review["spec"]);
-                review["status"] = may(authorizer, &user, &review["spec"]).await?;
+                review["status"] = access_review(authorizer, &user, &review["spec"]).await?;
                 review
             }
             _ => return Err(ApiError::unknown_resource()),
@@ -61,7 +61,7 @@ impl Handlers {
         Ok(call.output.plain(StatusCode::CREATED, &answer))
     }
 
-    async fn whose_token(&self, spec: &Value) -> Result<Value, ApiError> {
+    async fn token_review(&self, spec: &Value) -> Result<Value, ApiError> {
         let bearers = self.bearers().ok_or_else(ApiError::unknown_resource)?;
         let texts = |value: &Value| -> Vec<String> {
             let all = value.as_array().into_iter().flatten();
@@ -80,7 +80,7 @@ impl Handlers {
     }
 }
 
-fn who_am_i(call: &Call) -> Value {
+fn self_subject_review(call: &Call) -> Value {
     json!({
         "kind": call.kind.kind,
         "apiVersion": call.kind.api_version(),
@@ -89,7 +89,7 @@ fn who_am_i(call: &Call) -> Value {
     })
 }
 
-fn what_may_i(call: &Call, authorizer: &Authorizer, review: &Value) -> Result<Value, ApiError> {
+fn rules_review(call: &Call, authorizer: &Authorizer, review: &Value) -> Result<Value, ApiError> {
     let namespace = review["spec"]["namespace"].as_str().unwrap_or_default();
     if namespace.is_empty() {
         return Err(ApiError::bad_request("no namespace on request"));
@@ -164,7 +164,11 @@ fn check_local(call: &Call, review: &Value) -> Result<(), ApiError> {
     Err(ApiError::invalid(AUTHORIZATION, "", meta(review, "name"), &[error]))
 }
 
-async fn may(authorizer: &Authorizer, user: &User, spec: &Value) -> Result<Value, ApiError> {
-    let (verb, info) = access_question(spec);
+async fn access_review(
+    authorizer: &Authorizer,
+    user: &User,
+    spec: &Value,
+) -> Result<Value, ApiError> {
+    let (verb, info) = review_attributes(spec);
     authorizer.review(user, verb, &info).await
 }

@@ -60,12 +60,12 @@ impl Handlers {
         let patch = Patch { kind, body: body::read(body).await? };
         let target = schema::type_of_kind(SCALE.group, SCALE.version, SCALE.kind)
             .ok_or_else(ApiError::unknown_resource)?;
-        let mut wish = |present: &Value| {
+        let mut try_update = |present: &Value| {
             let scale = patch.apply(call, &options, present, target)?;
             decode::match_name(call, &scale)?;
             Ok(scale)
         };
-        self.change_scale(call, &options, &mut wish).await
+        self.change_scale(call, &options, &mut try_update).await
     }
 
     /// Applies a Scale as a configuration of its object that has nothing but the replicas, so that
@@ -73,7 +73,7 @@ impl Handlers {
     async fn apply_scale(&self, call: &Call, body: RequestBody) -> Result<Response, ApiError> {
         let options = &WriteOptions::parse(&call.info.query, "PatchOptions", true)?;
         let config = configuration(call, &body::read(body).await?)?;
-        let mut wish = |old: &Value| {
+        let mut try_update = |old: &Value| {
             let applied = tracking::with_write(call, options, |rules, write| {
                 managed::apply(rules, old, &config, call.kind.kind, write, options.force)
             });
@@ -91,7 +91,7 @@ impl Handlers {
             options,
             rules: Rules::Object,
             tracking: Tracking::None,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
         Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.into_object())))
@@ -102,10 +102,10 @@ impl Handlers {
         &self,
         call: &Call,
         options: &WriteOptions,
-        wish: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
+        try_update: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<Response, ApiError> {
-        let mut wish = |old: &Value| {
-            let scale = wish(&scale_of(&call.kind, old))?;
+        let mut try_update = |old: &Value| {
+            let scale = try_update(&scale_of(&call.kind, old))?;
             check(&call.name, &scale)?;
             let mut new = old.clone();
             for field in ["uid", "resourceVersion"] {
@@ -122,7 +122,7 @@ impl Handlers {
             options,
             rules: Rules::Object,
             tracking: Tracking::Update,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
         Ok(call.output.plain(StatusCode::OK, &scale_of(&call.kind, &changed.into_object())))

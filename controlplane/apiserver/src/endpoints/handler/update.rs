@@ -21,13 +21,13 @@ impl Handlers {
         let had_labels = super::create::has_labels(&object);
         call.kind.default_at(&mut object, call.level);
         let rules = rules_of(call.subresource());
-        let mut wish = |_: &Value| Ok(object.clone());
+        let mut try_update = |_: &Value| Ok(object.clone());
         let change = GuaranteedUpdate {
             call,
             options: &options,
             rules,
             tracking: Tracking::Update,
-            wish: &mut wish,
+            try_update: &mut try_update,
         };
         if let Some(changed) = self.change(change).await? {
             return changed.response(call, StatusCode::OK);

@@ -15,7 +15,7 @@ use kijabi_common::tasks;
 use kijabi_meta::quantity::{Format, Quantity};
 use serde_json::{Value, json};
 
-use self::reading::{Figures, Reading};
+use self::reading::{Reading, Sample};
 use crate::backend::cache::Selection;
 use crate::backend::registry::Registry;
 use crate::base::limits::{NODES_ASKED_MAX, SUMMARY_BYTES_MAX};
@@ -23,8 +23,8 @@ use crate::base::status::ApiError;
 use crate::endpoints::nodes::Nodes;
 
 /// How long a scrape is reused.
-const FRESH: Duration = Duration::from_secs(15);
-const PATIENCE: Duration = Duration::from_secs(4);
+const SCRAPE_TTL: Duration = Duration::from_secs(15);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long an unreachable node's last sample is served.
 const STALE_MAX: Duration = Duration::from_secs(60);
 const SUMMARY: &str = "/stats/summary?only_cpu_and_memory=true";
@@ -72,9 +72,9 @@ impl Usage {
         let now = timestamp();
         let items = self.objects("nodes", selection)?;
         let items = items.iter().filter_map(|node| {
-            let figures = readings.get(node["metadata"]["name"].as_str()?)?.1.node?;
-            let mut item = item("NodeMetrics", node, &figures, now);
-            item["usage"] = usage(&figures);
+            let sample = readings.get(node["metadata"]["name"].as_str()?)?.1.node?;
+            let mut item = item("NodeMetrics", node, &sample, now);
+            item["usage"] = usage(&sample);
             Some(item)
         });
         Ok(items.collect())
@@ -90,7 +90,7 @@ impl Usage {
             let node = pod["spec"]["nodeName"].as_str()?;
             let uid = pod["metadata"]["uid"].as_str()?;
             let known = readings.get(node).and_then(|(_, reading)| reading.pods.get(uid));
-            let parts: Option<Vec<(&Value, Figures)>> = containers(pod)
+            let parts: Option<Vec<(&Value, Sample)>> = containers(pod)
                 .map(|it| Some((&it["name"], *known?.get(it["name"].as_str()?)?)))
                 .collect();
             let parts = parts.filter(|parts| !parts.is_empty())?;
@@ -113,7 +113,7 @@ impl Usage {
     /// The latest readings, scraped again if they are stale. Concurrent callers share one scrape.
     async fn readings(&self) -> Result<Arc<Readings>, ApiError> {
         let mut last = self.last.clone().lock_owned().await;
-        if let Some((_, readings)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
+        if let Some((_, readings)) = last.as_ref().filter(|(at, _)| at.elapsed() < SCRAPE_TTL) {
             return Ok(readings.clone());
         }
         let before = last.as_ref().map(|(_, readings)| readings.clone()).unwrap_or_default();
@@ -121,20 +121,20 @@ impl Usage {
         // Detached, or one unreachable node would starve all clients with short timeouts.
         let this = self.clone();
         let round = tasks::detach("node-usage", async move {
-            let readings = Arc::new(this.ask_all(nodes, &before).await);
+            let readings = Arc::new(this.scrape_all(nodes, &before).await);
             *last = Some((clock::now(), readings.clone()));
             readings
         });
         round.await.map_err(ApiError::internal)
     }
 
-    async fn ask_all(&self, nodes: Vec<Value>, before: &Readings) -> Readings {
-        let asked = futures::stream::iter(nodes).map(|node| {
+    async fn scrape_all(&self, nodes: Vec<Value>, before: &Readings) -> Readings {
+        let scrapes = futures::stream::iter(nodes).map(|node| {
             let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             let before = before.get(&name).cloned();
             async move {
                 let known = before.as_ref().map(|(_, reading)| &**reading);
-                match self.ask(&name, &node, known).await {
+                match self.scrape(&name, &node, known).await {
                     Ok(reading) => Some((name, (clock::now(), Arc::new(reading)))),
                     Err(why) => {
                         let why = why.to_string();
@@ -144,11 +144,11 @@ impl Usage {
                 }
             }
         });
-        let asked = asked.buffer_unordered(NODES_ASKED_MAX).filter_map(std::future::ready);
-        asked.collect().await
+        let scrapes = scrapes.buffer_unordered(NODES_ASKED_MAX).filter_map(std::future::ready);
+        scrapes.collect().await
     }
 
-    async fn ask(
+    async fn scrape(
         &self,
         name: &str,
         node: &Value,
@@ -165,7 +165,7 @@ impl Usage {
         if ready.any(|it| it["status"] == "Unknown") {
             bail!("nobody hears of it");
         }
-        let asking = async {
+        let scraping = async {
             let agent = self.nodes.agent_of(node, name)?;
             let answer = self.nodes.get(&agent, SUMMARY).await?;
             if !answer.status().is_success() {
@@ -175,19 +175,19 @@ impl Usage {
             let body = body.collect().await.map_err(|error| anyhow!(error))?;
             Ok(Reading::parse(&body.to_bytes(), before)?)
         };
-        tokio::time::timeout(PATIENCE, asking).await.context("it does not answer")?
+        tokio::time::timeout(SCRAPE_TIMEOUT, scraping).await.context("it does not answer")?
     }
 }
 
 fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     let spec = &pod["spec"];
-    let beside = spec["initContainers"].as_array().into_iter().flatten();
-    let beside = beside.filter(|it| it["restartPolicy"] == "Always");
-    spec["containers"].as_array().into_iter().flatten().chain(beside)
+    let sidecars = spec["initContainers"].as_array().into_iter().flatten();
+    let sidecars = sidecars.filter(|it| it["restartPolicy"] == "Always");
+    spec["containers"].as_array().into_iter().flatten().chain(sidecars)
 }
 
 /// The fields that NodeMetrics and PodMetrics share.
-fn item(kind: &str, object: &Value, figures: &Figures, now: jiff::Timestamp) -> Value {
+fn item(kind: &str, object: &Value, sample: &Sample, now: jiff::Timestamp) -> Value {
     let second = |at: jiff::Timestamp| {
         jiff::Timestamp::from_second(at.as_second()).unwrap_or(at).to_string()
     };
@@ -201,15 +201,15 @@ fn item(kind: &str, object: &Value, figures: &Figures, now: jiff::Timestamp) -> 
         "kind": kind,
         "apiVersion": "metrics.k8s.io/v1beta1",
         "metadata": metadata,
-        "timestamp": second(figures.at),
-        "window": format!("{}s", figures.window.as_millis() as f64 / 1e3),
+        "timestamp": second(sample.at),
+        "window": format!("{}s", sample.window.as_millis() as f64 / 1e3),
     })
 }
 
-fn usage(figures: &Figures) -> Value {
-    let cpu = format!("{}n", figures.nano_cores);
+fn usage(sample: &Sample) -> Value {
+    let cpu = format!("{}n", sample.nano_cores);
     // Whole kibibytes, or the figure would be shown to the byte.
-    let memory = i64::try_from(figures.memory_bytes / 1_024 * 1_024).unwrap_or(i64::MAX);
+    let memory = i64::try_from(sample.memory_bytes / 1_024 * 1_024).unwrap_or(i64::MAX);
     json!({
         "cpu": Quantity::parse(&cpu).map_or(cpu, |it| it.to_string()),
         "memory": Quantity::from_units(memory, Format::Binary).to_string(),

@@ -13,14 +13,14 @@ const OWN_WINDOW: Duration = Duration::from_secs(10);
 /// The samples of a node and its containers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reading {
-    pub(super) node: Option<Figures>,
+    pub(super) node: Option<Sample>,
     /// By pod UID and container name.
-    pub(super) pods: BTreeMap<String, BTreeMap<String, Figures>>,
+    pub(super) pods: BTreeMap<String, BTreeMap<String, Sample>>,
 }
 
 /// CPU and memory usage at one time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Figures {
+pub(super) struct Sample {
     /// When it was measured.
     pub(super) at: Timestamp,
     /// The time over which CPU was measured.
@@ -83,12 +83,12 @@ impl Reading {
     /// `before` is the node's previous reading.
     pub(super) fn parse(text: &[u8], before: Option<&Self>) -> Result<Self, serde_json::Error> {
         let summary: Summary = serde_json::from_slice(text)?;
-        let node = summary.node.figures(before.and_then(|it| it.node.as_ref()));
+        let node = summary.node.sample(before.and_then(|it| it.node.as_ref()));
         let pods = summary.pods.into_iter().map(|pod| {
             let before = before.and_then(|it| it.pods.get(&pod.pod_ref.uid));
             let containers = pod.containers.into_iter().filter_map(|it| {
-                let figures = it.usage.figures(before.and_then(|them| them.get(&it.name)))?;
-                Some((it.name, figures))
+                let sample = it.usage.sample(before.and_then(|them| them.get(&it.name)))?;
+                Some((it.name, sample))
             });
             (pod.pod_ref.uid, containers.collect())
         });
@@ -98,7 +98,7 @@ impl Reading {
 
 impl Usage {
     /// `None` if the statistics are incomplete.
-    fn figures(&self, before: Option<&Figures>) -> Option<Figures> {
+    fn sample(&self, before: Option<&Sample>) -> Option<Sample> {
         let cpu = self.cpu.as_ref()?;
         let memory_bytes = self.memory.as_ref()?.working_set_bytes?;
         let cpu_nanos = cpu.usage_core_nano_seconds.unwrap_or_default();
@@ -110,7 +110,7 @@ impl Usage {
         });
         let own = || Some((cpu.usage_nano_cores?, OWN_WINDOW));
         let (nano_cores, window) = since.or_else(own)?;
-        Some(Figures { at: cpu.time, window, nano_cores, memory_bytes, cpu_nanos })
+        Some(Sample { at: cpu.time, window, nano_cores, memory_bytes, cpu_nanos })
     }
 }
 

@@ -39,7 +39,7 @@ const TOKENS: [&str; 2] = ["kubernetes.io/service-account-token", "bootstrap.kub
 /// An item's unencrypted metadata.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Label {
+pub(super) struct ItemMeta {
     /// Unique in its resource and namespace.
     id: String,
     resource: String,
@@ -62,7 +62,7 @@ pub(super) struct Label {
     node: String,
 }
 
-impl Label {
+impl ItemMeta {
     fn key(&self) -> Result<Key, StoreError> {
         Key::object(&prefix(&self.resource), &self.namespace, &self.id)
     }
@@ -74,7 +74,7 @@ impl Label {
 }
 
 pub(super) struct Item {
-    pub(super) label: Label,
+    pub(super) label: ItemMeta,
     revision: Revision,
     sealed: Bytes,
 }
@@ -158,7 +158,7 @@ impl Trash {
         if has_cluster_keys || TOKENS.contains(&field(secret, "type")) {
             return Ok(());
         }
-        let label = Label {
+        let label = ItemMeta {
             id: format!("{}-{}", field(meta, "uid"), field(meta, "resourceVersion")),
             resource: SECRETS.into(),
             namespace: namespace.into(),
@@ -169,7 +169,7 @@ impl Trash {
                 .iter()
                 .map(|it| field(it, "uid").into())
                 .collect(),
-            ..Label::default()
+            ..ItemMeta::default()
         };
         match self.keep(label, secret).await {
             Err(error @ (StoreError::Unavailable(_) | StoreError::TimedOut)) => {
@@ -182,7 +182,11 @@ impl Trash {
     }
 
     /// Completes the label and writes the item, unless the trash is off.
-    async fn keep(&self, mut label: Label, object: &Value) -> Result<Option<Label>, StoreError> {
+    async fn keep(
+        &self,
+        mut label: ItemMeta,
+        object: &Value,
+    ) -> Result<Option<ItemMeta>, StoreError> {
         let seconds @ 1.. = self.retention().await? else { return Ok(None) };
         let (meta, namespace) = (&object["metadata"], self.namespace(&label.namespace).await?);
         // A volume outlives its namespace, whose name may be another tenant's by now.
@@ -243,13 +247,13 @@ impl Trash {
         Ok(items)
     }
 
-    async fn get(&self, label: &Label) -> Result<Option<Item>, StoreError> {
+    async fn get(&self, label: &ItemMeta) -> Result<Option<Item>, StoreError> {
         Ok(self.client.get(&label.key()?).await?.0.and_then(Item::of))
     }
 
     pub(super) async fn secret_name(&self, namespace: &str, id: &str) -> Option<String> {
         let [resource, namespace, id] = [SECRETS, namespace, id].map(str::to_owned);
-        let item = self.get(&Label { id, resource, namespace, ..Label::default() }).await;
+        let item = self.get(&ItemMeta { id, resource, namespace, ..ItemMeta::default() }).await;
         Some(item.ok()??.label.name)
     }
 

@@ -6,7 +6,7 @@ use kijabi_common::clock;
 use kijabi_meta::well_known::{LOCAL_PATH, NODE_LABEL};
 use serde_json::{Value, json};
 
-use super::{BUDGET_KEY, Item, Label, RETENTION_KEY, SECRETS, Trash, VOLUMES, field};
+use super::{BUDGET_KEY, Item, ItemMeta, RETENTION_KEY, SECRETS, Trash, VOLUMES, field};
 use crate::backend::objects::{ObjectAt, Objects as _};
 use crate::backend::storage::Key;
 use crate::base::exchange::Warnings;
@@ -14,7 +14,7 @@ use crate::base::limits::{TRASH_BYTES_MAX, TRASH_BYTES_MIN, TRASH_SECONDS_MAX};
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
 use crate::base::user::{NODE_PREFIX, NODES, User};
-use crate::history::routes::{GROUP, HistoryRoutes, right};
+use crate::history::routes::{GROUP, HistoryRoutes, permission};
 use crate::history::text;
 
 const CLAIMS: &str = "persistentvolumeclaims";
@@ -62,17 +62,17 @@ impl HistoryRoutes {
     }
 }
 
-fn shown(label: &Label) -> Value {
+fn shown(label: &ItemMeta) -> Value {
     let mut shown = json!(label);
     (shown["time"], shown["expires"]) = (text(label.time).into(), text(label.expires).into());
     shown
 }
 
 /// A volume is authorized through its claim.
-fn right_on(label: &Label, verb: &'static str) -> RequestInfo {
+fn permission_on(label: &ItemMeta, verb: &'static str) -> RequestInfo {
     let (resource, name) =
         if label.resource == SECRETS { (SECRETS, &label.name) } else { (CLAIMS, &label.claim) };
-    right(verb, "", resource, &label.namespace, if verb == "get" { name } else { "" })
+    permission(verb, "", resource, &label.namespace, if verb == "get" { name } else { "" })
 }
 
 impl Call<'_> {
@@ -81,12 +81,12 @@ impl Call<'_> {
     }
 
     /// A namespaced permission does not apply to an earlier namespace of the same name.
-    async fn may(&self, label: &Label, right: RequestInfo) -> Result<bool, ApiError> {
+    async fn may(&self, label: &ItemMeta, permission: RequestInfo) -> Result<bool, ApiError> {
         let authorizer = &self.routes.authorizer;
-        if !authorizer.allows(self.user, &right).await? {
+        if !authorizer.allows(self.user, &permission).await? {
             return Ok(false);
         }
-        let everywhere = RequestInfo { namespace: String::new(), ..right };
+        let everywhere = RequestInfo { namespace: String::new(), ..permission };
         Ok(authorizer.allows(self.user, &everywhere).await?
             || self.trash.namespace(&label.namespace).await?["uid"] == label.namespace_uid)
     }
@@ -96,21 +96,25 @@ impl Call<'_> {
         if self.user.is_in(NODES) && self.user.name.strip_prefix(NODE_PREFIX) == Some(node) {
             return Ok(());
         }
-        self.routes.authorizer.authorize(self.user, &right("update", GROUP, "trash", "", "")).await
+        self.routes
+            .authorizer
+            .authorize(self.user, &permission("update", GROUP, "trash", "", ""))
+            .await
     }
 
     /// The items that the parameters select and the user may list, or remove.
     async fn selected(&self, to_remove: bool) -> Result<Vec<Item>, ApiError> {
         let [resource, namespace, name, node] =
             ["resource", "namespace", "name", "node"].map(|it| self.given(it));
-        let is_named = |label: &Label| name.is_empty() || label.name == name || label.claim == name;
+        let is_named =
+            |label: &ItemMeta| name.is_empty() || label.name == name || label.claim == name;
         if !node.is_empty() {
             self.authorize_node(node).await?;
             let mut items = self.trash.list(VOLUMES, namespace).await?;
             items.retain(|it| it.label.node == node && ["", &it.label.name].contains(&name));
             return Ok(items);
         }
-        let removal = right("delete", GROUP, "trash", namespace, "");
+        let removal = permission("delete", GROUP, "trash", namespace, "");
         if to_remove {
             self.routes.authorizer.authorize(self.user, &removal).await?;
         }
@@ -119,16 +123,16 @@ impl Call<'_> {
             if !["", kept].contains(&resource) {
                 continue;
             }
-            let mut verdicts = HashMap::new();
+            let mut decisions = HashMap::new();
             for item in self.trash.list(kept, namespace).await? {
                 let label = &item.label;
                 let scope = (label.namespace.clone(), label.namespace_uid.clone());
-                let may = match verdicts.get(&scope) {
+                let may = match decisions.get(&scope) {
                     Some(may) => *may,
                     None if to_remove => self.may(label, removal.clone()).await?,
-                    None => self.may(label, right_on(label, "list")).await?,
+                    None => self.may(label, permission_on(label, "list")).await?,
                 };
-                verdicts.insert(scope, may);
+                decisions.insert(scope, may);
                 if may && is_named(label) && (to_remove || label.expires > now) {
                     items.push(item);
                 }
@@ -141,13 +145,13 @@ impl Call<'_> {
     async fn named(&self, resource: &str) -> Result<Item, ApiError> {
         let [resource, namespace, id] =
             [resource, self.given("namespace"), self.given("id")].map(str::to_owned);
-        let asked = Label { id, resource, namespace, ..Label::default() };
-        self.routes.authorizer.authorize(self.user, &right_on(&asked, "create")).await?;
+        let asked = ItemMeta { id, resource, namespace, ..ItemMeta::default() };
+        self.routes.authorizer.authorize(self.user, &permission_on(&asked, "create")).await?;
         if let Some(item) = self.trash.get(&asked).await?
             && item.label.expires > clock::wall_ms()
         {
-            if self.may(&item.label, right_on(&item.label, "get")).await?
-                && self.may(&item.label, right_on(&item.label, "create")).await?
+            if self.may(&item.label, permission_on(&item.label, "get")).await?
+                && self.may(&item.label, permission_on(&item.label, "create")).await?
             {
                 return Ok(item);
             }
@@ -159,7 +163,7 @@ impl Call<'_> {
     async fn configure(&self) -> Result<(), ApiError> {
         self.routes
             .authorizer
-            .authorize(self.user, &right("update", GROUP, "trash", "", ""))
+            .authorize(self.user, &permission("update", GROUP, "trash", "", ""))
             .await?;
         let (retention, budget) = (self.given("retentionSeconds"), self.given("budgetBytes"));
         let mut settings = Vec::new();
@@ -199,14 +203,14 @@ impl Call<'_> {
         if field(claim, "namespace").is_empty() {
             return Ok(Value::Null);
         }
-        let label = Label {
+        let label = ItemMeta {
             id: name.into(),
             resource: VOLUMES.into(),
             namespace: field(claim, "namespace").into(),
             claim: field(claim, "name").into(),
             node: node.into(),
             bytes: self.given("bytes").parse().unwrap_or(0),
-            ..Label::default()
+            ..ItemMeta::default()
         };
         Ok(self.trash.keep(label, &volume).await?.as_ref().map(shown).into())
     }
@@ -214,7 +218,7 @@ impl Call<'_> {
     /// Creates the volume again, bound to the claim of its old name. Its node then removes the item.
     async fn restore_volume(&self) -> Result<Value, ApiError> {
         let item = self.named(VOLUMES).await?;
-        let Label { namespace, name, claim, .. } = &item.label;
+        let ItemMeta { namespace, name, claim, .. } = &item.label;
         let waiting = self.live(CLAIMS, namespace, claim).await?;
         if waiting["spec"]["volumeName"] != *name {
             return Err(ApiError::bad_request(format!(

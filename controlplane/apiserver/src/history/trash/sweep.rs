@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::try_join_all;
 
-use super::{Item, Label, SECRETS, Trash, VOLUMES};
+use super::{Item, ItemMeta, SECRETS, Trash, VOLUMES};
 use crate::backend::storage::StoreError;
 use crate::base::limits::{HISTORY_ERASURES_AT_ONCE, TRASH_SWEEP_PERIOD};
 
@@ -48,7 +48,7 @@ impl Trash {
 }
 
 /// The greater, the sooner an item is dropped.
-fn expendability(label: &Label, has_newer_version: bool) -> [bool; 4] {
+fn expendability(label: &ItemMeta, has_newer_version: bool) -> [bool; 4] {
     [
         label.superseded,
         label.bytes > LARGE_BYTES,
@@ -88,8 +88,8 @@ mod tests {
     use super::*;
     use crate::backend::storage::Revision;
 
-    fn dropped(labels: &[Label], budget: u64) -> Vec<String> {
-        let item = |it: &Label| Item {
+    fn dropped(labels: &[ItemMeta], budget: u64) -> Vec<String> {
+        let item = |it: &ItemMeta| Item {
             label: it.clone(),
             revision: Revision(0),
             sealed: Default::default(),
@@ -100,14 +100,14 @@ mod tests {
             .collect()
     }
 
-    fn deleted(name: &str, bytes: u64) -> Label {
-        Label { name: name.into(), bytes, ..Label::default() }
+    fn deleted(name: &str, bytes: u64) -> ItemMeta {
+        ItemMeta { name: name.into(), bytes, ..ItemMeta::default() }
     }
 
     #[test]
     fn the_only_copy_of_a_password_goes_last() {
-        let edited = |name| Label { overwritten: true, ..deleted(name, 500) };
-        let record = Label { superseded: true, ..deleted("record", 900) };
+        let edited = |name| ItemMeta { overwritten: true, ..deleted(name, 500) };
+        let record = ItemMeta { superseded: true, ..deleted("record", 900) };
         let all = [
             deleted("db", 500),
             edited("key"),
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_largest_namespace_loses_its_oldest() {
-        let quiet = Label { namespace: "quiet".into(), overwritten: true, ..deleted("db", 500) };
+        let quiet = ItemMeta { namespace: "quiet".into(), overwritten: true, ..deleted("db", 500) };
         assert_eq!(dropped(&[quiet, deleted("old", 600), deleted("new", 600)], 1_100), ["old"]);
     }
 }

@@ -21,14 +21,14 @@ const GROUP: &str = "certificates.k8s.io";
 const REQUESTS: &str = "certificatesigningrequests";
 
 /// Requires a verb on the signer for updates of a CSR's subresource.
-pub(super) struct SignerRight {
+pub(super) struct SignerAuthorization {
     authorizer: Authorizer,
     name: &'static str,
     subresource: &'static str,
     verb: &'static str,
 }
 
-impl SignerRight {
+impl SignerAuthorization {
     /// Approving or denying requires `approve`.
     pub(super) fn approval(authorizer: Authorizer) -> Self {
         Self { authorizer, name: "CertificateApproval", subresource: "approval", verb: "approve" }
@@ -40,7 +40,7 @@ impl SignerRight {
     }
 
     async fn check(&self, attributes: &Attributes<'_>, signer: &str) -> Result<(), ApiError> {
-        if may_for_signer(&self.authorizer, attributes.user, self.verb, signer).await? {
+        if is_authorized_for_signer(&self.authorizer, attributes.user, self.verb, signer).await? {
             return Ok(());
         }
         let why =
@@ -49,7 +49,7 @@ impl SignerRight {
     }
 }
 
-impl Plugin for SignerRight {
+impl Plugin for SignerAuthorization {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -111,7 +111,7 @@ impl Plugin for SubjectRestriction {
 }
 
 /// Whether a user has `verb` on a signer, or on all signers of its domain.
-pub(crate) async fn may_for_signer(
+pub(crate) async fn is_authorized_for_signer(
     authorizer: &Authorizer,
     user: &User,
     verb: &'static str,
@@ -163,7 +163,7 @@ impl Plugin for Attestation {
             return Box::pin(std::future::ready(Ok(())));
         };
         Box::pin(async move {
-            if may_for_signer(&self.0, attributes.user, "attest", signer).await? {
+            if is_authorized_for_signer(&self.0, attributes.user, "attest", signer).await? {
                 return Ok(());
             }
             Err(attributes

@@ -39,12 +39,12 @@ impl Escalation {
     }
 
     async fn check(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
-        let Err(refused) = self.judge(attributes, object).await else { return Ok(()) };
+        let Err(refused) = self.authorize(attributes, object).await else { return Ok(()) };
         if !matches!(refused.code(), 403 | 404) {
             return Err(refused);
         }
         self.authorizer.refresh().await?;
-        self.judge(attributes, object).await
+        self.authorize(attributes, object).await
     }
 
     /// A HelmChart is installed with a role, so its author must be able to grant that role.
@@ -93,14 +93,14 @@ impl Escalation {
         let was_approved = old.is_some_and(|old| approval::is_approved(&key, old));
         let is_guarded = was_approved || self.configures_approved(attributes, object, &key).await?;
         if attributes.operation == Operation::Delete
-            || old.is_some_and(|old| is_upkeep(old, object))
+            || old.is_some_and(|old| changes_only_gc_fields(old, object))
         {
             let is_rewrite = attributes.user.name == super::steering::MIGRATOR
                 && attributes.operation == Operation::Update
                 && old == Some(&*object);
-            let is_free =
+            let is_exempt =
                 !is_guarded || is_rewrite || CLEANERS.contains(&attributes.user.name.as_str());
-            return if is_free {
+            return if is_exempt {
                 Ok(())
             } else {
                 self.check_installer(attributes, "kube-system").await
@@ -151,10 +151,10 @@ impl Escalation {
         }
     }
 
-    async fn judge(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
+    async fn authorize(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
         let role = &object["roleRef"];
         if !role.is_object() {
-            return self.judge_role(attributes, object).await;
+            return self.authorize_role(attributes, object).await;
         }
         let name = role["name"].as_str().unwrap_or_default();
         let (resource, place) = match role["kind"].as_str() {
@@ -163,32 +163,36 @@ impl Escalation {
             // Validation refuses it.
             _ => return Ok(()),
         };
-        if self.may(attributes, "bind", resource, name).await? {
+        if self.is_authorized(attributes, "bind", resource, name).await? {
             return Ok(());
         }
         let rules = self.authorizer.policy().role(&place);
         let not_found = || ApiError::not_found(GroupResource::new(GROUP, resource), name);
-        self.confirm(attributes, &rules.ok_or_else(not_found)?)
+        self.confirm_no_escalation(attributes, &rules.ok_or_else(not_found)?)
     }
 
-    async fn judge_role(&self, attributes: &Attributes<'_>, role: &Value) -> Result<(), ApiError> {
+    async fn authorize_role(
+        &self,
+        attributes: &Attributes<'_>,
+        role: &Value,
+    ) -> Result<(), ApiError> {
         // A POST names the collection; a PUT or an apply that creates names the role.
         let is_new = attributes.operation == Operation::Create;
         let name = if is_new { attributes.path_name } else { attributes.name };
-        if self.may(attributes, "escalate", attributes.kind.plural, name).await? {
+        if self.is_authorized(attributes, "escalate", attributes.kind.plural, name).await? {
             return Ok(());
         }
-        self.confirm(attributes, &Rule::all_of(role))?;
-        let gathers = |role: &Value| role["aggregationRule"].is_object();
-        if gathers(role) || attributes.old.is_some_and(gathers) {
+        self.confirm_no_escalation(attributes, &Rule::all_of(role))?;
+        let aggregates = |role: &Value| role["aggregationRule"].is_object();
+        if aggregates(role) || attributes.old.is_some_and(aggregates) {
             let why = "must have cluster-admin privileges to use the aggregationRule";
-            let all = self.confirm(attributes, &Rule::everything());
+            let all = self.confirm_no_escalation(attributes, &Rule::everything());
             return all.map_err(|_| attributes.forbidden(why));
         }
         Ok(())
     }
 
-    async fn may(
+    async fn is_authorized(
         &self,
         attributes: &Attributes<'_>,
         verb: &'static str,
@@ -211,7 +215,11 @@ impl Escalation {
     /// Returns 403 unless the user holds all permissions of `rules`.
     // Differs from Kubernetes: a role with very many permissions is rejected without comparing
     // them.
-    fn confirm(&self, attributes: &Attributes<'_>, rules: &[Rule]) -> Result<(), ApiError> {
+    fn confirm_no_escalation(
+        &self,
+        attributes: &Attributes<'_>,
+        rules: &[Rule],
+    ) -> Result<(), ApiError> {
         let user = attributes.user;
         let (held, errors) = self.authorizer.policy().rules_of(user, attributes.namespace);
         let lacking =
@@ -257,11 +265,11 @@ impl Plugin for Escalation {
         {
             return Box::pin(self.admit_chart(attributes, object));
         }
-        let is_free = attributes.operation == Operation::Delete
+        let is_exempt = attributes.operation == Operation::Delete
             || (attributes.kind.group != GROUP && !is_installer)
             || attributes.user.is_in(MASTERS)
-            || attributes.old.is_some_and(|old| is_upkeep(old, object));
-        if is_free {
+            || attributes.old.is_some_and(|old| changes_only_gc_fields(old, object));
+        if is_exempt {
             return Box::pin(std::future::ready(Ok(())));
         }
         if is_installer {
@@ -272,7 +280,7 @@ impl Plugin for Escalation {
 }
 
 /// Whether an update changes only the fields that the garbage collector changes.
-fn is_upkeep(old: &Value, new: &Value) -> bool {
+fn changes_only_gc_fields(old: &Value, new: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();
         if let Some(metadata) = object["metadata"].as_object_mut() {

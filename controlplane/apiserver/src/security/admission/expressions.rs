@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::Attributes;
 use crate::base::status::ApiError;
 use crate::base::user::{User, user_info};
-use crate::security::authz::{Authorizer, access_question};
+use crate::security::authz::{Authorizer, review_attributes};
 
 /// The `request` variable. `kind` is the version of the objects, and `resource` the one that a rule
 /// matched.
@@ -57,14 +57,14 @@ pub(super) fn resource(attributes: &Attributes<'_>) -> Question {
 
 /// The `authorizer` variable, with the decisions resolved so far.
 #[derive(Debug)]
-pub(super) struct Rights<'a> {
+pub(super) struct CelAuthorizer<'a> {
     authorizer: &'a Authorizer,
     user: &'a User,
     known: Mutex<Vec<(Question, Decision)>>,
     asked: Mutex<Vec<Question>>,
 }
 
-impl cel::Authorizer for Rights<'_> {
+impl cel::Authorizer for CelAuthorizer<'_> {
     fn decide(&self, question: &Question) -> Decision {
         if let Some((_, decision)) = self.known.lock().iter().find(|(one, _)| one == question) {
             return decision.clone();
@@ -74,14 +74,14 @@ impl cel::Authorizer for Rights<'_> {
     }
 }
 
-impl<'a> Rights<'a> {
+impl<'a> CelAuthorizer<'a> {
     pub(super) fn new(authorizer: &'a Authorizer, user: &'a User) -> Self {
         Self { authorizer, user, known: Mutex::default(), asked: Mutex::default() }
     }
 
     /// Evaluates until no check is unresolved. This terminates, because each round resolves more
     /// checks and the cost limit bounds their number.
-    pub(super) async fn settle<T: Send>(
+    pub(super) async fn evaluate<T: Send>(
         &self,
         evaluate: impl Fn(&dyn cel::Authorizer) -> T + Send,
     ) -> T {
@@ -92,13 +92,13 @@ impl<'a> Rights<'a> {
                 return outcome;
             }
             for question in asked {
-                let decision = self.find_out(&question).await;
+                let decision = self.resolve(&question).await;
                 self.known.lock().push((question, decision));
             }
         }
     }
 
-    async fn find_out(&self, question: &Question) -> Decision {
+    async fn resolve(&self, question: &Question) -> Decision {
         let account = question.service_account.as_ref();
         let account = account.map(|(namespace, name)| User::of_account(namespace, name, ""));
         let verb = &question.verb;
@@ -109,7 +109,7 @@ impl<'a> Rights<'a> {
         } else {
             json!({"nonResourceAttributes": {"verb": verb, "path": question.path}})
         };
-        let (verb, info) = access_question(&spec);
+        let (verb, info) = review_attributes(&spec);
         let user = account.as_ref().unwrap_or(self.user);
         let found: Result<Value, ApiError> = self.authorizer.review(user, verb, &info).await;
         match found {

@@ -16,12 +16,12 @@ use serde_json::Value;
 use super::webhook::GROUP;
 use crate::backend::objects::items;
 use crate::base::configuration::{BadConfiguration, bad};
-use crate::base::stamps::meta;
+use crate::base::system_fields::meta;
 
 const POLL: Duration = Duration::from_secs(2);
 
 /// Receives the objects of a manifest directory.
-pub(super) trait Loaded: std::fmt::Debug + Send + Sync {
+pub(super) trait ManifestSink: std::fmt::Debug + Send + Sync {
     /// Replaces all objects with these validated ones.
     fn load(&self, objects: &[Value]);
 }
@@ -32,7 +32,7 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// The plugin's kind; that of a policy's bindings begins with it.
     kind: String,
-    target: Arc<dyn Loaded>,
+    target: Arc<dyn ManifestSink>,
     in_force: Mutex<BTreeMap<PathBuf, String>>,
 }
 
@@ -40,7 +40,7 @@ impl Directory {
     pub(super) fn open(
         path: PathBuf,
         plugin: &str,
-        target: Arc<dyn Loaded>,
+        target: Arc<dyn ManifestSink>,
     ) -> Result<Arc<Self>, BadConfiguration> {
         if !path.is_absolute() {
             return Err(bad(&path, &"staticManifestsDir must be an absolute path"));

@@ -10,6 +10,7 @@ mod escalation;
 mod expressions;
 mod ingress_class;
 mod limit_ranger;
+mod live_lookup;
 mod manifests;
 pub mod matching;
 pub(crate) mod mirror_pod;
@@ -23,7 +24,6 @@ mod pod_security;
 mod policy;
 mod priority;
 mod privileged;
-mod recent;
 mod reserve;
 mod resize;
 mod resource_quota;
@@ -56,7 +56,7 @@ use crate::base::status::{ApiError, GroupResource};
 use crate::base::user::User;
 use crate::security::authz::Authorizer;
 
-pub(crate) use certificates::may_for_signer;
+pub(crate) use certificates::is_authorized_for_signer;
 pub(crate) use namespace_lifecycle::namespace_terminating;
 pub use passes::Passes;
 pub use reserve::{Allocator, Reservation};
@@ -223,10 +223,10 @@ pub struct Policies {
     topology: Arc<topology_labels::Topology>,
     mutating_webhooks: Arc<webhook::Configurations>,
     validating_webhooks: Arc<webhook::Configurations>,
-    mutating: Arc<policy::Held<policy::Policy<MutatingPolicy>>>,
-    mutating_bindings: Arc<policy::Held<policy::Binding>>,
-    validating: Arc<policy::Held<policy::Policy<ValidatingPolicy>>>,
-    validating_bindings: Arc<policy::Held<policy::Binding>>,
+    mutating: Arc<policy::CompiledSet<policy::Policy<MutatingPolicy>>>,
+    mutating_bindings: Arc<policy::CompiledSet<policy::Binding>>,
+    validating: Arc<policy::CompiledSet<policy::Policy<ValidatingPolicy>>>,
+    validating_bindings: Arc<policy::CompiledSet<policy::Binding>>,
     mutating_files: Arc<policy::FromFiles<MutatingPolicy>>,
     validating_files: Arc<policy::FromFiles<ValidatingPolicy>>,
     /// The directories of manifests that are in force.
@@ -319,8 +319,8 @@ impl Chain {
             Box::new(storage::StorageObjectInUseProtection),
             Box::new(storage::Resize::new(policies.storage.clone(), objects.clone())),
             Box::new(runtime_class::RuntimeClass::new(policies.runtimes.clone(), objects.clone())),
-            Box::new(certificates::SignerRight::approval(authorizer.clone())),
-            Box::new(certificates::SignerRight::signing(authorizer.clone())),
+            Box::new(certificates::SignerAuthorization::approval(authorizer.clone())),
+            Box::new(certificates::SignerAuthorization::signing(authorizer.clone())),
             Box::new(certificates::Attestation(authorizer.clone())),
             Box::new(certificates::SubjectRestriction),
             Box::new(ingress_class::DefaultIngressClass::new(policies.ingress_classes.clone())),
@@ -352,7 +352,7 @@ impl Chain {
             Box::new(escalation::Escalation::new(authorizer.clone(), objects.clone())),
             Box::new(steering::Steering(authorizer.clone())),
             // Likewise in the storage of admission policies.
-            Box::new(policy::ParamRights::new(objects.clone(), authorizer.clone())),
+            Box::new(policy::ParamAuthorization::new(objects.clone(), authorizer.clone())),
         ];
         let plugins = config.select(plugins)?.into();
         Ok(Self { plugins, allocators: allocators.into(), failures, ..Self::default() })
@@ -368,7 +368,7 @@ impl Chain {
         self.plugins.iter().any(|plugin| plugin.name() == namespace_lifecycle::NAME)
     }
 
-    fn asked(&self, operation: Operation) -> impl Iterator<Item = &dyn Plugin> {
+    fn plugins_for(&self, operation: Operation) -> impl Iterator<Item = &dyn Plugin> {
         self.plugins.iter().map(|plugin| &**plugin).filter(move |one| one.handles(operation))
     }
 
@@ -400,14 +400,14 @@ impl Chain {
         attributes: &Attributes<'_>,
         object: &mut Value,
     ) -> Result<(), ApiError> {
-        for plugin in self.asked(attributes.operation) {
+        for plugin in self.plugins_for(attributes.operation) {
             plugin
                 .admit(attributes, object)
                 .await
                 .inspect_err(|it| self.count_refusal(attributes, it))?;
         }
         if attributes.passes.begin_second() {
-            for plugin in self.asked(attributes.operation) {
+            for plugin in self.plugins_for(attributes.operation) {
                 plugin
                     .admit(attributes, object)
                     .await
@@ -423,7 +423,7 @@ impl Chain {
         attributes: &Attributes<'_>,
         object: Option<&Value>,
     ) -> Result<(), ApiError> {
-        for plugin in self.asked(attributes.operation) {
+        for plugin in self.plugins_for(attributes.operation) {
             plugin
                 .validate(attributes, object)
                 .await

@@ -19,7 +19,7 @@ use crate::base::status::{ApiError, GroupResource};
 pub(super) const NAME: &str = "NamespaceLifecycle";
 const IMMORTAL: [&str; 3] = ["default", "kube-system", "kube-public"];
 /// How long after its deletion a namespace is read from the store.
-const DISTRUST: Duration = Duration::from_secs(30);
+const LIVE_LOOKUP_TTL: Duration = Duration::from_secs(30);
 /// With this many recent deletions, every namespace is read from the store.
 const DELETED_MAX: usize = 4_096;
 
@@ -36,21 +36,23 @@ impl NamespaceLifecycle {
     fn remember_deleted(&self, name: &str) {
         let now = clock::now();
         let mut deleted = self.deleted.lock();
-        deleted.retain(|_, at| now.duration_since(*at) < DISTRUST);
+        deleted.retain(|_, at| now.duration_since(*at) < LIVE_LOOKUP_TTL);
         if deleted.len() < DELETED_MAX {
             deleted.insert(name.to_owned(), now);
         }
     }
 
-    fn distrusts_cache(&self, name: &str) -> bool {
+    fn needs_live_lookup(&self, name: &str) -> bool {
         let deleted = self.deleted.lock();
         deleted.len() >= DELETED_MAX
-            || deleted.get(name).is_some_and(|at| clock::now().duration_since(*at) < DISTRUST)
+            || deleted
+                .get(name)
+                .is_some_and(|at| clock::now().duration_since(*at) < LIVE_LOOKUP_TTL)
     }
 
     async fn namespace(&self, name: &str) -> Result<Option<Arc<Value>>, ApiError> {
         let at = ObjectAt { group: "", plural: "namespaces", namespace: "", name };
-        if !self.distrusts_cache(name)
+        if !self.needs_live_lookup(name)
             && let Some(found) = self.objects.get(at).await?
         {
             return Ok(Some(found));

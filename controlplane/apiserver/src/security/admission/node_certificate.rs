@@ -68,7 +68,7 @@ pub(super) async fn check(
     }
     let signer = given("signerName");
     if mounts(&pod, signer)
-        || authorizer.allows(attributes.user, &right(attributes, signer, account)).await?
+        || authorizer.allows(attributes.user, &permission(attributes, signer, account)).await?
     {
         return Ok(());
     }
@@ -101,7 +101,7 @@ fn mounts(pod: &Value, signer: &str) -> bool {
 }
 
 /// The permission that lets a node use a signer that the pod does not name.
-fn right(attributes: &Attributes<'_>, signer: &str, account: &str) -> RequestInfo {
+fn permission(attributes: &Attributes<'_>, signer: &str, account: &str) -> RequestInfo {
     RequestInfo {
         is_resource: true,
         verb: "request-serviceaccounts-podcertificate-signer",

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 pub struct Passes {
     is_wanted: AtomicBool,
     is_second: AtomicBool,
-    memories: Mutex<BTreeMap<&'static str, Box<dyn Any + Send>>>,
+    plugin_states: Mutex<BTreeMap<&'static str, Box<dyn Any + Send>>>,
 }
 
 impl Passes {
@@ -30,9 +30,9 @@ impl Passes {
     where
         T: Default + Send + 'static,
     {
-        let mut memories = self.memories.lock();
-        let memory = memories.entry(plugin).or_insert_with(|| Box::new(T::default()));
-        use_it(memory.downcast_mut().expect("a plugin remembers one type"))
+        let mut plugin_states = self.plugin_states.lock();
+        let state = plugin_states.entry(plugin).or_insert_with(|| Box::new(T::default()));
+        use_it(state.downcast_mut().expect("a plugin remembers one type"))
     }
 
     /// Begins the second pass if anything asked for it.

@@ -13,8 +13,9 @@ use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
 use crate::backend::cache::View;
 use crate::base::status::ApiError;
 
-const OTHER: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
-const ALONE: &str =
+const OVERHEAD_MISMATCH: &str =
+    "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
+const OVERHEAD_WITHOUT_CLASS: &str =
     "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
 
 /// All classes.
@@ -102,8 +103,10 @@ impl RuntimeClass {
         let wanted = class.map(|class| class.overhead.clone()).filter(|one| !one.is_null());
         let overhead = amounts(&pod["spec"]["overhead"]);
         match wanted {
-            Some(wanted) if amounts(&wanted) != overhead => Err(attributes.forbidden(OTHER)),
-            None if !overhead.is_empty() => Err(attributes.forbidden(ALONE)),
+            Some(wanted) if amounts(&wanted) != overhead => {
+                Err(attributes.forbidden(OVERHEAD_MISMATCH))
+            }
+            None if !overhead.is_empty() => Err(attributes.forbidden(OVERHEAD_WITHOUT_CLASS)),
             _ => Ok(()),
         }
     }
@@ -145,7 +148,7 @@ fn merged(spec: &mut Value, class: &Class) -> Result<(), String> {
     if !class.overhead.is_null() {
         let own: Amounts = amounts(&spec["overhead"]);
         if !own.is_empty() && own != amounts(&class.overhead) {
-            return Err(OTHER.to_owned());
+            return Err(OVERHEAD_MISMATCH.to_owned());
         }
         spec["overhead"] = class.overhead.clone();
     }
@@ -227,6 +230,9 @@ mod tests {
         let text = "conflict: runtimeClass.scheduling.nodeSelector[sandbox] = yes; \
                     pod.spec.nodeSelector[sandbox] = no";
         assert_eq!(merged(&mut other, &class), Err(text.to_owned()));
-        assert_eq!(merged(&mut json!({"overhead": {"cpu": "1m"}}), &class), Err(OTHER.to_owned()));
+        assert_eq!(
+            merged(&mut json!({"overhead": {"cpu": "1m"}}), &class),
+            Err(OVERHEAD_MISMATCH.to_owned())
+        );
     }
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::manifests::{Directory, Loaded};
+use super::manifests::{Directory, ManifestSink};
 use super::{Plugin, Policies, optional, pod_security, privileged, resource_quota, webhook};
 use crate::backend::outbound::Credentials;
 use crate::base::configuration::{self, BadConfiguration, bad};
@@ -208,7 +208,7 @@ impl Section {
     fn policies(
         &self,
         file: &Path,
-        target: Arc<dyn Loaded>,
+        target: Arc<dyn ManifestSink>,
     ) -> Result<Option<Arc<Directory>>, BadConfiguration> {
         if self.configuration.is_none() && self.path.is_none() {
             return Ok(None);
@@ -221,7 +221,7 @@ impl Section {
     fn directory(
         &self,
         path: String,
-        target: Arc<dyn Loaded>,
+        target: Arc<dyn ManifestSink>,
     ) -> Result<Option<Arc<Directory>>, BadConfiguration> {
         (!path.is_empty()).then(|| Directory::open(path.into(), &self.name, target)).transpose()
     }

@@ -29,17 +29,17 @@ pub(crate) struct StorageClasses(RwLock<BTreeMap<Box<str>, Class>>);
 #[derive(Clone, Debug)]
 struct Class {
     /// The newest of several default classes wins.
-    made: Box<str>,
+    created: Box<str>,
     is_default: bool,
-    may_grow: bool,
+    allows_expansion: bool,
 }
 
 impl Class {
     fn of(object: &Value) -> Self {
         Self {
-            made: object["metadata"]["creationTimestamp"].as_str().unwrap_or_default().into(),
+            created: object["metadata"]["creationTimestamp"].as_str().unwrap_or_default().into(),
             is_default: is_default(object),
-            may_grow: object["allowVolumeExpansion"] == true,
+            allows_expansion: object["allowVolumeExpansion"] == true,
         }
     }
 }
@@ -48,7 +48,7 @@ impl StorageClasses {
     fn default_name(&self) -> Option<Box<str>> {
         let classes = self.0.read();
         let defaults = classes.iter().filter(|(_, class)| class.is_default);
-        let youngest = defaults.rev().max_by(|a, b| a.1.made.cmp(&b.1.made));
+        let youngest = defaults.rev().max_by(|a, b| a.1.created.cmp(&b.1.created));
         youngest.map(|(name, _)| name.clone())
     }
 }
@@ -147,8 +147,8 @@ impl Resize {
             return Err(attributes.forbidden(why));
         }
         let class = class_of(claim);
-        let may_grow = class == class_of(old) && self.may_grow(class).await?;
-        if may_grow {
+        let allows_expansion = class == class_of(old) && self.allows_expansion(class).await?;
+        if allows_expansion {
             return Ok(());
         }
         let why = "only dynamically provisioned pvc can be resized and the storageclass that \
@@ -156,16 +156,16 @@ impl Resize {
         Err(attributes.forbidden(why))
     }
 
-    async fn may_grow(&self, name: &str) -> Result<bool, ApiError> {
+    async fn allows_expansion(&self, name: &str) -> Result<bool, ApiError> {
         if name.is_empty() {
             return Ok(false);
         }
         if let Some(class) = self.classes.0.read().get(name) {
-            return Ok(class.may_grow);
+            return Ok(class.allows_expansion);
         }
         let at =
             ObjectAt { group: "storage.k8s.io", plural: "storageclasses", namespace: "", name };
-        Ok(self.objects.get_live(at).await?.is_some_and(|class| Class::of(&class).may_grow))
+        Ok(self.objects.get_live(at).await?.is_some_and(|class| Class::of(&class).allows_expansion))
     }
 }
 
@@ -201,10 +201,10 @@ mod tests {
     use crate::backend::objects::fixture::Fixture;
     use crate::base::user::User;
 
-    fn class(made: &str, is_default: &str, may_grow: bool) -> Value {
-        json!({"metadata": {"creationTimestamp": made,
+    fn class(created: &str, is_default: &str, allows_expansion: bool) -> Value {
+        json!({"metadata": {"creationTimestamp": created,
             "annotations": {"storageclass.kubernetes.io/is-default-class": is_default}},
-            "allowVolumeExpansion": may_grow})
+            "allowVolumeExpansion": allows_expansion})
     }
 
     fn claims() -> &'static Kind {

@@ -10,7 +10,7 @@ use kijabi_meta::codec::{self, protobuf};
 use serde_json::{Map, Value, json};
 
 use super::policy::{Level, Scope, Stage};
-use super::{Asked, Audit};
+use super::{Audit, RequestMetadata};
 use crate::base::body;
 use crate::base::exchange::{self, Response, Warnings};
 use crate::base::request::RequestInfo;
@@ -48,7 +48,7 @@ impl Record {
     pub(super) fn begin(
         audit: Arc<Audit>,
         scope: Scope,
-        asked: &Asked,
+        asked: &RequestMetadata,
         info: &RequestInfo,
         user: &User,
     ) -> Self {
@@ -109,7 +109,7 @@ impl Record {
     }
 
     /// Adds the annotations and the request object that handlers recorded.
-    fn remarks(&mut self, notes: &Warnings) {
+    fn add_annotations(&mut self, notes: &Warnings) {
         let annotations = notes.take_annotations();
         if !annotations.is_empty() {
             self.event.insert("annotations".into(), json!(annotations));
@@ -143,7 +143,7 @@ impl Record {
 
     /// The client disconnected before the response. The request may still have taken effect.
     pub(crate) fn abandoned(mut self, notes: &Warnings) {
-        self.remarks(notes);
+        self.add_annotations(notes);
         let why = "request did not complete within requested timeout - context canceled";
         self.set_status(&exchange::error(&ApiError::timeout(why, 0)));
         self.log(Stage::ResponseComplete);
@@ -168,7 +168,7 @@ impl Record {
         is_stream: bool,
         mut response: Response,
     ) -> Response {
-        self.remarks(notes);
+        self.add_annotations(notes);
         self.set_status(&response);
         if is_stream && response.status().is_success() {
             self.log(Stage::ResponseStarted);

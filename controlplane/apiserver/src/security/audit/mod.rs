@@ -46,7 +46,7 @@ pub struct Audit {
 
 /// The audit fields that are known before authentication.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct RequestMetadata {
     id: String,
     uri: String,
     agent: String,
@@ -54,7 +54,7 @@ pub(crate) struct Asked {
     received_us: u64,
 }
 
-impl Asked {
+impl RequestMetadata {
     pub(crate) fn new(
         id: &str,
         uri: &http::Uri,
@@ -99,7 +99,7 @@ impl Audit {
     /// that a non-resource URL stands for.
     pub(crate) fn begin(
         self: &Arc<Self>,
-        asked: &Asked,
+        asked: &RequestMetadata,
         info: &RequestInfo,
         resource: Option<&RequestInfo>,
         user: &User,

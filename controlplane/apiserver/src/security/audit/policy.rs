@@ -132,7 +132,7 @@ impl Policy {
 
     /// The result of the first matching rule, or `None` if the request is not audited.
     pub(super) fn scope(&self, info: &RequestInfo, user: &User) -> Option<Scope> {
-        self.scope_of(self.rules.iter().find(|rule| rule.is_for(info, user))?)
+        self.scope_of(self.rules.iter().find(|rule| rule.matches(info, user))?)
     }
 
     /// The same for a URL that stands for a resource request. A rule for the URL can add an event,
@@ -144,7 +144,7 @@ impl Policy {
         user: &User,
     ) -> Option<Scope> {
         self.scope(resource, user).or_else(|| {
-            let rule = self.rules.iter().find(|rule| rule.is_for(url, user));
+            let rule = self.rules.iter().find(|rule| rule.matches(url, user));
             self.scope_of(rule.filter(|rule| !rule.paths.is_empty())?)
         })
     }
@@ -167,7 +167,7 @@ fn fits(list: &[String], word: &str) -> bool {
 }
 
 impl Rule {
-    fn is_for(&self, info: &RequestInfo, user: &User) -> bool {
+    fn matches(&self, info: &RequestInfo, user: &User) -> bool {
         let is_of_user = fits(&self.users, &user.name)
             && (self.user_groups.is_empty() || self.user_groups.iter().any(|one| user.is_in(one)));
         if !is_of_user || !fits(&self.verbs, info.verb) {

@@ -14,7 +14,7 @@ use crate::base::user::User;
 /// The union of the token authenticators.
 pub struct Bearers {
     pub(super) own: Arc<Tokens>,
-    pub(super) of_file: StaticTokens,
+    pub(super) static_tokens: StaticTokens,
     pub(super) issuers: Vec<oidc::Authenticator>,
 }
 
@@ -50,7 +50,7 @@ impl Bearers {
         token: &str,
         audiences: &[String],
     ) -> Result<Option<(User, Vec<String>)>, ApiError> {
-        let of_others = match self.of_file.user(token) {
+        let external = match self.static_tokens.user(token) {
             Some(user) => user,
             None => match self.issuers.iter().find(|one| one.is_issuer_of(token)) {
                 Some(issuer) => match Box::pin(issuer.authenticate(token)).await {
@@ -65,6 +65,6 @@ impl Bearers {
         };
         let here = audiences.iter().filter(|one| self.own.audiences().contains(one));
         let here: Vec<String> = here.cloned().collect();
-        Ok((!here.is_empty()).then_some((of_others, here)))
+        Ok((!here.is_empty()).then_some((external, here)))
     }
 }

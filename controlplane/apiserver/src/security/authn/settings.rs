@@ -108,9 +108,9 @@ impl AuthenticationConfig {
         objects: &Arc<dyn Objects>,
     ) -> Result<(Bearers, Anonymous), BadConfiguration> {
         let (issuers, of_config) = self.issuers(own.issuers(), objects)?;
-        let of_file = self.token_file.as_deref().map(StaticTokens::read).transpose()?;
+        let static_tokens = self.token_file.as_deref().map(StaticTokens::read).transpose()?;
         let otherwise = Anonymous { enabled: anonymous, conditions: Vec::new() };
-        let bearers = Bearers { own, of_file: of_file.unwrap_or_default(), issuers };
+        let bearers = Bearers { own, static_tokens: static_tokens.unwrap_or_default(), issuers };
         Ok((bearers, of_config.unwrap_or(otherwise)))
     }
 

@@ -12,7 +12,7 @@ use crate::base::user::User;
 #[derive(Debug, Default)]
 pub(super) struct StaticTokens(Vec<(Vec<u8>, User)>);
 
-fn print(token: &str) -> Vec<u8> {
+fn token_digest(token: &str) -> Vec<u8> {
     digest(&SHA256, token.as_bytes()).as_ref().to_vec()
 }
 
@@ -42,10 +42,10 @@ impl StaticTokens {
             let groups = groups.split(',').map(str::trim).filter(|group| !group.is_empty());
             let groups = groups.map(str::to_owned).collect();
             let user = User { name: name.clone(), uid: uid.clone(), groups, ..User::default() };
-            let print = print(token);
+            let token_digest = token_digest(token);
             // The last line with a token counts.
-            all.retain(|(known, _)| *known != print);
-            all.push((print, user));
+            all.retain(|(known, _)| *known != token_digest);
+            all.push((token_digest, user));
         }
         Ok(Self(all))
     }
@@ -55,8 +55,8 @@ impl StaticTokens {
             return None;
         }
         // Digests are compared, so timing reveals nothing about a token.
-        let print = print(token);
-        self.0.iter().find(|(known, _)| *known == print).map(|(_, user)| user.clone())
+        let token_digest = token_digest(token);
+        self.0.iter().find(|(known, _)| *known == token_digest).map(|(_, user)| user.clone())
     }
 }
 

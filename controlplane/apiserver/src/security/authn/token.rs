@@ -186,11 +186,11 @@ impl Tokens {
             let mut all = claims["aud"].as_array().into_iter().flatten();
             claims["aud"] == one.as_str() || all.any(|aud| aud == one.as_str())
         };
-        let fitting: Vec<String> = audiences.iter().filter(named).cloned().collect();
-        if fitting.is_empty() {
+        let matching: Vec<String> = audiences.iter().filter(named).cloned().collect();
+        if matching.is_empty() {
             return Ok(None);
         }
-        Ok(self.account_of(&claims).await?.map(|user| (user, fitting)))
+        Ok(self.account_of(&claims).await?.map(|user| (user, matching)))
     }
 
     /// The service account of verified claims, if it and the objects that they are bound to exist.

@@ -5,7 +5,7 @@
 
 pub(crate) mod defaults;
 mod node;
-mod question;
+mod review;
 pub(crate) mod rule;
 pub(crate) mod view;
 mod webhook;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-pub(crate) use self::question::access_question;
-use self::rule::{Asked, Rule};
+pub(crate) use self::review::review_attributes;
+use self::rule::{Rule, RuleQuery};
 use self::view::{KINDS, Policy};
 use self::webhook::Webhook;
 pub use self::webhook::WebhookConfig;
@@ -75,7 +75,7 @@ impl std::fmt::Debug for Authorizer {
 enum Decision {
     Allow,
     /// Leaves the decision to the next authorizer. The reason may be empty.
-    No(String),
+    NoOpinion(String),
     /// Ends the chain.
     Deny(String),
 }
@@ -102,7 +102,7 @@ impl Authorizer {
     pub async fn authorize(&self, user: &User, info: &RequestInfo) -> Result<(), ApiError> {
         match self.decide(user, info.verb, info).await? {
             Decision::Allow => Ok(()),
-            Decision::No(why) | Decision::Deny(why) => Err(refusal(user, info, &why)),
+            Decision::NoOpinion(why) | Decision::Deny(why) => Err(refusal(user, info, &why)),
         }
     }
 
@@ -120,25 +120,27 @@ impl Authorizer {
         if user.is_in(MASTERS) {
             return Ok(Decision::Allow);
         }
-        let asked = Asked::new(verb, info);
+        let attributes = RuleQuery::new(verb, info);
         let (mut reasons, mut failure) = (Vec::new(), None);
         for mode in &*self.modes {
             let decision = match (mode, &self.webhook) {
                 // Anonymous requests for `cluster-info` get here even with anonymous authentication
                 // off.
                 (Mode::AlwaysAllow, _) if user.is_anonymous() && info.is_resource => {
-                    Decision::No(String::new())
+                    Decision::NoOpinion(String::new())
                 }
                 (Mode::AlwaysAllow, _) => Decision::Allow,
-                (Mode::AlwaysDeny, _) => Decision::No("Everything is forbidden.".into()),
-                (Mode::Node, _) => self.decide_for_node(user, &asked, info).await?,
+                (Mode::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),
+                (Mode::Node, _) => self.decide_for_node(user, &attributes, info).await?,
                 (Mode::Rbac, _) => {
                     // Non-resource paths do not wait, because health checks must work without the
                     // store.
                     if info.is_resource {
                         self.policy.wait_filled().await?;
                     }
-                    self.policy.allows(user, &asked).map_or_else(Decision::No, |()| Decision::Allow)
+                    self.policy
+                        .allows(user, &attributes)
+                        .map_or_else(Decision::NoOpinion, |()| Decision::Allow)
                 }
                 (Mode::Webhook, None) => continue,
                 (Mode::Webhook, Some(webhook)) => {
@@ -153,13 +155,13 @@ impl Authorizer {
                 }
             };
             match decision {
-                Decision::No(why) if why.is_empty() => {}
-                Decision::No(why) => reasons.push(why),
+                Decision::NoOpinion(why) if why.is_empty() => {}
+                Decision::NoOpinion(why) => reasons.push(why),
                 decided => return Ok(decided),
             }
         }
         failure.map_or_else(
-            || Ok(Decision::No(reasons.join("\n"))),
+            || Ok(Decision::NoOpinion(reasons.join("\n"))),
             |why| Err(ApiError::internal(why)),
         )
     }
@@ -167,17 +169,17 @@ impl Authorizer {
     async fn decide_for_node(
         &self,
         user: &User,
-        asked: &Asked<'_>,
+        attributes: &RuleQuery<'_>,
         info: &RequestInfo,
     ) -> Result<Decision, ApiError> {
-        let Some(node) = user.node() else { return Ok(Decision::No(String::new())) };
+        let Some(node) = user.node() else { return Ok(Decision::NoOpinion(String::new())) };
         Ok(match node::is_related(&*self.objects, node, info).await? {
             Some(true) => Decision::Allow,
-            Some(false) => {
-                Decision::No(format!("no relationship found between node '{node}' and this object"))
-            }
-            None if self.policy.allows_nodes(asked) => Decision::Allow,
-            None => Decision::No(String::new()),
+            Some(false) => Decision::NoOpinion(format!(
+                "no relationship found between node '{node}' and this object"
+            )),
+            None if self.policy.allows_nodes(attributes) => Decision::Allow,
+            None => Decision::NoOpinion(String::new()),
         })
     }
 
@@ -198,7 +200,7 @@ impl Authorizer {
         let decision = self.decide(user, verb, info).await?;
         let is_denied = matches!(decision, Decision::Deny(_));
         let (allowed, reason) = match decision {
-            Decision::No(why) | Decision::Deny(why) => {
+            Decision::NoOpinion(why) | Decision::Deny(why) => {
                 (false, Some(why).filter(|why| !why.is_empty()))
             }
             Decision::Allow if user.is_in(MASTERS) || !self.modes.contains(&Mode::Rbac) => {
@@ -271,13 +273,13 @@ pub fn refusal(user: &User, info: &RequestInfo, why: &str) -> ApiError {
         return ApiError::forbidden(GroupResource::new("", ""), "", &text);
     }
     let (verb, resource, group) = (info.verb, info.full_resource(), &info.api_group);
-    let place = if info.namespace.is_empty() {
+    let key = if info.namespace.is_empty() {
         "at the cluster scope".to_owned()
     } else {
         format!("in the namespace {:?}", info.namespace)
     };
     let text = format!(
-        "User {who:?} cannot {verb} resource {resource:?} in API group {group:?} {place}{reason}"
+        "User {who:?} cannot {verb} resource {resource:?} in API group {group:?} {key}{reason}"
     );
     ApiError::forbidden(GroupResource::new(group, &info.resource), &info.name, &text)
 }

@@ -23,7 +23,7 @@ pub(crate) struct Rule {
 
 /// The request attributes that rules match.
 #[derive(Debug)]
-pub(super) struct Asked<'a> {
+pub(super) struct RuleQuery<'a> {
     verb: &'a str,
     info: &'a RequestInfo,
     /// The resource with its subresource.
@@ -32,7 +32,7 @@ pub(super) struct Asked<'a> {
 
 /// One verb on one resource, object or URL.
 #[derive(Clone, Copy, Debug)]
-struct Right<'a> {
+struct Permission<'a> {
     group: &'a str,
     resource: &'a str,
     url: &'a str,
@@ -42,9 +42,9 @@ struct Right<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the rules give more than {ESCALATION_RIGHTS_MAX} rights, too many to be compared")]
-pub(crate) struct TooManyRights;
+pub(crate) struct TooManyPermissions;
 
-impl<'a> Asked<'a> {
+impl<'a> RuleQuery<'a> {
     pub(super) fn new(verb: &'a str, info: &'a RequestInfo) -> Self {
         Self { verb, info, resource: info.full_resource() }
     }
@@ -129,29 +129,30 @@ impl Rule {
         !self.resources.is_empty()
     }
 
-    pub(super) fn allows(&self, asked: &Asked<'_>) -> bool {
-        if !has(&self.verbs, asked.verb) {
+    pub(super) fn allows(&self, attributes: &RuleQuery<'_>) -> bool {
+        if !has(&self.verbs, attributes.verb) {
             return false;
         }
-        if !asked.info.is_resource {
-            return covers_url(&self.urls, &asked.info.path);
+        if !attributes.info.is_resource {
+            return covers_url(&self.urls, &attributes.info.path);
         }
-        has(&self.groups, &asked.info.api_group)
-            && covers_resource(&self.resources, &asked.resource)
-            && (self.names.is_empty() || self.names.iter().any(|one| **one == *asked.info.name))
+        has(&self.groups, &attributes.info.api_group)
+            && covers_resource(&self.resources, &attributes.resource)
+            && (self.names.is_empty()
+                || self.names.iter().any(|one| **one == *attributes.info.name))
     }
 
-    fn covers(&self, right: &Right<'_>) -> bool {
-        if !has(&self.verbs, right.verb) {
+    fn covers(&self, permission: &Permission<'_>) -> bool {
+        if !has(&self.verbs, permission.verb) {
             return false;
         }
-        if !right.url.is_empty() {
-            return self.names.is_empty() && covers_url(&self.urls, right.url);
+        if !permission.url.is_empty() {
+            return self.names.is_empty() && covers_url(&self.urls, permission.url);
         }
         let named = |name: &str| self.names.iter().any(|one| **one == *name);
-        has(&self.groups, right.group)
-            && covers_resource(&self.resources, right.resource)
-            && (self.names.is_empty() || right.name.is_some_and(named))
+        has(&self.groups, permission.group)
+            && covers_resource(&self.resources, permission.resource)
+            && (self.names.is_empty() || permission.name.is_some_and(named))
     }
 
     fn count(&self) -> usize {
@@ -162,7 +163,7 @@ impl Rule {
     }
 
     /// Expands the rule into individual permissions.
-    fn rights(&self) -> Vec<Right<'_>> {
+    fn permissions(&self) -> Vec<Permission<'_>> {
         let mut all = Vec::new();
         let names: Vec<Option<&str>> = match self.names.as_slice() {
             [] => vec![None],
@@ -171,14 +172,14 @@ impl Rule {
         for group in &self.groups {
             for resource in &self.resources {
                 for verb in &self.verbs {
-                    let named = |&name| Right { group, resource, url: "", name, verb };
+                    let named = |&name| Permission { group, resource, url: "", name, verb };
                     all.extend(names.iter().map(named));
                 }
             }
         }
         for url in &self.urls {
             for verb in &self.verbs {
-                all.push(Right { group: "", resource: "", url, name: None, verb });
+                all.push(Permission { group: "", resource: "", url, name: None, verb });
             }
         }
         all
@@ -207,20 +208,22 @@ pub(crate) fn quoted<T: AsRef<str>>(texts: &[T]) -> String {
 }
 
 /// The permissions of `wanted` that `held` does not cover, with the verbs for one target merged.
-pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Result<Vec<Rule>, TooManyRights> {
+pub(crate) fn missing(held: &[Rule], wanted: &[Rule]) -> Result<Vec<Rule>, TooManyPermissions> {
     let count = wanted.iter().map(Rule::count).fold(0, usize::saturating_add);
     if count > ESCALATION_RIGHTS_MAX {
-        return Err(TooManyRights);
+        return Err(TooManyPermissions);
     }
     let mut on_resources: BTreeMap<_, Texts> = BTreeMap::new();
     let mut lacking = Vec::new();
-    let rights = wanted.iter().flat_map(Rule::rights);
-    for right in rights.filter(|right| !held.iter().any(|rule| rule.covers(right))) {
-        if right.url.is_empty() {
-            let place = (right.group, right.resource, right.name);
-            on_resources.entry(place).or_default().push(right.verb.into());
+    let permissions = wanted.iter().flat_map(Rule::permissions);
+    for permission in
+        permissions.filter(|permission| !held.iter().any(|rule| rule.covers(permission)))
+    {
+        if permission.url.is_empty() {
+            let key = (permission.group, permission.resource, permission.name);
+            on_resources.entry(key).or_default().push(permission.verb.into());
         } else {
-            let (urls, verbs) = (vec![right.url.into()], vec![right.verb.into()]);
+            let (urls, verbs) = (vec![permission.url.into()], vec![permission.verb.into()]);
             lacking.push(Rule { urls, verbs, ..Rule::default() });
         }
     }
@@ -253,7 +256,7 @@ mod tests {
 
     fn allows(rule: &Rule, method: Method, path: &str) -> bool {
         let info = RequestInfo::parse(&method, path, None).unwrap();
-        rule.allows(&Asked::new(info.verb, &info))
+        rule.allows(&RuleQuery::new(info.verb, &info))
     }
 
     #[test]
@@ -313,6 +316,6 @@ mod tests {
     fn a_rule_that_multiplies_is_refused_at_once() {
         let many: Vec<String> = (0..10_000).map(|n| format!("r{n}")).collect();
         let rule = Rule::of(&json!({"verbs": many, "apiGroups": many, "resources": many}));
-        assert_eq!(missing(&[], &[rule]), Err(TooManyRights));
+        assert_eq!(missing(&[], &[rule]), Err(TooManyPermissions));
     }
 }

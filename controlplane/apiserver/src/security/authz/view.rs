@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::defaults::{self, GROUP};
-use super::rule::{Asked, Rule};
+use super::rule::{Rule, RuleQuery};
 use crate::backend::cache::View;
 use crate::base::limits::CACHE_FRESH_WAIT;
 use crate::base::request::RequestInfo;
@@ -25,7 +25,7 @@ pub(crate) const KINDS: [&str; 4] =
 const NODE_ROLE: &str = "system:node";
 
 /// `<namespace>/<name>`, or `<name>` for a cluster-scoped object.
-type Place = Box<str>;
+type ObjectKey = Box<str>;
 
 /// All roles and bindings.
 #[derive(Debug)]
@@ -33,33 +33,33 @@ pub(crate) struct Policy {
     state: RwLock<State>,
     /// The number of caches that have not synced yet.
     awaited: watch::Sender<usize>,
-    of_nodes: Vec<Rule>,
+    node_rules: Vec<Rule>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    roles: HashMap<Place, Role>,
-    bindings: HashMap<Place, Binding>,
+    roles: HashMap<ObjectKey, Role>,
+    bindings: HashMap<ObjectKey, Binding>,
     users: HashMap<Box<str>, Grants>,
     groups: HashMap<Box<str>, Grants>,
     filled: BTreeSet<&'static str>,
 }
 
 /// A subject's bindings by namespace. ClusterRoleBindings are under the empty one.
-type Grants = BTreeMap<Box<str>, BTreeSet<Place>>;
+type Grants = BTreeMap<Box<str>, BTreeSet<ObjectKey>>;
 
 #[derive(Debug)]
 struct Role {
     rules: Arc<[Rule]>,
     /// Whether this is the built-in default, not yet replaced by a stored object.
-    assumed: bool,
+    is_built_in: bool,
 }
 
 #[derive(Debug)]
 struct Binding {
-    role: Place,
+    role: ObjectKey,
     subjects: Vec<Subject>,
-    assumed: bool,
+    is_built_in: bool,
 }
 
 #[derive(Debug)]
@@ -87,24 +87,28 @@ impl Policy {
 
     fn of(objects: Vec<Value>, awaited: usize) -> Arc<Self> {
         let mut state = State::default();
-        let mut of_nodes = Vec::new();
+        let mut node_rules = Vec::new();
         for object in objects {
-            let place = place_of(&object);
+            let key = key_of(&object);
             if object["roleRef"].is_object() {
-                state.bind(place, Binding::of(&object, true));
+                state.bind(key, Binding::of(&object, true));
             } else {
-                if &*place == NODE_ROLE {
-                    of_nodes = Rule::all_of(&object);
+                if &*key == NODE_ROLE {
+                    node_rules = Rule::all_of(&object);
                 }
-                state.roles.insert(place, Role::of(&object, true));
+                state.roles.insert(key, Role::of(&object, true));
             }
         }
-        Arc::new(Self { state: RwLock::new(state), awaited: watch::Sender::new(awaited), of_nodes })
+        Arc::new(Self {
+            state: RwLock::new(state),
+            awaited: watch::Sender::new(awaited),
+            node_rules,
+        })
     }
 
     /// The view through which one resource's cache updates this index.
     pub(crate) fn view_of(self: &Arc<Self>, plural: &'static str) -> Arc<dyn View> {
-        Arc::new(Part { policy: self.clone(), plural })
+        Arc::new(ResourceView { policy: self.clone(), plural })
     }
 
     /// Waits for the caches to sync, because an administrator may have removed built-in
@@ -122,9 +126,9 @@ impl Policy {
     }
 
     /// Whether a role allows the request. The error names missing roles, and may be empty.
-    pub(super) fn allows(&self, user: &User, asked: &Asked<'_>) -> Result<(), String> {
+    pub(super) fn allows(&self, user: &User, attributes: &RuleQuery<'_>) -> Result<(), String> {
         let state = self.state.read();
-        match state.find(user, asked) {
+        match state.find(user, attributes) {
             Ok(_) => Ok(()),
             Err(missing) if missing.is_empty() => Err(String::new()),
             Err(missing) => Err(format!("RBAC: {}", aggregate(&missing))),
@@ -134,12 +138,12 @@ impl Policy {
     /// The binding by which `user` may do this.
     pub(super) fn reason(&self, user: &User, verb: &str, info: &RequestInfo) -> Option<String> {
         let state = self.state.read();
-        let place = state.find(user, &Asked::new(verb, info)).ok()?;
-        let binding = state.bindings.get(place)?;
+        let key = state.find(user, &RuleQuery::new(verb, info)).ok()?;
+        let binding = state.bindings.get(key)?;
         let subject = binding.subjects.iter().find(|subject| subject.is(user))?;
-        let (kind, name) = match place.split_once('/') {
+        let (kind, name) = match key.split_once('/') {
             Some((namespace, name)) => ("RoleBinding", format!("{name}/{namespace}")),
-            None => ("ClusterRoleBinding", place.to_string()),
+            None => ("ClusterRoleBinding", key.to_string()),
         };
         let (role_kind, role) = kind_and_name(&binding.role);
         let to = &subject.shown;
@@ -149,9 +153,9 @@ impl Policy {
     /// The user's rules in a namespace, and errors for bound roles that do not exist.
     pub(crate) fn rules_of(&self, user: &User, namespace: &str) -> (Vec<Rule>, Vec<String>) {
         let state = self.state.read();
-        let places: BTreeSet<&Place> = state.granted(user, namespace).collect();
+        let keys: BTreeSet<&ObjectKey> = state.granted(user, namespace).collect();
         // ClusterRoleBindings first.
-        let (local, wide): (Vec<_>, Vec<_>) = places.into_iter().partition(|p| p.contains('/'));
+        let (local, wide): (Vec<_>, Vec<_>) = keys.into_iter().partition(|p| p.contains('/'));
         let (mut rules, mut missing) = (Vec::new(), BTreeSet::new());
         for binding in wide.into_iter().chain(local).filter_map(|p| state.bindings.get(p)) {
             match state.roles.get(&binding.role) {
@@ -163,17 +167,17 @@ impl Policy {
     }
 
     /// The rules of a role.
-    pub(crate) fn role(&self, place: &str) -> Option<Arc<[Rule]>> {
-        self.state.read().roles.get(place).map(|role| role.rules.clone())
+    pub(crate) fn role(&self, key: &str) -> Option<Arc<[Rule]>> {
+        self.state.read().roles.get(key).map(|role| role.rules.clone())
     }
 
     /// Whether the built-in `system:node` role allows this.
-    pub(super) fn allows_nodes(&self, asked: &Asked<'_>) -> bool {
-        self.of_nodes.iter().any(|rule| rule.allows(asked))
+    pub(super) fn allows_nodes(&self, attributes: &RuleQuery<'_>) -> bool {
+        self.node_rules.iter().any(|rule| rule.allows(attributes))
     }
 }
 
-fn place_of(object: &Value) -> Place {
+fn key_of(object: &Value) -> ObjectKey {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
     match (text("namespace"), text("name")) {
         ("", name) => name.into(),
@@ -205,7 +209,7 @@ impl State {
         &'a self,
         user: &'a User,
         namespace: &'a str,
-    ) -> impl Iterator<Item = &'a Place> + 'a {
+    ) -> impl Iterator<Item = &'a ObjectKey> + 'a {
         let own = self.users.get(user.name.as_str());
         let of_groups = user.groups.iter().filter_map(|group| self.groups.get(group.as_str()));
         own.into_iter().chain(of_groups).flat_map(move |grants| {
@@ -218,13 +222,15 @@ impl State {
     fn find<'a>(
         &'a self,
         user: &'a User,
-        asked: &Asked<'a>,
-    ) -> Result<&'a Place, BTreeSet<String>> {
+        attributes: &RuleQuery<'a>,
+    ) -> Result<&'a ObjectKey, BTreeSet<String>> {
         let mut missing = BTreeSet::new();
-        for place in self.granted(user, asked.namespace()) {
-            let Some(binding) = self.bindings.get(place) else { continue };
+        for key in self.granted(user, attributes.namespace()) {
+            let Some(binding) = self.bindings.get(key) else { continue };
             match self.roles.get(&binding.role) {
-                Some(role) if role.rules.iter().any(|rule| rule.allows(asked)) => return Ok(place),
+                Some(role) if role.rules.iter().any(|rule| rule.allows(attributes)) => {
+                    return Ok(key);
+                }
                 Some(_) => {}
                 None => drop(missing.insert(not_found(&binding.role))),
             }
@@ -236,25 +242,25 @@ impl State {
         if subject.is_group { &mut self.groups } else { &mut self.users }
     }
 
-    fn bind(&mut self, place: Place, binding: Binding) {
-        self.unbind(&place);
-        let namespace = place.split_once('/').map_or("", |(namespace, _)| namespace);
+    fn bind(&mut self, key: ObjectKey, binding: Binding) {
+        self.unbind(&key);
+        let namespace = key.split_once('/').map_or("", |(namespace, _)| namespace);
         for subject in &binding.subjects {
             let grants = self.grants_of(subject).entry(subject.name.clone()).or_default();
-            grants.entry(namespace.into()).or_default().insert(place.clone());
+            grants.entry(namespace.into()).or_default().insert(key.clone());
         }
-        self.bindings.insert(place, binding);
+        self.bindings.insert(key, binding);
     }
 
-    fn unbind(&mut self, place: &str) {
-        let Some(binding) = self.bindings.remove(place) else { return };
-        let namespace = place.split_once('/').map_or("", |(namespace, _)| namespace);
+    fn unbind(&mut self, key: &str) {
+        let Some(binding) = self.bindings.remove(key) else { return };
+        let namespace = key.split_once('/').map_or("", |(namespace, _)| namespace);
         for subject in &binding.subjects {
             let all = self.grants_of(subject);
             let Some(grants) = all.get_mut(&subject.name) else { continue };
-            if let Some(places) = grants.get_mut(namespace) {
-                places.remove(place);
-                if places.is_empty() {
+            if let Some(keys) = grants.get_mut(namespace) {
+                keys.remove(key);
+                if keys.is_empty() {
                     grants.remove(namespace);
                 }
             }
@@ -264,14 +270,14 @@ impl State {
         }
     }
 
-    fn change(&mut self, plural: &str, place: &str, object: Option<&Value>) {
+    fn change(&mut self, plural: &str, key: &str, object: Option<&Value>) {
         match object {
             Some(object) if plural.ends_with("bindings") => {
-                self.bind(place.into(), Binding::of(object, false));
+                self.bind(key.into(), Binding::of(object, false));
             }
-            Some(object) => drop(self.roles.insert(place.into(), Role::of(object, false))),
-            None if plural.ends_with("bindings") => self.unbind(place),
-            None => drop(self.roles.remove(place)),
+            Some(object) => drop(self.roles.insert(key.into(), Role::of(object, false))),
+            None if plural.ends_with("bindings") => self.unbind(key),
+            None => drop(self.roles.remove(key)),
         }
     }
 
@@ -282,24 +288,24 @@ impl State {
             let shown = self
                 .bindings
                 .iter()
-                .filter(|(place, binding)| place.contains('/') == is_local && !binding.assumed);
-            for place in shown.map(|(place, _)| place.clone()).collect::<Vec<_>>() {
-                self.unbind(&place);
+                .filter(|(key, binding)| key.contains('/') == is_local && !binding.is_built_in);
+            for key in shown.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                self.unbind(&key);
             }
         } else {
-            self.roles.retain(|place, role| place.contains('/') != is_local || role.assumed);
+            self.roles.retain(|key, role| key.contains('/') != is_local || role.is_built_in);
         }
     }
 }
 
 impl Role {
-    fn of(object: &Value, assumed: bool) -> Self {
-        Self { rules: Rule::all_of(object).into(), assumed }
+    fn of(object: &Value, is_built_in: bool) -> Self {
+        Self { rules: Rule::all_of(object).into(), is_built_in }
     }
 }
 
 impl Binding {
-    fn of(object: &Value, assumed: bool) -> Self {
+    fn of(object: &Value, is_built_in: bool) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let namespace = text(&object["metadata"]["namespace"]);
         let role = text(&object["roleRef"]["name"]);
@@ -307,7 +313,7 @@ impl Binding {
         let role = if is_local { format!("{namespace}/{role}") } else { role };
         let subjects = object["subjects"].as_array().into_iter().flatten();
         let subjects = subjects.filter_map(|subject| Subject::of(subject, &namespace)).collect();
-        Self { role: role.into(), subjects, assumed }
+        Self { role: role.into(), subjects, is_built_in }
     }
 }
 
@@ -337,25 +343,25 @@ impl Subject {
 
 /// The part of the view that one cache keeps.
 #[derive(Debug)]
-struct Part {
+struct ResourceView {
     policy: Arc<Policy>,
     plural: &'static str,
 }
 
-impl View for Part {
+impl View for ResourceView {
     fn replace(&self, objects: &[(&str, Value)]) {
         let mut state = self.policy.state.write();
         state.clear(self.plural);
-        for (place, object) in objects {
-            state.change(self.plural, place, Some(object));
+        for (key, object) in objects {
+            state.change(self.plural, key, Some(object));
         }
         if state.filled.insert(self.plural) {
             self.policy.awaited.send_modify(|count| *count = count.saturating_sub(1));
         }
     }
 
-    fn change(&self, place: &str, object: Option<&Value>) {
-        self.policy.state.write().change(self.plural, place, object);
+    fn change(&self, key: &str, object: Option<&Value>) {
+        self.policy.state.write().change(self.plural, key, object);
     }
 }
 
@@ -369,7 +375,7 @@ mod tests {
     fn allows(policy: &Policy, user: &str, path: &str) -> Result<(), String> {
         let info = RequestInfo::parse(&Method::GET, path, None).unwrap();
         let user = User { name: user.into(), ..User::default() };
-        policy.allows(&user, &Asked::new(info.verb, &info))
+        policy.allows(&user, &RuleQuery::new(info.verb, &info))
     }
 
     fn binding(namespace: &str, kind: &str, role: &str, subject: Value) -> Value {

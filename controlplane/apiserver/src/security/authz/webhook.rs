@@ -36,13 +36,13 @@ pub(super) struct Webhook {
     config: WebhookConfig,
     destination: Destination,
     /// By the review that was sent: the decision, and when it was made.
-    kept: Mutex<HashMap<Bytes, (Decision, Instant)>>,
+    cache: Mutex<HashMap<Bytes, (Decision, Instant)>>,
 }
 
 impl Webhook {
     pub(super) fn new(config: &WebhookConfig) -> Result<Self, BadConfiguration> {
-        let destination = Destination::of_kubeconfig(&config.kubeconfig)?;
-        Ok(Self { config: config.clone(), destination, kept: Mutex::default() })
+        let destination = Destination::from_kubeconfig(&config.kubeconfig)?;
+        Ok(Self { config: config.clone(), destination, cache: Mutex::default() })
     }
 
     pub(super) async fn decide(
@@ -53,7 +53,7 @@ impl Webhook {
         info: &RequestInfo,
     ) -> anyhow::Result<Decision> {
         let review = Bytes::from(self.review(user, verb, info).to_string());
-        let known = self.kept.lock().get(&review).filter(|kept| self.is_fresh(kept)).cloned();
+        let known = self.cache.lock().get(&review).filter(|cache| self.is_fresh(cache)).cloned();
         if let Some((decision, _)) = known {
             return Ok(decision);
         }
@@ -64,14 +64,14 @@ impl Webhook {
         let decision = match (status["denied"] == true, status["allowed"] == true) {
             (true, _) => Decision::Deny(reason),
             (false, true) => Decision::Allow,
-            (false, false) => Decision::No(reason),
+            (false, false) => Decision::NoOpinion(reason),
         };
         if review.len() <= AUTHORIZATION_KEPT_BYTES_MAX {
-            let mut kept = self.kept.lock();
-            if kept.len() >= AUTHORIZATIONS_KEPT_MAX {
-                kept.clear();
+            let mut cache = self.cache.lock();
+            if cache.len() >= AUTHORIZATIONS_KEPT_MAX {
+                cache.clear();
             }
-            kept.insert(review, (decision.clone(), clock::now()));
+            cache.insert(review, (decision.clone(), clock::now()));
         }
         Ok(decision)
     }

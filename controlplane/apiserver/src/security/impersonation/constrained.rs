@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use kijabi_meta::name::dns1123_subdomain;
 
-use super::{AUTHENTICATION, asked, right};
+use super::{AUTHENTICATION, identity_parts, permission};
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
 use crate::base::user::{MASTERS, NODE_PREFIX, NODES, User};
@@ -37,10 +37,10 @@ pub(super) async fn allowed(
     wanted: &User,
     request: &RequestInfo,
 ) -> Result<Option<User>, ApiError> {
-    'modes: for (mode, mut rights) in modes(user, wanted) {
+    'modes: for (mode, mut permissions) in modes(user, wanted) {
         let Some(verb) = ON_VERBS.get(&on_verb(mode, request.verb)) else { continue };
-        rights.insert(0, RequestInfo { verb: verb.as_str(), ..request.clone() });
-        for one in &rights {
+        permissions.insert(0, RequestInfo { verb: verb.as_str(), ..request.clone() });
+        for one in &permissions {
             if !authorizer.allows(user, one).await? {
                 continue 'modes;
             }
@@ -64,16 +64,17 @@ fn modes(user: &User, wanted: &User) -> Vec<(&'static str, Vec<RequestInfo>)> {
         return [(ASSOCIATED_NODE, "*", runs_there), (ARBITRARY_NODE, node, true)]
             .into_iter()
             .filter(|(_, _, applies)| *applies && is_name_only)
-            .map(|(mode, name, _)| (mode, vec![right(mode, AUTHENTICATION, "nodes", name)]))
+            .map(|(mode, name, _)| (mode, vec![permission(mode, AUTHENTICATION, "nodes", name)]))
             .collect();
     }
     let (mode, applies) = match wanted.service_account() {
         Some(_) => (SERVICE_ACCOUNT, is_name_only),
         None => (USER_INFO, is_ordinary(wanted)),
     };
-    let parts = asked(wanted).into_iter();
-    let rights = parts.map(|(_, resource, name)| right(mode, AUTHENTICATION, &resource, &name));
-    if applies { vec![(mode, rights.collect())] } else { Vec::new() }
+    let parts = identity_parts(wanted).into_iter();
+    let permissions =
+        parts.map(|(_, resource, name)| permission(mode, AUTHENTICATION, &resource, &name));
+    if applies { vec![(mode, permissions.collect())] } else { Vec::new() }
 }
 
 /// No rule grants `system:masters`, an empty value, or an extra key without a domain.

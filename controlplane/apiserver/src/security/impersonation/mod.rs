@@ -39,20 +39,20 @@ pub(crate) async fn impersonate_for(
             shown(&wanted)
         )));
     }
-    for (group, resource, name) in asked(&wanted) {
-        let info = right("impersonate", group, &resource, &name);
+    for (group, resource, name) in identity_parts(&wanted) {
+        let info = permission("impersonate", group, &resource, &name);
         if let Err(refusal) = authorizer.authorize(&user, &info).await {
             // Differs from Kubernetes: it tries the constrained modes first.
             let Some(request) = request else { return Err(refusal) };
             let allowed = Box::pin(constrained::allowed(authorizer, &user, &wanted, request));
-            return allowed.await?.map(completed).ok_or(refusal);
+            return allowed.await?.map(with_implied_groups).ok_or(refusal);
         }
     }
-    Ok(completed(wanted))
+    Ok(with_implied_groups(wanted))
 }
 
 /// The attributes to authorize. A service account is namespaced, and an extra key is a subresource.
-fn right(verb: &'static str, group: &str, resource: &str, name: &str) -> RequestInfo {
+fn permission(verb: &'static str, group: &str, resource: &str, name: &str) -> RequestInfo {
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let (namespace, name) = match name.split_once(':') {
         Some((namespace, name)) if resource == "serviceaccounts" => (namespace, name),
@@ -72,7 +72,7 @@ fn right(verb: &'static str, group: &str, resource: &str, name: &str) -> Request
 }
 
 /// The group, resource and name of each part of the identity.
-fn asked(wanted: &User) -> Vec<(&'static str, String, String)> {
+fn identity_parts(wanted: &User) -> Vec<(&'static str, String, String)> {
     let mut all = Vec::new();
     match wanted.service_account() {
         Some((namespace, name)) => {
@@ -92,7 +92,7 @@ fn asked(wanted: &User) -> Vec<(&'static str, String, String)> {
 }
 
 /// Adds the groups that authentication would have added.
-fn completed(mut user: User) -> User {
+fn with_implied_groups(mut user: User) -> User {
     if user.groups.is_empty()
         && let Some((namespace, _)) = user.service_account()
     {

@@ -19,7 +19,7 @@ use kijabi_common::tasks::Shutdown;
 
 use crate::backend::metrics::Metrics;
 use crate::base::body::RequestBody;
-use crate::base::exchange::{self, ApiRequest, Audited, Response, Warnings};
+use crate::base::exchange::{self, ApiRequest, AuditLevel, Response, Warnings};
 use crate::base::failures::Source;
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
@@ -27,7 +27,7 @@ use crate::base::user::{PeerIdentity, User};
 use crate::endpoints::negotiate;
 use crate::endpoints::router::Router;
 use crate::history::HistoryRoutes;
-use crate::security::audit::{Asked, Audit, ClientAddress, Record};
+use crate::security::audit::{Audit, ClientAddress, Record, RequestMetadata};
 use crate::security::authn::Authenticator;
 use crate::security::authz::Authorizer;
 use crate::security::impersonation;
@@ -83,11 +83,11 @@ impl Filters {
         let warnings = Warnings::default();
         warnings.caller().address = parts.extensions.get::<ClientAddress>().map(|it| it.0);
         fill_in_host(&mut parts);
-        let asked = self.audit.as_ref().map(|_| {
+        let metadata = self.audit.as_ref().map(|_| {
             let id = audit_id.to_str().unwrap_or_default();
-            Asked::new(id, &parts.uri, &parts.headers, parts.extensions.get().copied())
+            RequestMetadata::new(id, &parts.uri, &parts.headers, parts.extensions.get().copied())
         });
-        let mut trail = Trail { asked, record: None, notes: warnings.clone() };
+        let mut audit_context = AuditContext { metadata, record: None, notes: warnings.clone() };
         let parsed = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
         let (response, info) = match parsed {
             Ok(info) => {
@@ -100,10 +100,10 @@ impl Filters {
                     warnings: warnings.clone(),
                     upgrade: parts.extensions.remove(),
                 };
-                let admitted = self.check(peer, &info, request, &mut trail);
+                let admitted = self.check(peer, &info, request, &mut audit_context);
                 let response = match panics::catch_async("request", admitted).await {
                     Ok(answer) => answer.unwrap_or_else(|error| exchange::error(&error)),
-                    Err(panic) => panicked(&panic, &info, &mut trail),
+                    Err(panic) => panicked(&panic, &info, &mut audit_context),
                 };
                 (response, info)
             }
@@ -112,7 +112,7 @@ impl Filters {
                 (exchange::error(&refused), RequestInfo::default())
             }
         };
-        let response = match trail.record.take() {
+        let response = match audit_context.record.take() {
             Some(record) => record.answered(&warnings, info.is_long_running(), response).await,
             None => response,
         };
@@ -123,7 +123,7 @@ impl Filters {
         let served = self.router.serves(&info);
         let took = started.elapsed();
         self.metrics.finished(&info, served, response.status().as_u16(), took);
-        Metrics::worked(&info, served, took.saturating_sub(warnings.waiting()));
+        Metrics::observe_sli(&info, served, took.saturating_sub(warnings.waiting()));
         let response = negotiate::error_as_accepted(response, accept.as_ref());
         let mut response = decorate::decorate(response, &audit_id, &warnings);
         if takes_gzip {
@@ -144,9 +144,9 @@ impl Filters {
         peer: &PeerIdentity,
         info: &RequestInfo,
         mut request: ApiRequest,
-        trail: &mut Trail,
+        audit_context: &mut AuditContext,
     ) -> Result<Response, ApiError> {
-        request.user = self.who(peer, &mut request, trail).await?;
+        request.user = self.authenticate(peer, &mut request, audit_context).await?;
         if info.is_long_running() && info.verb != "watch" {
             return self.answer(info, request).await;
         }
@@ -204,7 +204,7 @@ impl Filters {
         if info.is_long_running() {
             return Ok(self.router.route(request).await);
         }
-        let limit = asked_timeout(info)?.unwrap_or(Duration::MAX).min(self.request_timeout);
+        let limit = requested_timeout(info)?.unwrap_or(Duration::MAX).min(self.request_timeout);
         match tokio::time::timeout(limit, self.router.route(request)).await {
             Ok(response) => Ok(response),
             Err(_) => {
@@ -214,34 +214,35 @@ impl Filters {
         }
     }
 
-    async fn who(
+    async fn authenticate(
         &self,
         peer: &PeerIdentity,
         request: &mut ApiRequest,
-        trail: &mut Trail,
+        audit_context: &mut AuditContext,
     ) -> Result<User, ApiError> {
         let (info, headers) = (&request.info, &mut request.headers);
         let user = self.authenticator.authenticate(peer, info, headers).await;
-        if let Some((audit, asked)) = self.audit.as_ref().zip(trail.asked.as_ref()) {
+        if let Some((audit, metadata)) = self.audit.as_ref().zip(audit_context.metadata.as_ref()) {
             let unknown = User::default();
             let resource = self.router.history.audited_as(info, user.as_ref().ok()).await;
-            trail.record =
-                audit.begin(asked, info, resource.as_ref(), user.as_ref().unwrap_or(&unknown));
+            audit_context.record =
+                audit.begin(metadata, info, resource.as_ref(), user.as_ref().unwrap_or(&unknown));
         }
         let user = user?;
-        let is_whole = trail.record.as_ref().map(Record::wants_request);
+        let is_whole = audit_context.record.as_ref().map(Record::wants_request);
         request.warnings.audit(match is_whole {
-            None => Audited::Not,
-            Some(false) => Audited::Metadata,
-            Some(true) => Audited::Object,
+            None => AuditLevel::None,
+            Some(false) => AuditLevel::Metadata,
+            Some(true) => AuditLevel::Object,
         });
         if headers.contains_key(impersonation::USER) {
             request.warnings.caller().impersonator = Some(user.name.clone());
         }
-        let own = trail.record.as_ref().map(|_| user.clone());
+        let own = audit_context.record.as_ref().map(|_| user.clone());
         let user =
             impersonation::impersonate_for(&self.authorizer, user, headers, Some(info)).await?;
-        if let Some(record) = trail.record.as_mut().filter(|_| own.as_ref() != Some(&user)) {
+        if let Some(record) = audit_context.record.as_mut().filter(|_| own.as_ref() != Some(&user))
+        {
             record.impersonated(&user);
         }
         Ok(user)
@@ -249,7 +250,7 @@ impl Filters {
 }
 
 /// The parameter `timeout`. Zero is none.
-fn asked_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
+fn requested_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
     let Some(text) = info.query.get("timeout").filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
@@ -260,13 +261,13 @@ fn asked_timeout(info: &RequestInfo) -> Result<Option<Duration>, ApiError> {
 }
 
 /// A request's audit state. Dropping it logs a request that the client abandoned.
-struct Trail {
-    asked: Option<Asked>,
+struct AuditContext {
+    metadata: Option<RequestMetadata>,
     record: Option<Record>,
     notes: Warnings,
 }
 
-impl Drop for Trail {
+impl Drop for AuditContext {
     fn drop(&mut self) {
         if let Some(record) = self.record.take() {
             record.abandoned(&self.notes);
@@ -274,9 +275,9 @@ impl Drop for Trail {
     }
 }
 
-fn panicked(panic: &Panic, info: &RequestInfo, trail: &mut Trail) -> Response {
+fn panicked(panic: &Panic, info: &RequestInfo, audit_context: &mut AuditContext) -> Response {
     tracing::error!(verb = info.verb, path = %info.path, panic = panic.message(), "a handler panicked");
-    if let Some(record) = trail.record.take() {
+    if let Some(record) = audit_context.record.take() {
         record.panicked(panic.message());
     }
     exchange::text(

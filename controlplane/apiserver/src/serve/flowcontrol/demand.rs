@@ -4,7 +4,7 @@
 use kijabi_common::clock::Instant;
 
 /// The fraction of smoothed demand that remains after an idle period.
-const MEMORY: f64 = 0.977;
+const SMOOTHING: f64 = 0.977;
 
 /// The demand of one level.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Demand {
 
 /// The demand of a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Wanted {
+pub(super) struct DemandStats {
     /// The high watermark.
     pub(super) most: usize,
     /// Mean plus standard deviation, smoothed over earlier periods.
@@ -45,14 +45,14 @@ impl Demand {
     }
 
     /// Ends a period.
-    pub(super) fn take(&mut self, at: Instant) -> Wanted {
+    pub(super) fn take(&mut self, at: Instant) -> DemandStats {
         self.set(self.now, at);
         let seconds = self.seconds.max(f64::MIN_POSITIVE);
         let mean = self.sum / seconds;
         let deviation = (self.sum_of_squares / seconds - mean * mean).max(0.0).sqrt();
         let envelope = mean + deviation;
-        self.smoothed = envelope.max(MEMORY * self.smoothed + (1.0 - MEMORY) * envelope);
-        let wanted = Wanted { most: self.most, smoothed: self.smoothed };
+        self.smoothed = envelope.max(SMOOTHING * self.smoothed + (1.0 - SMOOTHING) * envelope);
+        let wanted = DemandStats { most: self.most, smoothed: self.smoothed };
         (self.seconds, self.sum, self.sum_of_squares, self.most) = (0.0, 0.0, 0.0, self.now);
         wanted
     }
@@ -73,7 +73,7 @@ mod tests {
         let mut demand = Demand::new(start);
         demand.set(10, at(0));
         demand.set(0, at(10));
-        assert_eq!(demand.take(at(10)), Wanted { most: 10, smoothed: 10.0 });
+        assert_eq!(demand.take(at(10)), DemandStats { most: 10, smoothed: 10.0 });
         let after = demand.take(at(20));
         assert_eq!(after.most, 0);
         assert!((after.smoothed - 9.77).abs() < 0.001, "{after:?}");

@@ -8,8 +8,8 @@ use kijabi_common::clock::{self, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::demand::Wanted;
-use super::queues::{Arrival, Place, Queues, Queuing};
+use super::demand::DemandStats;
+use super::queues::{Arrival, QueueIndex, Queues, Queuing};
 
 const RETRY_SECONDS_MAX: u64 = 32;
 
@@ -23,21 +23,21 @@ pub(super) struct Level {
 #[derive(Debug)]
 pub(super) struct Seat {
     level: Arc<Level>,
-    place: Place,
+    index: QueueIndex,
     width: usize,
     since: Instant,
 }
 
 /// Removes a request from its queue when dropped.
-struct Turn<'a> {
+struct QueueGuard<'a> {
     level: &'a Arc<Level>,
-    place: u32,
+    index: u32,
     id: u64,
 }
 
 /// Why a request gets no seats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum Rejection {
     QueueFull,
     /// The level is full and does not queue.
     Concurrency,
@@ -52,7 +52,7 @@ struct Refused {
     retry: u64,
 }
 
-impl Refusal {
+impl Rejection {
     /// The `reason` label.
     pub(super) fn as_str(self) -> &'static str {
         match self {
@@ -78,55 +78,55 @@ impl Level {
     /// Sets the concurrency limit.
     pub(super) fn resize(self: &Arc<Self>, seats: usize) {
         self.queues.lock().seats = seats;
-        self.call_next();
+        self.dispatch();
     }
 
     /// The seat limit, the seats in use and the queued requests.
-    pub(super) fn figures(&self) -> (usize, usize, usize) {
+    pub(super) fn metrics(&self) -> (usize, usize, usize) {
         let queues = self.queues.lock();
         (queues.seats, queues.used(), queues.waiting())
     }
 
     /// The demand since the last call.
-    pub(super) fn take_demand(&self) -> Wanted {
+    pub(super) fn take_demand(&self) -> DemandStats {
         self.queues.lock().demand.take(clock::now())
     }
 
-    /// Seats for a request; waits up to `patience` for them.
+    /// Seats for a request; waits up to `wait_max` for them.
     pub(super) async fn enter(
         self: &Arc<Self>,
         flow: u64,
         width: usize,
-        patience: Duration,
-    ) -> Result<Seat, Refusal> {
+        wait_max: Duration,
+    ) -> Result<Seat, Rejection> {
         let (sender, mine) = oneshot::channel();
         let now = clock::now();
         let (arrival, has_queues) = {
             let mut queues = self.queues.lock();
             (queues.arrive(flow, width, sender, now), queues.queuing.queues > 0)
         };
-        let (place, id) = match arrival {
-            Arrival::Served(place) => return Ok(self.seat(place, width)),
-            Arrival::Refused if has_queues => return Err(Refusal::QueueFull),
-            Arrival::Refused => return Err(Refusal::Concurrency),
-            Arrival::Waits(place, id) => (place, id),
+        let (index, id) = match arrival {
+            Arrival::Dispatched(index) => return Ok(self.seat(index, width)),
+            Arrival::Refused if has_queues => return Err(Rejection::QueueFull),
+            Arrival::Refused => return Err(Rejection::Concurrency),
+            Arrival::Queued(index, id) => (index, id),
         };
-        let _turn = Turn { level: self, place, id };
-        match tokio::time::timeout(patience, mine).await {
+        let _queued = QueueGuard { level: self, index, id };
+        match tokio::time::timeout(wait_max, mine).await {
             Ok(Ok(seat)) => Ok(seat),
-            _ => Err(Refusal::Timeout),
+            _ => Err(Rejection::Timeout),
         }
     }
 
-    fn seat(self: &Arc<Self>, place: Place, width: usize) -> Seat {
-        Seat { level: self.clone(), place, width, since: clock::now() }
+    fn seat(self: &Arc<Self>, index: QueueIndex, width: usize) -> Seat {
+        Seat { level: self.clone(), index, width, since: clock::now() }
     }
 
-    fn call_next(self: &Arc<Self>) {
+    fn dispatch(self: &Arc<Self>) {
         let next = self.queues.lock().next(clock::now());
-        for (waiter, width, place) in next {
+        for (waiter, width, index) in next {
             // If the request was just cancelled, dropping the seat releases it.
-            drop(waiter.send(self.seat(place, width)));
+            drop(waiter.send(self.seat(index, width)));
         }
     }
 
@@ -153,16 +153,16 @@ impl Drop for Seat {
     fn drop(&mut self) {
         let now = clock::now();
         let seconds = now.duration_since(self.since).as_secs_f64();
-        self.level.queues.lock().leave(self.place, self.width, seconds, now);
-        self.level.call_next();
+        self.level.queues.lock().leave(self.index, self.width, seconds, now);
+        self.level.dispatch();
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
-        self.level.queues.lock().give_up(self.place, self.id, clock::now());
+        self.level.queues.lock().cancel(self.index, self.id, clock::now());
         // A narrower one may have waited behind it.
-        self.level.call_next();
+        self.level.dispatch();
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(15);
+    const QUEUE_WAIT_MAX: Duration = Duration::from_secs(15);
 
     fn level(seats: usize) -> Arc<Level> {
         let level = Level::new();
@@ -184,22 +184,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn whoever_waits_gets_the_seats_of_those_who_leave() {
         let level = level(1);
-        let first = level.enter(1, 1, PATIENCE).await.unwrap();
+        let first = level.enter(1, 1, QUEUE_WAIT_MAX).await.unwrap();
         let waiting = level.clone();
-        let second = tasks::spawn("wait", async move { waiting.enter(1, 1, PATIENCE).await });
-        while level.figures().2 == 0 {
+        let second = tasks::spawn("wait", async move { waiting.enter(1, 1, QUEUE_WAIT_MAX).await });
+        while level.metrics().2 == 0 {
             tokio::task::yield_now().await;
         }
         drop(first);
         let second = second.await.unwrap().unwrap();
-        assert_eq!(level.figures(), (1, 1, 0));
+        assert_eq!(level.metrics(), (1, 1, 0));
         // One that waits for too long, and one whose client leaves.
-        assert_eq!(level.enter(1, 1, PATIENCE).await.unwrap_err(), Refusal::Timeout);
-        let left = tokio::time::timeout(Duration::from_secs(1), level.enter(1, 1, PATIENCE)).await;
+        assert_eq!(level.enter(1, 1, QUEUE_WAIT_MAX).await.unwrap_err(), Rejection::Timeout);
+        let left =
+            tokio::time::timeout(Duration::from_secs(1), level.enter(1, 1, QUEUE_WAIT_MAX)).await;
         assert!(left.is_err());
-        assert_eq!(level.figures(), (1, 1, 0));
+        assert_eq!(level.metrics(), (1, 1, 0));
         drop(second);
-        assert_eq!(level.figures(), (1, 0, 0));
+        assert_eq!(level.metrics(), (1, 0, 0));
     }
 
     #[tokio::test(start_paused = true)]

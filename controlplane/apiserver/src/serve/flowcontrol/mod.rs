@@ -3,15 +3,15 @@
 //! The first matching FlowSchema assigns a request to a priority level. Each level has its own
 //! seats, and may lend those that it does not use.
 
+mod controller;
 mod demand;
-mod figures;
-mod hand;
 mod level;
+mod metrics;
 mod queues;
 mod schema;
 mod share;
+mod shuffle_sharding;
 mod table;
-mod upkeep;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use http::{Response as HttpResponse, StatusCode};
 use kijabi_common::clock;
 use kijabi_common::tasks::Shutdown;
 
+use self::table::Classification;
 pub(crate) use self::table::Table;
-use self::table::Turn;
 use crate::backend::registry::Registry;
 use crate::base::exchange::{self, Response};
 use crate::base::loopback::Loopback;
@@ -36,9 +36,9 @@ const LEVELS: &str = "prioritylevelconfigurations";
 const SCHEMA_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 /// The longest wait in a queue: a quarter of the default request timeout.
-const PATIENCE: Duration = Duration::from_secs(15);
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(15);
 /// The work estimate of a list.
-const OBJECTS_A_SEAT: usize = 100;
+const OBJECTS_PER_SEAT: usize = 100;
 /// Seats that one request takes at most.
 const WIDTH_MAX: usize = 10;
 /// How often borrowing is adjusted.
@@ -55,22 +55,22 @@ pub struct FlowControl {
 #[derive(Debug)]
 pub(crate) struct Admitted {
     _seat: level::Seat,
-    marks: Marks,
+    uids: ClassificationHeaders,
 }
 
 /// The `X-Kubernetes-PF-*` headers.
 #[derive(Clone, Debug)]
-struct Marks {
+struct ClassificationHeaders {
     schema: HeaderValue,
     level: HeaderValue,
 }
 
-impl Marks {
-    fn of(turn: &Turn) -> Self {
+impl ClassificationHeaders {
+    fn of(classification: &Classification) -> Self {
         // A UID that another server stored may not be a valid header value.
         let value =
             |uid: &str| HeaderValue::from_str(uid).unwrap_or_else(|_| HeaderValue::from_static(""));
-        Self { schema: value(&turn.schema.uid), level: value(&turn.level.uid) }
+        Self { schema: value(&classification.schema.uid), level: value(&classification.level.uid) }
     }
 
     fn put(&self, headers: &mut HeaderMap) {
@@ -82,7 +82,7 @@ impl Marks {
 impl Admitted {
     /// Adds the UIDs of the FlowSchema and the priority level.
     pub(crate) fn mark<T>(&self, response: &mut HttpResponse<T>) {
-        self.marks.put(response.headers_mut());
+        self.uids.put(response.headers_mut());
     }
 }
 
@@ -98,20 +98,21 @@ impl FlowControl {
         info: &RequestInfo,
         user: &User,
     ) -> Result<Admitted, Response> {
-        let turn = self.table.turn(info, user);
-        let (schema, level) = (turn.schema.name.as_str(), turn.level.name.as_str());
-        let width = self.width(info).min(turn.level.width_max);
-        let marks = Marks::of(&turn);
+        let classification = self.table.classification(info, user);
+        let (schema, level) =
+            (classification.schema.name.as_str(), classification.level.name.as_str());
+        let width = self.width(info).min(classification.level.width_max);
+        let uids = ClassificationHeaders::of(&classification);
         let came = clock::now();
-        match turn.level.level.enter(turn.flow, width, PATIENCE).await {
+        match classification.level.level.enter(classification.flow, width, QUEUE_WAIT_MAX).await {
             Ok(seat) => {
-                figures::dispatched(schema, level, came.elapsed());
-                Ok(Admitted { _seat: seat, marks })
+                metrics::dispatched(schema, level, came.elapsed());
+                Ok(Admitted { _seat: seat, uids })
             }
             Err(why) => {
-                figures::rejected(schema, level, why.as_str());
-                let mut response = too_many(turn.level.level.retry_after());
-                marks.put(response.headers_mut());
+                metrics::rejected(schema, level, why.as_str());
+                let mut response = too_many(classification.level.level.retry_after());
+                uids.put(response.headers_mut());
                 Err(response)
             }
         }
@@ -132,7 +133,7 @@ impl FlowControl {
         let all = self.registry.catalogue();
         let kind = all.lookup(&info.api_group, &info.api_version, &info.resource);
         let cache = kind.and_then(|kind| self.registry.cache(kind).ok());
-        cache.map_or(1, |cache| cache.len().div_ceil(OBJECTS_A_SEAT)).clamp(1, WIDTH_MAX)
+        cache.map_or(1, |cache| cache.len().div_ceil(OBJECTS_PER_SEAT)).clamp(1, WIDTH_MAX)
     }
 
     /// Adjusts borrowing periodically, until `shutdown`.
@@ -153,7 +154,7 @@ impl FlowControl {
         client: Loopback,
         shutdown: Shutdown,
     ) {
-        upkeep::run(&registry, &client, shutdown).await;
+        controller::run(&registry, &client, shutdown).await;
     }
 }
 

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use kijabi_common::clock::Instant;
 
 use super::demand::Demand;
-use super::hand::deal;
+use super::shuffle_sharding::deal;
 
 /// The estimated duration of a request in seconds, corrected when it finishes.
-const EXPECTED: f64 = 60.0;
+const ESTIMATED_SECONDS: f64 = 60.0;
 
 /// A level's queuing configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,13 +23,13 @@ pub(super) struct Queuing {
 }
 
 /// A request's queue, or `None` if the level has no queues.
-pub(super) type Place = Option<u32>;
+pub(super) type QueueIndex = Option<u32>;
 
 #[derive(Debug)]
 struct Waiter<W> {
     id: u64,
     width: usize,
-    whom: W,
+    handle: W,
 }
 
 #[derive(Debug)]
@@ -43,9 +43,9 @@ struct Queue<W> {
 /// The outcome for a new request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
-    Served(Place),
+    Dispatched(QueueIndex),
     /// The queue and the waiter's ID.
-    Waits(u32, u64),
+    Queued(u32, u64),
     /// The queue is full, or the level does not queue.
     Refused,
 }
@@ -111,8 +111,8 @@ impl<W> Queues<W> {
         self.is_exempt || self.used + width <= self.seats || (self.used == 0 && self.seats > 0)
     }
 
-    /// Dispatches, queues or rejects a request. If it is queued, `next` returns `whom` later.
-    pub(super) fn arrive(&mut self, flow: u64, width: usize, whom: W, now: Instant) -> Arrival {
+    /// Dispatches, queues or rejects a request. If it is queued, `next` returns `handle` later.
+    pub(super) fn arrive(&mut self, flow: u64, width: usize, handle: W, now: Instant) -> Arrival {
         self.advance(now);
         let Queuing { queues, hand, length_max } = self.queuing;
         if self.is_exempt || queues == 0 {
@@ -121,75 +121,75 @@ impl<W> Queues<W> {
             }
             self.used += width;
             self.want(width, 0, now);
-            return Arrival::Served(None);
+            return Arrival::Dispatched(None);
         }
         let load = |queue: &u32| {
             self.all.get(queue).map_or((0, 0), |queue| (queue.waiting.len(), queue.served))
         };
-        let place = deal(flow, queues, hand).into_iter().min_by_key(load).unwrap_or_default();
+        let index = deal(flow, queues, hand).into_iter().min_by_key(load).unwrap_or_default();
         let is_idle = self.all.values().all(|queue| queue.waiting.is_empty());
         let can_go = is_idle && self.fits(width);
         let clock = self.clock;
         let fresh = || Queue { waiting: VecDeque::new(), served: 0, clock };
-        let queue = self.all.entry(place).or_insert_with(fresh);
+        let queue = self.all.entry(index).or_insert_with(fresh);
         if can_go {
             queue.served += 1;
-            queue.clock += EXPECTED * width as f64;
+            queue.clock += ESTIMATED_SECONDS * width as f64;
             self.used += width;
             self.want(width, 0, now);
-            return Arrival::Served(Some(place));
+            return Arrival::Dispatched(Some(index));
         }
         if queue.waiting.len() >= length_max {
-            self.forget_if_idle(place);
+            self.forget_if_idle(index);
             return Arrival::Refused;
         }
         self.waiters += 1;
         let id = self.waiters;
-        queue.waiting.push_back(Waiter { id, width, whom });
+        queue.waiting.push_back(Waiter { id, width, handle });
         self.want(width, 0, now);
-        Arrival::Waits(place, id)
+        Arrival::Queued(index, id)
     }
 
     /// Removes a request from its queue, unless it was already dispatched.
-    pub(super) fn give_up(&mut self, place: u32, id: u64, now: Instant) {
+    pub(super) fn cancel(&mut self, index: u32, id: u64, now: Instant) {
         self.advance(now);
-        let Some(queue) = self.all.get_mut(&place) else { return };
+        let Some(queue) = self.all.get_mut(&index) else { return };
         let Some(at) = queue.waiting.iter().position(|waiter| waiter.id == id) else { return };
         let width = queue.waiting.remove(at).map_or(0, |waiter| waiter.width);
         self.want(0, width, now);
-        self.forget_if_idle(place);
+        self.forget_if_idle(index);
     }
 
     /// Releases the seats of a request that ran for `seconds`.
-    pub(super) fn leave(&mut self, place: Place, width: usize, seconds: f64, now: Instant) {
+    pub(super) fn leave(&mut self, index: QueueIndex, width: usize, seconds: f64, now: Instant) {
         self.advance(now);
         self.used = self.used.saturating_sub(width);
         self.want(0, width, now);
-        let Some(place) = place else { return };
-        if let Some(queue) = self.all.get_mut(&place) {
+        let Some(index) = index else { return };
+        if let Some(queue) = self.all.get_mut(&index) {
             queue.served = queue.served.saturating_sub(1);
             // Replace the estimate with the actual duration.
-            queue.clock -= (EXPECTED - seconds) * width as f64;
+            queue.clock -= (ESTIMATED_SECONDS - seconds) * width as f64;
         }
-        self.forget_if_idle(place);
+        self.forget_if_idle(index);
     }
 
-    fn forget_if_idle(&mut self, place: u32) {
+    fn forget_if_idle(&mut self, index: u32) {
         let is_idle = |queue: &Queue<W>| queue.waiting.is_empty() && queue.served == 0;
-        if self.all.get(&place).is_some_and(is_idle) {
-            self.all.remove(&place);
+        if self.all.get(&index).is_some_and(is_idle) {
+            self.all.remove(&index);
         }
     }
 
     /// Dispatches the waiters that fit now. Returns each with its width and queue.
-    pub(super) fn next(&mut self, now: Instant) -> Vec<(W, usize, Place)> {
+    pub(super) fn next(&mut self, now: Instant) -> Vec<(W, usize, QueueIndex)> {
         self.advance(now);
         let mut served = Vec::new();
         loop {
             let waiting = self.all.iter().filter(|(_, queue)| !queue.waiting.is_empty());
             let next = waiting.min_by(|(_, a), (_, b)| a.clock.total_cmp(&b.clock));
-            let Some((place, width)) =
-                next.and_then(|(place, queue)| Some((*place, queue.waiting.front()?.width)))
+            let Some((index, width)) =
+                next.and_then(|(index, queue)| Some((*index, queue.waiting.front()?.width)))
             else {
                 return served;
             };
@@ -197,12 +197,12 @@ impl<W> Queues<W> {
             if !self.fits(width) {
                 return served;
             }
-            let Some(queue) = self.all.get_mut(&place) else { return served };
+            let Some(queue) = self.all.get_mut(&index) else { return served };
             let Some(waiter) = queue.waiting.pop_front() else { return served };
             queue.served += 1;
-            queue.clock += EXPECTED * width as f64;
+            queue.clock += ESTIMATED_SECONDS * width as f64;
             self.used += width;
-            served.push((waiter.whom, width, Some(place)));
+            served.push((waiter.handle, width, Some(index)));
         }
     }
 }
@@ -225,20 +225,20 @@ mod tests {
     #[tokio::test]
     async fn a_flow_that_sends_little_is_not_behind_one_that_sends_much() {
         let (mut all, start) = (queues(1, 50), clock::now());
-        assert!(matches!(all.arrive(1, 1, "much", start), Arrival::Served(Some(1))));
+        assert!(matches!(all.arrive(1, 1, "much", start), Arrival::Dispatched(Some(1))));
         for _ in 0..20 {
-            assert!(matches!(all.arrive(1, 1, "much", start), Arrival::Waits(1, _)));
+            assert!(matches!(all.arrive(1, 1, "much", start), Arrival::Queued(1, _)));
         }
         all.arrive(2, 1, "little", start);
         let mut order = Vec::new();
         let mut now = start;
-        let mut place = Some(1);
+        let mut index = Some(1);
         while order.len() < 4 {
             now += Duration::from_secs(1);
-            all.leave(place, 1, 1.0, now);
+            all.leave(index, 1, 1.0, now);
             let next = all.next(now);
             assert_eq!(next.len(), 1);
-            place = next[0].2;
+            index = next[0].2;
             order.push(next[0].0);
         }
         assert!(order[..2].contains(&"little"), "{order:?}");
@@ -247,30 +247,30 @@ mod tests {
     #[tokio::test]
     async fn seats_and_queues_have_an_end() {
         let (mut all, now) = (queues(3, 1), clock::now());
-        assert_eq!(all.arrive(0, 2, "a", now), Arrival::Served(Some(0)));
-        let Arrival::Waits(0, id) = all.arrive(0, 2, "b", now) else { panic!("it has to wait") };
+        assert_eq!(all.arrive(0, 2, "a", now), Arrival::Dispatched(Some(0)));
+        let Arrival::Queued(0, id) = all.arrive(0, 2, "b", now) else { panic!("it has to wait") };
         assert_eq!(all.arrive(0, 1, "c", now), Arrival::Refused);
         // A narrow one does not overtake.
-        assert!(matches!(all.arrive(1, 1, "d", now), Arrival::Waits(1, _)));
+        assert!(matches!(all.arrive(1, 1, "d", now), Arrival::Queued(1, _)));
         assert!(all.next(now).len() <= 1);
-        all.give_up(0, id, now);
+        all.cancel(0, id, now);
         all.leave(Some(0), 2, 0.0, now);
         all.next(now);
         assert_eq!((all.used(), all.waiting()), (1, 0));
         all.leave(Some(1), 1, 0.0, now);
         assert_eq!((all.used(), all.all.len()), (0, 0));
         // One that wants more than there is gets it when it is alone.
-        assert_eq!(all.arrive(0, 9, "e", now), Arrival::Served(Some(0)));
+        assert_eq!(all.arrive(0, 9, "e", now), Arrival::Dispatched(Some(0)));
     }
 
     #[tokio::test]
     async fn levels_without_queues_refuse_and_the_exempt_never() {
         let (mut all, now) = (queues(1, 1), clock::now());
         all.queuing = Queuing::default();
-        assert_eq!(all.arrive(0, 1, "a", now), Arrival::Served(None));
+        assert_eq!(all.arrive(0, 1, "a", now), Arrival::Dispatched(None));
         assert_eq!(all.arrive(0, 1, "b", now), Arrival::Refused);
         all.is_exempt = true;
-        assert_eq!(all.arrive(0, 1, "c", now), Arrival::Served(None));
+        assert_eq!(all.arrive(0, 1, "c", now), Arrival::Dispatched(None));
         assert_eq!(all.used(), 2);
     }
 }

@@ -41,22 +41,22 @@ enum Subject {
 
 #[derive(Debug, PartialEq)]
 struct ResourceRule {
-    verbs: Words,
-    groups: Words,
-    resources: Words,
-    namespaces: Words,
+    verbs: ValueSet,
+    groups: ValueSet,
+    resources: ValueSet,
+    namespaces: ValueSet,
     is_for_cluster: bool,
 }
 
 #[derive(Debug, PartialEq)]
 struct PathRule {
-    verbs: Words,
+    verbs: ValueSet,
     paths: Vec<String>,
 }
 
 /// A list of values, or the wildcard `*`.
 #[derive(Debug, PartialEq)]
-struct Words(Vec<String>);
+struct ValueSet(Vec<String>);
 
 fn texts(value: &Value) -> Vec<String> {
     let all = value.as_array().into_iter().flatten();
@@ -71,12 +71,12 @@ fn each<T>(list: &Value, of: impl Fn(&Value) -> T) -> Vec<T> {
     list.as_array().into_iter().flatten().map(of).collect()
 }
 
-impl Words {
+impl ValueSet {
     fn of(value: &Value) -> Self {
         Self(texts(value))
     }
 
-    fn have(&self, word: &str) -> bool {
+    fn contains(&self, word: &str) -> bool {
         matches!(self.0.as_slice(), [all] if all == "*") || self.0.iter().any(|one| one == word)
     }
 }
@@ -99,8 +99,8 @@ impl Schema {
         }
     }
 
-    pub(super) fn is_for(&self, info: &RequestInfo, user: &User) -> bool {
-        self.rules.iter().any(|rule| rule.is_for(info, user))
+    pub(super) fn matches(&self, info: &RequestInfo, user: &User) -> bool {
+        self.rules.iter().any(|rule| rule.matches(info, user))
     }
 
     /// The hash of the request's flow.
@@ -119,14 +119,14 @@ impl Schema {
 impl Rule {
     fn of(rule: &Value) -> Self {
         let resource = |rule: &Value| ResourceRule {
-            verbs: Words::of(&rule["verbs"]),
-            groups: Words::of(&rule["apiGroups"]),
-            resources: Words::of(&rule["resources"]),
-            namespaces: Words::of(&rule["namespaces"]),
+            verbs: ValueSet::of(&rule["verbs"]),
+            groups: ValueSet::of(&rule["apiGroups"]),
+            resources: ValueSet::of(&rule["resources"]),
+            namespaces: ValueSet::of(&rule["namespaces"]),
             is_for_cluster: rule["clusterScope"] == true,
         };
         let path = |rule: &Value| PathRule {
-            verbs: Words::of(&rule["verbs"]),
+            verbs: ValueSet::of(&rule["verbs"]),
             paths: texts(&rule["nonResourceURLs"]),
         };
         let subject = |subject: &Value| match subject["kind"].as_str() {
@@ -144,14 +144,14 @@ impl Rule {
         }
     }
 
-    fn is_for(&self, info: &RequestInfo, user: &User) -> bool {
+    fn matches(&self, info: &RequestInfo, user: &User) -> bool {
         if !self.subjects.iter().any(|subject| subject.is(user)) {
             return false;
         }
         if info.is_resource {
-            return self.resources.iter().any(|rule| rule.is_for(info));
+            return self.resources.iter().any(|rule| rule.matches(info));
         }
-        self.paths.iter().any(|rule| rule.is_for(info))
+        self.paths.iter().any(|rule| rule.matches(info))
     }
 }
 
@@ -170,19 +170,19 @@ impl Subject {
 }
 
 impl ResourceRule {
-    fn is_for(&self, info: &RequestInfo) -> bool {
-        self.verbs.have(info.verb)
-            && self.resources.have(&info.full_resource())
-            && self.groups.have(&info.api_group)
+    fn matches(&self, info: &RequestInfo) -> bool {
+        self.verbs.contains(info.verb)
+            && self.resources.contains(&info.full_resource())
+            && self.groups.contains(&info.api_group)
             && match info.namespace.as_str() {
                 "" => self.is_for_cluster,
-                namespace => self.namespaces.have(namespace),
+                namespace => self.namespaces.contains(namespace),
             }
     }
 }
 
 impl PathRule {
-    fn is_for(&self, info: &RequestInfo) -> bool {
+    fn matches(&self, info: &RequestInfo) -> bool {
         let fits = |path: &String| {
             let prefix = path.strip_suffix('*').unwrap_or(path);
             path == "*"
@@ -192,7 +192,7 @@ impl PathRule {
                     prefix.ends_with('/') || rest.starts_with('/')
                 })
         };
-        self.verbs.have(info.verb) && self.paths.iter().any(fits)
+        self.verbs.contains(info.verb) && self.paths.iter().any(fits)
     }
 }
 
@@ -211,7 +211,7 @@ mod tests {
         let groups = groups.iter().map(|group| (*group).to_owned()).collect();
         let user = User { name: user.into(), groups, ..User::default() };
         let info = RequestInfo::parse(&method, path, None).unwrap();
-        all.into_iter().find(|one| one.is_for(&info, &user)).unwrap().name
+        all.into_iter().find(|one| one.matches(&info, &user)).unwrap().name
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Divides the server's seats among the priority levels, by nominal shares, lending and borrowing.
 
-use super::demand::Wanted;
+use super::demand::DemandStats;
 
 /// The concurrency settings of a PriorityLevelConfiguration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,10 +22,10 @@ pub(super) struct Bounds {
 
 /// One level's input to the division.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Party {
+pub(super) struct LevelInput {
     pub(super) is_exempt: bool,
     pub(super) bounds: Bounds,
-    pub(super) wanted: Wanted,
+    pub(super) wanted: DemandStats,
 }
 
 /// The bounds that follow from the shares, in the same order.
@@ -42,12 +42,12 @@ pub(super) fn bounds(all: &[Shares], seats: usize) -> Vec<Bounds> {
 }
 
 /// Each level's concurrency limit for the next period, in the same order.
-pub(super) fn divide(all: &[Party]) -> Vec<usize> {
-    let lower = |one: &Party| {
+pub(super) fn divide(all: &[LevelInput]) -> Vec<usize> {
+    let lower = |one: &LevelInput| {
         let wanted = one.wanted.most;
         one.bounds.least.max(if one.is_exempt { wanted } else { one.bounds.nominal.min(wanted) })
     };
-    let sum = |of: &dyn Fn(&Party) -> usize, exempt: bool| -> usize {
+    let sum = |of: &dyn Fn(&LevelInput) -> usize, exempt: bool| -> usize {
         all.iter().filter(|one| one.is_exempt == exempt).map(of).sum()
     };
     let total = sum(&|one| one.bounds.nominal, true) + sum(&|one| one.bounds.nominal, false);
@@ -71,13 +71,13 @@ pub(super) fn divide(all: &[Party]) -> Vec<usize> {
 }
 
 /// A level's seats if every level gets `fair` times its smoothed demand.
-fn allotted(one: &Party, low: f64, fair: f64) -> f64 {
+fn allotted(one: &LevelInput, low: f64, fair: f64) -> f64 {
     let target = one.wanted.smoothed.max(low).max(0.001);
     (fair * target).clamp(low, low.max(one.bounds.most as f64))
 }
 
 /// The factor that allots all seats. The sum is monotonic in it, so it is found by bisection.
-fn fair(all: &[Party], total: f64, lower: &dyn Fn(&Party) -> usize) -> f64 {
+fn fair(all: &[LevelInput], total: f64, lower: &dyn Fn(&LevelInput) -> usize) -> f64 {
     let limited = || all.iter().filter(|one| !one.is_exempt);
     let given =
         |fair: f64| -> f64 { limited().map(|one| allotted(one, lower(one) as f64, fair)).sum() };
@@ -102,16 +102,16 @@ mod tests {
         let all = bounds(&[shares(30, 50), shares(10, 0), shares(0, 0)], 400);
         assert_eq!(all[0], Bounds { nominal: 300, least: 150, most: 700 });
         assert_eq!(all[1], Bounds { nominal: 100, least: 100, most: 500 });
-        let party = |at: usize, most: usize| Party {
+        let input = |at: usize, most: usize| LevelInput {
             is_exempt: at == 2,
             bounds: all[at],
-            wanted: Wanted { most, smoothed: most as f64 },
+            wanted: DemandStats { most, smoothed: most as f64 },
         };
         // The busy one borrows what the other does not need.
-        assert_eq!(divide(&[party(0, 0), party(1, 900), party(2, 0)]), [150, 250, 0]);
-        assert_eq!(divide(&[party(0, 900), party(1, 900), party(2, 0)]), [300, 100, 0]);
+        assert_eq!(divide(&[input(0, 0), input(1, 900), input(2, 0)]), [150, 250, 0]);
+        assert_eq!(divide(&[input(0, 900), input(1, 900), input(2, 0)]), [300, 100, 0]);
         // The exempt level takes seats from the limited ones.
-        assert_eq!(divide(&[party(0, 900), party(1, 900), party(2, 150)]), [150, 100, 150]);
+        assert_eq!(divide(&[input(0, 900), input(1, 900), input(2, 150)]), [150, 100, 150]);
         assert_eq!(bounds(&[shares(0, 0)], 100)[0].nominal, 0);
     }
 }

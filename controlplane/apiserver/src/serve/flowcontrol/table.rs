@@ -10,11 +10,11 @@ use kijabi_meta::kinds::flowcontrol::defaults::{self, CATCH_ALL};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
-use super::figures;
 use super::level::Level;
+use super::metrics;
 use super::queues::Queuing;
 use super::schema::Schema;
-use super::share::{self, Bounds, Party, Shares};
+use super::share::{self, Bounds, LevelInput, Shares};
 use crate::backend::cache::View;
 use crate::base::request::RequestInfo;
 use crate::base::user::User;
@@ -60,7 +60,7 @@ pub(super) struct Entry {
 
 /// A request's FlowSchema, priority level and flow.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct Classification {
     pub(super) schema: Arc<Schema>,
     pub(super) level: Arc<Entry>,
     pub(super) flow: u64,
@@ -89,15 +89,15 @@ impl Table {
     }
 
     /// The schema and level of a request.
-    pub(super) fn turn(&self, info: &RequestInfo, user: &User) -> Turn {
+    pub(super) fn classification(&self, info: &RequestInfo, user: &User) -> Classification {
         let now = self.now.read().clone();
-        let found = now.schemas.iter().find(|schema| schema.is_for(info, user));
+        let found = now.schemas.iter().find(|schema| schema.matches(info, user));
         // The catch-all schema matches by group, but a user may be in none.
         let catch_all = || now.schemas.iter().find(|schema| schema.name == CATCH_ALL);
         let schema = found.or_else(catch_all).expect("there is always a catch-all schema").clone();
         let level = now.levels.get(&schema.level).expect("schemas without a level are left out");
         let flow = schema.flow(info, user);
-        Turn { level: level.clone(), flow, schema }
+        Classification { level: level.clone(), flow, schema }
     }
 
     fn rebuild(&self, objects: &Objects) {
@@ -123,21 +123,21 @@ impl Table {
     /// Recomputes the concurrency limits from the demand since the last call.
     pub(super) fn divide(&self) {
         let now = self.now.read().clone();
-        let parties: Vec<Party> = now
+        let inputs: Vec<LevelInput> = now
             .levels
             .values()
-            .map(|entry| Party {
+            .map(|entry| LevelInput {
                 is_exempt: entry.is_exempt,
                 bounds: entry.bounds,
                 wanted: entry.level.take_demand(),
             })
             .collect();
-        for (entry, seats) in now.levels.values().zip(share::divide(&parties)) {
+        for (entry, seats) in now.levels.values().zip(share::divide(&inputs)) {
             entry.level.resize(seats);
         }
         let levels = now.levels.values();
-        figures::show(
-            levels.map(|one| (one.name.as_str(), one.bounds.nominal, one.level.figures())),
+        metrics::show(
+            levels.map(|one| (one.name.as_str(), one.bounds.nominal, one.level.metrics())),
         );
     }
 }
@@ -194,13 +194,13 @@ impl View for Source {
         self.table.rebuild(&all);
     }
 
-    fn change(&self, place: &str, object: Option<&Value>) {
+    fn change(&self, index: &str, object: Option<&Value>) {
         let mut all = self.table.objects.lock();
         let own = self.kind(&mut all);
         let before = match object.map(relevant) {
-            Some(object) if own.get(place) == Some(&object) => return,
-            Some(object) => own.insert(place.to_owned(), object),
-            None => own.remove(place),
+            Some(object) if own.get(index) == Some(&object) => return,
+            Some(object) => own.insert(index.to_owned(), object),
+            None => own.remove(index),
         };
         drop(before);
         self.table.rebuild(&all);
@@ -229,17 +229,17 @@ mod tests {
 
     use super::*;
 
-    fn turn(table: &Table, user: &str) -> Turn {
+    fn classification(table: &Table, user: &str) -> Classification {
         let info = RequestInfo::parse(&Method::GET, "/api/v1/pods", None).unwrap();
         let groups = vec!["system:authenticated".to_owned()];
-        table.turn(&info, &User { name: user.into(), groups, ..User::default() })
+        table.classification(&info, &User { name: user.into(), groups, ..User::default() })
     }
 
     #[tokio::test]
     async fn objects_change_who_waits_for_whom() {
         let table = Table::new(600);
         let [(.., schemas), (.., levels)] = table.views();
-        assert_eq!(turn(&table, "ada").level.name, "catch-all");
+        assert_eq!(classification(&table, "ada").level.name, "catch-all");
         let own = json!({"metadata": {"name": "own", "uid": "1"}, "spec": {"type": "Limited",
             "limited": {"nominalConcurrencyShares": 5, "limitResponse": {"type": "Reject"}}}});
         let schema = |level: &str| {
@@ -250,11 +250,15 @@ mod tests {
                         "clusterScope": true}]}]}})
         };
         schemas.change("ada", Some(&schema("own")));
-        assert_eq!(turn(&table, "ada").level.name, "catch-all", "there is no such level yet");
+        assert_eq!(
+            classification(&table, "ada").level.name,
+            "catch-all",
+            "there is no such level yet"
+        );
         levels.change("own", Some(&own));
-        let of_ada = turn(&table, "ada");
+        let of_ada = classification(&table, "ada");
         assert_eq!((of_ada.schema.uid.as_str(), of_ada.level.uid.as_str()), ("2", "1"));
-        assert_eq!(turn(&table, "bob").schema.name, "catch-all");
+        assert_eq!(classification(&table, "bob").schema.name, "catch-all");
         assert_eq!(of_ada.level.bounds.nominal, 300);
         // A request keeps its seats when its level changes.
         let seat = of_ada.level.level.enter(0, 1, Duration::ZERO).await.unwrap();
@@ -266,10 +270,10 @@ mod tests {
                 own
             }),
         );
-        let of_ada = turn(&table, "ada");
-        assert_eq!((of_ada.level.bounds.nominal, of_ada.level.level.figures().1), (540, 1));
+        let of_ada = classification(&table, "ada");
+        assert_eq!((of_ada.level.bounds.nominal, of_ada.level.level.metrics().1), (540, 1));
         drop(seat);
         levels.replace(&[]);
-        assert_eq!(turn(&table, "ada").level.name, "catch-all");
+        assert_eq!(classification(&table, "ada").level.name, "catch-all");
     }
 }

@@ -27,9 +27,9 @@ pub(crate) enum CipherKind {
 /// A cipher with its key.
 pub(crate) enum Cipher {
     /// AES-CBC.
-    Plain(Vec<u8>),
+    Cbc(Vec<u8>),
     /// An authenticated cipher.
-    Sealed {
+    Aead {
         cipher: Box<dyn Detached>,
         nonce_bytes: usize,
         /// Whether the object's storage key is used as associated data.
@@ -41,21 +41,21 @@ pub(crate) enum Cipher {
 /// An object-safe AEAD with a detached tag.
 pub(crate) trait Detached: Send + Sync {
     /// Encrypts in place and returns the tag.
-    fn seal(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8]) -> Vec<u8>;
+    fn seal(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8]) -> Vec<u8>;
 
     /// Decrypts in place. Returns false if the tag is wrong.
-    fn open(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool;
+    fn open(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool;
 }
 
 impl<C: AeadInPlace + Send + Sync> Detached for C {
-    fn seal(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8]) -> Vec<u8> {
+    fn seal(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8]) -> Vec<u8> {
         let nonce = GenericArray::from_slice(nonce);
-        self.encrypt_in_place_detached(nonce, place, bytes).expect(FITS).to_vec()
+        self.encrypt_in_place_detached(nonce, storage_key, bytes).expect(FITS).to_vec()
     }
 
-    fn open(&self, nonce: &[u8], place: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool {
+    fn open(&self, nonce: &[u8], storage_key: &[u8], bytes: &mut [u8], tag: &[u8]) -> bool {
         let (nonce, tag) = (GenericArray::from_slice(nonce), GenericArray::from_slice(tag));
-        self.decrypt_in_place_detached(nonce, place, bytes, tag).is_ok()
+        self.decrypt_in_place_detached(nonce, storage_key, bytes, tag).is_ok()
     }
 }
 
@@ -75,7 +75,7 @@ impl Cipher {
     /// `key` must have 16, 24 or 32 bytes for AES, and 32 for secretbox.
     pub(crate) fn new(kind: CipherKind, key: &[u8]) -> Self {
         let cipher: Box<dyn Detached> = match (kind, key.len()) {
-            (CipherKind::Cbc, _) => return Self::Plain(key.to_vec()),
+            (CipherKind::Cbc, _) => return Self::Cbc(key.to_vec()),
             (CipherKind::Gcm, 16) => {
                 Box::new(AesGcm::<Aes128, U12>::new(GenericArray::from_slice(key)))
             }
@@ -89,13 +89,13 @@ impl Cipher {
         };
         let is_box = kind == CipherKind::Box;
         let nonce_bytes = if is_box { 24 } else { 12 };
-        Self::Sealed { cipher, nonce_bytes, is_bound: !is_box, tag_is_first: is_box }
+        Self::Aead { cipher, nonce_bytes, is_bound: !is_box, tag_is_first: is_box }
     }
 
-    /// Encrypts the value of `place`.
-    pub(crate) fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {
+    /// Encrypts the value of `storage_key`.
+    pub(crate) fn seal(&self, storage_key: &[u8], value: &[u8]) -> Vec<u8> {
         match self {
-            Self::Plain(key) => {
+            Self::Cbc(key) => {
                 let iv = random(IV_BYTES);
                 let sealed = match key.len() {
                     16 => cbc::Encryptor::<Aes128>::new_from_slices(key, &iv)
@@ -110,10 +110,10 @@ impl Cipher {
                 };
                 [iv, sealed].concat()
             }
-            Self::Sealed { cipher, nonce_bytes, is_bound, tag_is_first } => {
+            Self::Aead { cipher, nonce_bytes, is_bound, tag_is_first } => {
                 let (nonce, mut sealed) = (random(*nonce_bytes), value.to_vec());
-                let place = if *is_bound { place } else { b"" };
-                let tag = cipher.seal(&nonce, place, &mut sealed);
+                let storage_key = if *is_bound { storage_key } else { b"" };
+                let tag = cipher.seal(&nonce, storage_key, &mut sealed);
                 if *tag_is_first {
                     [nonce, tag, sealed].concat()
                 } else {
@@ -123,10 +123,10 @@ impl Cipher {
         }
     }
 
-    /// Decrypts the value of `place`. `None` if another key encrypted it.
-    pub(crate) fn open(&self, place: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
+    /// Decrypts the value of `storage_key`. `None` if another key encrypted it.
+    pub(crate) fn open(&self, storage_key: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Self::Plain(key) => {
+            Self::Cbc(key) => {
                 let (iv, sealed) = stored.split_at_checked(IV_BYTES)?;
                 let opened = match key.len() {
                     16 => cbc::Decryptor::<Aes128>::new_from_slices(key, iv)
@@ -141,7 +141,7 @@ impl Cipher {
                 };
                 opened.ok()
             }
-            Self::Sealed { cipher, nonce_bytes, is_bound, tag_is_first } => {
+            Self::Aead { cipher, nonce_bytes, is_bound, tag_is_first } => {
                 let (nonce, rest) = stored.split_at_checked(*nonce_bytes)?;
                 let behind = rest.len().checked_sub(TAG_BYTES)?;
                 let (tag, sealed) = if *tag_is_first {
@@ -151,8 +151,8 @@ impl Cipher {
                     (tag, sealed)
                 };
                 let mut opened = sealed.to_vec();
-                let place = if *is_bound { place } else { b"" };
-                cipher.open(nonce, place, &mut opened, tag).then_some(opened)
+                let storage_key = if *is_bound { storage_key } else { b"" };
+                cipher.open(nonce, storage_key, &mut opened, tag).then_some(opened)
             }
         }
     }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::cipher::{Cipher, CipherKind};
 use super::kms::Plugin;
-use super::{Key as Means, Provider, Rule};
+use super::{Key as ProviderKey, Provider, Rule};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -152,7 +152,7 @@ impl Providers {
             return Ok(vec![kms.provider(&format!("{path}.kms"), plugins)?]);
         }
         let Some((keys, name, kind, lengths)) = given.pop() else {
-            return Ok(vec![Provider { prefix: Vec::new(), key: Means::Nothing }]);
+            return Ok(vec![Provider { prefix: Vec::new(), key: ProviderKey::Identity }]);
         };
         let path = format!("{path}.{name}.keys");
         if keys.keys.is_empty() {
@@ -161,7 +161,7 @@ impl Providers {
         let each = keys.keys.iter().enumerate().map(|(index, key)| {
             let secret = key.bytes(&format!("{path}[{index}]"), lengths)?;
             let prefix = format!("k8s:enc:{name}:v1:{}:", key.name).into_bytes();
-            Ok(Provider { prefix, key: Means::Own(Cipher::new(kind, &secret)) })
+            Ok(Provider { prefix, key: ProviderKey::Local(Cipher::new(kind, &secret)) })
         });
         each.collect()
     }
@@ -212,7 +212,7 @@ impl Kms {
         let plugin = Plugin::start(&name, &endpoint, parsed);
         let plugin = plugin.map_err(|why| format!("{path}.endpoint: Invalid value: {why}"))?;
         let prefix = format!("k8s:enc:kms:v2:{name}:").into_bytes();
-        Ok(Provider { prefix, key: Means::Plugin(plugin) })
+        Ok(Provider { prefix, key: ProviderKey::Plugin(plugin) })
     }
 }
 

@@ -54,8 +54,8 @@ struct Provider {
 
 #[derive(Debug)]
 enum Key {
-    Nothing,
-    Own(Cipher),
+    Identity,
+    Local(Cipher),
     Plugin(Arc<Plugin>),
 }
 
@@ -68,7 +68,7 @@ pub(super) struct Opened {
 }
 
 /// The group and plural of each built-in resource, by storage prefix.
-static PLACES: LazyLock<HashMap<&'static str, (&'static str, &'static str)>> =
+static BUILT_IN_RESOURCES: LazyLock<HashMap<&'static str, (&'static str, &'static str)>> =
     LazyLock::new(|| {
         let stored = KINDS.iter().filter(|kind| !kind.storage_prefix.is_empty());
         let stored = stored.filter(|kind| kind.is_storage_form());
@@ -81,16 +81,16 @@ pub(crate) fn split_key(key: &str) -> Option<(&str, &str)> {
     let (first, after) = rest.split_once('/')?;
     let (second, place) = after.split_once('/').unwrap_or((after, ""));
     let both = &rest[..first.len() + 1 + second.len()];
-    if !PLACES.contains_key(both) && PLACES.contains_key(first) {
+    if !BUILT_IN_RESOURCES.contains_key(both) && BUILT_IN_RESOURCES.contains_key(first) {
         return Some((first, after));
     }
-    (PLACES.contains_key(both) || first.contains('.')).then_some((both, place))
+    (BUILT_IN_RESOURCES.contains_key(both) || first.contains('.')).then_some((both, place))
 }
 
 /// Group and plural of the object at `key`, if there is an object.
 fn resource_of(key: &str) -> Option<(&str, &str)> {
     let (prefix, _) = split_key(key)?;
-    PLACES.get(prefix).copied().or_else(|| prefix.split_once('/'))
+    BUILT_IN_RESOURCES.get(prefix).copied().or_else(|| prefix.split_once('/'))
 }
 
 impl Encryption {
@@ -149,8 +149,8 @@ impl Encryption {
         let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
         let Some(Provider { prefix, key: own }) = provider else { return Ok(value) };
         let sealed = match own {
-            Key::Nothing => return Ok(value),
-            Key::Own(cipher) => cipher.seal(key, &value),
+            Key::Identity => return Ok(value),
+            Key::Local(cipher) => cipher.seal(key, &value),
             Key::Plugin(plugin) => plugin.seal(key, &value).map_err(StoreError::Other)?,
         };
         Ok([&prefix[..], &sealed].concat())
@@ -160,14 +160,14 @@ impl Encryption {
     pub(super) fn seals(&self, key: &[u8]) -> bool {
         let rules = self.rules.read();
         let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
-        provider.is_some_and(|provider| !matches!(provider.key, Key::Nothing))
+        provider.is_some_and(|provider| !matches!(provider.key, Key::Identity))
     }
 
     /// Fetches the KMS seeds that these key-value pairs need.
-    pub(super) async fn learn(&self, values: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
+    pub(super) async fn fetch_seeds(&self, values: Vec<(Bytes, Bytes)>) -> Result<(), StoreError> {
         loop {
             let rules = self.rules.read().clone();
-            learn(&rules, &values).await?;
+            fetch_seeds(&rules, &values).await?;
             // The plugins of a configuration that was loaded meanwhile know no seeds.
             if Arc::ptr_eq(&rules, &self.rules.read()) {
                 return Ok(());
@@ -195,14 +195,14 @@ impl Encryption {
         };
         for (place, provider) in rule.providers.iter().enumerate() {
             let is_stale = place > 0;
-            let of_plain = matches!(provider.key, Key::Nothing);
+            let of_plain = matches!(provider.key, Key::Identity);
             if of_plain == is_encrypted || !value.starts_with(&provider.prefix) {
                 continue;
             }
             let inner = value.slice(provider.prefix.len()..);
             let opened = match &provider.key {
-                Key::Nothing => Some((inner, false)),
-                Key::Own(cipher) => cipher.open(key, &inner).map(|value| (value.into(), false)),
+                Key::Identity => Some((inner, false)),
+                Key::Local(cipher) => cipher.open(key, &inner).map(|value| (value.into(), false)),
                 Key::Plugin(plugin) => {
                     plugin.open(key, &inner).map(|(value, is_stale)| (value.into(), is_stale))
                 }
@@ -219,19 +219,19 @@ impl Encryption {
 fn plugins(rules: &[Rule]) -> impl Iterator<Item = &Plugin> {
     rules.iter().flat_map(|rule| &rule.providers).filter_map(|provider| match &provider.key {
         Key::Plugin(plugin) => Some(&**plugin),
-        Key::Nothing | Key::Own(_) => None,
+        Key::Identity | Key::Local(_) => None,
     })
 }
 
-async fn learn(rules: &[Rule], values: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
+async fn fetch_seeds(rules: &[Rule], values: &[(Bytes, Bytes)]) -> Result<(), StoreError> {
     for (key, value) in values {
         let Some(found) = rule(rules, key) else { continue };
         for provider in &found.providers {
             if let Key::Plugin(plugin) = &provider.key
                 && value.starts_with(&provider.prefix)
             {
-                let learnt = plugin.learn(value.slice(provider.prefix.len()..)).await;
-                learnt.map_err(StoreError::Unavailable)?;
+                let fetched = plugin.fetch_seeds(value.slice(provider.prefix.len()..)).await;
+                fetched.map_err(StoreError::Unavailable)?;
             }
         }
     }

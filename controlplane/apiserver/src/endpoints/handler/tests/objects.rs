@@ -20,12 +20,12 @@ async fn an_object_is_created_read_changed_and_deleted() {
         .await
         .expect(409, "configmaps \"a\" already exists");
 
-    let mut wished = made.body.clone();
-    wished["data"] = json!({"k": "v2"});
-    let put = api.put(&target, wished.clone()).await;
+    let mut desired = made.body.clone();
+    desired["data"] = json!({"k": "v2"});
+    let put = api.put(&target, desired.clone()).await;
     assert_eq!(put.code, 200, "{}", put.text);
     assert!(put.version() > made.version());
-    api.put(&target, wished).await.expect(409, "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your changes to the latest version and try again");
+    api.put(&target, desired).await.expect(409, "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your changes to the latest version and try again");
 
     let patched = api.patch(&target, MERGE, json!({"data": {"m": "1", "k": null}})).await;
     assert_eq!(patched.body["data"], json!({"m": "1"}));
@@ -192,14 +192,14 @@ async fn status_and_scale_change_only_their_part() {
     assert_eq!(api.put(&scale, put.clone()).await.code, 200);
     assert_eq!(api.put(&scale, put).await.code, 409, "the Scale's version is the object's");
     let status = format!("{DEPLOYMENTS}/d/status");
-    let wish = json!({"status": {"replicas": 3}, "spec": {"replicas": 99}});
-    let changed = api.patch(&status, MERGE, wish).await.body;
+    let try_update = json!({"status": {"replicas": 3}, "spec": {"replicas": 99}});
+    let changed = api.patch(&status, MERGE, try_update).await.body;
     assert_eq!(
         (&changed["spec"]["replicas"], &changed["status"]["replicas"]),
         (&json!(2), &json!(3))
     );
-    let wish = json!({"status": {"replicas": 7}, "spec": {"replicas": 5}});
-    let changed = api.patch(&format!("{DEPLOYMENTS}/d"), MERGE, wish).await.body;
+    let try_update = json!({"status": {"replicas": 7}, "spec": {"replicas": 5}});
+    let changed = api.patch(&format!("{DEPLOYMENTS}/d"), MERGE, try_update).await.body;
     assert_eq!(
         (&changed["spec"]["replicas"], &changed["status"]["replicas"]),
         (&json!(5), &json!(3))

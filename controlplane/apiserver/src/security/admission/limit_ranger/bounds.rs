@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::view::{Amount, Bound, Item, Limits, Rule};
 
 /// The requests and limits of a container or a whole pod.
-struct Asked {
+struct Requirements {
     requests: BTreeMap<String, Amount>,
     limits: BTreeMap<String, Amount>,
 }
@@ -25,13 +25,13 @@ pub(super) fn of_pod(limits: &Limits, pod: &Value) -> Vec<String> {
             "Container" => {
                 let all = ["containers", "initContainers"].into_iter();
                 for container in all.filter_map(|list| spec[list].as_array()).flatten() {
-                    let asked = Asked::of_container(container);
-                    errors.extend(item.bounds.iter().filter_map(|one| asked.breaks(item, one)));
+                    let actual = Requirements::of_container(container);
+                    errors.extend(item.bounds.iter().filter_map(|one| actual.violation(item, one)));
                 }
             }
             "Pod" => {
-                let asked = Asked::of_whole(spec);
-                errors.extend(item.bounds.iter().filter_map(|one| asked.breaks(item, one)));
+                let actual = Requirements::of_whole(spec);
+                errors.extend(item.bounds.iter().filter_map(|one| actual.violation(item, one)));
             }
             _ => {}
         }
@@ -47,20 +47,20 @@ pub(super) fn of_claim(limits: &Limits, claim: &Value, old: Option<&Value>) -> V
     for item in limits.items.iter().filter(|item| item.of.as_ref() == "PersistentVolumeClaim") {
         for bound in &item.bounds {
             let (name, enforced) = (&*bound.resource, &bound.amount);
-            let asked = now.get(name);
+            let actual = now.get(name);
             let same = |one: &Amount| before.get(name).is_some_and(|old| old.value == one.value);
-            if asked.is_some_and(same) {
+            if actual.is_some_and(same) {
                 continue;
             }
             let (word, outside) = match bound.rule {
-                Rule::Min => ("minimum", asked.map(|one| one.value < enforced.value)),
-                Rule::Max => ("maximum", asked.map(|one| one.value > enforced.value)),
+                Rule::Min => ("minimum", actual.map(|one| one.value < enforced.value)),
+                Rule::Max => ("maximum", actual.map(|one| one.value > enforced.value)),
                 Rule::MaxRatio => continue,
             };
             let head = format!("{word} {name} usage per {} is {}", item.of, enforced.text);
-            match (asked, outside) {
-                (Some(asked), Some(true)) => {
-                    errors.push(format!("{head}, but request is {}", asked.text));
+            match (actual, outside) {
+                (Some(actual), Some(true)) => {
+                    errors.push(format!("{head}, but request is {}", actual.text));
                 }
                 (None, _) => errors.push(format!("{head}.  No request is specified")),
                 _ => {}
@@ -74,7 +74,7 @@ fn amounts(map: &Value) -> BTreeMap<String, Amount> {
     Amount::all(map).into_iter().map(|(name, amount)| (name.to_owned(), amount)).collect()
 }
 
-impl Asked {
+impl Requirements {
     fn of_container(container: &Value) -> Self {
         let resources = &container["resources"];
         Self { requests: amounts(&resources["requests"]), limits: amounts(&resources["limits"]) }
@@ -89,7 +89,7 @@ impl Asked {
     }
 
     /// The error message, if `bound` is violated.
-    fn breaks(&self, item: &Item, bound: &Bound) -> Option<String> {
+    fn violation(&self, item: &Item, bound: &Bound) -> Option<String> {
         let (name, enforced) = (&*bound.resource, &bound.amount);
         let (request, limit) = (self.requests.get(name), self.limits.get(name));
         let usage =

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use self::view::{Defaults, Limits};
-use super::recent::Recent;
+use super::live_lookup::LiveLookup;
 use super::{Attributes, Objects, Operation, Plugin};
 use crate::base::status::ApiError;
 use crate::security::authz::view::aggregate;
@@ -22,17 +22,17 @@ const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 pub(super) struct LimitRanger {
     ranges: Arc<LimitRanges>,
-    recent: Recent,
+    live_lookup: LiveLookup,
 }
 
 impl LimitRanger {
     pub(super) fn new(ranges: Arc<LimitRanges>, objects: Arc<dyn Objects>) -> Self {
-        Self { ranges, recent: Recent::new(objects, ("", "limitranges")) }
+        Self { ranges, live_lookup: LiveLookup::new(objects, ("", "limitranges")) }
     }
 
     async fn of(&self, namespace: &str) -> Result<Vec<Arc<Limits>>, ApiError> {
         let there = self.ranges.of(namespace);
-        if there.is_empty() && self.recent.catch_up(namespace).await? {
+        if there.is_empty() && self.live_lookup.catch_up(namespace).await? {
             return Ok(self.ranges.of(namespace));
         }
         Ok(there)
@@ -90,9 +90,9 @@ impl Plugin for LimitRanger {
             }
             _ => false,
         };
-        let going =
+        let is_terminating =
             attributes.old.is_some_and(|old| !old["metadata"]["deletionTimestamp"].is_null());
-        match object.filter(|_| concerned && !going) {
+        match object.filter(|_| concerned && !is_terminating) {
             Some(object) => Box::pin(self.check(attributes, object)),
             None => Box::pin(std::future::ready(Ok(()))),
         }

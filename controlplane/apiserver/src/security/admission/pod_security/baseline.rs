@@ -7,7 +7,7 @@ use kijabi_meta::well_known::{APPARMOR as ARMOR_ANNOTATION, SECCOMP_CONTAINER, S
 use serde_json::Value;
 
 use super::checks::{
-    Found, Subject, bad_values, containers_named, found, name_of, plural, quoted, setters,
+    Subject, Violation, bad_values, containers_named, found, name_of, plural, quoted, setters,
 };
 
 const CAPABILITIES: &[&str] = &[
@@ -48,7 +48,7 @@ pub(super) fn confines(kind: &str) -> bool {
     matches!(kind, "RuntimeDefault" | "Localhost")
 }
 
-pub(super) fn app_armor(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn app_armor(subject: &Subject<'_>) -> Option<Violation> {
     let (pod, containers, values) =
         bad_values(subject, |context| &context["appArmorProfile"]["type"], confines);
     let mut setters = setters(pod, &containers);
@@ -75,12 +75,12 @@ pub(super) fn app_armor(subject: &Subject<'_>) -> Option<Found> {
     found(reason, detail)
 }
 
-pub(super) fn capabilities(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
     let (bad, added) = added_beyond(subject, CAPABILITIES);
     if bad.is_empty() {
         return None;
     }
-    found("non-default capabilities", added_in_words(&bad, &added))
+    found("non-default capabilities", describe_added(&bad, &added))
 }
 
 /// The containers that add capabilities outside `allowed`, and those capabilities.
@@ -99,19 +99,19 @@ pub(super) fn added_beyond<'a>(
     (containers, added)
 }
 
-pub(super) fn added_in_words(containers: &[&str], added: &BTreeSet<&str>) -> String {
+pub(super) fn describe_added(containers: &[&str], added: &BTreeSet<&str>) -> String {
     let who = containers_named(containers);
     format!("{who} must not include {} in securityContext.capabilities.add", quoted(added))
 }
 
-pub(super) fn host_namespaces(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn host_namespaces(subject: &Subject<'_>) -> Option<Violation> {
     let all = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
     let shared: Vec<String> =
         all.filter(|one| subject.spec[*one] == true).map(|one| format!("{one}=true")).collect();
     if shared.is_empty() { None } else { found("host namespaces", shared.join(", ")) }
 }
 
-pub(super) fn host_paths(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn host_paths(subject: &Subject<'_>) -> Option<Violation> {
     let volumes = subject.spec["volumes"].as_array().into_iter().flatten();
     let bad: Vec<&str> = volumes.filter(|one| !one["hostPath"].is_null()).map(name_of).collect();
     if bad.is_empty() {
@@ -121,7 +121,7 @@ pub(super) fn host_paths(subject: &Subject<'_>) -> Option<Found> {
     found("hostPath volumes", format!("{word} {}", quoted(bad)))
 }
 
-pub(super) fn host_ports(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn host_ports(subject: &Subject<'_>) -> Option<Violation> {
     let mut ports = BTreeSet::new();
     let bad = subject.containers_where(|container| {
         let all = container["ports"].as_array().into_iter().flatten();
@@ -140,7 +140,7 @@ pub(super) fn host_ports(subject: &Subject<'_>) -> Option<Found> {
     found("hostPort", format!("{} {uses} {word} {list}", containers_named(&bad)))
 }
 
-pub(super) fn probe_hosts(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn probe_hosts(subject: &Subject<'_>) -> Option<Violation> {
     let mut hosts: BTreeSet<&str> = BTreeSet::new();
     let mut bad = subject.containers_where(|container| {
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"];
@@ -162,7 +162,7 @@ pub(super) fn probe_hosts(subject: &Subject<'_>) -> Option<Found> {
     found("probe or lifecycle host", detail)
 }
 
-pub(super) fn privileged(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn privileged(subject: &Subject<'_>) -> Option<Violation> {
     let bad = subject.containers_where(|one| one["securityContext"]["privileged"] == true);
     if bad.is_empty() {
         return None;
@@ -171,15 +171,15 @@ pub(super) fn privileged(subject: &Subject<'_>) -> Option<Found> {
     found("privileged", detail)
 }
 
-pub(super) fn proc_mount(subject: &Subject<'_>) -> Option<Found> {
-    if subject.version >= 35 && subject.has_own_users() {
+pub(super) fn proc_mount(subject: &Subject<'_>) -> Option<Violation> {
+    if subject.version >= 35 && subject.has_user_namespace() {
         return None;
     }
     masked_proc(subject)
 }
 
 /// The `procMount` check without the exemption for user namespaces.
-pub(super) fn masked_proc(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn masked_proc(subject: &Subject<'_>) -> Option<Violation> {
     let is_good = |kind: &str| kind == "Default";
     let (_, bad, values) = bad_values(subject, |context| &context["procMount"], is_good);
     if bad.is_empty() {
@@ -192,7 +192,7 @@ pub(super) fn masked_proc(subject: &Subject<'_>) -> Option<Found> {
     )
 }
 
-pub(super) fn se_linux(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn se_linux(subject: &Subject<'_>) -> Option<Violation> {
     let (mut types, mut user, mut role) = (BTreeSet::new(), false, false);
     let version = subject.version;
     let mut is_bad = |owner: &Value| {
@@ -226,16 +226,16 @@ pub(super) fn se_linux(subject: &Subject<'_>) -> Option<Found> {
     found("seLinuxOptions", format!("{who} set forbidden securityContext.seLinuxOptions: {what}"))
 }
 
-pub(super) fn seccomp(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn seccomp(subject: &Subject<'_>) -> Option<Violation> {
     if subject.version < 19 {
         return seccomp_annotations(subject);
     }
     let (pod, containers, values) =
         bad_values(subject, |context| &context["seccompProfile"]["type"], confines);
-    seccomp_in_words(&setters(pod, &containers), &values)
+    seccomp_violation(&setters(pod, &containers), &values)
 }
 
-pub(super) fn seccomp_in_words(setters: &[String], values: &BTreeSet<&str>) -> Option<Found> {
+pub(super) fn seccomp_violation(setters: &[String], values: &BTreeSet<&str>) -> Option<Violation> {
     if setters.is_empty() {
         return None;
     }
@@ -247,7 +247,7 @@ pub(super) fn seccomp_in_words(setters: &[String], values: &BTreeSet<&str>) -> O
 }
 
 /// The check before 1.19, when profiles were set by annotations.
-fn seccomp_annotations(subject: &Subject<'_>) -> Option<Found> {
+fn seccomp_annotations(subject: &Subject<'_>) -> Option<Violation> {
     let containers = subject.containers().map(|one| format!("{SECCOMP_CONTAINER}{}", name_of(one)));
     let keys = std::iter::once(SECCOMP_POD.to_owned()).chain(containers);
     let is_good = |value: &str| {
@@ -267,7 +267,7 @@ fn seccomp_annotations(subject: &Subject<'_>) -> Option<Found> {
     found("seccompProfile", format!("forbidden {word} {list}"))
 }
 
-pub(super) fn sysctls(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn sysctls(subject: &Subject<'_>) -> Option<Violation> {
     let is_safe =
         |name: &&str| SYSCTLS.iter().any(|(safe, since)| safe == name && subject.version >= *since);
     let all = subject.spec["securityContext"]["sysctls"].as_array().into_iter().flatten();
@@ -275,7 +275,7 @@ pub(super) fn sysctls(subject: &Subject<'_>) -> Option<Found> {
     if bad.is_empty() { None } else { found("forbidden sysctls", bad.join(", ")) }
 }
 
-pub(super) fn windows_host_process(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn windows_host_process(subject: &Subject<'_>) -> Option<Violation> {
     let is_one = |owner: &Value| owner["securityContext"]["windowsOptions"]["hostProcess"] == true;
     let setters = setters(is_one(subject.spec), &subject.containers_where(|one| is_one(one)));
     if setters.is_empty() {

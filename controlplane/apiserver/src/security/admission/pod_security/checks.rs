@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::baseline;
-use super::policy::{Level, Standard, Version};
+use super::policy::{Level, LevelVersion, Version};
 use super::restricted;
 
 /// The version that `latest` means.
@@ -14,7 +14,7 @@ const NEWEST: u32 = kijabi_meta::version::MINOR;
 
 /// A failed check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct Violation {
     pub(super) reason: String,
     pub(super) detail: String,
 }
@@ -31,12 +31,12 @@ struct Check {
     since: u32,
     /// The version from which a Restricted check overrides it.
     replaced: u32,
-    run: fn(&Subject<'_>) -> Option<Found>,
+    run: fn(&Subject<'_>) -> Option<Violation>,
 }
 
 const NEVER: u32 = u32::MAX;
 
-const fn check(since: u32, replaced: u32, run: fn(&Subject<'_>) -> Option<Found>) -> Check {
+const fn check(since: u32, replaced: u32, run: fn(&Subject<'_>) -> Option<Violation>) -> Check {
     Check { since, replaced, run }
 }
 
@@ -67,7 +67,7 @@ const RESTRICTED: &[Check] = &[
 ];
 
 /// The checks of `standard` that a pod fails.
-pub(super) fn violations(standard: Standard, metadata: &Value, spec: &Value) -> Vec<Found> {
+pub(super) fn violations(standard: LevelVersion, metadata: &Value, spec: &Value) -> Vec<Violation> {
     let Version(version) = standard.version;
     let subject = Subject { metadata, spec, version: version.min(NEWEST) };
     let is_restricted = standard.level == Level::Restricted;
@@ -81,8 +81,8 @@ pub(super) fn violations(standard: Standard, metadata: &Value, spec: &Value) -> 
 }
 
 /// `reason (detail), reason (detail)`.
-pub(super) fn in_detail(found: &[Found]) -> String {
-    let each = found.iter().map(|Found { reason, detail }| match detail.as_str() {
+pub(super) fn forbidden_detail(found: &[Violation]) -> String {
+    let each = found.iter().map(|Violation { reason, detail }| match detail.as_str() {
         "" => reason.clone(),
         detail => format!("{reason} ({detail})"),
     });
@@ -90,7 +90,7 @@ pub(super) fn in_detail(found: &[Found]) -> String {
 }
 
 /// The reasons alone.
-pub(super) fn in_short(found: &[Found]) -> String {
+pub(super) fn forbidden_reason(found: &[Violation]) -> String {
     found.iter().map(|one| one.reason.as_str()).collect::<Vec<_>>().join(", ")
 }
 
@@ -108,7 +108,7 @@ impl<'a> Subject<'a> {
     }
 
     /// Whether the pod has its own user namespace, so that its root is not the node's.
-    pub(super) fn has_own_users(&self) -> bool {
+    pub(super) fn has_user_namespace(&self) -> bool {
         self.spec["hostUsers"] == false
     }
 
@@ -122,8 +122,8 @@ pub(super) fn name_of(object: &Value) -> &str {
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "each check ends with it")]
-pub(super) fn found(reason: &str, detail: String) -> Option<Found> {
-    Some(Found { reason: reason.to_owned(), detail })
+pub(super) fn found(reason: &str, detail: String) -> Option<Violation> {
+    Some(Violation { reason: reason.to_owned(), detail })
 }
 
 /// The word for one or for several.

@@ -15,8 +15,8 @@ use futures::future::BoxFuture;
 use kijabi_common::clock;
 use serde_json::Value;
 
-use self::checks::{Found, in_detail, in_short, name_of, violations};
-use self::policy::{Level, Policy, Standard};
+use self::checks::{Violation, forbidden_detail, forbidden_reason, name_of, violations};
+use self::policy::{Level, LevelVersion, Policy};
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
 use crate::base::status::{ApiError, GroupResource};
 
@@ -24,7 +24,7 @@ pub(crate) use policy::Policies;
 
 const VIOLATIONS: &str = "pod-security.kubernetes.io/audit-violations";
 /// Subresources that cannot change a pod's spec.
-const HARMLESS: [&str; 8] =
+const IGNORED_SUBRESOURCES: [&str; 8] =
     ["exec", "attach", "binding", "eviction", "log", "portforward", "proxy", "status"];
 /// Limits on checking existing pods when a namespace's level is tightened.
 const PODS_MAX: usize = 3_000;
@@ -77,9 +77,10 @@ impl PodSecurity {
             attributes.notes.annotate("pod-security.kubernetes.io/exempt", reason);
             return Ok(());
         }
-        let violated = |standard: Standard| -> Option<String> {
+        let violated = |standard: LevelVersion| -> Option<String> {
             let found = violations(standard, &pod["metadata"], &pod["spec"]);
-            let text = || format!("violate PodSecurity \"{standard}\": {}", in_detail(&found));
+            let text =
+                || format!("violate PodSecurity \"{standard}\": {}", forbidden_detail(&found));
             (!found.is_empty()).then(text)
         };
         let enforced = if is_pod { violated(policy.enforce) } else { None };
@@ -134,7 +135,7 @@ impl Plugin for PodSecurity {
         let nothing = || -> BoxFuture<'a, _> { Box::pin(std::future::ready(Ok(()))) };
         let Some(object) = object else { return nothing() };
         match (kind, attributes.subresource) {
-            (("", "pods"), subresource) if HARMLESS.contains(&subresource) => nothing(),
+            (("", "pods"), subresource) if IGNORED_SUBRESOURCES.contains(&subresource) => nothing(),
             (("", "pods"), _) => {
                 let is_update = attributes.operation == Operation::Update;
                 let old = attributes.old.filter(|_| is_update);
@@ -174,7 +175,7 @@ fn images(pod: &Value) -> Vec<(&str, &Value)> {
 }
 
 /// Warnings about the existing pods that violate a newly enforced level.
-fn warnings(namespace: &str, enforced: Standard, pods: &[Arc<Value>]) -> Vec<String> {
+fn warnings(namespace: &str, enforced: LevelVersion, pods: &[Arc<Value>]) -> Vec<String> {
     let start = clock::now();
     let mut by_reason: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     let mut checked = 0;
@@ -183,10 +184,10 @@ fn warnings(namespace: &str, enforced: Standard, pods: &[Arc<Value>]) -> Vec<Str
             break;
         }
         checked += 1;
-        let found: Vec<Found> = violations(enforced, &pod["metadata"], &pod["spec"]);
+        let found: Vec<Violation> = violations(enforced, &pod["metadata"], &pod["spec"]);
         if !found.is_empty() {
             let name = name_of(&pod["metadata"]);
-            by_reason.entry(in_short(&found)).or_default().insert(name);
+            by_reason.entry(forbidden_reason(&found)).or_default().insert(name);
         }
     }
     let mut all = Vec::new();

@@ -32,7 +32,7 @@ impl Version {
 
 /// A level as it was at a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Standard {
+pub(super) struct LevelVersion {
     pub(super) level: Level,
     pub(super) version: Version,
 }
@@ -40,18 +40,18 @@ pub(super) struct Standard {
 /// The level of each mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Policy {
-    pub(super) enforce: Standard,
-    pub(super) audit: Standard,
-    pub(super) warn: Standard,
+    pub(super) enforce: LevelVersion,
+    pub(super) audit: LevelVersion,
+    pub(super) warn: LevelVersion,
 }
 
-impl Default for Standard {
+impl Default for LevelVersion {
     fn default() -> Self {
         Self { level: Level::Privileged, version: Version::LATEST }
     }
 }
 
-impl fmt::Display for Standard {
+impl fmt::Display for LevelVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.level {
             Level::Privileged => "privileged",
@@ -96,7 +96,7 @@ impl Policy {
         let labels = &namespace["metadata"]["labels"];
         let mut errors = Vec::new();
         let mut policy = defaults;
-        let mut read = |mode: &str, standard: &mut Standard, unreadable: Level| {
+        let mut read = |mode: &str, standard: &mut LevelVersion, unreadable: Level| {
             let mut refuse = |label: &str, value: &str, why: &str| {
                 let path = format!("metadata.labels[{PREFIX}{label}]");
                 errors.push(FieldError::invalid(path, &value.into(), why));

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::baseline::{added_beyond, added_in_words, confines, seccomp_in_words};
+use super::baseline::{added_beyond, confines, describe_added, seccomp_violation};
 use super::checks::{
-    Found, Subject, bad_values, containers_named, found, name_of, plural, quoted, setters,
+    Subject, Violation, bad_values, containers_named, found, name_of, plural, quoted, setters,
 };
 
 const VOLUMES: &[&str] = &[
@@ -26,7 +26,7 @@ fn is_exempt(subject: &Subject<'_>) -> bool {
     subject.version >= 25 && subject.is_windows()
 }
 
-pub(super) fn privilege_escalation(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn privilege_escalation(subject: &Subject<'_>) -> Option<Violation> {
     let may = |one: &&Value| one["securityContext"]["allowPrivilegeEscalation"] != false;
     let bad = subject.containers_where(may);
     if bad.is_empty() || is_exempt(subject) {
@@ -37,7 +37,7 @@ pub(super) fn privilege_escalation(subject: &Subject<'_>) -> Option<Found> {
     found("allowPrivilegeEscalation != false", detail)
 }
 
-pub(super) fn capabilities(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
     if is_exempt(subject) {
         return None;
     }
@@ -53,12 +53,12 @@ pub(super) fn capabilities(subject: &Subject<'_>) -> Option<Found> {
         details.push(format!(r#"{who} must set securityContext.capabilities.drop=["ALL"]"#));
     }
     if !adding.is_empty() {
-        details.push(added_in_words(&adding, &added));
+        details.push(describe_added(&adding, &added));
     }
     if details.is_empty() { None } else { found("unrestricted capabilities", details.join("; ")) }
 }
 
-pub(super) fn volumes(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn volumes(subject: &Subject<'_>) -> Option<Violation> {
     let volumes = subject.spec["volumes"].as_array().into_iter().flatten();
     let source = |volume: &Value| {
         let mut fields = volume.as_object().into_iter().flatten();
@@ -82,37 +82,37 @@ pub(super) fn volumes(subject: &Subject<'_>) -> Option<Found> {
 }
 
 /// Containers that leave a field unset and inherit no valid value from the pod.
-fn saying_nothing<'a>(
+fn containers_without<'a>(
     subject: &Subject<'a>,
     pod_is_good: bool,
-    says: impl Fn(&Value) -> bool,
+    setting: impl Fn(&Value) -> bool,
 ) -> Vec<&'a str> {
-    subject.containers_where(|one| !pod_is_good && !says(&one["securityContext"]))
+    subject.containers_where(|one| !pod_is_good && !setting(&one["securityContext"]))
 }
 
-pub(super) fn non_root(subject: &Subject<'_>) -> Option<Found> {
-    if subject.version >= 35 && subject.has_own_users() {
+pub(super) fn non_root(subject: &Subject<'_>) -> Option<Violation> {
+    if subject.version >= 35 && subject.has_user_namespace() {
         return None;
     }
     let reason = "runAsNonRoot != true";
-    let says = |owner: &Value| owner["securityContext"]["runAsNonRoot"].as_bool();
-    let bad = subject.containers_where(|one| says(one) == Some(false));
-    let setters = setters(says(subject.spec) == Some(false), &bad);
+    let setting = |owner: &Value| owner["securityContext"]["runAsNonRoot"].as_bool();
+    let bad = subject.containers_where(|one| setting(one) == Some(false));
+    let setters = setters(setting(subject.spec) == Some(false), &bad);
     if !setters.is_empty() {
         let who = setters.join(" and ");
         return found(reason, format!("{who} must not set securityContext.runAsNonRoot=false"));
     }
-    let says_any = |context: &Value| context["runAsNonRoot"].is_boolean();
-    let silent = saying_nothing(subject, says(subject.spec) == Some(true), says_any);
-    if silent.is_empty() {
+    let is_set = |context: &Value| context["runAsNonRoot"].is_boolean();
+    let unset = containers_without(subject, setting(subject.spec) == Some(true), is_set);
+    if unset.is_empty() {
         return None;
     }
-    let who = containers_named(&silent);
+    let who = containers_named(&unset);
     found(reason, format!("pod or {who} must set securityContext.runAsNonRoot=true"))
 }
 
-pub(super) fn user(subject: &Subject<'_>) -> Option<Found> {
-    if subject.version >= 35 && subject.has_own_users() {
+pub(super) fn user(subject: &Subject<'_>) -> Option<Violation> {
+    if subject.version >= 35 && subject.has_user_namespace() {
         return None;
     }
     let is_root = |owner: &Value| owner["securityContext"]["runAsUser"] == 0;
@@ -123,21 +123,21 @@ pub(super) fn user(subject: &Subject<'_>) -> Option<Found> {
     found("runAsUser=0", format!("{} must not set runAsUser=0", setters.join(" and ")))
 }
 
-pub(super) fn seccomp(subject: &Subject<'_>) -> Option<Found> {
+pub(super) fn seccomp(subject: &Subject<'_>) -> Option<Violation> {
     if is_exempt(subject) {
         return None;
     }
     let (pod, containers, values) =
         bad_values(subject, |context| &context["seccompProfile"]["type"], confines);
-    if let Some(found) = seccomp_in_words(&setters(pod, &containers), &values) {
+    if let Some(found) = seccomp_violation(&setters(pod, &containers), &values) {
         return Some(found);
     }
-    let says = |context: &Value| !context["seccompProfile"].is_null();
-    let silent = saying_nothing(subject, says(&subject.spec["securityContext"]), says);
-    if silent.is_empty() {
+    let setting = |context: &Value| !context["seccompProfile"].is_null();
+    let unset = containers_without(subject, setting(&subject.spec["securityContext"]), setting);
+    if unset.is_empty() {
         return None;
     }
-    let who = containers_named(&silent);
+    let who = containers_named(&unset);
     let what = r#"securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#;
     found("seccompProfile", format!("pod or {who} must set {what}"))
 }

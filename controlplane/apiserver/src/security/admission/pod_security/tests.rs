@@ -9,8 +9,8 @@ use crate::backend::objects::fixture::Fixture;
 use crate::base::user::User;
 
 fn said(level: Level, minor: u32, pod: &Value) -> String {
-    let standard = Standard { level, version: Version(minor) };
-    in_detail(&violations(standard, &pod["metadata"], &pod["spec"]))
+    let standard = LevelVersion { level, version: Version(minor) };
+    forbidden_detail(&violations(standard, &pod["metadata"], &pod["spec"]))
 }
 
 /// A container `c` with this security context.

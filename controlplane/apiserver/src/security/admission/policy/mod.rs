@@ -23,28 +23,28 @@ use super::{Attributes, Objects};
 use crate::base::status::ApiError;
 use crate::security::authz::Authorizer;
 pub(crate) use mutating::Mutating;
-pub(crate) use params::ParamRights;
+pub(crate) use params::ParamAuthorization;
 pub(crate) use validating::Validating;
-pub(crate) use view::{Binding, FromFiles, Held, Policy};
+pub(crate) use view::{Binding, CompiledSet, FromFiles, Policy};
 
 /// The policies of one kind with their bindings.
 pub(crate) struct Source<P> {
     /// The resources of the policies and of the bindings.
     pub(crate) plurals: [&'static str; 2],
-    pub(crate) policies: Arc<Held<Policy<P>>>,
-    pub(crate) bindings: Arc<Held<Binding>>,
+    pub(crate) policies: Arc<CompiledSet<Policy<P>>>,
+    pub(crate) bindings: Arc<CompiledSet<Binding>>,
     pub(crate) files: Arc<FromFiles<P>>,
     pub(crate) objects: Arc<dyn Objects>,
     pub(crate) authorizer: Authorizer,
 }
 
 /// One evaluation of a policy.
-struct Task<P> {
+struct Invocation<P> {
     policy: Arc<Policy<P>>,
     /// `None` if the policy itself is misconfigured.
     binding: Option<Arc<Binding>>,
     /// The matched version and the parameters, or the configuration error.
-    work: Result<(Form, Value), String>,
+    input: Result<(Form, Value), String>,
 }
 
 impl<P> Source<P> {
@@ -66,69 +66,74 @@ impl<P> Source<P> {
     }
 
     /// The evaluations that a request needs.
-    async fn tasks(
+    async fn invocations(
         &self,
         question: &Question<'_>,
         object: &Value,
-    ) -> Result<Vec<Task<P>>, ApiError> {
-        let mut tasks = self.tasks_of(self.files.all(), question, object).await?;
+    ) -> Result<Vec<Invocation<P>>, ApiError> {
+        let mut invocations = self.invocations_of(self.files.all(), question, object).await?;
         // Only a policy from a file may guard the admission objects: it can be repaired without the API.
         if question.attributes.kind.group != GROUP {
-            tasks.extend(self.tasks_of(self.all().await?, question, object).await?);
+            invocations.extend(self.invocations_of(self.all().await?, question, object).await?);
         }
-        Ok(tasks)
+        Ok(invocations)
     }
 
-    async fn tasks_of(
+    async fn invocations_of(
         &self,
         (policies, bindings): view::Bound<P>,
         question: &Question<'_>,
         object: &Value,
-    ) -> Result<Vec<Task<P>>, ApiError> {
-        let mut tasks = Vec::new();
+    ) -> Result<Vec<Invocation<P>>, ApiError> {
+        let mut invocations = Vec::new();
         for policy in policies.iter() {
             let bindings = bindings_of(&bindings, &policy.name);
             if bindings.is_empty() {
                 continue;
             }
-            let (form, kind) = match self.reached(policy, question, object).await? {
+            let (form, kind) = match self.match_policy(policy, question, object).await? {
                 Ok(Some(found)) => found,
                 Ok(None) => continue,
                 Err(why) => {
-                    tasks.push(Task { policy: policy.clone(), binding: None, work: Err(why) });
+                    invocations.push(Invocation {
+                        policy: policy.clone(),
+                        binding: None,
+                        input: Err(why),
+                    });
                     continue;
                 }
             };
             for binding in &bindings {
-                let task = |work| {
+                let invocation = |input| {
                     let (policy, binding) = (policy.clone(), Some(binding.clone()));
-                    Task { policy, binding, work }
+                    Invocation { policy, binding, input }
                 };
                 match self.params(kind.as_ref(), binding, question, object).await? {
                     Ok(all) => {
-                        tasks
-                            .extend(all.into_iter().map(|params| task(Ok((form.clone(), params)))));
+                        invocations.extend(
+                            all.into_iter().map(|params| invocation(Ok((form.clone(), params)))),
+                        );
                     }
-                    Err(why) => tasks.push(task(Err(why))),
+                    Err(why) => invocations.push(invocation(Err(why))),
                 }
             }
         }
-        Ok(tasks)
+        Ok(invocations)
     }
 
     /// The matched version and the `paramKind`, if the policy matches. The inner error means a
     /// misconfigured policy.
-    async fn reached(
+    async fn match_policy(
         &self,
         policy: &Policy<P>,
         question: &Question<'_>,
         object: &Value,
     ) -> Result<Result<Option<(Form, Option<KindRef>)>, String>, ApiError> {
-        let reach = match &policy.reach {
-            Ok(reach) => reach,
+        let match_resources = match &policy.match_resources {
+            Ok(match_resources) => match_resources,
             Err(why) => return Ok(Err(why.0.clone())),
         };
-        let Some(form) = reach.form(question, object).await? else { return Ok(Ok(None)) };
+        let Some(form) = match_resources.form(question, object).await? else { return Ok(Ok(None)) };
         let Some(wanted) = &policy.params else { return Ok(Ok(Some((form, None)))) };
         let kind = params::kind(&*self.objects, wanted);
         Ok(kind.map(|kind| Some((form, Some(kind)))).ok_or_else(|| {
@@ -148,10 +153,10 @@ impl<P> Source<P> {
         question: &Question<'_>,
         object: &Value,
     ) -> Result<Result<Vec<Value>, String>, ApiError> {
-        match &binding.reach {
+        match &binding.match_resources {
             Ok(None) => {}
-            Ok(Some(reach)) => {
-                if reach.form(question, object).await?.is_none() {
+            Ok(Some(match_resources)) => {
+                if match_resources.form(question, object).await?.is_none() {
                     return Ok(Ok(Vec::new()));
                 }
             }
@@ -186,7 +191,7 @@ fn bindings_of(all: &[Arc<Binding>], policy: &str) -> Vec<Arc<Binding>> {
 }
 
 /// The CEL inputs of one evaluation.
-struct Scene<'a> {
+struct Activation<'a> {
     request: Value,
     resource: cel::Question,
     object: Cow<'a, Value>,
@@ -194,7 +199,7 @@ struct Scene<'a> {
     namespace: &'a Value,
 }
 
-impl<'a> Scene<'a> {
+impl<'a> Activation<'a> {
     async fn new(
         question: &'a Question<'_>,
         form: &Form,

@@ -8,12 +8,12 @@ use kijabi_meta::policy::{MutatingPolicy, PolicyPatch};
 use kijabi_meta::{cel, codec};
 use serde_json::Value;
 
-use super::{Scene, Source, Task};
+use super::{Activation, Invocation, Source};
 use crate::base::status::ApiError;
-use crate::security::admission::expressions::Rights;
+use crate::security::admission::expressions::CelAuthorizer;
 use crate::security::admission::matching::Question;
 use crate::security::admission::passes::Reinvocation;
-use crate::security::admission::webhook::{patched, tidied, type_of};
+use crate::security::admission::webhook::{patched, pruned, type_of};
 use crate::security::admission::{Attributes, Operation, Plugin};
 
 const NAME: &str = "MutatingAdmissionPolicy";
@@ -31,79 +31,79 @@ impl Mutating {
     ) -> Result<(), ApiError> {
         let Self(source) = self;
         let question = Question::new(attributes, &*source.objects);
-        let tasks = source.tasks(&question, object).await?;
-        if tasks.is_empty() {
+        let invocations = source.invocations(&question, object).await?;
+        if invocations.is_empty() {
             return Ok(());
         }
         let passes = &attributes.passes;
-        passes.remember(NAME, |memory: &mut Reinvocation| {
-            if passes.is_second() && memory.output.as_ref() != Some(&*object) {
-                memory.object_changed();
+        passes.remember(NAME, |state: &mut Reinvocation| {
+            if passes.is_second() && state.output.as_ref() != Some(&*object) {
+                state.object_changed();
             }
         });
         let namespace = source.namespace(attributes).await?;
-        let rights = Rights::new(&source.authorizer, attributes.user);
+        let cel_authorizer = CelAuthorizer::new(&source.authorizer, attributes.user);
         let mut failures = Failures::new();
-        for task in &tasks {
-            step(task, &question, object, &namespace, &rights, &mut failures).await?;
+        for invocation in &invocations {
+            step(invocation, &question, object, &namespace, &cel_authorizer, &mut failures).await?;
         }
-        passes.remember(NAME, |memory: &mut Reinvocation| memory.output = Some(object.clone()));
+        passes.remember(NAME, |state: &mut Reinvocation| state.output = Some(object.clone()));
         refused(attributes, object, &failures)
     }
 }
 
 /// Evaluates one policy if its conditions match and this pass includes it.
 async fn step(
-    task: &Task<MutatingPolicy>,
+    invocation: &Invocation<MutatingPolicy>,
     question: &Question<'_>,
     object: &mut Value,
     namespace: &Value,
-    rights: &Rights<'_>,
+    cel_authorizer: &CelAuthorizer<'_>,
     failures: &mut Failures,
 ) -> Result<(), ApiError> {
-    let (form, params) = match &task.work {
-        Ok(work) => work,
+    let (form, params) = match &invocation.input {
+        Ok(input) => input,
         Err(why) => {
-            let what = if task.binding.is_some() { "binding" } else { "policy" };
-            fail(task, &format!("failed to configure {what}: {why}"), "", failures);
+            let what = if invocation.binding.is_some() { "binding" } else { "policy" };
+            fail(invocation, &format!("failed to configure {what}: {why}"), "", failures);
             return Ok(());
         }
     };
-    let scene = Scene::new(question, form, object, namespace).await?;
+    let activation = Activation::new(question, form, object, namespace).await?;
     let concerns = |authorizer: &dyn cel::Authorizer| {
-        task.policy.program.concerns(&scene.subject(params, authorizer))
+        invocation.policy.program.concerns(&activation.subject(params, authorizer))
     };
-    let concerns = rights.settle(concerns).await;
-    drop(scene);
+    let concerns = cel_authorizer.evaluate(concerns).await;
+    drop(activation);
     match concerns {
         Ok(true) => {}
         Ok(false) => return Ok(()),
         Err(why) => {
-            fail(task, &why, "Invalid", failures);
+            fail(invocation, &why, "Invalid", failures);
             return Ok(());
         }
     }
     let passes = &question.attributes.passes;
     let place = |field: &str| params["metadata"][field].as_str().unwrap_or_default();
-    let binding = task.binding.as_ref().map_or("", |binding| &*binding.name);
-    let id = format!("{}/{binding}/{}/{}", task.policy.name, place("namespace"), place("name"));
-    let is_due =
-        |memory: &mut Reinvocation| !passes.is_second() || memory.to_reinvoke.contains(&id);
+    let binding = invocation.binding.as_ref().map_or("", |binding| &*binding.name);
+    let id =
+        format!("{}/{binding}/{}/{}", invocation.policy.name, place("namespace"), place("name"));
+    let is_due = |state: &mut Reinvocation| !passes.is_second() || state.to_reinvoke.contains(&id);
     if !passes.remember(NAME, is_due) {
         return Ok(());
     }
     let before = object.clone();
-    run(task, question, object, namespace, rights, failures).await?;
+    run(invocation, question, object, namespace, cel_authorizer, failures).await?;
     let is_changed = before != *object;
     if is_changed {
         passes.ask_again();
     }
-    passes.remember(NAME, |memory: &mut Reinvocation| {
+    passes.remember(NAME, |state: &mut Reinvocation| {
         if is_changed {
-            memory.object_changed();
+            state.object_changed();
         }
-        if task.policy.is_asked_again {
-            memory.invoked.insert(id);
+        if invocation.policy.needs_reinvocation {
+            state.invoked.insert(id);
         }
     });
     Ok(())
@@ -111,30 +111,31 @@ async fn step(
 
 /// Applies a policy's mutations, each to the result of the previous one.
 async fn run(
-    task: &Task<MutatingPolicy>,
+    invocation: &Invocation<MutatingPolicy>,
     question: &Question<'_>,
     object: &mut Value,
     namespace: &Value,
-    rights: &Rights<'_>,
+    cel_authorizer: &CelAuthorizer<'_>,
     failures: &mut Failures,
 ) -> Result<(), ApiError> {
-    let Ok((form, params)) = &task.work else { return Ok(()) };
+    let Ok((form, params)) = &invocation.input else { return Ok(()) };
     if object.is_null() {
         return Ok(());
     }
-    for index in 0..task.policy.program.count() {
-        let scene = Scene::new(question, form, object, namespace).await?;
+    for index in 0..invocation.policy.program.count() {
+        let activation = Activation::new(question, form, object, namespace).await?;
         let change = |authorizer: &dyn cel::Authorizer| {
-            task.policy.program.change(index, &scene.subject(params, authorizer))
+            invocation.policy.program.change(index, &activation.subject(params, authorizer))
         };
-        let change = rights.settle(change).await;
+        let change = cel_authorizer.evaluate(change).await;
         let (kind, subresource) = (question.kind(form), question.attributes.subresource);
-        let after = change.and_then(|change| changed(kind, subresource, &scene.object, change));
-        drop(scene);
+        let after =
+            change.and_then(|change| changed(kind, subresource, &activation.object, change));
+        drop(activation);
         match after {
             Ok(Some(after)) => *object = question.restored(form, after).await?,
             Ok(None) => {}
-            Err(why) => fail(task, &why, "Invalid", failures),
+            Err(why) => fail(invocation, &why, "Invalid", failures),
         }
     }
     Ok(())
@@ -170,16 +171,21 @@ fn merged(kind: &Kind, subresource: &str, object: &Value, fields: &Value) -> Res
         _ => Rules::Known(target),
     };
     let merged = codec::normal(merge_fields(rules, object, fields)?, target)?;
-    Ok(tidied(kind, subresource, object, merged.object))
+    Ok(pruned(kind, subresource, object, merged.object))
 }
 
 /// Records an error unless the `failurePolicy` is `Ignore`.
-fn fail(task: &Task<MutatingPolicy>, why: &str, reason: &'static str, failures: &mut Failures) {
-    if task.policy.fails_open {
+fn fail(
+    invocation: &Invocation<MutatingPolicy>,
+    why: &str,
+    reason: &'static str,
+    failures: &mut Failures,
+) {
+    if invocation.policy.fails_open {
         return;
     }
-    let name = &task.policy.name;
-    let text = match &task.binding {
+    let name = &invocation.policy.name;
+    let text = match &invocation.binding {
         Some(binding) => {
             format!("policy '{name}' with binding '{}' denied request: {why}", binding.name)
         }

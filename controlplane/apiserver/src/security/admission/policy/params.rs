@@ -14,7 +14,7 @@ use crate::base::status::ApiError;
 use crate::base::user::{MASTERS, User};
 use crate::security::admission::webhook::GROUP;
 use crate::security::admission::{Attributes, Plugin};
-use crate::security::authz::{Authorizer, access_question};
+use crate::security::authz::{Authorizer, review_attributes};
 
 /// The kind of a policy's parameters, if it is served.
 pub(super) fn kind(objects: &dyn Objects, wanted: &ParamKind) -> Option<KindRef> {
@@ -83,12 +83,12 @@ pub(super) async fn find(
 }
 
 /// Rejects policies and bindings whose author may not read their parameters.
-pub(crate) struct ParamRights {
+pub(crate) struct ParamAuthorization {
     objects: Arc<dyn Objects>,
     authorizer: Authorizer,
 }
 
-impl ParamRights {
+impl ParamAuthorization {
     pub(crate) fn new(objects: Arc<dyn Objects>, authorizer: Authorizer) -> Self {
         Self { objects, authorizer }
     }
@@ -128,7 +128,7 @@ impl ParamRights {
             "version": kind.as_ref().map_or("*", |kind| &kind.version),
             "resource": resource.map_or("*", |kind| kind.plural),
         }});
-        let (verb, info) = access_question(&question);
+        let (verb, info) = review_attributes(&question);
         for is_fresh in [false, true] {
             // The cached RBAC rules may be stale.
             if is_fresh {
@@ -163,7 +163,7 @@ fn shown(user: &User) -> String {
     format!("&{{{} {} [{}] map[{}]}}", user.name, user.uid, user.groups.join(" "), extra.join(" "))
 }
 
-impl Plugin for ParamRights {
+impl Plugin for ParamAuthorization {
     fn name(&self) -> &'static str {
         "PolicyParameterRights"
     }

@@ -7,9 +7,9 @@ use futures::future::BoxFuture;
 use kijabi_meta::policy::{Refusal, ValidatingPolicy, Verdict};
 use serde_json::{Value, json};
 
-use super::{Binding, Policy, Scene, Source};
+use super::{Activation, Binding, Policy, Source};
 use crate::base::status::ApiError;
-use crate::security::admission::expressions::Rights;
+use crate::security::admission::expressions::CelAuthorizer;
 use crate::security::admission::matching::Question;
 use crate::security::admission::{Attributes, Operation, Plugin};
 
@@ -106,27 +106,27 @@ impl Validating {
     async fn check(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
         let Self(source) = self;
         let question = Question::new(attributes, &*source.objects);
-        let tasks = source.tasks(&question, object).await?;
-        if tasks.is_empty() {
+        let invocations = source.invocations(&question, object).await?;
+        if invocations.is_empty() {
             return Ok(());
         }
         let namespace = source.namespace(attributes).await?;
-        let rights = Rights::new(&source.authorizer, attributes.user);
+        let cel_authorizer = CelAuthorizer::new(&source.authorizer, attributes.user);
         let mut report = Report::default();
-        for task in tasks {
-            let (policy, binding) = (&*task.policy, task.binding.as_deref());
-            let (form, params) = match task.work {
-                Ok(work) => work,
+        for invocation in invocations {
+            let (policy, binding) = (&*invocation.policy, invocation.binding.as_deref());
+            let (form, params) = match invocation.input {
+                Ok(input) => input,
                 Err(why) => {
                     report.misconfigured(policy, binding, &why);
                     continue;
                 }
             };
-            let scene = Scene::new(&question, &form, object, &namespace).await?;
+            let activation = Activation::new(&question, &form, object, &namespace).await?;
             let judge = |authorizer: &dyn kijabi_meta::cel::Authorizer| {
-                policy.program.judge(&scene.subject(&params, authorizer))
+                policy.program.judge(&activation.subject(&params, authorizer))
             };
-            let verdict = rights.settle(judge).await;
+            let verdict = cel_authorizer.evaluate(judge).await;
             if let Some(binding) = binding {
                 report.add(attributes, &policy.name, binding, verdict);
             }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::backend::cache::View;
 use crate::base::status::ApiError;
-use crate::security::admission::manifests::Loaded;
+use crate::security::admission::manifests::ManifestSink;
 use crate::security::admission::matching::{Form, Matching, Question};
 
 /// Compiled from a stored object's spec.
@@ -22,7 +22,7 @@ pub(crate) trait Compiled: Debug + Send + Sync + Sized {
 
 /// All objects of a kind, compiled.
 #[derive(Debug)]
-pub(crate) struct Held<T>(RwLock<State<T>>);
+pub(crate) struct CompiledSet<T>(RwLock<State<T>>);
 
 #[derive(Debug)]
 struct State<T> {
@@ -31,7 +31,7 @@ struct State<T> {
     is_filled: bool,
 }
 
-impl<T> Default for Held<T> {
+impl<T> Default for CompiledSet<T> {
     fn default() -> Self {
         Self(RwLock::new(State::new(false)))
     }
@@ -60,7 +60,7 @@ impl<T: Compiled> State<T> {
     }
 }
 
-impl<T> Held<T> {
+impl<T> CompiledSet<T> {
     /// `None` until the cache has synced.
     pub(super) fn all(&self) -> Option<Arc<[Arc<T>]>> {
         let state = self.0.read();
@@ -68,7 +68,7 @@ impl<T> Held<T> {
     }
 }
 
-impl<T: Compiled> View for Held<T> {
+impl<T: Compiled> View for CompiledSet<T> {
     fn replace(&self, objects: &[(&str, Value)]) {
         let mut state = State::new(true);
         for (name, object) in objects {
@@ -87,14 +87,14 @@ impl<T: Compiled> View for Held<T> {
 
 /// The requests that a policy or binding applies to.
 #[derive(Debug)]
-pub(super) struct Reach {
+pub(super) struct MatchResources {
     wanted: Matching,
     excluded: Matching,
     /// Without rules, all resources match.
     has_rules: bool,
 }
 
-impl Reach {
+impl MatchResources {
     fn new(source: &Value) -> Result<Self, SelectorError> {
         let read = |rules: &str| Matching::new(source, rules);
         let has_rules = source["resourceRules"].as_array().is_some_and(|all| !all.is_empty());
@@ -157,11 +157,11 @@ impl Program for MutatingPolicy {
 #[derive(Debug)]
 pub(crate) struct Policy<P> {
     pub(super) name: String,
-    pub(super) reach: Result<Reach, SelectorError>,
+    pub(super) match_resources: Result<MatchResources, SelectorError>,
     pub(super) params: Option<ParamKind>,
     pub(super) fails_open: bool,
     /// `reinvocationPolicy: IfNeeded`.
-    pub(super) is_asked_again: bool,
+    pub(super) needs_reinvocation: bool,
     pub(super) program: P,
 }
 
@@ -169,10 +169,10 @@ impl<P: Program> Compiled for Policy<P> {
     fn new(name: &str, spec: &Value) -> Self {
         Self {
             name: name.to_owned(),
-            reach: Reach::new(&spec["matchConstraints"]),
+            match_resources: MatchResources::new(&spec["matchConstraints"]),
             params: ParamKind::new(&spec["paramKind"]),
             fails_open: spec["failurePolicy"] == "Ignore",
-            is_asked_again: spec["reinvocationPolicy"] == "IfNeeded",
+            needs_reinvocation: spec["reinvocationPolicy"] == "IfNeeded",
             program: P::compile(spec),
         }
     }
@@ -183,7 +183,7 @@ pub(crate) struct Binding {
     pub(super) name: String,
     pub(super) policy: String,
     /// `None` matches everything that the policy does.
-    pub(super) reach: Result<Option<Reach>, SelectorError>,
+    pub(super) match_resources: Result<Option<MatchResources>, SelectorError>,
     /// `paramRef`, or null.
     pub(super) params: Value,
     /// `validationActions`: `Deny`, `Warn` or `Audit`.
@@ -197,7 +197,9 @@ impl Compiled for Binding {
         Self {
             name: name.to_owned(),
             policy: spec["policyName"].as_str().unwrap_or_default().to_owned(),
-            reach: (!resources.is_null()).then(|| Reach::new(resources)).transpose(),
+            match_resources: (!resources.is_null())
+                .then(|| MatchResources::new(resources))
+                .transpose(),
             params: spec["paramRef"].clone(),
             actions: actions.filter_map(|one| one.as_str().map(str::to_owned)).collect(),
         }
@@ -227,10 +229,10 @@ impl<P> FromFiles<P> {
     }
 }
 
-impl<P: Program> Loaded for FromFiles<P> {
+impl<P: Program> ManifestSink for FromFiles<P> {
     fn load(&self, objects: &[Value]) {
         fn compiled<T: Compiled>(object: &Value) -> Arc<T> {
-            Arc::new(T::new(crate::base::stamps::meta(object, "name"), &object["spec"]))
+            Arc::new(T::new(crate::base::system_fields::meta(object, "name"), &object["spec"]))
         }
         let (bindings, policies): (Vec<_>, Vec<_>) =
             objects.iter().partition(|it| it["spec"]["policyName"].is_string());

@@ -11,7 +11,7 @@ use kijabi_meta::kinds::priorityclass::SYSTEM;
 use serde_json::Value;
 
 use self::view::Class;
-use super::recent::Recent;
+use super::live_lookup::LiveLookup;
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
 use crate::base::status::ApiError;
 
@@ -23,19 +23,19 @@ const CLASSES: &str = "priorityclasses";
 pub(super) struct Priority {
     classes: Arc<PriorityClasses>,
     objects: Arc<dyn Objects>,
-    recent: Recent,
+    live_lookup: LiveLookup,
 }
 
 impl Priority {
     pub(super) fn new(classes: Arc<PriorityClasses>, objects: Arc<dyn Objects>) -> Self {
-        let recent = Recent::new(objects.clone(), (GROUP, CLASSES));
-        Self { classes, objects, recent }
+        let live_lookup = LiveLookup::new(objects.clone(), (GROUP, CLASSES));
+        Self { classes, objects, live_lookup }
     }
 
     /// The class of pods that name none.
     async fn global_default(&self) -> Result<Option<(Box<str>, Class)>, ApiError> {
         let known = self.classes.global_default();
-        if known.is_none() && self.recent.catch_up("").await? {
+        if known.is_none() && self.live_lookup.catch_up("").await? {
             return Ok(self.classes.global_default());
         }
         Ok(known)

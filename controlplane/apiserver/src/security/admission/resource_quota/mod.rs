@@ -2,7 +2,7 @@
 //!
 //! If a charged object is not stored after all, the quota controller corrects the usage.
 
-mod ledger;
+mod evaluator;
 mod view;
 
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use kijabi_common::clock;
 use kijabi_meta::quota::{Charge, Sort, extended_claim_owner};
 use serde_json::Value;
 
-use self::ledger::{Asked, Ledger, Refused};
-use super::recent::Recent;
+use self::evaluator::{Evaluator, Refused, UsageChange};
+use super::live_lookup::LiveLookup;
 use super::{Attributes, ObjectAt, Objects, Operation, Plugin};
 use crate::base::status::ApiError;
 
@@ -22,39 +22,46 @@ pub(crate) use view::Quotas;
 
 pub(super) struct ResourceQuota {
     quotas: Arc<Quotas>,
-    ledger: Ledger,
-    recent: Recent,
+    evaluator: Evaluator,
+    live_lookup: LiveLookup,
     objects: Arc<dyn Objects>,
 }
 
 impl ResourceQuota {
     pub(super) fn new(quotas: Arc<Quotas>, objects: Arc<dyn Objects>) -> Self {
-        let recent = Recent::new(objects.clone(), ("", "resourcequotas"));
-        Self { ledger: Ledger::new(quotas.clone(), objects.clone()), quotas, recent, objects }
+        let live_lookup = LiveLookup::new(objects.clone(), ("", "resourcequotas"));
+        Self {
+            evaluator: Evaluator::new(quotas.clone(), objects.clone()),
+            quotas,
+            live_lookup,
+            objects,
+        }
     }
 
     async fn check(&self, attributes: &Attributes<'_>, object: &Value) -> Result<(), ApiError> {
         let namespace = attributes.namespace;
         if self.quotas.has_none(namespace) {
-            self.recent.catch_up(namespace).await?;
+            self.live_lookup.catch_up(namespace).await?;
         }
         for limited in &self.quotas.limited {
             if limited.applies_to(attributes.kind.group, attributes.kind.plural)
-                && let Some(asked) = asked(attributes, object)
+                && let Some(usage_change) = usage_change(attributes, object)
             {
-                let books = self.quotas.of(namespace);
-                let quotas: Vec<_> = books.iter().map(|book| &book.quota).collect();
-                limited.check(&quotas, &asked.now).map_err(|why| attributes.forbidden(&why))?;
+                let stored_quotas = self.quotas.of(namespace);
+                let quotas: Vec<_> = stored_quotas.iter().map(|stored| &stored.quota).collect();
+                limited
+                    .check(&quotas, &usage_change.now)
+                    .map_err(|why| attributes.forbidden(&why))?;
             }
         }
         let sort = Sort::of(attributes.kind.group, attributes.kind.plural);
         let is_limited = self.quotas.limit(namespace, &sort);
-        match is_limited.then(|| asked(attributes, object)).flatten() {
-            Some(asked) if sort == Sort::ResourceClaim => {
+        match is_limited.then(|| usage_change(attributes, object)).flatten() {
+            Some(usage_change) if sort == Sort::ResourceClaim => {
                 let now = Box::pin(self.of_claim(attributes, object)).await?;
-                self.charge(attributes, Asked { now, ..asked }).await
+                self.charge(attributes, UsageChange { now, ..usage_change }).await
             }
-            Some(asked) => self.charge(attributes, asked).await,
+            Some(usage_change) => self.charge(attributes, usage_change).await,
             None => Ok(()),
         }
     }
@@ -81,12 +88,16 @@ impl ResourceQuota {
             &classes,
             &claims,
             pod.as_deref(),
-            crate::base::stamps::now(),
+            crate::base::system_fields::now(),
         ))
     }
 
-    async fn charge(&self, attributes: &Attributes<'_>, asked: Asked) -> Result<(), ApiError> {
-        match self.ledger.charge(attributes.namespace, asked).await {
+    async fn charge(
+        &self,
+        attributes: &Attributes<'_>,
+        usage_change: UsageChange,
+    ) -> Result<(), ApiError> {
+        match self.evaluator.charge(attributes.namespace, usage_change).await {
             Ok(()) => Ok(()),
             Err(Refused::Quota(why)) => Err(attributes.forbidden(&why)),
             Err(Refused::Error(error)) => Err(error),
@@ -120,7 +131,7 @@ impl Plugin for ResourceQuota {
 }
 
 /// The usage of a request, if it can change any.
-fn asked(attributes: &Attributes<'_>, object: &Value) -> Option<Asked> {
+fn usage_change(attributes: &Attributes<'_>, object: &Value) -> Option<UsageChange> {
     let (group, plural) = (attributes.kind.group, attributes.kind.plural);
     let now = Timestamp::from_millisecond(clock::wall_ms() as i64).unwrap_or_default();
     let charge = |object: &Value| Charge::of(group, plural, object, now);
@@ -137,7 +148,7 @@ fn asked(attributes: &Attributes<'_>, object: &Value) -> Option<Asked> {
         (Operation::Update, Sort::Service | Sort::Claim) => attributes.old.map(charge),
         _ => return None,
     };
-    Some(Asked { now: charge(object), before, dry_run: attributes.dry_run })
+    Some(UsageChange { now: charge(object), before, dry_run: attributes.dry_run })
 }
 
 #[cfg(test)]

@@ -107,19 +107,19 @@ fn quota(pods: u32, used: u32) -> Value {
         "status": {"hard": amount(pods), "used": amount(used)}})
 }
 
-fn servers(store: &Arc<Store>, count: usize) -> Vec<Arc<Ledger>> {
+fn servers(store: &Arc<Store>, count: usize) -> Vec<Arc<Evaluator>> {
     let server = |_| {
         let quotas = Arc::new(Quotas::default());
         quotas.change("g/q", store.quota.lock().as_ref());
         store.followers.lock().push(quotas.clone());
-        Arc::new(Ledger::new(quotas, store.clone()))
+        Arc::new(Evaluator::new(quotas, store.clone()))
     };
     (0..count).map(server).collect()
 }
 
-fn pod() -> Asked {
+fn pod() -> UsageChange {
     let now = Charge::of("", "pods", &json!({"spec": {}}), Timestamp::UNIX_EPOCH);
-    Asked { now, before: None, dry_run: false }
+    UsageChange { now, before: None, dry_run: false }
 }
 
 #[tokio::test]
@@ -148,7 +148,7 @@ async fn what_was_given_back_elsewhere_is_known_before_anybody_is_refused() {
     let text = "exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1";
     assert!(matches!(refused, Refused::Quota(why) if why == text));
     store.put(quota(1, 0));
-    assert!(servers[0].charge("g", Asked { dry_run: true, ..pod() }).await.is_ok());
+    assert!(servers[0].charge("g", UsageChange { dry_run: true, ..pod() }).await.is_ok());
     assert_eq!(store.used(), "0");
     assert!(servers[0].charge("g", pod()).await.is_ok());
     assert_eq!(store.used(), "1");
@@ -163,7 +163,7 @@ async fn a_quota_that_was_deleted_does_not_come_back_with_a_late_write() {
     written["metadata"]["resourceVersion"] = "5".into();
     quotas.change("g/q", Some(&written));
     quotas.change("g/q", None);
-    quotas.learn("g", Arc::new(view::Book::of(written.clone())));
+    quotas.update("g", Arc::new(view::StoredQuota::of(written.clone())));
     assert!(quotas.has_none("g"));
     // What was listed may be older than what this server wrote.
     quotas.change("g/q", Some(&written));

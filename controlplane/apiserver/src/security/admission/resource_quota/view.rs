@@ -18,17 +18,17 @@ pub(crate) struct Quotas {
     pub(super) limited: Vec<LimitedResource>,
 }
 
-type ByName = BTreeMap<Box<str>, Arc<Book>>;
+type ByName = BTreeMap<Box<str>, Arc<StoredQuota>>;
 
 /// A quota as it was stored at a revision.
 #[derive(Debug)]
-pub(super) struct Book {
+pub(super) struct StoredQuota {
     pub(super) revision: i64,
     pub(super) object: Value,
     pub(super) quota: Quota,
 }
 
-impl Book {
+impl StoredQuota {
     pub(super) fn of(object: Value) -> Self {
         let version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
         Self { revision: version.parse().unwrap_or(0), quota: Quota::of(&object), object }
@@ -44,7 +44,7 @@ impl Quotas {
     pub(super) fn limit(&self, namespace: &str, sort: &Sort) -> bool {
         let all = self.by_namespace.read();
         let quotas = all.get(namespace).into_iter().flat_map(BTreeMap::values);
-        quotas.flat_map(|book| book.quota.hard.keys()).any(|name| sort.counts(name))
+        quotas.flat_map(|stored| stored.quota.hard.keys()).any(|name| sort.counts(name))
     }
 
     /// Whether no quota of the namespace is known.
@@ -53,7 +53,7 @@ impl Quotas {
     }
 
     /// The quotas of a namespace, by name.
-    pub(super) fn of(&self, namespace: &str) -> Vec<Arc<Book>> {
+    pub(super) fn of(&self, namespace: &str) -> Vec<Arc<StoredQuota>> {
         self.by_namespace
             .read()
             .get(namespace)
@@ -65,11 +65,11 @@ impl Quotas {
 
     /// Records the result of a write unless a later state is known. Only the cache adds quotas,
     /// because an unknown one may have been deleted since.
-    pub(super) fn learn(&self, namespace: &str, book: Arc<Book>) {
+    pub(super) fn update(&self, namespace: &str, stored: Arc<StoredQuota>) {
         let mut all = self.by_namespace.write();
-        let there = all.get_mut(namespace).and_then(|all| all.get_mut(book.quota.name.as_str()));
-        if let Some(known) = there.filter(|known| known.revision < book.revision) {
-            *known = book;
+        let there = all.get_mut(namespace).and_then(|all| all.get_mut(stored.quota.name.as_str()));
+        if let Some(known) = there.filter(|known| known.revision < stored.revision) {
+            *known = stored;
         }
     }
 
@@ -89,16 +89,16 @@ impl View for Quotas {
         let mut fresh: HashMap<Box<str>, ByName> = HashMap::new();
         for (place, object) in objects {
             let Some((namespace, name)) = place.split_once('/') else { continue };
-            let book = Arc::new(Book::of(object.clone()));
-            fresh.entry(namespace.into()).or_default().insert(name.into(), book);
+            let stored = Arc::new(StoredQuota::of(object.clone()));
+            fresh.entry(namespace.into()).or_default().insert(name.into(), stored);
         }
         let mut all = self.by_namespace.write();
         for (namespace, there) in &mut fresh {
             let Some(known) = all.get(namespace) else { continue };
-            for (name, book) in there {
+            for (name, stored) in there {
                 // This server has written since.
-                if let Some(later) = known.get(name).filter(|one| one.revision > book.revision) {
-                    *book = later.clone();
+                if let Some(later) = known.get(name).filter(|one| one.revision > stored.revision) {
+                    *stored = later.clone();
                 }
             }
         }
@@ -108,11 +108,11 @@ impl View for Quotas {
     fn change(&self, place: &str, object: Option<&Value>) {
         let Some((namespace, name)) = place.split_once('/') else { return };
         let Some(object) = object else { return self.forget(namespace, name) };
-        let book = Arc::new(Book::of(object.clone()));
+        let stored = Arc::new(StoredQuota::of(object.clone()));
         let mut all = self.by_namespace.write();
         let there = all.entry(namespace.into()).or_default();
-        if there.get(name).is_none_or(|known| known.revision < book.revision) {
-            there.insert(name.into(), book);
+        if there.get(name).is_none_or(|known| known.revision < stored.revision) {
+            there.insert(name.into(), stored);
         }
     }
 }

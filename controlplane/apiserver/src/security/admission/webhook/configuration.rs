@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::backend::cache::View;
 use crate::backend::outbound::{Credentials, Destination, OutboundError};
-use crate::security::admission::manifests::Loaded;
+use crate::security::admission::manifests::ManifestSink;
 use crate::security::admission::matching::Matching;
 
 /// The default of `timeoutSeconds`.
@@ -34,9 +34,9 @@ pub(super) struct Hook {
     /// `failurePolicy: Ignore`.
     pub(super) fails_open: bool,
     /// Whether `sideEffects` permits dry runs.
-    pub(super) takes_dry_runs: bool,
+    pub(super) supports_dry_run: bool,
     /// `reinvocationPolicy: IfNeeded`.
-    pub(super) is_asked_again: bool,
+    pub(super) needs_reinvocation: bool,
     pub(super) conditions: Conditions,
     pub(super) timeout: Duration,
     /// The first of `admissionReviewVersions` that this server supports.
@@ -59,8 +59,8 @@ impl Hook {
             id: format!("{configuration}/{}/{index}", text("name")),
             matching: Matching::new(source, "rules"),
             fails_open: text("failurePolicy") == "Ignore",
-            takes_dry_runs: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
-            is_asked_again: text("reinvocationPolicy") == "IfNeeded",
+            supports_dry_run: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
+            needs_reinvocation: text("reinvocationPolicy") == "IfNeeded",
             conditions: Conditions::new(source, false),
             timeout: Duration::from_secs(seconds),
             review_version: known.next(),
@@ -139,11 +139,15 @@ impl View for Configurations {
     }
 }
 
-impl Loaded for Configurations {
+impl ManifestSink for Configurations {
     fn load(&self, objects: &[Value]) {
         let mut files = State::default();
         for object in objects {
-            files.put(crate::base::stamps::meta(object, "name"), Some(object), &self.credentials);
+            files.put(
+                crate::base::system_fields::meta(object, "name"),
+                Some(object),
+                &self.credentials,
+            );
         }
         files.list();
         let mut state = self.state.write();

@@ -19,7 +19,7 @@ use kijabi_meta::policy::Subject;
 use kijabi_meta::schema;
 use serde_json::{Value, json};
 
-use super::expressions::{self, Rights};
+use super::expressions::{self, CelAuthorizer};
 use super::matching::{Form, Question};
 use super::{Attributes, Objects, Operation, Plugin};
 use crate::backend::outbound::OutboundError;
@@ -149,19 +149,19 @@ impl Webhooks {
             return Ok(());
         }
         let question = Question::new(attributes, &*self.objects);
-        let rights = Rights::new(&self.authorizer, attributes.user);
+        let cel_authorizer = CelAuthorizer::new(&self.authorizer, attributes.user);
         let passes = &attributes.passes;
         let is_second = passes.is_second();
-        passes.remember(MUTATING, |memory: &mut Reinvocation| {
-            if is_second && memory.output.as_ref() != Some(&*object) {
-                memory.object_changed();
+        passes.remember(MUTATING, |state: &mut Reinvocation| {
+            if is_second && state.output.as_ref() != Some(&*object) {
+                state.object_changed();
             }
         });
         for (index, hook) in hooks.iter().enumerate() {
-            let form = form_for(hook, &question, object, &rights).await?;
+            let form = form_for(hook, &question, object, &cel_authorizer).await?;
             let Some(form) = form else { continue };
             let is_due =
-                |memory: &mut Reinvocation| !is_second || memory.to_reinvoke.contains(&hook.id);
+                |state: &mut Reinvocation| !is_second || state.to_reinvoke.contains(&hook.id);
             if !passes.remember(MUTATING, is_due) {
                 continue;
             }
@@ -171,12 +171,12 @@ impl Webhooks {
             if is_changed {
                 passes.ask_again();
             }
-            passes.remember(MUTATING, |memory: &mut Reinvocation| {
+            passes.remember(MUTATING, |state: &mut Reinvocation| {
                 if is_changed {
-                    memory.object_changed();
+                    state.object_changed();
                 }
-                if hook.is_asked_again {
-                    memory.invoked.insert(hook.id.clone());
+                if hook.needs_reinvocation {
+                    state.invoked.insert(hook.id.clone());
                 }
             });
             let place = format!("round_{}_index_{index}", u8::from(is_second));
@@ -187,8 +187,8 @@ impl Webhooks {
             let open = format!("failed-open.mutation.webhook.admission.k8s.io/{place}");
             settle(hook, attributes, &open, outcome.map(|_| ()))?;
         }
-        passes.remember(MUTATING, |memory: &mut Reinvocation| {
-            memory.output = (!memory.invoked.is_empty()).then(|| object.clone());
+        passes.remember(MUTATING, |state: &mut Reinvocation| {
+            state.output = (!state.invoked.is_empty()).then(|| object.clone());
         });
         Ok(())
     }
@@ -202,7 +202,7 @@ impl Webhooks {
         object: &mut Value,
     ) -> Result<bool, Failure> {
         let attributes = question.attributes;
-        let patch = self.ask(hook, question, form, object).await?;
+        let patch = self.call(hook, question, form, object).await?;
         if matches!(patch.trim_ascii(), b"" | b"[]" | b"null") {
             return Ok(false);
         }
@@ -231,15 +231,15 @@ impl Webhooks {
             return Ok(());
         }
         let question = Question::new(attributes, &*self.objects);
-        let rights = Rights::new(&self.authorizer, attributes.user);
+        let cel_authorizer = CelAuthorizer::new(&self.authorizer, attributes.user);
         let mut wanted = Vec::new();
         for hook in hooks.iter() {
-            let form = form_for(hook, &question, object, &rights).await?;
+            let form = form_for(hook, &question, object, &cel_authorizer).await?;
             wanted.extend(form.map(|form| (hook, form)));
         }
         let question = &question;
         let calls = wanted.iter().enumerate().map(|(index, (hook, form))| async move {
-            let outcome = self.ask(hook, question, form, object).await;
+            let outcome = self.call(hook, question, form, object).await;
             self.count(hook, outcome.as_ref().err());
             let open =
                 format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{index}");
@@ -255,7 +255,7 @@ impl Webhooks {
     }
 
     /// Calls a webhook. Returns its patch, which may be empty.
-    async fn ask(
+    async fn call(
         &self,
         hook: &Hook,
         question: &Question<'_>,
@@ -263,7 +263,7 @@ impl Webhooks {
         object: &Value,
     ) -> Result<Vec<u8>, Failure> {
         let attributes = question.attributes;
-        if attributes.dry_run && !hook.takes_dry_runs {
+        if attributes.dry_run && !hook.supports_dry_run {
             let text = format!("admission webhook {:?} does not support dry run", hook.name);
             return Err(Failure::Refused(ApiError::bad_request(text)));
         }
@@ -299,12 +299,12 @@ async fn form_for(
     hook: &Hook,
     question: &Question<'_>,
     object: &Value,
-    rights: &Rights<'_>,
+    cel_authorizer: &CelAuthorizer<'_>,
 ) -> Result<Option<Form>, ApiError> {
     let matching = hook.matching.as_ref().map_err(|error| ApiError::internal(&error.0))?;
     let Some(form) = matching.form(question) else { return Ok(None) };
     let is_wanted = matching.selects(question, object).await?
-        && conditions_hold(hook, question, &form, object, rights).await?;
+        && conditions_hold(hook, question, &form, object, cel_authorizer).await?;
     Ok(is_wanted.then_some(form))
 }
 
@@ -314,7 +314,7 @@ async fn conditions_hold(
     question: &Question<'_>,
     form: &Form,
     object: &Value,
-    rights: &Rights<'_>,
+    cel_authorizer: &CelAuthorizer<'_>,
 ) -> Result<bool, ApiError> {
     if hook.conditions.is_empty() {
         return Ok(true);
@@ -326,7 +326,7 @@ async fn conditions_hold(
         None => None,
     };
     let object = question.shown(form, object).await?;
-    let holds = rights.settle(|authorizer| {
+    let holds = cel_authorizer.settle(|authorizer| {
         let subject = Subject {
             object: &object,
             old: old.as_deref().unwrap_or(&Value::Null),
@@ -371,7 +371,7 @@ pub(super) fn patched(
 ) -> Result<Value, PatchError> {
     let target = type_of(kind, subresource);
     let decoded = patch::applied(patch::PatchFormat::Json, object, body, target, true)?;
-    Ok(tidied(kind, subresource, object, decoded.object))
+    Ok(pruned(kind, subresource, object, decoded.object))
 }
 
 /// The type of the objects that a subresource takes, or the resource itself if it is empty.
@@ -381,7 +381,7 @@ pub(super) fn type_of(kind: &Kind, subresource: &str) -> &'static schema::Type {
 }
 
 /// Restores a mutated object's type fields, and prunes a custom resource.
-pub(super) fn tidied(kind: &Kind, subresource: &str, before: &Value, mut after: Value) -> Value {
+pub(super) fn pruned(kind: &Kind, subresource: &str, before: &Value, mut after: Value) -> Value {
     for field in ["kind", "apiVersion"] {
         after[field] = before[field].clone();
     }

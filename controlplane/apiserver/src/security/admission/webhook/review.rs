@@ -17,12 +17,12 @@ use crate::security::admission::Attributes;
 struct Review<'a> {
     kind: &'static str,
     api_version: String,
-    request: Asked<'a>,
+    request: AdmissionRequest<'a>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Asked<'a> {
+struct AdmissionRequest<'a> {
     uid: &'a str,
     kind: Value,
     resource: Value,
@@ -59,7 +59,7 @@ pub(super) fn question(
     let review = Review {
         kind: "AdmissionReview",
         api_version: format!("admission.k8s.io/{version}"),
-        request: Asked {
+        request: AdmissionRequest {
             uid,
             kind: shown(kind.object_kind(subresource)),
             resource: resource(kind),

@@ -17,8 +17,8 @@ pub(super) struct Mapping {
     uid: Option<Part>,
     extra: Vec<(String, Expression)>,
     required: Vec<(String, String)>,
-    of_claims: Vec<(Expression, String)>,
-    of_user: Vec<(Expression, String)>,
+    claim_rules: Vec<(Expression, String)>,
+    user_rules: Vec<(Expression, String)>,
 }
 
 #[derive(Debug)]
@@ -137,7 +137,7 @@ impl Mapping {
         let name = part("username", &mappings.username, true)?;
         let name =
             name.ok_or("claimMappings.username: Required value: claim or expression is required")?;
-        let (mut required, mut of_claims) = (Vec::new(), Vec::new());
+        let (mut required, mut claim_rules) = (Vec::new(), Vec::new());
         for (index, rule) in settings.claim_validation_rules.iter().enumerate() {
             let path = format!("claimValidationRules[{index}]");
             match (rule.claim.is_empty(), rule.expression.is_empty()) {
@@ -145,7 +145,7 @@ impl Mapping {
                 (true, false) => {
                     let path = format!("{path}.expression");
                     let expression = Expression::new(&path, &rule.expression, "claims", true)?;
-                    of_claims.push((expression, rule.message.clone()));
+                    claim_rules.push((expression, rule.message.clone()));
                 }
                 (true, true) => {
                     return Err(format!("{path}: Required value: claim or expression is required"));
@@ -157,7 +157,7 @@ impl Mapping {
                 }
             }
         }
-        let of_user = settings.user_validation_rules.iter().enumerate().map(|(index, rule)| {
+        let user_rules = settings.user_validation_rules.iter().enumerate().map(|(index, rule)| {
             let path = format!("userValidationRules[{index}].expression");
             Ok((Expression::new(&path, &rule.expression, "user", true)?, rule.message.clone()))
         });
@@ -173,8 +173,8 @@ impl Mapping {
             uid: part("uid", &mappings.uid, false)?,
             extra: extra.collect::<Result<_, String>>()?,
             required,
-            of_claims,
-            of_user: of_user.collect::<Result<_, String>>()?,
+            claim_rules,
+            user_rules: user_rules.collect::<Result<_, String>>()?,
         })
     }
 
@@ -211,11 +211,11 @@ impl Mapping {
                 Some(_) => {}
             }
         }
-        obey(&self.of_claims, claims)
+        check_rules(&self.claim_rules, claims)
             .map_err(failed("error evaluating claim validation expression"))?;
         let shown = json!({"username": user.name, "uid": user.uid, "groups": user.groups,
             "extra": user.extra});
-        obey(&self.of_user, &shown)
+        check_rules(&self.user_rules, &shown)
             .map_err(failed("error evaluating user info validation rule"))?;
         Ok(user)
     }
@@ -237,7 +237,7 @@ impl Mapping {
     }
 }
 
-fn obey(rules: &[(Expression, String)], on: &Value) -> Result<(), String> {
+fn check_rules(rules: &[(Expression, String)], on: &Value) -> Result<(), String> {
     for (rule, message) in rules {
         if rule.evaluate(on)? != true {
             let why = if message.is_empty() { "the expression is false" } else { message };

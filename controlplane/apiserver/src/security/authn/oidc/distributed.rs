@@ -44,7 +44,7 @@ impl Authenticator {
         let Some(source) = source_of(claims, &self.groups_claim)? else { return Ok(None) };
         let bearer = Some(source.access_token).filter(|it| !it.is_empty());
         let bearer = bearer.map(|it| HeaderValue::try_from(format!("Bearer {it}"))).transpose()?;
-        let endpoint = Destination::of_url(&source.endpoint, &self.issuer.certificate_authority);
+        let endpoint = Destination::from_url(&source.endpoint, &self.issuer.certificate_authority);
         let endpoint = endpoint.map_err(Error::Unreachable)?.authorized(bearer);
         let answer = endpoint.get(&*self.objects, TIMEOUT).await.map_err(Error::Unreachable)?;
         let text = String::from_utf8_lossy(&answer);

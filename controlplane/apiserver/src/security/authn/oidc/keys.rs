@@ -65,7 +65,7 @@ impl Keys {
         };
         Ok(Self {
             issuer: issuer.url.clone(),
-            discovery: Destination::of_url(&url, &issuer.certificate_authority)?,
+            discovery: Destination::from_url(&url, &issuer.certificate_authority)?,
             authority: issuer.certificate_authority.clone(),
             objects,
             known: RwLock::default(),
@@ -90,8 +90,8 @@ impl Keys {
         let id = token.header["kid"].as_str().unwrap_or_default();
         let has_signed = || {
             let known = self.known.read().clone();
-            let mut fitting = known.iter().filter(|key| id.is_empty() || key.id == id);
-            fitting.any(|key| key.public.has_signed(token))
+            let mut matching = known.iter().filter(|key| id.is_empty() || key.id == id);
+            matching.any(|key| key.public.has_signed(token))
         };
         if has_signed() {
             return Ok(true);
@@ -129,7 +129,7 @@ impl Keys {
     }
 
     async fn fetch(&self) -> anyhow::Result<()> {
-        let found = self.ask(&self.discovery).await?;
+        let found = self.get_json(&self.discovery).await?;
         if found["issuer"] != self.issuer.as_str() {
             bail!(
                 "issuer URL provided to client ({:?}) did not match the issuer URL returned by \
@@ -142,11 +142,11 @@ impl Keys {
         let destination = match url::Url::parse(url) {
             Ok(plain) if plain.scheme() == "http" => {
                 tracing::warn!(url, "the OIDC issuer publishes its keys without TLS");
-                Destination::of_plain_url(&plain, &self.authority)?
+                Destination::from_plain_url(&plain, &self.authority)?
             }
-            _ => Destination::of_url(url, &self.authority)?,
+            _ => Destination::from_url(url, &self.authority)?,
         };
-        let keys = self.ask(&destination).await?;
+        let keys = self.get_json(&destination).await?;
         let keys = keys["keys"].as_array().into_iter().flatten().take(KEYS_MAX);
         let keys: Vec<Key> = keys.filter_map(Key::of).collect();
         if keys.is_empty() {
@@ -156,7 +156,7 @@ impl Keys {
         Ok(())
     }
 
-    async fn ask(&self, destination: &Destination) -> anyhow::Result<Value> {
+    async fn get_json(&self, destination: &Destination) -> anyhow::Result<Value> {
         let bytes = destination.get(&*self.objects, TIMEOUT).await?;
         Ok(serde_json::from_slice(&bytes)?)
     }

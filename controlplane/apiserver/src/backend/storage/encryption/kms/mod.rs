@@ -52,14 +52,14 @@ pub(super) struct Plugin {
     name: String,
     channel: Channel,
     timeout: Duration,
-    own: watch::Sender<Option<Own>>,
+    active: watch::Sender<Option<ActiveSeed>>,
     seeds: Mutex<HashMap<Source, Arc<Seed>>>,
     health: Mutex<Result<(), String>>,
 }
 
 /// The seed for new writes.
 #[derive(Clone)]
-struct Own {
+struct ActiveSeed {
     seed: Arc<Seed>,
     /// A template without data.
     envelope: Envelope,
@@ -82,7 +82,7 @@ impl std::fmt::Debug for Plugin {
 }
 
 impl Envelope {
-    fn print(&self) -> Source {
+    fn cache_key(&self) -> Source {
         (self.source_type, self.key_id.clone(), self.source.clone())
     }
 }
@@ -105,24 +105,24 @@ impl Seed {
         Cipher::new(CipherKind::Gcm, &key)
     }
 
-    fn seal(&self, place: &[u8], value: &[u8]) -> Vec<u8> {
+    fn seal(&self, storage_key: &[u8], value: &[u8]) -> Vec<u8> {
         match self {
-            Self::Key(cipher) => cipher.seal(place, value),
+            Self::Key(cipher) => cipher.seal(storage_key, value),
             Self::Derived(seed) => {
                 let mut info = vec![0; SEED_BYTES];
                 rng::fill(&mut info);
-                let sealed = Self::derive(seed, &info).seal(place, value);
+                let sealed = Self::derive(seed, &info).seal(storage_key, value);
                 [info, sealed].concat()
             }
         }
     }
 
-    fn open(&self, place: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
+    fn open(&self, storage_key: &[u8], stored: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Self::Key(cipher) => cipher.open(place, stored),
+            Self::Key(cipher) => cipher.open(storage_key, stored),
             Self::Derived(seed) => {
                 let (info, sealed) = stored.split_at_checked(SEED_BYTES)?;
-                Self::derive(seed, info).open(place, sealed)
+                Self::derive(seed, info).open(storage_key, sealed)
             }
         }
     }
@@ -146,15 +146,15 @@ impl Plugin {
             name: name.to_owned(),
             channel,
             timeout,
-            own: watch::Sender::new(None),
+            active: watch::Sender::new(None),
             seeds: Mutex::default(),
             health: Mutex::new(Err("it has not answered yet".into())),
         });
-        tasks::detach("kms", Self::keep(Arc::downgrade(&plugin)));
+        tasks::detach("kms", Self::poll_status(Arc::downgrade(&plugin)));
         Ok(plugin)
     }
 
-    async fn keep(of: Weak<Self>) {
+    async fn poll_status(of: Weak<Self>) {
         while let Some(plugin) = of.upgrade() {
             // The task lives as long as the plugin, so it is its own owner.
             let outcome = panics::catch_async("kms", plugin.refresh()).await;
@@ -180,7 +180,7 @@ impl Plugin {
     /// Waits until objects can be encrypted.
     pub(super) async fn ready(&self) {
         // Cannot fail: `self` holds the sender.
-        let _ = self.own.subscribe().wait_for(Option::is_some).await;
+        let _ = self.active.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Polls the status, and generates a new seed if the key ID has changed.
@@ -193,9 +193,9 @@ impl Plugin {
         if status.healthz != "ok" {
             return Err(format!("got unexpected healthz status: {}", status.healthz));
         }
-        let own = self.own.borrow().clone();
-        if let Some(own) = own.filter(|own| own.envelope.key_id == status.key_id) {
-            self.own.send_replace(Some(Own { until, ..own }));
+        let active = self.active.borrow().clone();
+        if let Some(active) = active.filter(|active| active.envelope.key_id == status.key_id) {
+            self.active.send_replace(Some(ActiveSeed { until, ..active }));
             return Ok(());
         }
         let mut plaintext = vec![0; SEED_BYTES];
@@ -217,8 +217,8 @@ impl Plugin {
             annotations: sealed.annotations,
             source_type: SEED,
         };
-        self.remember(envelope.print(), seed.clone());
-        self.own.send_replace(Some(Own { seed, envelope, until }));
+        self.remember(envelope.cache_key(), seed.clone());
+        self.active.send_replace(Some(ActiveSeed { seed, envelope, until }));
         Ok(())
     }
 
@@ -230,30 +230,31 @@ impl Plugin {
         seeds.insert(source, seed);
     }
 
-    /// Encrypts the value of `place`.
-    pub(super) fn seal(&self, place: &[u8], value: &[u8]) -> Result<Vec<u8>, String> {
-        let own = self.own.borrow().clone().filter(|own| clock::now() < own.until);
-        let own = own.ok_or_else(|| format!("the KMS plugin {} does not answer", self.name))?;
-        let data = own.seed.seal(place, value).into();
-        Ok(Envelope { data, ..own.envelope }.encode_to_vec())
+    /// Encrypts the value of `storage_key`.
+    pub(super) fn seal(&self, storage_key: &[u8], value: &[u8]) -> Result<Vec<u8>, String> {
+        let active = self.active.borrow().clone().filter(|active| clock::now() < active.until);
+        let active =
+            active.ok_or_else(|| format!("the KMS plugin {} does not answer", self.name))?;
+        let data = active.seed.seal(storage_key, value).into();
+        Ok(Envelope { data, ..active.envelope }.encode_to_vec())
     }
 
-    /// Decrypts the value of `place` if its seed is cached, and reports whether it is stale.
-    pub(super) fn open(&self, place: &[u8], stored: &Bytes) -> Option<(Vec<u8>, bool)> {
+    /// Decrypts the value of `storage_key` if its seed is cached, and reports whether it is stale.
+    pub(super) fn open(&self, storage_key: &[u8], stored: &Bytes) -> Option<(Vec<u8>, bool)> {
         let envelope = Envelope::decode(stored.clone()).ok()?;
-        let seed = self.seeds.lock().get(&envelope.print()).cloned()?;
-        let value = seed.open(place, &envelope.data)?;
-        let own = self.own.borrow();
-        let is_present = |own: &Own| own.envelope.key_id == envelope.key_id;
-        let is_stale = envelope.source_type != SEED || !own.as_ref().is_none_or(is_present);
+        let seed = self.seeds.lock().get(&envelope.cache_key()).cloned()?;
+        let value = seed.open(storage_key, &envelope.data)?;
+        let active = self.active.borrow();
+        let is_present = |active: &ActiveSeed| active.envelope.key_id == envelope.key_id;
+        let is_stale = envelope.source_type != SEED || !active.as_ref().is_none_or(is_present);
         Some((value, is_stale))
     }
 
     /// Has the plugin decrypt a stored value's seed, unless it is cached.
-    pub(super) async fn learn(&self, stored: Bytes) -> Result<(), String> {
+    pub(super) async fn fetch_seeds(&self, stored: Bytes) -> Result<(), String> {
         // A malformed envelope fails later, when it is opened.
         let Ok(envelope) = Envelope::decode(stored) else { return Ok(()) };
-        let source = envelope.print();
+        let source = envelope.cache_key();
         if self.seeds.lock().contains_key(&source) {
             return Ok(());
         }

@@ -109,7 +109,7 @@ async fn what_one_server_has_written_another_can_read_also_after_a_change_of_key
     let second = start();
     second.ready().await;
     assert_eq!(second.open(PLACE, &stored), None);
-    second.learn(stored.clone()).await.unwrap();
+    second.fetch_seeds(stored.clone()).await.unwrap();
     assert_eq!(second.open(PLACE, &stored), Some((b"word".to_vec(), true)));
     first.refresh().await.unwrap();
     assert_eq!(first.open(PLACE, &stored), Some((b"word".to_vec(), true)));
@@ -121,6 +121,6 @@ async fn without_its_plugin_nothing_is_written() {
         Plugin::start("gone", &kijabi_test_ports::free_url(), Duration::from_secs(5)).unwrap();
     assert_eq!(plugin.seal(PLACE, b"x").unwrap_err(), "the KMS plugin gone does not answer");
     let envelope = Envelope { source_type: SEED, ..Envelope::default() };
-    let why = plugin.learn(envelope.encode_to_vec().into()).await.unwrap_err();
+    let why = plugin.fetch_seeds(envelope.encode_to_vec().into()).await.unwrap_err();
     assert!(why.starts_with("KMS plugin gone: "), "{why}");
 }

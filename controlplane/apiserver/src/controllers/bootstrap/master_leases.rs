@@ -15,14 +15,14 @@ const PREFIX: &str = "masterleases";
 const TTL_SECONDS: i64 = 15;
 
 #[derive(Debug)]
-pub(super) struct Servers {
+pub(super) struct MasterLeases {
     client: Client,
     address: IpAddr,
     /// The last write of our own key that we know of.
     written: Revision,
 }
 
-impl Servers {
+impl MasterLeases {
     pub(super) fn new(client: Client, address: IpAddr) -> Self {
         Self { client, address, written: Revision::default() }
     }
@@ -92,7 +92,7 @@ mod tests {
         let etcd = Etcd::start().await;
         let client = etcd.client();
         let address = |last| IpAddr::from([192, 0, 2, last]);
-        let server = |last| Servers::new(etcd.client(), address(last));
+        let server = |last| MasterLeases::new(etcd.client(), address(last));
         let (mut one, mut two) = (server(1), server(2));
         assert_eq!(one.renew().await.unwrap(), [address(1)].into());
         assert_eq!(two.renew().await.unwrap(), [address(1), address(2)].into());

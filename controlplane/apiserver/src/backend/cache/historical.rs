@@ -12,7 +12,7 @@ use crate::backend::storage::Revision;
 
 /// The selected objects of a page.
 #[derive(Debug)]
-pub(crate) struct EarlierPage {
+pub(crate) struct HistoricalPage {
     pub(crate) entries: Vec<Arc<Entry>>,
     /// Objects after a full page, selected or not.
     pub(crate) behind: usize,
@@ -27,7 +27,7 @@ impl WatchCache {
         selection: &Selection,
         start: &str,
         limit: usize,
-    ) -> Option<EarlierPage> {
+    ) -> Option<HistoricalPage> {
         self.serves_reads().then(|| page(&self.state.read(), at, selection, start, limit))?
     }
 }
@@ -38,10 +38,10 @@ fn page(
     selection: &Selection,
     start: &str,
     limit: usize,
-) -> Option<EarlierPage> {
+) -> Option<HistoricalPage> {
     let objects = state.rewindable_to(at)?;
     // The first change after `at` holds the state at `at`.
-    let mut were: BTreeMap<&str, Option<Version>> = BTreeMap::new();
+    let mut previous: BTreeMap<&str, Option<Version>> = BTreeMap::new();
     let from = super::place(&selection.namespace, start);
     // `0` is the character after the slash.
     let to = format!("{}0", selection.namespace);
@@ -49,32 +49,32 @@ fn page(
     let places: (Bound<&str>, _) = (Included(&from), to);
     for (place, before) in state.window().undone(at) {
         if RangeBounds::<str>::contains(&places, place) {
-            were.entry(place).or_insert(before);
+            previous.entry(place).or_insert(before);
         }
     }
     let is_selected = |entry: &&Arc<Entry>| selection.matches(entry);
     let now = objects.range::<str, _>(places).map(|(_, entry)| entry);
     let unchanged = now.filter(|entry| entry.revision <= at).filter(is_selected).take(limit);
-    let changed = were.values().flatten().filter(|was| selection.matches(was.outline()));
+    let changed = previous.values().flatten().filter(|was| selection.matches(was.outline()));
     let changed = changed.take(limit).map(Version::entry);
     let mut entries: Vec<Arc<Entry>> = unchanged.cloned().chain(changed).collect();
     entries.sort_unstable_by(|one, other| one.place.cmp(&other.place));
     entries.truncate(limit);
     let behind = entries.last().filter(|_| entries.len() == limit).map_or(0, |last| {
         let rest = (Excluded(&*last.place), to);
-        let changed = were.range::<str, _>(rest);
+        let changed = previous.range::<str, _>(rest);
         let existed = changed.clone().filter(|(_, was)| was.is_some()).count();
         let exist = changed.filter(|(place, _)| objects.contains_key(**place)).count();
         objects.range::<str, _>(rest).count() + existed - exist
     });
-    Some(EarlierPage { entries, behind })
+    Some(HistoricalPage { entries, behind })
 }
 
 #[cfg(test)]
 mod tests {
     use kijabi_meta::selector::LabelSelector;
 
-    use super::super::state::Arrival;
+    use super::super::state::Delta;
     use super::*;
     use crate::backend::storage::StoreError;
 
@@ -87,8 +87,8 @@ mod tests {
             let object = serde_json::json!({"metadata": {"labels": {"l": label.to_string()}}});
             Arc::new(Entry::new(kind, place, revision, &object))
         };
-        let arrival = Arrival { revision, place: place.into(), now: Ok(label.map(entry)) };
-        state.apply(vec![arrival], revision);
+        let delta = Delta { revision, place: place.into(), now: Ok(label.map(entry)) };
+        state.apply(vec![delta], revision);
     }
 
     fn versions<'a>(entries: impl IntoIterator<Item = &'a Arc<Entry>>) -> Vec<(String, Revision)> {
@@ -129,7 +129,7 @@ mod tests {
             |state: &State, at| page(state, Revision(at), &Selection::default(), "", 1).is_some();
         assert_eq!([4, 5, 6].map(|at| is_known(&state, at)), [false, true, false]);
         let why = StoreError::Corrupt { key: "/registry/pods/a/x".into(), why: "bad".into() };
-        let broken = Arrival { revision: Revision(6), place: "a/x".into(), now: Err(why) };
+        let broken = Delta { revision: Revision(6), place: "a/x".into(), now: Err(why) };
         state.apply(vec![broken], Revision(6));
         assert!(!is_known(&state, 6));
         change(&mut state, "a/x", Some(0));

@@ -9,11 +9,11 @@ const VERBS: [&str; 8] =
     ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
 /// The review's verb and request attributes.
-pub(crate) fn access_question(spec: &Value) -> (&str, RequestInfo) {
+pub(crate) fn review_attributes(spec: &Value) -> (&str, RequestInfo) {
     let path = &spec["nonResourceAttributes"];
     if !path.is_null() {
-        let asked = path["path"].as_str().unwrap_or_default();
-        let info = RequestInfo { path: asked.into(), ..RequestInfo::default() };
+        let attributes = path["path"].as_str().unwrap_or_default();
+        let info = RequestInfo { path: attributes.into(), ..RequestInfo::default() };
         return (path["verb"].as_str().unwrap_or_default(), info);
     }
     let resource = &spec["resourceAttributes"];

@@ -11,13 +11,13 @@ use crate::base::user::User;
 const OMISSIONS: [&str; 5] = ["status", "events", "automatic", "programs", "edits"];
 
 /// An empty string matches everything.
-pub(super) struct Sieve {
+pub(super) struct ChangeFilter {
     pub(super) user: String,
     pub(super) action: String,
     omitted: [bool; OMISSIONS.len()],
 }
 
-impl Sieve {
+impl ChangeFilter {
     pub(super) fn of(info: &RequestInfo, reader: &User) -> Result<Self, ApiError> {
         let given = |name| info.query.get(name).unwrap_or_default();
         let omit: Vec<&str> = given("omit").split(',').filter(|it| !it.is_empty()).collect();

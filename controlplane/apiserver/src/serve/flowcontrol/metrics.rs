@@ -7,7 +7,7 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, register, register_histogram_vec,
 };
 
-const PLACE: [&str; 2] = ["flow_schema", "priority_level"];
+const LABELS: [&str; 2] = ["flow_schema", "priority_level"];
 
 /// If the name is already registered, the first collector stays.
 fn registered<T: prometheus::core::Collector + Clone + 'static>(made: &T) {
@@ -31,19 +31,19 @@ fn gauge(name: &str, help: &str) -> IntGaugeVec {
 
 static DISPATCHED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let name = "apiserver_flowcontrol_dispatched_requests_total";
-    counter(name, "Requests that got their seats.", &PLACE)
+    counter(name, "Requests that got their seats.", &LABELS)
 });
 
 static REJECTED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let name = "apiserver_flowcontrol_rejected_requests_total";
-    counter(name, "Requests that got no seats.", &[&PLACE[..], &["reason"]].concat())
+    counter(name, "Requests that got no seats.", &[&LABELS[..], &["reason"]].concat())
 });
 
 static WAITED: LazyLock<HistogramVec> = LazyLock::new(|| {
     let name = "apiserver_flowcontrol_request_wait_duration_seconds";
     let buckets = vec![0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
     let opts = HistogramOpts::new(name, "How long requests waited for their seats.");
-    register_histogram_vec!(opts.buckets(buckets), &PLACE).expect("the name is valid and new")
+    register_histogram_vec!(opts.buckets(buckets), &LABELS).expect("the name is valid and new")
 });
 
 static NOMINAL: LazyLock<IntGaugeVec> = LazyLock::new(|| {

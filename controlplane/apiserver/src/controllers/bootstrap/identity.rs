@@ -20,7 +20,7 @@ const GONE_AFTER: Duration = Duration::from_secs(40);
 const LEASE_SECONDS: u64 = 40;
 
 #[derive(Debug)]
-pub(super) struct Peers {
+pub(super) struct IdentityLeases {
     name: String,
     address: IpAddr,
     hostname: String,
@@ -28,7 +28,7 @@ pub(super) struct Peers {
     seen: BTreeMap<String, (String, Instant)>,
 }
 
-impl Peers {
+impl IdentityLeases {
     pub(super) fn new(hostname: &str, address: IpAddr, port: u16) -> Self {
         let digest = Sha256::digest(format!("{hostname}/{address}/{port}"));
         let hex: String = digest.iter().take(13).fold(String::new(), |mut hex, byte| {
@@ -72,8 +72,8 @@ impl Peers {
     }
 
     async fn renew_own(&self, client: &Loopback) -> Result<(), Refused> {
-        let micros = i64::try_from(clock::wall_ms()).unwrap_or_default();
-        let now = jiff::Timestamp::from_millisecond(micros).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
+        let millis = i64::try_from(clock::wall_ms()).unwrap_or_default();
+        let now = jiff::Timestamp::from_millisecond(millis).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
         let renewed = now.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
         let path = format!("{LEASES}/{}", self.name);
         if let Some(mut lease) = client.get(&path).await? {

@@ -19,8 +19,8 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem, Watcher};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Client, Revision};
 use crate::base::loopback::{Loopback, Refused};
-use crate::base::stamps::timestamp;
 use crate::base::status::ApiError;
+use crate::base::system_fields::timestamp;
 use crate::controllers::seed::Seed;
 
 /// How often the default objects are restored.
@@ -59,14 +59,14 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     levels.wait_fresh(Revision(0)).await?;
     let mut of_schemas = schemas.watch(Start::Now, Selection::default())?;
     let mut of_levels = levels.watch(Start::Now, Selection::default())?;
-    let mut looked = None;
+    let mut synced_at = None;
     loop {
-        if looked.is_none_or(|at| clock::now().duration_since(at) >= PERIOD) {
+        if synced_at.is_none_or(|at| clock::now().duration_since(at) >= PERIOD) {
             ensure(client, registry.client()).await.map_err(ApiError::internal)?;
             tokio::time::sleep(CONDITIONS_AFTER).await;
-            looked = Some(clock::now());
+            synced_at = Some(clock::now());
         }
-        tell(&schemas, &levels, client).await?;
+        update_conditions(&schemas, &levels, client).await?;
         // Delay, so that a lagging server and this one do not undo each other in a tight loop.
         tokio::time::sleep(RETRY).await;
         let goes_on = tokio::select! {
@@ -125,8 +125,9 @@ async fn ensure_one(
     let Some(present) = present.iter().find(|one| one["metadata"]["name"] == name) else {
         return client.ensure(&format!("{collection}?fieldManager={PRODUCER}"), wanted).await;
     };
-    let Some(mended) = mended(present, wanted, is_mandatory) else { return Ok(()) };
-    match client.update(&format!("{collection}/{name}?fieldManager={PRODUCER}"), &mended).await {
+    let Some(reconciled) = reconciled(present, wanted, is_mandatory) else { return Ok(()) };
+    match client.update(&format!("{collection}/{name}?fieldManager={PRODUCER}"), &reconciled).await
+    {
         // A concurrent change is handled in the next pass.
         Err(error) if !matches!(error.code, 404 | 409) => Err(error),
         _ => Ok(()),
@@ -134,33 +135,33 @@ async fn ensure_one(
 }
 
 /// The updated object, if `present` needs an update.
-fn mended(present: &Value, wanted: &Value, is_mandatory: bool) -> Option<Value> {
+fn reconciled(present: &Value, wanted: &Value, is_mandatory: bool) -> Option<Value> {
     let is_own = match present["metadata"]["annotations"][AUTOUPDATE].as_str() {
         Some(said) => said == "true",
         // Never edited.
         None => present["metadata"]["generation"] == 1,
     };
-    let mut mended = present.clone();
+    let mut reconciled = present.clone();
     if is_mandatory || is_own {
-        mended["spec"] = wanted["spec"].clone();
+        reconciled["spec"] = wanted["spec"].clone();
     }
     if is_mandatory && !is_own && wanted["metadata"]["name"] == EXEMPT {
         // Administrators may tune the exempt level's shares.
-        mended["spec"]["exempt"] = present["spec"]["exempt"].clone();
+        reconciled["spec"]["exempt"] = present["spec"]["exempt"].clone();
     }
     let said = if is_own { "true" } else { "false" };
-    if !mended["metadata"]["annotations"].is_object() {
-        mended["metadata"]["annotations"] = json!({});
+    if !reconciled["metadata"]["annotations"].is_object() {
+        reconciled["metadata"]["annotations"] = json!({});
     }
-    mended["metadata"]["annotations"][AUTOUPDATE] = said.into();
-    if let Some(spec) = mended["spec"].as_object_mut() {
+    reconciled["metadata"]["annotations"][AUTOUPDATE] = said.into();
+    if let Some(spec) = reconciled["spec"].as_object_mut() {
         spec.retain(|_, value| !value.is_null());
     }
-    (mended != *present).then_some(mended)
+    (reconciled != *present).then_some(reconciled)
 }
 
 /// Updates each FlowSchema's `Dangling` condition.
-async fn tell(
+async fn update_conditions(
     schemas: &WatchCache,
     levels: &WatchCache,
     client: &Loopback,
@@ -169,7 +170,7 @@ async fn tell(
     let there: BTreeSet<&str> = there.entries.iter().map(|entry| entry.name()).collect();
     for entry in schemas.snapshot(&Selection::default())?.entries {
         let mut schema = entry.object();
-        if !judge(&mut schema, &there) {
+        if !set_dangling(&mut schema, &there) {
             continue;
         }
         let path = format!("/apis/{GROUP}/v1/{SCHEMAS}/{}/status", entry.name());
@@ -185,7 +186,7 @@ async fn tell(
 }
 
 /// Sets `Dangling` as the last condition. Returns whether it changed.
-fn judge(schema: &mut Value, levels: &BTreeSet<&str>) -> bool {
+fn set_dangling(schema: &mut Value, levels: &BTreeSet<&str>) -> bool {
     let level = schema["spec"]["priorityLevelConfiguration"]["name"].as_str().unwrap_or_default();
     let head =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
@@ -218,24 +219,24 @@ mod tests {
     #[test]
     fn administrators_keep_what_they_have_changed() {
         let wanted = defaults::suggested_levels().remove(0);
-        assert_eq!(mended(&wanted, &wanted, false), None);
+        assert_eq!(reconciled(&wanted, &wanted, false), None);
         let mut present = wanted.clone();
         present["spec"]["limited"]["nominalConcurrencyShares"] = 1.into();
-        assert_eq!(mended(&present, &wanted, false), Some(wanted.clone()));
+        assert_eq!(reconciled(&present, &wanted, false), Some(wanted.clone()));
         present["metadata"] = json!({"name": "system", "generation": 2});
-        let kept = mended(&present, &wanted, false).unwrap();
+        let kept = reconciled(&present, &wanted, false).unwrap();
         assert_eq!(kept["spec"], present["spec"]);
         assert_eq!(kept["metadata"]["annotations"][AUTOUPDATE], "false");
-        assert_eq!(mended(&kept, &wanted, false), None);
+        assert_eq!(reconciled(&kept, &wanted, false), None);
     }
 
     #[test]
     fn schemas_know_whether_their_level_exists() {
         let mut schema = json!({"spec": {"priorityLevelConfiguration": {"name": "x"}}});
-        assert!(judge(&mut schema, &BTreeSet::new()));
+        assert!(set_dangling(&mut schema, &BTreeSet::new()));
         assert_eq!(schema["status"]["conditions"][0]["reason"], "NotFound");
-        assert!(!judge(&mut schema, &BTreeSet::new()));
-        assert!(judge(&mut schema, &BTreeSet::from(["x"])));
+        assert!(!set_dangling(&mut schema, &BTreeSet::new()));
+        assert!(set_dangling(&mut schema, &BTreeSet::from(["x"])));
         let text = "This FlowSchema references the PriorityLevelConfiguration object named \"x\" and \
                     it exists";
         assert_eq!(schema["status"]["conditions"][0]["message"], text);

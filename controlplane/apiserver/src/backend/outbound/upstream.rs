@@ -15,7 +15,7 @@ const PORT: u16 = 443;
 
 /// Where a server is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Upstream {
     /// The endpoints of a Service.
     Service { namespace: String, name: String, port: u16 },
     /// A machine by its name or address.
@@ -28,30 +28,30 @@ pub(crate) enum Place {
     },
 }
 
-impl Place {
+impl Upstream {
     /// The location and path in a `clientConfig`.
     pub(crate) fn of(config: &Value) -> Result<(Self, String), OutboundError> {
         let service = &config["service"];
         if service.is_object() {
-            let place = Self::service(service)?;
-            return Ok((place, cleaned(service["path"].as_str().unwrap_or_default())));
+            let upstream = Self::service(service)?;
+            return Ok((upstream, cleaned(service["path"].as_str().unwrap_or_default())));
         }
         let Some(url) = config["url"].as_str() else {
             return Err(OutboundError::NoTarget);
         };
-        let (place, target) = Self::of_url(url)?;
-        Ok((place, cleaned(target.split('?').next().unwrap_or_default())))
+        let (upstream, target) = Self::from_url(url)?;
+        Ok((upstream, cleaned(target.split('?').next().unwrap_or_default())))
     }
 
     /// A URL's location, and its unmodified path and query.
-    pub(crate) fn of_url(url: &str) -> Result<(Self, String), OutboundError> {
+    pub(crate) fn from_url(url: &str) -> Result<(Self, String), OutboundError> {
         let uri: Uri = url.parse().map_err(OutboundError::Url)?;
         let authority = uri.authority().ok_or(OutboundError::NoHost)?;
         let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = authority.port_u16().unwrap_or(PORT);
-        let place = Self::Host { authority: authority.to_string(), host, port };
+        let upstream = Self::Host { authority: authority.to_string(), host, port };
         let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        Ok((place, format!("{}{query}", uri.path())))
+        Ok((upstream, format!("{}{query}", uri.path())))
     }
 
     /// Parses a `ServiceReference`.
@@ -214,7 +214,7 @@ mod tests {
         ]);
         let ask = async |name: &str, port: u16| {
             let reference = json!({"namespace": "g", "name": name, "port": port});
-            let mut found = Place::service(&reference).unwrap().addresses(&objects).await?;
+            let mut found = Upstream::service(&reference).unwrap().addresses(&objects).await?;
             found.sort_unstable();
             Ok::<_, OutboundError>(found)
         };
@@ -232,17 +232,20 @@ mod tests {
 
     #[test]
     fn a_url_has_a_host_a_port_and_a_path() {
-        let of = |url: &str| Place::of(&json!({ "url": url })).unwrap();
-        let (place, path) = of("https://[::1]:8443/a/b");
-        assert_eq!((place.authority().as_str(), path.as_str()), ("[::1]:8443", "/a/b"));
-        assert!(place.server_name().is_ok());
-        let (place, path) = of("https://a.example");
-        assert_eq!((place.authority().as_str(), path.as_str()), ("a.example", "/"));
+        let of = |url: &str| Upstream::of(&json!({ "url": url })).unwrap();
+        let (upstream, path) = of("https://[::1]:8443/a/b");
+        assert_eq!((upstream.authority().as_str(), path.as_str()), ("[::1]:8443", "/a/b"));
+        assert!(upstream.server_name().is_ok());
+        let (upstream, path) = of("https://a.example");
+        assert_eq!((upstream.authority().as_str(), path.as_str()), ("a.example", "/"));
         for (given, sent) in [("//check", "/check"), ("/a//b/", "/a/b"), ("/a/../b", "/b")] {
             assert_eq!(of(&format!("https://a.example{given}")).1, sent);
             let service = json!({"service": {"namespace": "g", "name": "s", "path": given}});
-            assert_eq!(Place::of(&service).unwrap().1, sent);
+            assert_eq!(Upstream::of(&service).unwrap().1, sent);
         }
-        assert_eq!(Place::of_url("https://a.example/keys/?appid=42").unwrap().1, "/keys/?appid=42");
+        assert_eq!(
+            Upstream::from_url("https://a.example/keys/?appid=42").unwrap().1,
+            "/keys/?appid=42"
+        );
     }
 }

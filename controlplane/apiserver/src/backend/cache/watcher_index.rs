@@ -16,7 +16,7 @@ use super::{Entry, Selection};
 use crate::backend::storage::Revision;
 
 /// The most selective field comes first.
-const FOUND_BY: &[&str] = &[
+const INDEXED_FIELDS: &[&str] = &[
     "metadata.name",
     "spec.nodeName",
     "involvedObject.uid",
@@ -26,7 +26,7 @@ const FOUND_BY: &[&str] = &[
 
 /// Wakes one watcher.
 #[derive(Debug, Default)]
-pub(super) struct Alarm {
+pub(super) struct Notifier {
     /// The first revision with an undelivered event for the watcher, or 0.
     missed_from: AtomicI64,
     waker: AtomicWaker,
@@ -34,39 +34,39 @@ pub(super) struct Alarm {
 
 /// A cache's watchers, by the field value that they require.
 #[derive(Debug, Default)]
-pub(super) struct Interest {
-    by_field: BTreeMap<&'static str, HashMap<Box<str>, Watching>>,
+pub(super) struct WatcherIndex {
+    by_field: BTreeMap<&'static str, HashMap<Box<str>, Bucket>>,
     /// Watchers that require no indexed field.
-    others: Watching,
+    others: Bucket,
     watchers: u64,
     pass: u64,
 }
 
 /// A watcher's position in the index.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Registration {
     number: u64,
-    demand: Option<(&'static str, Box<str>)>,
+    index_key: Option<(&'static str, Box<str>)>,
 }
 
 /// Watchers that require the same value.
 #[derive(Debug, Default)]
-struct Watching {
+struct Bucket {
     /// The last pass that notified them. They will see that pass's later changes anyway.
-    told: u64,
-    alarms: BTreeMap<u64, Arc<Alarm>>,
+    notified: u64,
+    notifiers: BTreeMap<u64, Arc<Notifier>>,
 }
 
-impl Alarm {
+impl Notifier {
     /// Records an event at `revision`, unless an earlier one is pending. Returns whether the
     /// watcher must be woken.
-    fn tell(&self, revision: Revision) -> bool {
+    fn notify(&self, revision: Revision) -> bool {
         // No race: the caller holds the cache's state lock.
-        let news = self.missed_from.load(Ordering::Relaxed) == 0;
-        if news {
+        let is_first = self.missed_from.load(Ordering::Relaxed) == 0;
+        if is_first {
             self.missed_from.store(revision.0, Ordering::Release);
         }
-        news
+        is_first
     }
 
     /// The first pending revision.
@@ -82,7 +82,7 @@ impl Alarm {
     }
 
     /// Waits until a revision is pending.
-    pub(super) async fn told(&self) {
+    pub(super) async fn notified(&self) {
         std::future::poll_fn(|context| {
             if self.missed().is_none() {
                 self.waker.register(context.waker());
@@ -96,29 +96,29 @@ impl Alarm {
     }
 }
 
-impl Interest {
-    pub(super) fn add(&mut self, selection: &Selection, alarm: &Arc<Alarm>) -> Place {
+impl WatcherIndex {
+    pub(super) fn add(&mut self, selection: &Selection, notifier: &Arc<Notifier>) -> Registration {
         self.watchers += 1;
-        let place = Place { number: self.watchers, demand: demand(selection) };
-        let watching = match &place.demand {
+        let registration = Registration { number: self.watchers, index_key: index_key(selection) };
+        let bucket = match &registration.index_key {
             Some((field, value)) => {
                 self.by_field.entry(field).or_default().entry(value.clone()).or_default()
             }
             None => &mut self.others,
         };
-        watching.alarms.insert(place.number, Arc::clone(alarm));
-        place
+        bucket.notifiers.insert(registration.number, Arc::clone(notifier));
+        registration
     }
 
-    pub(super) fn remove(&mut self, place: &Place) {
-        let Some((field, value)) = &place.demand else {
-            self.others.alarms.remove(&place.number);
+    pub(super) fn remove(&mut self, registration: &Registration) {
+        let Some((field, value)) = &registration.index_key else {
+            self.others.notifiers.remove(&registration.number);
             return;
         };
         let Some(values) = self.by_field.get_mut(field) else { return };
-        if let Some(watching) = values.get_mut(value) {
-            watching.alarms.remove(&place.number);
-            if watching.alarms.is_empty() {
+        if let Some(bucket) = values.get_mut(value) {
+            bucket.notifiers.remove(&registration.number);
+            if bucket.notifiers.is_empty() {
                 values.remove(value);
             }
         }
@@ -128,63 +128,70 @@ impl Interest {
     }
 
     /// Notifies the watchers that changes after `before` may concern, and adds those to wake to
-    /// `asleep`. The caller holds the state lock, so a watcher that was not notified has missed
+    /// `to_wake`. The caller holds the state lock, so a watcher that was not notified has missed
     /// nothing.
-    pub(super) fn tell(&mut self, state: &State, before: Revision, asleep: &mut Vec<Arc<Alarm>>) {
+    pub(super) fn notify(
+        &mut self,
+        state: &State,
+        before: Revision,
+        to_wake: &mut Vec<Arc<Notifier>>,
+    ) {
         self.pass += 1;
         if state.floor() > before {
             // Some changes have already left the window, so they may concern any watcher.
-            self.tell_all(Revision(before.0 + 1), asleep);
+            self.notify_all(Revision(before.0 + 1), to_wake);
             return;
         }
-        for event in state.window().young_after(before) {
+        for event in state.window().recent_after(before) {
             for object in [&event.before, &event.now].into_iter().flatten() {
-                self.tell_of(object, event.revision, asleep);
+                self.notify_for(object, event.revision, to_wake);
             }
         }
     }
 
     /// Notifies all watchers of a relist.
-    pub(super) fn restart(&mut self, asleep: &mut Vec<Arc<Alarm>>) {
+    pub(super) fn restart(&mut self, to_wake: &mut Vec<Arc<Notifier>>) {
         self.pass += 1;
-        self.tell_all(Revision(1), asleep);
+        self.notify_all(Revision(1), to_wake);
     }
 
-    fn tell_of(&mut self, object: &Entry, revision: Revision, asleep: &mut Vec<Arc<Alarm>>) {
-        self.others.tell(self.pass, revision, asleep);
+    fn notify_for(&mut self, object: &Entry, revision: Revision, to_wake: &mut Vec<Arc<Notifier>>) {
+        self.others.notify(self.pass, revision, to_wake);
         for (field, values) in &mut self.by_field {
-            if let Some(watching) = values.get_mut(object.field(field)) {
-                watching.tell(self.pass, revision, asleep);
+            if let Some(bucket) = values.get_mut(object.field(field)) {
+                bucket.notify(self.pass, revision, to_wake);
             }
         }
     }
 
-    fn tell_all(&mut self, revision: Revision, asleep: &mut Vec<Arc<Alarm>>) {
+    fn notify_all(&mut self, revision: Revision, to_wake: &mut Vec<Arc<Notifier>>) {
         let found = self.by_field.values_mut().flat_map(HashMap::values_mut);
-        for watching in found.chain([&mut self.others]) {
-            watching.tell(self.pass, revision, asleep);
+        for bucket in found.chain([&mut self.others]) {
+            bucket.notify(self.pass, revision, to_wake);
         }
     }
 }
 
-impl Watching {
-    fn tell(&mut self, pass: u64, revision: Revision, asleep: &mut Vec<Arc<Alarm>>) {
-        if self.told != pass {
-            self.told = pass;
-            asleep.extend(self.alarms.values().filter(|alarm| alarm.tell(revision)).cloned());
+impl Bucket {
+    fn notify(&mut self, pass: u64, revision: Revision, to_wake: &mut Vec<Arc<Notifier>>) {
+        if self.notified != pass {
+            self.notified = pass;
+            to_wake.extend(
+                self.notifiers.values().filter(|notifier| notifier.notify(revision)).cloned(),
+            );
         }
     }
 }
 
-pub(super) fn wake(asleep: &[Arc<Alarm>]) {
-    for alarm in asleep {
-        alarm.waker.wake();
+pub(super) fn wake(to_wake: &[Arc<Notifier>]) {
+    for notifier in to_wake {
+        notifier.waker.wake();
     }
 }
 
 /// An indexed field and the value that `selection` requires of it.
-fn demand(selection: &Selection) -> Option<(&'static str, Box<str>)> {
-    FOUND_BY.iter().find_map(|field| {
+fn index_key(selection: &Selection) -> Option<(&'static str, Box<str>)> {
+    INDEXED_FIELDS.iter().find_map(|field| {
         let value = match selection.namespace.as_str() {
             namespace if *field == "metadata.namespace" && !namespace.is_empty() => Some(namespace),
             _ => selection.fields.required_value(field),
@@ -199,7 +206,7 @@ mod tests {
     use kijabi_meta::selector::FieldSelector;
     use serde_json::json;
 
-    use super::super::state::Arrival;
+    use super::super::state::Delta;
     use super::*;
     use crate::backend::storage::StoreError;
 
@@ -211,12 +218,12 @@ mod tests {
         Revision(state.revision().0 + 1)
     }
 
-    fn put(state: &mut State, place: &str, node: &str) {
+    fn put(state: &mut State, registration: &str, node: &str) {
         let revision = next(state);
         let object = json!({"metadata": {}, "spec": {"nodeName": node}});
         let pods = catalogue::lookup("", "v1", "pods").unwrap();
-        let now = Ok(Some(Arc::new(Entry::new(pods, place, revision, &object))));
-        state.apply(vec![Arrival { revision, place: place.into(), now }], revision);
+        let now = Ok(Some(Arc::new(Entry::new(pods, registration, revision, &object))));
+        state.apply(vec![Delta { revision, registration: registration.into(), now }], revision);
     }
 
     #[test]
@@ -234,23 +241,26 @@ mod tests {
             ("a", "metadata.name=y,spec.nodeName=n1"),
             ("", "status.phase=Running,spec.nodeName=n1"),
         ];
-        let mut interest = Interest::default();
-        let alarms: Vec<Arc<Alarm>> = wanted.iter().map(|_| Arc::default()).collect();
-        let places: Vec<Place> = wanted
+        let mut watcher_index = WatcherIndex::default();
+        let notifiers: Vec<Arc<Notifier>> = wanted.iter().map(|_| Arc::default()).collect();
+        let places: Vec<Registration> = wanted
             .iter()
-            .zip(&alarms)
-            .map(|((namespace, fields), alarm)| interest.add(&selection(namespace, fields), alarm))
+            .zip(&notifiers)
+            .map(|((namespace, fields), notifier)| {
+                watcher_index.add(&selection(namespace, fields), notifier)
+            })
             .collect();
-        let woken = |interest: &mut Interest, state: &State, before| {
-            let mut asleep = Vec::new();
-            interest.tell(state, before, &mut asleep);
-            let told: Vec<_> = alarms.iter().map(|alarm| alarm.take_missed()).collect();
-            assert_eq!(asleep.len(), told.iter().flatten().count(), "each is woken once");
-            assert!(told.iter().flatten().all(|missed| *missed == state.revision()));
-            (0..told.len()).filter(|at| told[*at].is_some()).collect::<Vec<_>>()
+        let woken = |watcher_index: &mut WatcherIndex, state: &State, before| {
+            let mut to_wake = Vec::new();
+            watcher_index.notify(state, before, &mut to_wake);
+            let notified: Vec<_> =
+                notifiers.iter().map(|notifier| notifier.take_missed()).collect();
+            assert_eq!(to_wake.len(), notified.iter().flatten().count(), "each is woken once");
+            assert!(notified.iter().flatten().all(|missed| *missed == state.revision()));
+            (0..notified.len()).filter(|at| notified[*at].is_some()).collect::<Vec<_>>()
         };
         let mut state = State::default();
-        for (place, node, concerned) in [
+        for (registration, node, concerned) in [
             ("a/x", "n1", &[0, 1, 4, 5, 6, 8, 10][..]),
             ("b/w", "", &[0, 3, 4, 7]),
             ("c/z", "n2", &[0, 2, 4]),
@@ -258,17 +268,21 @@ mod tests {
             ("c/z", "n1", &[0, 1, 2, 4, 10]),
         ] {
             let before = state.revision();
-            put(&mut state, place, node);
-            assert_eq!(woken(&mut interest, &state, before), concerned, "{place} {node}");
+            put(&mut state, registration, node);
+            assert_eq!(
+                woken(&mut watcher_index, &state, before),
+                concerned,
+                "{registration} {node}"
+            );
         }
         let (before, revision) = (state.revision(), next(&state));
         let now = Err(StoreError::Other("unreadable".into()));
-        state.apply(vec![Arrival { revision, place: "c/z".into(), now }], revision);
+        state.apply(vec![Delta { revision, registration: "c/z".into(), now }], revision);
         let everybody: Vec<_> = (0..wanted.len()).collect();
-        assert_eq!(woken(&mut interest, &state, before), everybody);
-        for place in &places {
-            interest.remove(place);
+        assert_eq!(woken(&mut watcher_index, &state, before), everybody);
+        for registration in &places {
+            watcher_index.remove(registration);
         }
-        assert!(interest.by_field.is_empty() && interest.others.alarms.is_empty());
+        assert!(watcher_index.by_field.is_empty() && watcher_index.others.notifiers.is_empty());
     }
 }

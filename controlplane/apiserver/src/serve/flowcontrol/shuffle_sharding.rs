@@ -10,12 +10,12 @@ pub(super) fn deal(hash: u64, queues: u32, size: u32) -> Vec<u32> {
         let mut one = (rest % left) as u32;
         rest /= left;
         // `one` is an index among the queues that are not dealt yet.
-        let mut place = 0;
-        while taken.get(place).is_some_and(|lower| *lower <= one) {
+        let mut index = 0;
+        while taken.get(index).is_some_and(|lower| *lower <= one) {
             one += 1;
-            place += 1;
+            index += 1;
         }
-        taken.insert(place, one);
+        taken.insert(index, one);
     }
     taken
 }

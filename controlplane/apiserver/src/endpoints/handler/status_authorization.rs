@@ -12,7 +12,7 @@ use super::{Call, Handlers, managed};
 use crate::backend::objects::items;
 use crate::base::request::RequestInfo;
 use crate::base::status::ApiError;
-use crate::security::admission::may_for_signer;
+use crate::security::admission::is_authorized_for_signer;
 use crate::security::authz::Authorizer;
 
 const CLOCK_SKEW_SECONDS_MAX: i64 = 300;
@@ -20,7 +20,7 @@ const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
 
 impl Handlers {
     /// The errors of a status that is valid otherwise.
-    pub(super) async fn status_rights(
+    pub(super) async fn status_authorization(
         &self,
         call: &Call,
         new: &Value,
@@ -54,7 +54,7 @@ async fn certificate(
         return Ok(vec![FieldError::invalid("status.notBefore", start, detail)]);
     }
     let signer = request["spec"]["signerName"].as_str().unwrap_or_default();
-    if may_for_signer(authorizer, &call.user, "sign", signer).await? {
+    if is_authorized_for_signer(authorizer, &call.user, "sign", signer).await? {
         return Ok(Vec::new());
     }
     let detail =

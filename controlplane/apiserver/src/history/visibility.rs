@@ -21,7 +21,7 @@ pub(super) const NEVER: u64 = u64::MAX >> 8;
 const SECOND: u64 = 1_000;
 
 /// Caches the results for one request.
-pub(crate) struct Reach<'a> {
+pub(crate) struct Visibility<'a> {
     recording: &'a Recording,
     reading: &'a Reading,
     authorizer: &'a Authorizer,
@@ -30,7 +30,7 @@ pub(crate) struct Reach<'a> {
     starts: HashMap<(String, bool), u64>,
 }
 
-impl<'a> Reach<'a> {
+impl<'a> Visibility<'a> {
     pub(crate) fn new(
         recording: &'a Recording,
         reading: &'a Reading,
@@ -41,19 +41,22 @@ impl<'a> Reach<'a> {
     }
 
     /// The time from which one of the user's permissions applies, or `None` if it is cluster-wide.
-    pub(crate) async fn since(&mut self, right: &RequestInfo) -> Result<Option<u64>, ApiError> {
-        let everywhere = RequestInfo { namespace: String::new(), ..right.clone() };
-        if right.namespace.is_empty()
+    pub(crate) async fn since(
+        &mut self,
+        permission: &RequestInfo,
+    ) -> Result<Option<u64>, ApiError> {
+        let everywhere = RequestInfo { namespace: String::new(), ..permission.clone() };
+        if permission.namespace.is_empty()
             || self.authorizer.allows(self.user, &everywhere).await.unwrap_or(false)
         {
             return Ok(None);
         }
-        let is_itself = right.api_group.is_empty() && right.resource == NAMESPACES;
-        let key = (right.namespace.clone(), is_itself);
+        let is_itself = permission.api_group.is_empty() && permission.resource == NAMESPACES;
+        let key = (permission.namespace.clone(), is_itself);
         if let Some(start) = self.starts.get(&key) {
             return Ok(Some(*start));
         }
-        let start = self.start(&right.namespace, is_itself).await?;
+        let start = self.start(&permission.namespace, is_itself).await?;
         self.starts.insert(key, start);
         Ok(Some(start))
     }
