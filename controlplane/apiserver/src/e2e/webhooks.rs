@@ -268,6 +268,6 @@ async fn paths_are_cleaned_and_redirects_followed() {
     };
     let asked: Value = serde_json::from_slice(&get("/keys").await.unwrap()).unwrap();
     assert_eq!(asked["query"], "appid=42");
-    assert!(get("/plain").await.unwrap_err().contains("is not followed"));
-    assert!(get("/circle").await.unwrap_err().contains("stopped after 10 redirects"));
+    assert!(get("/plain").await.unwrap_err().to_string().contains("is not followed"));
+    assert!(get("/circle").await.unwrap_err().to_string().contains("stopped after 10 redirects"));
 }

@@ -218,12 +218,12 @@ mod tests {
         Revision(state.revision().0 + 1)
     }
 
-    fn put(state: &mut State, registration: &str, node: &str) {
+    fn put(state: &mut State, place: &str, node: &str) {
         let revision = next(state);
         let object = json!({"metadata": {}, "spec": {"nodeName": node}});
         let pods = catalogue::lookup("", "v1", "pods").unwrap();
-        let now = Ok(Some(Arc::new(Entry::new(pods, registration, revision, &object))));
-        state.apply(vec![Delta { revision, registration: registration.into(), now }], revision);
+        let now = Ok(Some(Arc::new(Entry::new(pods, place, revision, &object))));
+        state.apply(vec![Delta { revision, place: place.into(), now }], revision);
     }
 
     #[test]
@@ -260,7 +260,7 @@ mod tests {
             (0..notified.len()).filter(|at| notified[*at].is_some()).collect::<Vec<_>>()
         };
         let mut state = State::default();
-        for (registration, node, concerned) in [
+        for (place, node, concerned) in [
             ("a/x", "n1", &[0, 1, 4, 5, 6, 8, 10][..]),
             ("b/w", "", &[0, 3, 4, 7]),
             ("c/z", "n2", &[0, 2, 4]),
@@ -268,20 +268,16 @@ mod tests {
             ("c/z", "n1", &[0, 1, 2, 4, 10]),
         ] {
             let before = state.revision();
-            put(&mut state, registration, node);
-            assert_eq!(
-                woken(&mut watcher_index, &state, before),
-                concerned,
-                "{registration} {node}"
-            );
+            put(&mut state, place, node);
+            assert_eq!(woken(&mut watcher_index, &state, before), concerned, "{place} {node}");
         }
         let (before, revision) = (state.revision(), next(&state));
         let now = Err(StoreError::Other("unreadable".into()));
-        state.apply(vec![Delta { revision, registration: "c/z".into(), now }], revision);
+        state.apply(vec![Delta { revision, place: "c/z".into(), now }], revision);
         let everybody: Vec<_> = (0..wanted.len()).collect();
         assert_eq!(woken(&mut watcher_index, &state, before), everybody);
-        for registration in &places {
-            watcher_index.remove(registration);
+        for place in &places {
+            watcher_index.remove(place);
         }
         assert!(watcher_index.by_field.is_empty() && watcher_index.others.notifiers.is_empty());
     }

@@ -226,7 +226,7 @@ mod tests {
             ("s", 1, r#"no service port 1 found for service "s""#),
             ("s", 80, r#"no endpoints available for service "s""#),
         ] {
-            assert_eq!(ask(name, port).await.unwrap_err(), text);
+            assert_eq!(ask(name, port).await.unwrap_err().to_string(), text);
         }
     }
 

@@ -46,7 +46,7 @@ pub struct Connections {
     nodes: Nodes,
     admission: Chain,
     authorizer: Authorizer,
-    slot: Arc<Shares<String>>,
+    slots: Arc<Shares<String>>,
 }
 
 /// A protocol upgrade to forward to a kubelet.
@@ -67,8 +67,8 @@ impl Connections {
         admission: Chain,
         authorizer: Authorizer,
     ) -> Self {
-        let slot = Shares::new(STREAMS_MAX);
-        Self { registry, nodes, admission, authorizer, slot }
+        let slots = Shares::new(STREAMS_MAX);
+        Self { registry, nodes, admission, authorizer, slots }
     }
 
     /// Whether a request is for one of these subresources.
@@ -124,7 +124,7 @@ impl Connections {
         let agent = self.nodes.agent(node).await?;
         let client = upgrade.filter(|_| headers.contains_key(header::UPGRADE));
         let client = client.ok_or_else(|| ApiError::bad_request("Upgrade request required"))?;
-        let slot = self.slot.take(namespace.clone()).ok_or_else(|| {
+        let slot = self.slots.take(namespace.clone()).ok_or_else(|| {
             ApiError::too_many_requests("too many connections to pods, please try again later", 1)
         })?;
         let target = format!("{path}?{}", options::for_node(&options));

@@ -94,7 +94,7 @@ impl Connections {
             }
         };
         match upgrade.filter(|_| answer.status() == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(client) => match self.slot.take(info.namespace.clone()) {
+            Some(client) => match self.slots.take(info.namespace.clone()) {
                 Some(slot) => forward::join(client, answer, self.registry.shutdown(), slot),
                 None => exchange::error(&ApiError::too_many_requests(
                     "too many connections to pods, please try again later",

@@ -273,13 +273,13 @@ pub fn refusal(user: &User, info: &RequestInfo, why: &str) -> ApiError {
         return ApiError::forbidden(GroupResource::new("", ""), "", &text);
     }
     let (verb, resource, group) = (info.verb, info.full_resource(), &info.api_group);
-    let key = if info.namespace.is_empty() {
+    let scope = if info.namespace.is_empty() {
         "at the cluster scope".to_owned()
     } else {
         format!("in the namespace {:?}", info.namespace)
     };
     let text = format!(
-        "User {who:?} cannot {verb} resource {resource:?} in API group {group:?} {key}{reason}"
+        "User {who:?} cannot {verb} resource {resource:?} in API group {group:?} {scope}{reason}"
     );
     ApiError::forbidden(GroupResource::new(group, &info.resource), &info.name, &text)
 }

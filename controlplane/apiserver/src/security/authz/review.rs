@@ -12,8 +12,8 @@ const VERBS: [&str; 8] =
 pub(crate) fn review_attributes(spec: &Value) -> (&str, RequestInfo) {
     let path = &spec["nonResourceAttributes"];
     if !path.is_null() {
-        let attributes = path["path"].as_str().unwrap_or_default();
-        let info = RequestInfo { path: attributes.into(), ..RequestInfo::default() };
+        let url = path["path"].as_str().unwrap_or_default();
+        let info = RequestInfo { path: url.into(), ..RequestInfo::default() };
         return (path["verb"].as_str().unwrap_or_default(), info);
     }
     let resource = &spec["resourceAttributes"];

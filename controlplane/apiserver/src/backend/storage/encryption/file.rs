@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::cipher::{Cipher, CipherKind};
 use super::kms::Plugin;
-use super::{Key as ProviderKey, Provider, Rule};
+use super::{Provider, ProviderKey, Rule};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

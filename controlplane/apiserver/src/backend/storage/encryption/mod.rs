@@ -49,11 +49,11 @@ struct Rule {
 struct Provider {
     /// Empty for objects that are not encrypted.
     prefix: Vec<u8>,
-    key: Key,
+    key: ProviderKey,
 }
 
 #[derive(Debug)]
-enum Key {
+enum ProviderKey {
     Identity,
     Local(Cipher),
     Plugin(Arc<Plugin>),
@@ -149,9 +149,9 @@ impl Encryption {
         let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
         let Some(Provider { prefix, key: own }) = provider else { return Ok(value) };
         let sealed = match own {
-            Key::Identity => return Ok(value),
-            Key::Local(cipher) => cipher.seal(key, &value),
-            Key::Plugin(plugin) => plugin.seal(key, &value).map_err(StoreError::Other)?,
+            ProviderKey::Identity => return Ok(value),
+            ProviderKey::Local(cipher) => cipher.seal(key, &value),
+            ProviderKey::Plugin(plugin) => plugin.seal(key, &value).map_err(StoreError::Other)?,
         };
         Ok([&prefix[..], &sealed].concat())
     }
@@ -160,7 +160,7 @@ impl Encryption {
     pub(super) fn seals(&self, key: &[u8]) -> bool {
         let rules = self.rules.read();
         let provider = rule(&rules, key).and_then(|rule| rule.providers.first());
-        provider.is_some_and(|provider| !matches!(provider.key, Key::Identity))
+        provider.is_some_and(|provider| !matches!(provider.key, ProviderKey::Identity))
     }
 
     /// Fetches the KMS seeds that these key-value pairs need.
@@ -195,15 +195,17 @@ impl Encryption {
         };
         for (place, provider) in rule.providers.iter().enumerate() {
             let is_stale = place > 0;
-            let of_plain = matches!(provider.key, Key::Identity);
+            let of_plain = matches!(provider.key, ProviderKey::Identity);
             if of_plain == is_encrypted || !value.starts_with(&provider.prefix) {
                 continue;
             }
             let inner = value.slice(provider.prefix.len()..);
             let opened = match &provider.key {
-                Key::Identity => Some((inner, false)),
-                Key::Local(cipher) => cipher.open(key, &inner).map(|value| (value.into(), false)),
-                Key::Plugin(plugin) => {
+                ProviderKey::Identity => Some((inner, false)),
+                ProviderKey::Local(cipher) => {
+                    cipher.open(key, &inner).map(|value| (value.into(), false))
+                }
+                ProviderKey::Plugin(plugin) => {
                     plugin.open(key, &inner).map(|(value, is_stale)| (value.into(), is_stale))
                 }
             };
@@ -218,8 +220,8 @@ impl Encryption {
 
 fn plugins(rules: &[Rule]) -> impl Iterator<Item = &Plugin> {
     rules.iter().flat_map(|rule| &rule.providers).filter_map(|provider| match &provider.key {
-        Key::Plugin(plugin) => Some(&**plugin),
-        Key::Identity | Key::Local(_) => None,
+        ProviderKey::Plugin(plugin) => Some(&**plugin),
+        ProviderKey::Identity | ProviderKey::Local(_) => None,
     })
 }
 
@@ -227,7 +229,7 @@ async fn fetch_seeds(rules: &[Rule], values: &[(Bytes, Bytes)]) -> Result<(), St
     for (key, value) in values {
         let Some(found) = rule(rules, key) else { continue };
         for provider in &found.providers {
-            if let Key::Plugin(plugin) = &provider.key
+            if let ProviderKey::Plugin(plugin) = &provider.key
                 && value.starts_with(&provider.prefix)
             {
                 let fetched = plugin.fetch_seeds(value.slice(provider.prefix.len()..)).await;
@@ -242,7 +244,7 @@ async fn fetch_seeds(rules: &[Rule], values: &[(Bytes, Bytes)]) -> Result<(), St
 /// a timeout.
 async fn wait_for_plugins(rules: &[Rule]) -> bool {
     for provider in rules.iter().flat_map(|rule| &rule.providers) {
-        if let Key::Plugin(plugin) = &provider.key
+        if let ProviderKey::Plugin(plugin) = &provider.key
             && tokio::time::timeout(RELOAD_PERIOD, plugin.ready()).await.is_err()
         {
             return false;

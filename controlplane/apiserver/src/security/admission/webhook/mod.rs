@@ -184,8 +184,8 @@ impl Webhooks {
                 "mutated": is_changed});
             let key = format!("mutation.webhook.admission.k8s.io/{place}");
             attributes.notes.annotate(key, mutation.to_string());
-            let open = format!("failed-open.mutation.webhook.admission.k8s.io/{place}");
-            settle(hook, attributes, &open, outcome.map(|_| ()))?;
+            let annotation_key = format!("failed-open.mutation.webhook.admission.k8s.io/{place}");
+            apply_failure_policy(hook, attributes, &annotation_key, outcome.map(|_| ()))?;
         }
         passes.remember(MUTATING, |state: &mut Reinvocation| {
             state.output = (!state.invoked.is_empty()).then(|| object.clone());
@@ -241,9 +241,9 @@ impl Webhooks {
         let calls = wanted.iter().enumerate().map(|(index, (hook, form))| async move {
             let outcome = self.call(hook, question, form, object).await;
             self.count(hook, outcome.as_ref().err());
-            let open =
+            let annotation_key =
                 format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{index}");
-            settle(hook, attributes, &open, outcome.map(|_| ()))
+            apply_failure_policy(hook, attributes, &annotation_key, outcome.map(|_| ()))
         });
         // All calls run to completion, and the first denial is returned.
         let mut calls: FuturesUnordered<_> = calls.collect();
@@ -326,7 +326,7 @@ async fn conditions_hold(
         None => None,
     };
     let object = question.shown(form, object).await?;
-    let holds = cel_authorizer.settle(|authorizer| {
+    let holds = cel_authorizer.evaluate(|authorizer| {
         let subject = Subject {
             object: &object,
             old: old.as_deref().unwrap_or(&Value::Null),
@@ -341,11 +341,11 @@ async fn conditions_hold(
     holds.await.map_err(|why| attributes.forbidden(&why))
 }
 
-/// Applies the failure policy. Failing open adds an audit annotation with the key `open`.
-fn settle(
+/// Applies the failure policy. Failing open adds an audit annotation with the key `annotation_key`.
+fn apply_failure_policy(
     hook: &Hook,
     attributes: &Attributes<'_>,
-    open: &str,
+    annotation_key: &str,
     outcome: Result<(), Failure>,
 ) -> Result<(), ApiError> {
     let why = match outcome {
@@ -358,7 +358,7 @@ fn settle(
         return Err(ApiError::internal(text));
     }
     tracing::warn!(configuration = %hook.configuration, "webhook failed open: {text}");
-    attributes.notes.annotate(open, &hook.name);
+    attributes.notes.annotate(annotation_key, &hook.name);
     Ok(())
 }
 
