@@ -12,7 +12,7 @@ use crate::{Author, Error, History, ObjectId, Operation, Position, State, keys};
 /// Selects changes.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    /// Those of this object alone.
+    /// Only the changes of this object.
     pub object: Option<ObjectId>,
     /// Otherwise those of this namespace, or of all.
     pub namespace: Option<String>,
@@ -33,7 +33,7 @@ pub struct Found {
     pub id: ObjectId,
     /// The time and revision of the change.
     pub at: Position,
-    /// What it did.
+    /// The kind of change.
     pub operation: Operation,
     /// The requester, if known.
     pub author: Option<Author>,

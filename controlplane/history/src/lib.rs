@@ -31,7 +31,7 @@ pub use known::Known;
 pub use past::{Past, State};
 pub use stored::{Author, Gap, Operation};
 
-/// What the history must be told about the content of objects.
+/// Encrypts and compares objects, which are opaque to the history.
 pub trait Content: Send + Sync {
     /// Encrypts bytes that reveal the object, if it is encrypted at rest.
     fn seal(&self, id: &ObjectId, bytes: Vec<u8>) -> Result<Vec<u8>, Error>;

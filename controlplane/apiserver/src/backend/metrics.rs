@@ -110,16 +110,16 @@ impl Metrics {
             registry.register(Box::new(made.clone()))?;
             Ok::<_, prometheus::Error>(made)
         };
-        let request_labels = REQUEST_LABELS;
+        let common = REQUEST_LABELS;
         let requests = counter(
             "apiserver_request_total",
             "Requests by verb, resource, scope and answer code.",
-            &[&request_labels[..], &["code"]].concat(),
+            &[&common[..], &["code"]].concat(),
         )?;
         let terminations = counter(
             "apiserver_request_terminations_total",
             "Requests that the server ended in self-defense.",
-            &[&request_labels[..], &["code"]].concat(),
+            &[&common[..], &["code"]].concat(),
         )?;
         let dropped = counter(
             "apiserver_dropped_requests_total",
@@ -131,11 +131,8 @@ impl Metrics {
             "Requests in flight by kind.",
             &["request_kind"],
         )?;
-        let long_running = gauge(
-            "apiserver_longrunning_requests",
-            "Watches and streams that are open.",
-            &request_labels,
-        )?;
+        let long_running =
+            gauge("apiserver_longrunning_requests", "Watches and streams that are open.", &common)?;
         let objects = gauge(
             "apiserver_resource_objects",
             "Objects in the watch caches.",
@@ -154,7 +151,7 @@ impl Metrics {
                 "How long answers took, watches and streams apart.",
             )
             .buckets(DURATION_BUCKETS.to_vec()),
-            &request_labels,
+            &common,
         )?;
         registry.register(Box::new(durations.clone()))?;
         Ok(Self {
@@ -192,12 +189,12 @@ impl Metrics {
 
     /// Counts a finished request.
     pub fn finished(&self, info: &RequestInfo, served: bool, code: u16, took: Duration) {
-        let request_labels = labels(info, served);
+        let common = labels(info, served);
         let code = code.to_string();
-        let with_code = [&request_labels[..], &[code.as_str()]].concat();
+        let with_code = [&common[..], &[code.as_str()]].concat();
         self.requests.with_label_values(&with_code).inc();
         if !info.is_long_running() {
-            self.durations.with_label_values(&request_labels).observe(took.as_secs_f64());
+            self.durations.with_label_values(&common).observe(took.as_secs_f64());
         }
     }
 
@@ -224,7 +221,7 @@ impl Metrics {
         self.in_flight.with_label_values(&[kind]).set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
-    /// Counts an open stream until the answer is dropped.
+    /// Counts an open stream until the returned guard is dropped.
     pub fn open_stream(&self, info: &RequestInfo, served: bool) -> OpenStream {
         let gauge = self.long_running.with_label_values(&labels(info, served));
         gauge.inc();

@@ -58,7 +58,7 @@ pub(crate) struct Failure {
     pub(crate) uid: String,
     /// What failed: a request, a webhook, a route or a host.
     pub(crate) key: String,
-    /// Of the latest failure.
+    /// The latest failure's message.
     pub(crate) message: String,
     pub(crate) code: u16,
     pub(crate) count: u64,

@@ -168,9 +168,9 @@ pub const HISTORY_PEER_SILENCE_MAX: Duration = Duration::from_secs(15);
 pub(crate) const HISTORY_ERASURES_AT_ONCE: usize = 64;
 /// Bytes of a client program's name that are kept.
 pub const HISTORY_CLIENT_BYTES_MAX: usize = 64;
-/// Changes in one answer, unless the request says how many.
+/// The default page size of a list of changes.
 pub const HISTORY_CHANGES_DEFAULT: usize = 200;
-/// The most that it may say.
+/// The largest page size.
 pub const HISTORY_CHANGES_MAX: usize = 1_000;
 /// How long an administrator's read waits for the store before it takes the local history as it is.
 pub(crate) const HISTORY_QUORUM_WAIT: Duration = Duration::from_secs(5);

@@ -19,9 +19,9 @@ pub const AUTHENTICATED: &str = "system:authenticated";
 pub const MASTERS: &str = "system:masters";
 /// The group of node agents.
 pub const NODES: &str = "system:nodes";
-/// What a node agent's user name starts with.
+/// The prefix of a kubelet's user name.
 pub const NODE_PREFIX: &str = "system:node:";
-/// What a service account's user name starts with: `system:serviceaccount:<namespace>:<name>`.
+/// The prefix of `system:serviceaccount:<namespace>:<name>`.
 pub const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 /// The group of all service accounts.
 pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
@@ -35,7 +35,7 @@ pub struct User {
     pub uid: String,
     /// The groups, in the order authentication found them.
     pub groups: Vec<String>,
-    /// What else the authenticator knows, such as the bound pod of a token.
+    /// Extra attributes, such as a token's bound pod.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 

@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::pki::Pki;
 
-/// What is answered.
+/// A scripted response.
 pub(super) enum Reply {
     Json(Value),
     Text(u16, &'static str),

@@ -151,7 +151,7 @@ impl Client {
         self.send("POST", target, Some(&body)).await
     }
 
-    /// Asks until the answer is as wanted.
+    /// Polls until the response satisfies `wanted`.
     async fn get_until(&self, target: &str, wanted: impl Fn(&(u16, Value)) -> bool) -> Value {
         let mut last = (0, Value::Null);
         for _ in 0..300 {
@@ -289,7 +289,7 @@ async fn two_servers_share_one_store() {
     let slice = admin.get(slice).await.1;
     assert_eq!(slice["endpoints"].as_array().map(Vec::len), Some(2), "{slice}");
 
-    // One that stops leaves at once; the last address stays.
+    // A server that stops leaves the endpoints at once, unless it is the last.
     other.shutdown().await;
     let one = json!([{"ip": "192.0.2.1"}]);
     let left = admin.get_until(endpoints, |(_, left)| left["subsets"][0]["addresses"] == one).await;

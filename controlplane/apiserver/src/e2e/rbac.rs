@@ -81,7 +81,7 @@ async fn what_an_administrator_takes_from_a_component_stays_taken_after_a_restar
     own["metadata"]["annotations"]["rbac.authorization.kubernetes.io/autoupdate"] = "false".into();
     let (code, answer) = admin.send("PUT", &path, Some(&own)).await;
     assert_eq!(code, 200, "{answer}");
-    // One that lacks something gets it back.
+    // A bootstrap role regains a removed rule.
     let dns = format!("{RBAC}/clusterroles/system:kube-dns");
     let (_, mut less) = admin.get(&dns).await;
     less["rules"] = json!([]);

@@ -147,7 +147,7 @@ async fn webhooks_refuse_what_they_are_asked_about() {
     let mut maps = hook("maps", server.config("/"), &["configmaps"]);
     maps["namespaceSelector"] =
         json!({"matchExpressions": [{"key": "free", "operator": "DoesNotExist"}]});
-    // Nobody could get rid of this one if it were asked about itself.
+    // This webhook could not be deleted if it were called for its own configuration.
     let own = hook("own", server.config("/all"), &["validatingwebhookconfigurations", "nodes"]);
     configure(&admin, "validating", "all", json!([maps, own])).await;
 

@@ -92,7 +92,7 @@ impl Health {
         last + &total
     }
 
-    /// The answer at `path`, if it is a health path.
+    /// Runs the checks of `path`, if it is a health endpoint.
     pub async fn answer(&self, path: &str, query: &Query) -> Option<Response> {
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
         let endpoint = parts.next()?;

@@ -39,7 +39,7 @@ impl Issuer {
         Self { ca_pem: Some(ca_pem.to_owned()), ..self }
     }
 
-    /// The answer at `path`, if it is one of these.
+    /// The document at `path`, if there is one.
     pub fn answer(&self, path: &str) -> Option<Response> {
         let mut response = match path {
             CONFIGURATION => exchange::json(StatusCode::OK, &self.configuration),

@@ -46,7 +46,7 @@ pub(crate) struct Agent {
     allow_loopback: bool,
 }
 
-/// Why an agent did not answer, in the form of Go's client.
+/// A failed request to a kubelet, in the wording of Go's client.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
 pub(crate) struct NodeError {

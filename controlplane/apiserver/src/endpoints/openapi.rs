@@ -67,7 +67,7 @@ impl Document {
 }
 
 impl OpenApi {
-    /// The answer at `path`, if there is a document.
+    /// The document at `path`, if there is one.
     pub(crate) async fn answer(
         &self,
         apis: &Apis,

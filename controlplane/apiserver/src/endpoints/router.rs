@@ -114,7 +114,8 @@ impl Router {
         (info.path.starts_with("/apis") || info.path.starts_with("/openapi/")) && !self.serves(info)
     }
 
-    /// Whether a request can be made of the past. Documents and users' rights are today's.
+    /// Whether a request is allowed under `/history/at/`. Discovery and reviews use the current
+    /// state.
     fn has_past(&self, info: &RequestInfo) -> bool {
         let is_own_group =
             matches!(&*info.api_group, "authorization.k8s.io" | "authentication.k8s.io");

@@ -213,7 +213,7 @@ impl Reading {
     }
 }
 
-/// The answer of a server without a history.
+/// The error of a server whose history is disabled.
 pub(crate) fn turned_off() -> ApiError {
     ApiError::unknown_resource().saying("the history is turned off on this API server", "NotFound")
 }

@@ -145,7 +145,8 @@ impl Connections {
             }
         };
         let identity = Arc::new(self.tls.identify(stream.get_ref().1.peer_certificates()));
-        // The answers and events of many streams become ready together, and share a record and a packet.
+        // Coalesce writes: the frames of many streams become ready together and can share a TLS
+        // record.
         let stream = match stream.get_ref().1.alpn_protocol() {
             Some(b"h2") => Either::Left(Gather::always(stream)),
             _ => Either::Right(stream),

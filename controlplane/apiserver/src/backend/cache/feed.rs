@@ -76,7 +76,7 @@ impl WatchCache {
                 retries.reset();
             }
             tokio::time::sleep(retries.failed()).await;
-            // What a corrupt member sent before it found out may be wrong.
+            // Events that a member sent before it detected its corruption may be wrong.
             let known = std::mem::replace(&mut corruptions, self.client.corruptions());
             filled &= known == corruptions;
         }

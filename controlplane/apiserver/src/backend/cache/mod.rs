@@ -74,7 +74,7 @@ pub struct WatchCache {
     progress: watch::Sender<Progress>,
     waiting: AtomicUsize,
     progress_wanted: Notify,
-    /// Whether the store can be asked for progress (etcd before 3.4.31 answers it wrongly).
+    /// Whether the store's progress notifications are reliable, unlike those of etcd before 3.4.31.
     supports_progress: Arc<AtomicBool>,
     view: OnceLock<Arc<dyn View>>,
     is_closed: AtomicBool,

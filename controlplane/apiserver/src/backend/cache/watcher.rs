@@ -29,7 +29,7 @@ pub enum Start {
 /// One event as a watcher sees it.
 #[derive(Clone, Debug)]
 pub struct WatchedEvent {
-    /// What happened.
+    /// The event type.
     pub kind: EventKind,
     /// The object after it, or the last known one.
     pub entry: Arc<Entry>,
@@ -37,7 +37,7 @@ pub struct WatchedEvent {
     event: Option<Arc<Event>>,
 }
 
-/// What comes next on a watch.
+/// The next item of a watch.
 #[derive(Debug)]
 pub enum WatchItem {
     /// Events, at least one.

@@ -68,7 +68,7 @@ impl Registry {
 
     /// Reads the level now. It stays as it is if the store does not answer.
     pub(crate) async fn refresh_level(&self) {
-        // One at a time, so that an earlier answer does not come last.
+        // Serialized, so that a stale response cannot overwrite a newer one.
         let _turn = self.reading_level.lock().await;
         match self.client.read_level().await {
             Ok(Some(level)) => self.set_level(level),

@@ -92,7 +92,7 @@ impl EncodedObject {
         }
     }
 
-    /// The same with its document taken out (no bytes), or put back.
+    /// The same offsets with other bytes, to take the document out or put it back.
     pub(crate) fn with_bytes(&self, bytes: Vec<u8>) -> Self {
         Self {
             bytes: bytes.into(),

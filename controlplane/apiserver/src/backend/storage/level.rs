@@ -9,7 +9,7 @@ use super::{Cas, Client, Key, KeyRange, Record, Revision, StoreError, encode, ke
 
 /// `kijabi upgrade --finish` writes it, too.
 const KEY: &str = "/kijabi/level";
-/// The same for one of several clusters in a store, which goes below its `--etcd-prefix`.
+/// The key for one of several clusters in a store, under its `--etcd-prefix`.
 const PREFIXED_KEY: &str = "/registry/kijabi/level";
 /// Keys that kube-apiserver creates from a version on, newest first.
 const MARKS: [(Level, &str); 1] =

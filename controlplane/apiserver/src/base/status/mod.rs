@@ -91,7 +91,7 @@ pub struct ListMeta {
     pub next: String,
 }
 
-/// A `metav1.Status`: the body of every error answer, and of a finished deletion.
+/// A `metav1.Status`: the body of every error response, and of a finished deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[expect(clippy::struct_field_names, reason = "the field is named so on the wire")]
 #[serde(rename_all = "camelCase")]
@@ -107,7 +107,7 @@ pub struct Status {
     /// The reason, empty for a success.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub reason: Cow<'static, str>,
-    /// What it is about.
+    /// The object and the causes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<Details>,
     /// The HTTP status code, absent for a success.
@@ -116,7 +116,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// The answer to a deletion that removed the object.
+    /// The response to a deletion that removed the object.
     pub fn deleted(resource: GroupResource<'_>, name: &str, uid: &str) -> Self {
         let details = Details { uid: uid.into(), ..about(resource, name) };
         Self::success(Some(details))
@@ -142,7 +142,7 @@ impl Status {
     }
 }
 
-/// A failed request: everything the client is told of it. Boxed, so that `Result`s stay small.
+/// A failed request's Status. Boxed, so that `Result`s stay small.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiError(Box<Status>);
 

@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(one.renew().await.unwrap(), [address(1)].into());
         assert_eq!(two.renew().await.unwrap(), [address(1), address(2)].into());
         assert_eq!(two.leave().await.unwrap(), [address(1)].into());
-        // One that died: nobody renews its lease.
+        // A crashed server, whose lease expires.
         let lease = client.grant_lease(1).await.unwrap();
         let value = json!({"metadata": {}, "subsets": [{"addresses": [{"ip": "192.0.2.3"}]}]});
         let key = Key::object(PREFIX, "", "192.0.2.3").unwrap();

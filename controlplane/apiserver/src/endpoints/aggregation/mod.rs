@@ -76,7 +76,7 @@ pub struct Remotes {
     by_name: RwLock<BTreeMap<String, Arc<Remote>>>,
 }
 
-/// A server that answers for one version of a group.
+/// The extension server of one group version.
 #[derive(Debug)]
 struct Remote {
     spec: Value,
@@ -157,7 +157,7 @@ impl Aggregation {
         self.0.described.read().clone()
     }
 
-    /// Whether another server answers a request.
+    /// Whether a request belongs to an extension server.
     pub fn has(&self, info: &RequestInfo) -> bool {
         self.find(info).is_some()
     }

@@ -292,7 +292,7 @@ fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// The backend's answer with its links and redirects changed.
+/// Rewrites the links and redirects in a backend's response.
 fn rewritten(answer: http::Response<Incoming>, url_mapping: &UrlMapping) -> Response {
     let mut response = forward::answer(answer);
     let headers = response.headers_mut();

@@ -12,7 +12,7 @@ pub enum Form {
 }
 
 impl Form {
-    /// The content type of an answer.
+    /// The response's `Content-Type`.
     pub fn content_type(self) -> &'static str {
         match self {
             Self::Plain => "application/json",

@@ -15,9 +15,9 @@ use crate::base::status::ApiError;
 /// The APIs of the cluster at one moment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Apis {
-    /// Those that this server serves.
+    /// The local kinds.
     pub(crate) kinds: Arc<Catalogue>,
-    /// Those behind an APIService.
+    /// The aggregated group versions.
     pub(crate) remote: Arc<Vec<RemoteVersion>>,
 }
 

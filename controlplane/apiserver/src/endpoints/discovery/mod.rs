@@ -54,7 +54,7 @@ impl Discovery {
         paths
     }
 
-    /// The answer at `path`, if there is a document.
+    /// The discovery document at `path`, if there is one.
     pub(crate) async fn answer(
         &self,
         apis: &Apis,

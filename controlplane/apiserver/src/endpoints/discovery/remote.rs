@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 pub struct RemoteVersion {
     pub(super) group: String,
     pub(super) version: String,
-    /// Of the group among groups, and of the version in its group.
+    /// `groupPriorityMinimum` and `versionPriority`.
     pub(crate) priority: (i64, i64),
     /// The `resources` of its `APIResourceList`.
     resources: Value,

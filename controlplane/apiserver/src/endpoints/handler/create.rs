@@ -23,7 +23,7 @@ use crate::base::user::user_info;
 use crate::security::admission::Operation;
 
 const SUFFIX_LENGTH: usize = 5;
-/// What a generated name may hold: no vowels, so no words.
+/// No vowels, so that a suffix spells no word.
 const SUFFIX_LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const GENERATED_NAME_MAX: usize = 63;
 

@@ -78,7 +78,7 @@ pub(super) fn status_response(call: &Call, code: StatusCode, status: &Status) ->
     response
 }
 
-/// The kinds whose deletion answers with the object.
+/// The kinds whose deletion returns the object.
 fn answers_with_object(kind: &Kind) -> bool {
     let plurals: &[&str] = match kind.group {
         "" => &[

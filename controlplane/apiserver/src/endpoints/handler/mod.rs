@@ -356,7 +356,7 @@ impl Call {
         ApiError::not_found(self.resource(), &self.name)
     }
 
-    /// Who is written into `managedFields`: the parameter, or the first word of the user agent.
+    /// The field manager: the parameter, or the first word of the user agent.
     fn manager(&self, asked: &str) -> String {
         if !asked.is_empty() {
             return asked.to_owned();

@@ -18,7 +18,7 @@ pub(super) const UNSAFE_DELETE: &str = "ignoreStoreReadErrorWithClusterBreakingP
 /// The `apiVersion` of options.
 const OPTIONS_VERSION: &str = "meta.k8s.io/v1";
 
-/// What is done about unknown and duplicate fields.
+/// How unknown and duplicate fields are treated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum FieldValidation {
     Ignore,

@@ -69,7 +69,7 @@ impl Handlers {
         }
     }
 
-    /// The history, if the right by which the request was authorized reaches back to `at`.
+    /// The history, if the permission that authorized the request applies at `at`.
     async fn reading_for(&self, call: &Call, at: u64) -> Result<Reading, ApiError> {
         let recording = self.history().ok_or_else(history::turned_off)?;
         let Some(authorizer) = self.authorizer() else { return recording.read().await };

@@ -17,7 +17,6 @@ use crate::base::body::{self, RequestBody};
 use crate::base::exchange::Response;
 use crate::base::status::ApiError;
 
-/// What kind of patch a body is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PatchType {
     Apply,

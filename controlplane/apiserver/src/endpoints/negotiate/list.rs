@@ -52,7 +52,7 @@ impl ListMeta {
 pub enum ListWriter {
     /// As they are cached.
     Cached(Vec<Arc<Entry>>),
-    /// Made for this answer.
+    /// Converted for this response.
     Objects(Vec<Value>),
 }
 
@@ -66,7 +66,7 @@ impl ListWriter {
 }
 
 impl Output {
-    /// An answer with a list.
+    /// A response with a list.
     pub fn list(
         &self,
         kind: &Kind,

@@ -35,7 +35,7 @@ type Readings = BTreeMap<String, (Instant, Arc<Reading>)>;
 /// The time and result of the last scrape.
 type Round = (Instant, Arc<Readings>);
 
-/// Gives the summary of a node that runs in this process, and has no address to be asked at.
+/// Returns the stats summary of an in-process node, which has no address.
 #[allow(clippy::type_complexity, reason = "this is its name")]
 pub(crate) struct SummaryOf(pub(crate) Box<dyn Fn(&str) -> Option<Vec<u8>> + Send + Sync>);
 

@@ -43,7 +43,7 @@ pub(super) struct ItemMeta {
     /// Unique in its resource and namespace.
     id: String,
     resource: String,
-    /// Of a volume, its claim's.
+    /// For a volume, its claim's namespace.
     namespace: String,
     /// Empty if that namespace was gone.
     namespace_uid: String,

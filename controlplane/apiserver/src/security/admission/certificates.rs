@@ -135,7 +135,7 @@ pub(crate) async fn is_authorized_for_signer(
     Ok(false)
 }
 
-/// Writing a signer's ClusterTrustBundle needs the right to `attest` for that signer.
+/// Writing a signer's ClusterTrustBundle requires `attest` on that signer.
 pub(super) struct Attestation(pub(super) Authorizer);
 
 impl Plugin for Attestation {

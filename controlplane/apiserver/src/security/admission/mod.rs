@@ -327,7 +327,7 @@ impl Chain {
             Box::new(topology_labels::PodTopologyLabels::new(policies.topology.clone())),
             Box::new(resize::DeclaredFeatures(objects.clone())),
             Box::new(resize::Capacity(objects.clone())),
-            // What follows comes last, in this order.
+            // The remaining plugins must come last, in this order.
             Box::new(policy::Mutating(policy::Source {
                 plurals: ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"],
                 policies: policies.mutating.clone(),

@@ -91,7 +91,7 @@ impl Plugin for NamespaceLifecycle {
     }
 
     fn handles(&self, operation: Operation) -> bool {
-        // What is left of a namespace that is gone can still lose its finalizers.
+        // Not updates, so that objects left in a deleted namespace can still lose their finalizers.
         matches!(operation, Operation::Create | Operation::Delete)
     }
 

@@ -130,7 +130,8 @@ impl AdmissionConfig {
         &self,
         mut defaults: Vec<Box<dyn Plugin>>,
     ) -> Result<Vec<Box<dyn Plugin>>, String> {
-        // What follows ResourceQuota is part of a kind's storage in Kubernetes: it always runs.
+        // The checks after ResourceQuota belong to storage in Kubernetes, so they cannot be
+        // disabled.
         let last = defaults.iter().position(|plugin| plugin.name() == "ResourceQuota");
         let mandatory = defaults.split_off(last.map_or(0, |last| last + 1));
         let mut plugins = optional::plugins();

@@ -135,8 +135,8 @@ impl Policy {
         self.scope_of(self.rules.iter().find(|rule| rule.matches(info, user))?)
     }
 
-    /// The same for a URL that stands for a resource request. A rule for the URL can add an event,
-    /// but cannot suppress one.
+    /// Like `scope`, for a URL that stands for a resource request. A rule for the URL can add an
+    /// event, but cannot suppress one.
     pub(super) fn scope_as(
         &self,
         url: &RequestInfo,

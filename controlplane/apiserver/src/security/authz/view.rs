@@ -77,8 +77,8 @@ impl Policy {
         Self::of(defaults::objects(), awaited)
     }
 
-    /// The same without the built-in objects that a bare server never creates; they would stay in force
-    /// unseen.
+    /// Like `new`, without the built-in objects that a bare server never creates. They would stay
+    /// in force unseen.
     pub(crate) fn bare(awaited: usize) -> Arc<Self> {
         let mut objects = defaults::objects();
         objects.retain(|object| !defaults::is_extra(object));

@@ -1,4 +1,4 @@
-//! The authorization webhook: another server answers SubjectAccessReviews, and its answers are cached.
+//! The webhook authorizer, which sends SubjectAccessReviews and caches the decisions.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -26,9 +26,9 @@ pub struct WebhookConfig {
     pub kubeconfig: PathBuf,
     /// The version of the reviews: `v1` or `v1beta1`.
     pub version: String,
-    /// How long an answer that allows is kept.
+    /// How long an allowed decision is cached.
     pub authorized_ttl: Duration,
-    /// How long any other answer is kept.
+    /// How long any other decision is cached.
     pub unauthorized_ttl: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! Constrained impersonation (KEP-5284). It takes two rights: `impersonate:MODE` on each part of the
-//! identity, and `impersonate-on:MODE:VERB` on what the request is about.
+//! Constrained impersonation (KEP-5284). It requires `impersonate:MODE` on each part of the
+//! identity, and `impersonate-on:MODE:VERB` on the request's target.
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -54,7 +54,7 @@ pub(super) async fn allowed(
     Ok(None)
 }
 
-/// The modes that can give `wanted`, each with the rights that it needs on the identity.
+/// The modes that can grant `wanted`, each with the permissions that it requires.
 fn modes(user: &User, wanted: &User) -> Vec<(&'static str, Vec<RequestInfo>)> {
     let is_name_only = wanted.uid.is_empty() && wanted.groups.is_empty() && wanted.extra.is_empty();
     let node = wanted.name.strip_prefix(NODE_PREFIX);

@@ -49,7 +49,7 @@ pub(super) fn decorate(
     response
 }
 
-/// The answer to a HEAD request: the headers alone, with the length the body would have had.
+/// The response to a HEAD request: only the headers, with the body's length.
 pub(super) fn without_body(response: Response) -> Response {
     let (mut parts, content) = response.into_parts();
     // A proxied response already has one.

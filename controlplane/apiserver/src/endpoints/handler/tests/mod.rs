@@ -42,7 +42,7 @@ struct Api {
     shutdown: Shutdown,
 }
 
-/// One answer.
+/// A buffered response.
 #[derive(Debug)]
 struct Answer {
     code: u16,
