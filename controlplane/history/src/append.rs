@@ -7,7 +7,7 @@ use parking_lot::MutexGuard;
 use prost::Message;
 use rocksdb::DBPinnableSlice;
 
-use crate::database::{below, in_order};
+use crate::database::{item_with_prefix, total_order};
 use crate::keys::Key;
 use crate::latest::Latest;
 use crate::limits::{CHAIN_MAX, GAPS_MAX, OBJECT_BURST_BYTES_MIN, OBJECT_BURSTS, OBJECT_SHARE};
@@ -18,11 +18,11 @@ use crate::{Author, Error, Gap, History, ObjectId, Operation, Position, delta, k
 /// A new state of an object, or its removal.
 #[derive(Clone, Debug, Default)]
 pub struct Change<'a> {
-    /// Which object.
+    /// The object that changed.
     pub id: ObjectId,
-    /// When.
+    /// The time and revision of the change.
     pub at: Position,
-    /// Who asked for it, if anybody did.
+    /// The requester, if known.
     pub author: Option<&'a Author>,
     /// The new state, empty if the content is not to be kept; `None` for a removal.
     pub object: Option<&'a [u8]>,
@@ -32,16 +32,16 @@ pub struct Change<'a> {
 
 /// Changes that are written together or not at all.
 pub struct Batch<'a> {
-    pub(crate) history: &'a History,
+    history: &'a History,
     /// Its lock makes this the only writer.
     pub(crate) pending: MutexGuard<'a, Pending>,
-    /// What the database has, as far as it was read ahead.
-    pub(crate) known: HashMap<Key, Option<DBPinnableSlice<'a>>>,
-    /// For the next head that is read: the last one's buffer is still in the processor's cache.
-    pub(crate) spare: Cell<Vec<u8>>,
+    /// Values prefetched from the database.
+    prefetched: HashMap<Key, Option<DBPinnableSlice<'a>>>,
+    /// Reused for the next head, because it is still in the CPU cache.
+    spare_buffer: Cell<Vec<u8>>,
     namespaces: BTreeMap<String, Usage>,
     pub(crate) extent: Option<Extent>,
-    /// Whose erased records must leave the files, too.
+    /// Objects whose erased records must also be compacted out of the files.
     erased: Vec<ObjectId>,
 }
 
@@ -55,13 +55,13 @@ impl History {
     /// Begins a write.
     pub fn batch(&self) -> Batch<'_> {
         let mut pending = self.writer.lock();
-        // The batch before may have been given up.
+        // The previous batch may have been dropped without a commit.
         pending.clear();
         Batch {
             history: self,
             pending,
-            known: HashMap::new(),
-            spare: Cell::default(),
+            prefetched: HashMap::new(),
+            spare_buffer: Cell::default(),
             namespaces: BTreeMap::new(),
             extent: None,
             erased: Vec::new(),
@@ -70,7 +70,7 @@ impl History {
 }
 
 impl Batch<'_> {
-    /// Notes what an object is like when the history begins, which must be empty so far.
+    /// Records an object's initial state. The history must not have begun yet.
     pub fn baseline(&mut self, change: &Change<'_>) -> Result<(), Error> {
         let Position { time, revision } = change.at;
         self.set_head(&change.id, None, change.object, &Head { time, revision, ..Head::default() })
@@ -87,7 +87,7 @@ impl Batch<'_> {
         let mut record = Record { missing_since: change.missing_since, ..Record::default() };
         if let Some(latest) = self.state(id)? {
             self.record_after(&latest, change, record)?;
-            self.spare.set(latest.into_buffer());
+            self.spare_buffer.set(latest.into_buffer());
         } else if change.object.is_some() {
             record.set_operation(Operation::Created);
             let (Position { time, revision }, _) = self.add(change, &record, change.author, false);
@@ -140,11 +140,64 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Prefetches the latest states of `ids` in one batched read. They are kept until the next
+    /// call.
+    pub fn read_ahead<'a>(
+        &mut self,
+        ids: impl IntoIterator<Item = &'a ObjectId>,
+    ) -> Result<(), Error> {
+        self.prefetched.clear();
+        let ids: Vec<_> = ids.into_iter().collect();
+        let exist = self.read(ids.iter().map(|id| id.head()).collect())?;
+        let existing = ids.iter().zip(exist).filter(|(_, exists)| *exists);
+        self.read(existing.map(|(id, _)| id.tail()).collect()).map(drop)
+    }
+
+    /// `None` if the object does not exist.
+    fn state(&self, id: &ObjectId) -> Result<Option<Latest>, Error> {
+        let head = self.get(&id.head(), |bytes| Head::read(bytes, self.spare_buffer.take()))?;
+        let Some(head) = head else { return Ok(None) };
+        let tail = self.get(&id.tail(), |bytes| Head::read(bytes, Vec::new()))?;
+        self.history.latest(id, head, tail).map(Some)
+    }
+
+    /// Writes `state` whole, in place of `latest`; `None` for an object that is gone.
+    fn set_head(
+        &mut self,
+        id: &ObjectId,
+        latest: Option<&Latest>,
+        state: Option<&[u8]>,
+        head: &Head,
+    ) -> Result<(), Error> {
+        let content = &self.history.content;
+        if let Some(state) = state {
+            let is_sealed = !state.is_empty() && !content.is_plain(id, state);
+            let sealed = is_sealed.then(|| content.seal(id, state.to_vec())).transpose()?;
+            let state = sealed.as_deref().unwrap_or(state);
+            self.pending.put(&id.head(), |bytes| head.encode_with(state, bytes));
+        } else {
+            self.pending.delete(&id.head());
+        }
+        if latest.is_some_and(Latest::has_tail) {
+            self.pending.delete(&id.tail());
+        }
+        Ok(())
+    }
+
+    /// Merges an object's tail into its head, so that no earlier state remains there. Returns the
+    /// bytes written.
+    pub(crate) fn fold(&mut self, id: &ObjectId) -> Result<usize, Error> {
+        let Some(latest) = self.state(id)?.filter(Latest::has_tail) else { return Ok(0) };
+        let state = &latest.head.object;
+        self.set_head(id, Some(&latest), Some(state), &latest.head.without_object())?;
+        Ok(state.len())
+    }
+
     fn burst(&self) -> u64 {
         (self.history.settings.budget / OBJECT_SHARE).max(OBJECT_BURST_BYTES_MIN)
     }
 
-    /// Gives an object back what time has earned it, and says whether it has still spent too much.
+    /// Refills the object's token bucket. Returns whether it is still over its limit.
     fn refill(&self, head: &mut Head, time: u64) -> bool {
         let settings = self.history.settings;
         let burst = self.burst();
@@ -156,8 +209,8 @@ impl Batch<'_> {
         head.spent > burst
     }
 
-    /// Takes back the object's latest update, so that `record` stands for both. Returns the state
-    /// before that update.
+    /// Removes the object's latest update, so that `record` covers both. Returns the state before
+    /// that update.
     fn merge(
         &mut self,
         Change { id, author, .. }: &Change<'_>,
@@ -192,13 +245,13 @@ impl Batch<'_> {
     pub fn erase(&mut self, change: &Change<'_>) -> Result<(), Error> {
         self.write()?;
         let (id, prefix) = (&change.id, change.id.prefix());
-        let mut cursor = self.history.db.raw_iterator_opt(in_order());
+        let mut cursor = self.history.db.raw_iterator_opt(total_order());
         cursor.seek(&prefix);
-        if below(&cursor, &prefix)?.is_none() {
+        if item_with_prefix(&cursor, &prefix)?.is_none() {
             return Ok(());
         }
-        while let Some((rest, value)) = below(&cursor, &prefix)? {
-            if let Some(at) = Position::of_bytes(rest) {
+        while let Some((rest, value)) = item_with_prefix(&cursor, &prefix)? {
+            if let Some(at) = Position::from_bytes(rest) {
                 self.remove(id, at, size(id, value.len()));
             }
             cursor.next();
@@ -222,14 +275,14 @@ impl Batch<'_> {
         self.extent = Some(extent);
     }
 
-    /// Writes it all.
+    /// Writes the batch.
     pub fn commit(mut self) -> Result<(), Error> {
         self.write()?;
         self.erased.sort();
         for ids in
             self.erased.chunk_by(|a, b| a.resource == b.resource && a.namespace == b.namespace)
         {
-            // This also writes the memory table out, which ends the log that has them.
+            // Flushing the memtable also retires the WAL that holds the erased records.
             self.history.db.flush()?;
             let (from, to) = (ids.first().map(ObjectId::prefix), ids.last().map(ObjectId::end));
             self.history.db.compact_range(from, to);
@@ -238,7 +291,7 @@ impl Batch<'_> {
     }
 
     fn write(&mut self) -> Result<(), Error> {
-        self.known.clear();
+        self.prefetched.clear();
         for (namespace, usage) in &self.namespaces {
             if *usage == Usage::default() {
                 self.pending.delete(&keys::usage(namespace));
@@ -263,21 +316,21 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Reads keys ahead, and says which are there.
-    pub(crate) fn read(&mut self, keys: Vec<Key>) -> Result<Vec<bool>, Error> {
+    /// Prefetches keys and returns which of them exist.
+    fn read(&mut self, keys: Vec<Key>) -> Result<Vec<bool>, Error> {
         let values = self.history.get_all(&keys)?;
         let found = values.iter().map(Option::is_some).collect();
-        self.known.extend(keys.into_iter().zip(values));
+        self.prefetched.extend(keys.into_iter().zip(values));
         Ok(found)
     }
 
     /// The value of `key`, with the writes of this batch.
-    pub(crate) fn get<T>(
+    fn get<T>(
         &self,
         key: &[u8],
         decode: impl FnOnce(&[u8]) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        match self.pending.get(key).or_else(|| self.known.get(key).map(Option::as_deref)) {
+        match self.pending.get(key).or_else(|| self.prefetched.get(key).map(Option::as_deref)) {
             Some(value) => value.map(decode).transpose(),
             None => self.history.db.get_pinned(key)?.as_deref().map(decode).transpose(),
         }
@@ -298,7 +351,7 @@ impl Batch<'_> {
         self.history.content.seal(id, delta::make(base, state))
     }
 
-    /// Adds a record after all of its namespace; returns where, and its size.
+    /// Appends a record after all others of its namespace. Returns its position and size.
     fn add(
         &mut self,
         Change { id, at, .. }: &Change<'_>,
@@ -306,7 +359,7 @@ impl Batch<'_> {
         author: Option<&Author>,
         begins_tail: bool,
     ) -> (Position, u64) {
-        // After a restore, revisions may have gone back; then the time must go on.
+        // A restore can lower revisions, so the time must advance to keep the order.
         let is_behind = at.revision <= record.revision_before;
         let time = at.time.max(self.usage(&id.namespace).latest + u64::from(is_behind));
         let at = Position { time, ..*at };

@@ -4,24 +4,15 @@ use std::collections::BinaryHeap;
 
 use prost::Message as _;
 
-use crate::database::{Cursor, below, in_order};
+use crate::database::{Cursor, item_with_prefix, total_order};
 use crate::limits::{ANSWER_BYTES_MAX, SCANNED_CHANGES_MAX};
 use crate::stored::Record;
-use crate::{Author, Error, History, ObjectId, Operation, State, keys};
+use crate::{Author, Error, History, ObjectId, Operation, Position, State, keys};
 
-/// The place of a change in the history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
-    /// When.
-    pub time: u64,
-    /// The revision of the store.
-    pub revision: i64,
-}
-
-/// Which changes are asked for.
+/// Selects changes.
 #[derive(Clone, Debug, Default)]
 pub struct Query {
-    /// Those of this object alone.
+    /// Only the changes of this object.
     pub object: Option<ObjectId>,
     /// Otherwise those of this namespace, or of all.
     pub namespace: Option<String>,
@@ -29,7 +20,7 @@ pub struct Query {
     pub since: u64,
     /// Before this position.
     pub before: Position,
-    /// How many. Changes at one position stay together, so there may be more.
+    /// The page size. Changes at one position stay together, so a page may be larger.
     pub limit: usize,
     /// Whether the states before and after are wanted.
     pub with_states: bool,
@@ -38,13 +29,13 @@ pub struct Query {
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Of which object.
+    /// The object that changed.
     pub id: ObjectId,
-    /// When.
+    /// The time and revision of the change.
     pub at: Position,
-    /// What it did.
+    /// The kind of change.
     pub operation: Operation,
-    /// Who asked for it.
+    /// The requester, if known.
     pub author: Option<Author>,
     /// If not 0, it stands for all changes since this time.
     pub missing_since: u64,
@@ -76,7 +67,7 @@ impl History {
         self.changes_where(query, is_wanted, &|_| true)
     }
 
-    /// Of those, the ones for which `holds` is true. It sees them without their states.
+    /// Like `changes`, also filtered by `holds`, which sees each change without its states.
     pub fn changes_where(
         &self,
         query: &Query,
@@ -84,7 +75,7 @@ impl History {
         holds: &dyn Fn(&Found) -> bool,
     ) -> Result<Changes, Error> {
         let snapshot = self.db.snapshot();
-        let [mut index, mut objects] = [(); 2].map(|()| snapshot.raw_iterator_opt(in_order()));
+        let [mut index, mut objects] = [(); 2].map(|()| snapshot.raw_iterator_opt(total_order()));
         let starts = match (&query.object, &query.namespace) {
             (Some(id), _) => vec![(id.namespace.clone(), id.prefix().to_vec())],
             (None, Some(namespace)) => vec![(namespace.clone(), keys::index(namespace))],
@@ -136,7 +127,7 @@ impl History {
         let key = id.record(at);
         cursor.seek(&key);
         let missing = || Error::Damaged("the index names a change that is not there".into());
-        let record = Record::decode(below(cursor, &key)?.ok_or_else(missing)?.1)?;
+        let record = Record::decode(item_with_prefix(cursor, &key)?.ok_or_else(missing)?.1)?;
         let (operation, mut before, mut after) = (record.operation(), None, None);
         if with_states && matches!(operation, Operation::Created | Operation::Updated) {
             cursor.next();
@@ -167,10 +158,10 @@ pub(crate) fn previous(
     }
     let prefix =
         query.object.as_ref().map_or_else(|| keys::index(namespace), |id| id.prefix().to_vec());
-    let Some((rest, _)) = below(cursor, &prefix)? else { return Ok(None) };
+    let Some((rest, _)) = item_with_prefix(cursor, &prefix)? else { return Ok(None) };
     let (id, at) = match &query.object {
-        Some(id) => (id.clone(), Position::of_bytes(rest).unwrap_or_default()),
-        None => ObjectId::of_index(namespace, rest)?,
+        Some(id) => (id.clone(), Position::from_bytes(rest).unwrap_or_default()),
+        None => ObjectId::from_index(namespace, rest)?,
     };
     Ok((at.time >= query.since).then(|| (at, id, [&prefix[..], rest].concat())))
 }

@@ -10,24 +10,24 @@ use std::path::Path;
 use lz4_flex::frame::{FrameDecoder, FrameEncoder, FrameInfo};
 use rocksdb::{DB, WriteBatch};
 
-use crate::database::{DATABASE, Totals, check_logs, in_order, options};
+use crate::database::{DATABASE, Totals, check_logs, options, total_order};
 use crate::limits::{IMPORT_BATCH_BYTES, VALUE_BYTES_MAX};
 use crate::stored::Extent;
 use crate::{Error, History, Summary, keys};
 
 /// A dump of this name in a history's directory takes the history's place at the next start.
 pub const IMPORT_FILE: &str = "import";
-/// How often a database is opened whose owner may remove files meanwhile.
+/// Opening can fail while the owning process removes files.
 const OPEN_TRIES: usize = 5;
 
 impl History {
-    /// Writes all of it, as it is at this moment.
+    /// Writes a consistent snapshot of the history.
     pub fn dump(&self, to: &mut dyn Write) -> Result<(), Error> {
         write(&self.db, to)
     }
 
-    /// Replaces all of it with the dump [`IMPORT_FILE`], if that is there. It can be cut off and run
-    /// again. A damaged dump changes nothing.
+    /// Replaces the history with the dump [`IMPORT_FILE`], if that exists. It can be interrupted
+    /// and repeated. A damaged dump changes nothing.
     pub fn import(&self) -> Result<(), Error> {
         let path = self.directory.join(IMPORT_FILE);
         if !path.exists() {
@@ -85,7 +85,7 @@ fn write(db: &DB, to: &mut dyn Write) -> Result<(), Error> {
         frame.write_all(&(part.len() as u32).to_le_bytes())?;
         frame.write_all(part)
     };
-    let mut reading = in_order();
+    let mut reading = total_order();
     reading.fill_cache(false);
     let mut cursor = db.raw_iterator_opt(reading);
     cursor.seek_to_first();

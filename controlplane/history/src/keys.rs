@@ -11,7 +11,7 @@
 
 use smallvec::SmallVec;
 
-use crate::{Error, Position};
+use crate::Error;
 
 pub(crate) const EXTENT: &[u8] = b"e";
 pub(crate) const USAGES: &[u8] = b"n";
@@ -22,7 +22,7 @@ const POSITION_BYTES: usize = 16;
 /// A key of an object. Each change needs several, and few are too long for the stack.
 pub(crate) type Key = SmallVec<[u8; 128]>;
 
-/// Which object. No part contains a zero byte.
+/// Identifies an object. No part contains a zero byte.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectId {
     /// The resource's prefix in the store.
@@ -34,7 +34,7 @@ pub struct ObjectId {
 }
 
 impl ObjectId {
-    /// What all keys of this object begin with.
+    /// The common prefix of this object's keys.
     pub(crate) fn prefix(&self) -> Key {
         self.key(b"")
     }
@@ -68,21 +68,30 @@ impl ObjectId {
     }
 
     /// The object of a record's or a head's key, and the record's position.
-    pub(crate) fn of_key(key: &[u8]) -> Result<(Self, Option<Position>), Error> {
+    pub(crate) fn from_key(key: &[u8]) -> Result<(Self, Option<Position>), Error> {
         let mut parts = key[1..].splitn(4, |byte| *byte == 0);
         let mut next = || text(parts.next());
         let id = Self { resource: next()?, namespace: next()?, name: next()? };
-        Ok((id, parts.next().and_then(Position::of_bytes)))
+        Ok((id, parts.next().and_then(Position::from_bytes)))
     }
 
     /// The object and position of what follows the namespace in a key of the index.
-    pub(crate) fn of_index(namespace: &str, rest: &[u8]) -> Result<(Self, Position), Error> {
+    pub(crate) fn from_index(namespace: &str, rest: &[u8]) -> Result<(Self, Position), Error> {
         let (position, rest) = rest.split_at_checked(POSITION_BYTES).ok_or_else(bad_key)?;
         let mut parts = rest.splitn(2, |byte| *byte == 0);
         let (resource, name) = (text(parts.next())?, text(parts.next())?);
         let id = Self { resource, namespace: namespace.into(), name };
-        Ok((id, Position::of_bytes(position).ok_or_else(bad_key)?))
+        Ok((id, Position::from_bytes(position).ok_or_else(bad_key)?))
     }
+}
+
+/// A change's position in the history's order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    /// Milliseconds since 1970.
+    pub time: u64,
+    /// The revision of the store.
+    pub revision: i64,
 }
 
 impl Position {
@@ -90,7 +99,7 @@ impl Position {
         ((u128::from(self.time) << 64) | u128::from(self.revision as u64)).to_be_bytes()
     }
 
-    pub(crate) fn of_bytes(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let both = u128::from_be_bytes(bytes.try_into().ok()?);
         Some(Self { time: (both >> 64) as u64, revision: both as i64 })
     }
@@ -113,7 +122,7 @@ pub(crate) fn is_latest(key: &[u8]) -> bool {
     matches!(key, [.., 0, 0xff] | [.., 0, 0xff, 1])
 }
 
-/// What the keys of objects with these first parts of their id begin with.
+/// The key prefix of the objects whose id begins with `parts`.
 pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
     let mut key = Vec::with_capacity(parts.iter().map(|part| part.len() + 1).sum::<usize>() + 1);
     key.extend_from_slice(OBJECTS);
@@ -124,7 +133,7 @@ pub(crate) fn objects(parts: &[&str]) -> Vec<u8> {
     key
 }
 
-/// What a namespace's keys in the index begin with.
+/// The prefix of a namespace's index keys.
 pub(crate) fn index(namespace: &str) -> Vec<u8> {
     [INDEX, namespace.as_bytes(), b"\0"].concat()
 }

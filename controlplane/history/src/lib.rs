@@ -23,15 +23,15 @@ mod stored;
 mod tests;
 
 pub use append::{Batch, Change};
-pub use changes::{Changes, Found, Position, Query};
+pub use changes::{Changes, Found, Query};
 pub use database::{History, Settings, Summary};
 pub use dump::{IMPORT_FILE, dump_directory, exists, inspect};
-pub use keys::ObjectId;
+pub use keys::{ObjectId, Position};
 pub use known::Known;
 pub use past::{Past, State};
 pub use stored::{Author, Gap, Operation};
 
-/// What the history must be told about the content of objects.
+/// Encrypts and compares objects, which are opaque to the history.
 pub trait Content: Send + Sync {
     /// Encrypts bytes that reveal the object, if it is encrypted at rest.
     fn seal(&self, id: &ObjectId, bytes: Vec<u8>) -> Result<Vec<u8>, Error>;
@@ -52,7 +52,7 @@ pub enum Error {
     /// A file could not be read or written.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// Stored bytes make no sense.
+    /// Stored data is corrupt.
     #[error("the history is damaged: {0}")]
     Damaged(String),
     /// It was written by a newer build.

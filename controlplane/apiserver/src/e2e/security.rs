@@ -1,5 +1,4 @@
-//! Who is known by what, what is kept of them, and what the store can read: a server with the files that
-//! kube-apiserver takes.
+//! Authentication, audit and encryption at rest with kube-apiserver's configuration files.
 
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Client, Cluster};
 use crate::Config;
-use crate::storage::Key;
+use crate::backend::storage::Key;
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 

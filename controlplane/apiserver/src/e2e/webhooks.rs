@@ -113,7 +113,7 @@ async fn webhooks_change_what_is_made_one_after_the_other() {
     assert_eq!(code, 201, "{pod}");
     assert_eq!(pod["spec"]["initContainers"][0]["terminationMessagePolicy"], "File");
 
-    // Of a custom resource stays what its schema knows; the webhook gets the version that it names.
+    // A mutated custom resource is pruned, and the webhook gets the version that it names.
     custom::define(&admin).await;
     let widget = custom::widget("w", json!({"size": 3}));
     let (code, widget) = admin.post(custom::WIDGETS, widget).await;
@@ -147,7 +147,7 @@ async fn webhooks_refuse_what_they_are_asked_about() {
     let mut maps = hook("maps", server.config("/"), &["configmaps"]);
     maps["namespaceSelector"] =
         json!({"matchExpressions": [{"key": "free", "operator": "DoesNotExist"}]});
-    // Nobody could get rid of this one if it were asked about itself.
+    // This webhook could not be deleted if it were called for its own configuration.
     let own = hook("own", server.config("/all"), &["validatingwebhookconfigurations", "nodes"]);
     configure(&admin, "validating", "all", json!([maps, own])).await;
 
@@ -261,12 +261,13 @@ async fn paths_are_cleaned_and_redirects_followed() {
 
     let get = async |path: &str| {
         let url = format!("https://{}{path}", server.address);
-        let destination = crate::outbound::Destination::of_url(&url, pki.ca_pem()).unwrap();
-        let objects = crate::objects::fixture::Fixture::default();
+        let destination =
+            crate::backend::outbound::Destination::from_url(&url, pki.ca_pem()).unwrap();
+        let objects = crate::backend::objects::fixture::Fixture::default();
         destination.get(&objects, std::time::Duration::from_secs(10)).await
     };
     let asked: Value = serde_json::from_slice(&get("/keys").await.unwrap()).unwrap();
     assert_eq!(asked["query"], "appid=42");
-    assert!(get("/plain").await.unwrap_err().contains("is not followed"));
-    assert!(get("/circle").await.unwrap_err().contains("stopped after 10 redirects"));
+    assert!(get("/plain").await.unwrap_err().to_string().contains("is not followed"));
+    assert!(get("/circle").await.unwrap_err().to_string().contains("stopped after 10 redirects"));
 }

@@ -11,12 +11,12 @@ use kijabi_history::{Error, History, ObjectId, Position, Query, State};
 use serde_json::{Value, json};
 
 use super::content::{SECRETS, object_of};
-use super::routes::{GROUP, HistoryRoutes, query, resource_name, right};
-use super::{Reach, Recording, erase};
-use crate::limits::{HISTORY_CHANGES_MAX, HISTORY_SEARCH_TIME, HISTORY_TEXT_BYTES};
-use crate::request::RequestInfo;
-use crate::status::ApiError;
-use crate::user::User;
+use super::routes::{GROUP, HistoryRoutes, permission, query, resource_name};
+use super::{Recording, Visibility, erase};
+use crate::base::limits::{HISTORY_CHANGES_MAX, HISTORY_SEARCH_TIME, HISTORY_TEXT_BYTES};
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::user::User;
 
 #[derive(Default)]
 struct Matches {
@@ -40,15 +40,15 @@ impl HistoryRoutes {
             let why = format!("erasing a text takes {least} to {most} bytes, and no resource");
             return Err(ApiError::bad_request(why));
         }
-        let mut query = query(info, &scope).map_err(ApiError::bad_request)?;
+        let mut query = query(info, &scope)?;
         let reading = recording.read().await?;
-        let mut reach = Reach::new(recording, &reading, &self.authorizer, user);
-        // The answer tells where a guess is right, so it is for those who may read everything there.
-        let rights = [("delete", GROUP, "changes"), ("list", "*", "*")]
-            .map(|(verb, group, resource)| right(verb, group, resource, &scope.namespace, ""));
-        for needed in &rights {
+        let mut visibility = Visibility::new(recording, &reading, &self.authorizer, user);
+        // The response confirms guesses, so it requires permission to read everything in scope.
+        let permissions = [("delete", GROUP, "changes"), ("list", "*", "*")]
+            .map(|(verb, group, resource)| permission(verb, group, resource, &scope.namespace, ""));
+        for needed in &permissions {
             self.authorizer.authorize(user, needed).await?;
-            query.since = query.since.max(reach.since(needed).await?.unwrap_or(0));
+            query.since = query.since.max(visibility.since(needed).await?.unwrap_or(0));
         }
         let (wanted, since) = (text.to_owned(), query.since);
         let found = reading.with(move |history| search(history, query, &wanted)).await?;

@@ -6,18 +6,18 @@
 mod audited;
 mod authors;
 mod automatic;
+mod change_filter;
 mod content;
 mod erase;
 mod erase_text;
 mod failures;
 mod origin;
 mod peers;
-mod reach;
 mod recorder;
 mod relist;
 mod routes;
-mod sieve;
 pub(crate) mod trash;
+mod visibility;
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,23 +28,23 @@ use kijabi_common::{clock, tasks};
 use kijabi_history::{History, Summary};
 use tokio::sync::watch;
 
-use crate::authz::Authorizer;
-use crate::limits::{
+use crate::backend::storage::{AUTHOR_KEY, Client, Key};
+use crate::base::limits::{
     HISTORY_CLOCK_SKEW_MS, HISTORY_QUORUM_WAIT, HISTORY_QUORUM_WAIT_AGAIN, HISTORY_WAIT_MAX,
 };
-use crate::request::parse_time;
-use crate::status::ApiError;
-use crate::storage::{AUTHOR_KEY, Client, Key};
-use crate::user::User;
+use crate::base::request::parse_time;
+use crate::base::status::ApiError;
+use crate::base::user::User;
+use crate::security::authz::Authorizer;
 
 pub(crate) use content::{key_of, refuse_if_not_kept};
 pub(crate) use failures::ClusterFailures;
 pub(crate) use peers::Peers;
-pub(crate) use reach::Reach;
 pub(crate) use recorder::Recorder;
 pub use routes::HistoryRoutes;
+pub(crate) use visibility::Visibility;
 
-/// The warning of an answer for which the store could not be asked.
+/// The warning on a response that was served without the store.
 pub(crate) const LOCAL: &str = "the store does not answer, and may have no quorum: this is one \
     server's copy of the history, which may lack the newest changes";
 
@@ -68,25 +68,25 @@ impl Default for HistoryConfig {
     }
 }
 
-/// How far the recorder is.
+/// The recorder's state, as readers see it.
 #[derive(Debug, Default)]
 struct Progress {
     history: Option<Arc<History>>,
     /// The store's revision up to which it has recorded; 0 while the history is being replaced.
     revision: i64,
-    /// Why it does not record.
+    /// Why recording has stopped, if it has.
     stopped: Option<String>,
 }
 
-/// This server's history, for those who read it.
+/// The read side of this server's history.
 #[derive(Debug)]
 pub(crate) struct Recording {
     directory: PathBuf,
     config: HistoryConfig,
     client: Client,
     progress: watch::Sender<Progress>,
-    /// Whether the last read waited for the store in vain.
-    is_cut_off: AtomicBool,
+    /// Whether the last read failed to reach the store.
+    is_store_unreachable: AtomicBool,
     pub(crate) authors: authors::Authors,
     pub(crate) trash: OnceLock<Arc<trash::Trash>>,
 }
@@ -98,7 +98,7 @@ pub(crate) struct Reading {
     /// While nothing is recorded, its last gap reaches to `now`.
     summary: Summary,
     now: u64,
-    /// Whether the store could not say how far it should reach.
+    /// Whether the store was unreachable, so that recent changes may be missing.
     pub(crate) is_local: bool,
     stopped: Option<String>,
 }
@@ -112,7 +112,7 @@ impl Recording {
             config: config.clone(),
             client: client.clone(),
             progress: watch::Sender::default(),
-            is_cut_off: AtomicBool::new(false),
+            is_store_unreachable: AtomicBool::new(false),
             authors: authors::Authors::default(),
             trash: OnceLock::new(),
         }))
@@ -123,21 +123,22 @@ impl Recording {
         self.read_up_to(self.written().await?).await
     }
 
-    /// The same, but an administrator gets it as it is while the store does not answer. Others do
-    /// not: their rights may have been revoked where the quorum is.
+    /// Like `read`, but an administrator gets the local copy while the store is unreachable. Others
+    /// do not, because the majority may have revoked their permissions.
     pub(crate) async fn read_as(
         &self,
         authorizer: &Authorizer,
         user: &User,
     ) -> Result<Reading, ApiError> {
-        let is_cut_off = self.is_cut_off.load(Ordering::Relaxed);
-        let patience = if is_cut_off { HISTORY_QUORUM_WAIT_AGAIN } else { HISTORY_QUORUM_WAIT };
+        let is_store_unreachable = self.is_store_unreachable.load(Ordering::Relaxed);
+        let wait_max =
+            if is_store_unreachable { HISTORY_QUORUM_WAIT_AGAIN } else { HISTORY_QUORUM_WAIT };
         let written =
-            tokio::time::timeout(patience, self.written()).await.ok().and_then(Result::ok);
-        self.is_cut_off.store(written.is_none(), Ordering::Relaxed);
+            tokio::time::timeout(wait_max, self.written()).await.ok().and_then(Result::ok);
+        self.is_store_unreachable.store(written.is_none(), Ordering::Relaxed);
         if let Some(written) = written {
             self.read_up_to(written).await
-        } else if authorizer.allows(user, &routes::right("*", "*", "*", "", "")).await? {
+        } else if authorizer.allows(user, &routes::permission("*", "*", "*", "", "")).await? {
             Ok(Reading { is_local: true, ..self.read_up_to(0).await? })
         } else {
             self.read().await
@@ -171,7 +172,7 @@ impl Recording {
 }
 
 impl Reading {
-    /// Runs `work` where it may wait for the disk.
+    /// Runs `work` on a blocking thread.
     pub(crate) async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&History) -> Result<T, kijabi_history::Error> + Send + 'static,
@@ -212,12 +213,12 @@ impl Reading {
     }
 }
 
-/// The answer of a server without a history.
+/// The error of a server whose history is disabled.
 pub(crate) fn turned_off() -> ApiError {
     ApiError::unknown_resource().saying("the history is turned off on this API server", "NotFound")
 }
 
-/// A time as the history's answers have it.
+/// Formats a time as RFC 3339 with milliseconds.
 fn text(time: u64) -> String {
     let time = jiff::Timestamp::from_millisecond(time as i64).unwrap_or(jiff::Timestamp::MAX);
     format!("{time:.3}")

@@ -12,18 +12,18 @@ use tokio::time::timeout;
 
 use super::recorder::Failure;
 use super::routes::DUMP_PATH;
-use crate::body;
-use crate::limits::HISTORY_PEER_SILENCE_MAX;
-use crate::objects::{ObjectAt, Objects as _};
-use crate::outbound::Destination;
+use crate::backend::objects::{ObjectAt, Objects as _};
+use crate::backend::outbound::Destination;
+use crate::backend::registry::Registry;
+use crate::base::body;
+use crate::base::limits::HISTORY_PEER_SILENCE_MAX;
+use crate::base::user::MASTERS;
 use crate::pki::Pki;
-use crate::registry::Registry;
-use crate::user::MASTERS;
 
 /// How much later than ours a peer's history may begin, in milliseconds: both expire by their own clocks.
 const LATER_MAX: u64 = 60_000;
 
-/// The way to the other API servers, which take this one's administrator.
+/// A client of the other API servers, authenticated as the cluster's administrator.
 #[derive(Clone, Debug)]
 pub(crate) struct Peers {
     pub(crate) registry: Arc<Registry>,
@@ -32,7 +32,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Replaces `history` with that of the first peer that has all of it and more; whether one had.
+    /// Replaces `history` with the first peer's copy that covers it. Returns whether there was one.
     pub(super) async fn copy(
         &self,
         history: &Arc<History>,
@@ -79,8 +79,8 @@ impl Peers {
         path: &str,
     ) -> Result<http::Response<hyper::body::Incoming>, body::BoxError> {
         let identity = self.pki.client("kubernetes-admin", Some(MASTERS))?;
-        let server = Destination::of_url(&format!("https://{peer}/"), self.pki.ca_pem())?;
-        let server = server.presenting(identity);
+        let server = Destination::from_url(&format!("https://{peer}/"), self.pki.ca_pem())?;
+        let server = server.with_client_certificate(identity);
         let request = http::Request::get(path).body(body::full(""))?;
         let asking = server.forward(&*self.registry, request);
         let response = timeout(HISTORY_PEER_SILENCE_MAX, asking).await??;
@@ -101,7 +101,7 @@ impl Peers {
     }
 }
 
-/// Imports a download; the inner error is why it is of no use.
+/// Imports a download. The inner error rejects only this download.
 fn take(
     history: &History,
     part: &Path,

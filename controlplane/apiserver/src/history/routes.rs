@@ -1,7 +1,6 @@
-//! The paths below `/history`: its extent, lists of changes, erasure, and the whole of it for a peer.
+//! The `/history` endpoints: the recorded range, lists of changes, erasure, and dumps for peers.
 //!
-//! Any authenticated user reaches these. What is shown of an object is decided here, by the rights on
-//! that object.
+//! Any authenticated user reaches them, so each object is authorized here.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::Write;
@@ -17,32 +16,32 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::automatic::{actor, is_automatic};
+use super::change_filter::ChangeFilter;
 use super::content::{NAMESPACES, SECRETS, object_of, resource_of};
 use super::origin::Origin;
-use super::reach::{NEVER, Reach};
 use super::recorder::ERASED;
-use super::sieve::Sieve;
+use super::visibility::{NEVER, Visibility};
 use super::{LOCAL, Reading, Recording, authors, erase, parse_time, text, turned_off};
-use crate::authz::Authorizer;
-use crate::body;
-use crate::exchange::{self, ApiRequest, Response};
-use crate::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CHANGES_MAX};
-use crate::loopback::Loopback;
-use crate::registry::Registry;
-use crate::request::RequestInfo;
-use crate::status::ApiError;
-use crate::storage::{Key, on_behalf};
-use crate::streamed::{self, Part};
-use crate::user::User;
+use crate::backend::registry::Registry;
+use crate::backend::storage::{Key, on_behalf};
+use crate::base::body;
+use crate::base::exchange::{self, ApiRequest, Response};
+use crate::base::limits::{HISTORY_CHANGES_DEFAULT, HISTORY_CHANGES_MAX};
+use crate::base::loopback::Loopback;
+use crate::base::request::RequestInfo;
+use crate::base::status::ApiError;
+use crate::base::streamed::{self, Part};
+use crate::base::user::User;
+use crate::security::authz::Authorizer;
 
 pub(super) const DUMP_PATH: &str = "/history/dump";
 pub(super) const CHANGES_PATH: &str = "/history/changes";
 pub(super) const FAILURES_PATH: &str = "/history/failures";
 pub(super) const TRASH_PATH: &str = "/history/trash";
-/// The group of the rights that the history has of its own.
+/// The API group of the history's own permissions.
 pub(super) const GROUP: &str = "history.kijabi.io";
 
-/// Answers below `/history`.
+/// Serves `/history`.
 #[derive(Clone, Debug)]
 pub struct HistoryRoutes {
     pub(crate) registry: Arc<Registry>,
@@ -157,15 +156,15 @@ impl HistoryRoutes {
         info: &RequestInfo,
     ) -> Result<Value, ApiError> {
         let (subject, catalogue) = (self.subject(info)?, self.registry.catalogue());
-        let query = query(info, &subject).map_err(ApiError::bad_request)?;
+        let query = query(info, &subject)?;
         let is_named = query.object.is_some();
         if is_named || !subject.resource.is_empty() && !subject.namespace.is_empty() {
-            self.authorizer.authorize(user, &reading_right(&catalogue, &subject)).await?;
+            self.authorizer.authorize(user, &read_permission(&catalogue, &subject)).await?;
         }
-        let sieve = Sieve::of(info, user).map_err(ApiError::bad_request)?;
-        let asks_author = !sieve.user.is_empty() && sieve.user != user.name;
+        let change_filter = ChangeFilter::of(info, user)?;
+        let asks_author = !change_filter.user.is_empty() && change_filter.user != user.name;
         if asks_author {
-            let authors = right("get", GROUP, "authors", &subject.namespace, "");
+            let authors = permission("get", GROUP, "authors", &subject.namespace, "");
             self.authorizer.authorize(user, &authors).await?;
         }
         let reading = recording.read_as(&self.authorizer, user).await?;
@@ -174,7 +173,7 @@ impl HistoryRoutes {
         } else {
             reading.begins(&subject.namespace)
         };
-        let since = query.since.max(authors::start_of(&sieve.action).unwrap_or(0));
+        let since = query.since.max(authors::start_of(&change_filter.action).unwrap_or(0));
         let query = Query { since: since.max(reading.summary.begins), ..query };
         let (authorizer, reader, kinds) =
             (self.authorizer.clone(), user.clone(), catalogue.clone());
@@ -183,8 +182,8 @@ impl HistoryRoutes {
             .with(move |history| {
                 // A failing authorizer shows nothing.
                 let may_list = |all: &ObjectId| {
-                    let right = reading_right(&kinds, all);
-                    runtime.block_on(authorizer.allows(&reader, &right)).unwrap_or(false)
+                    let permission = read_permission(&kinds, all);
+                    runtime.block_on(authorizer.allows(&reader, &permission)).unwrap_or(false)
                 };
                 let mut listable = HashMap::new();
                 let mut is_wanted = |id: &ObjectId| {
@@ -193,11 +192,12 @@ impl HistoryRoutes {
                         || (subject.resource.is_empty() || subject.resource == id.resource)
                             && *listable.entry(all()).or_insert_with_key(may_list)
                 };
-                history.changes_where(&query, &mut is_wanted, &|change| sieve.passes(change))
+                history
+                    .changes_where(&query, &mut is_wanted, &|change| change_filter.passes(change))
             })
             .await?;
-        let reach = Reach::new(recording, &reading, &self.authorizer, user);
-        let mut shown = self.within_reach(reach, user, page.found, is_named).await?;
+        let visibility = Visibility::new(recording, &reading, &self.authorizer, user);
+        let mut shown = self.visible_changes(visibility, user, page.found, is_named).await?;
         shown.retain(|(_, with_author)| *with_author || !asks_author);
         let items = tasks::blocking(move || {
             let items =
@@ -215,10 +215,10 @@ impl HistoryRoutes {
         Ok(answer)
     }
 
-    /// The changes to which the user's rights reach back, each with whether its author may be seen.
-    async fn within_reach(
+    /// The changes that the user's permissions cover, each with whether its author may be shown.
+    async fn visible_changes(
         &self,
-        mut reach: Reach<'_>,
+        mut visibility: Visibility<'_>,
         user: &User,
         changes: Vec<Found>,
         is_named: bool,
@@ -233,10 +233,10 @@ impl HistoryRoutes {
             let (since, authors_since) = if let Some(times) = known.get(&asked) {
                 *times
             } else {
-                let authors = right("get", GROUP, "authors", &asked.namespace, "");
+                let authors = permission("get", GROUP, "authors", &asked.namespace, "");
                 let may_see = self.authorizer.allows(user, &authors).await.unwrap_or(false);
-                let authors = if may_see { reach.since(&authors).await? } else { Some(NEVER) };
-                let objects = reach.since(&reading_right(&catalogue, &asked)).await?;
+                let authors = if may_see { visibility.since(&authors).await? } else { Some(NEVER) };
+                let objects = visibility.since(&read_permission(&catalogue, &asked)).await?;
                 *known.entry(asked).or_insert((objects, authors.unwrap_or(0)))
             };
             // An erasure is recent even if the object that it names was an earlier tenant's.
@@ -259,10 +259,11 @@ impl HistoryRoutes {
         if id.name.is_empty() {
             return Err(ApiError::bad_request("erasing needs a resource and a name"));
         }
-        let needed = right("delete", GROUP, "changes", &id.namespace, "");
+        let needed = permission("delete", GROUP, "changes", &id.namespace, "");
         self.authorizer.authorize(user, &needed).await?;
         let (reading, catalogue) = (recording.read().await?, self.registry.catalogue());
-        let since = Reach::new(recording, &reading, &self.authorizer, user).since(&needed).await?;
+        let since =
+            Visibility::new(recording, &reading, &self.authorizer, user).since(&needed).await?;
         let (kinds, with_dependents) = (catalogue.clone(), info.query.flag("dependents"));
         let scope = if id.resource == NAMESPACES { &id.name } else { &id.namespace }.clone();
         let levels = reading
@@ -299,7 +300,7 @@ impl HistoryRoutes {
     }
 
     async fn dump(&self, recording: &Recording, user: &User) -> Result<Response, ApiError> {
-        self.authorizer.authorize(user, &right("list", "*", "*", "", "")).await?;
+        self.authorizer.authorize(user, &permission("list", "*", "*", "", "")).await?;
         let Reading { history, stopped: None, .. } = recording.read().await? else {
             return Err(ApiError::service_unavailable("this server's history has stopped"));
         };
@@ -317,7 +318,7 @@ impl HistoryRoutes {
     }
 }
 
-/// A response's body as a file.
+/// Adapts a response body to `Write`.
 struct Piped(mpsc::Sender<std::io::Result<Part>>);
 
 impl Write for Piped {
@@ -331,16 +332,16 @@ impl Write for Piped {
     }
 }
 
-pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, String> {
+pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, ApiError> {
     let given = |name| info.query.get(name).filter(|value| !value.is_empty());
-    let time = |name| given(name).map(parse_time).transpose();
+    let time = |name| given(name).map(parse_time).transpose().map_err(ApiError::bad_request);
     let until = time("until")?.into_iter().chain(info.at).min();
     let mut before = Position { time: until.map_or(NEVER, |until| until + 1), revision: 0 };
     if let Some(token) = given("continue") {
         let parts = token.split_once('-').and_then(|(time, revision)| {
             Some(Position { time: time.parse().ok()?, revision: revision.parse().ok()? })
         });
-        before = before.min(parts.ok_or("invalid continue token")?);
+        before = before.min(parts.ok_or_else(|| ApiError::bad_request("invalid continue token"))?);
     }
     let limit = given("limit").map_or(Ok(HISTORY_CHANGES_DEFAULT), str::parse::<usize>);
     Ok(Query {
@@ -351,13 +352,13 @@ pub(super) fn query(info: &RequestInfo, subject: &ObjectId) -> Result<Query, Str
         limit: limit
             .ok()
             .filter(|limit| *limit > 0)
-            .ok_or("limit must be a positive number")?
+            .ok_or_else(|| ApiError::bad_request("limit must be a positive number"))?
             .min(HISTORY_CHANGES_MAX),
         with_states: info.query.flag("objects"),
     })
 }
 
-pub(super) fn right(
+pub(super) fn permission(
     verb: &'static str,
     group: &str,
     resource: &str,
@@ -375,12 +376,12 @@ pub(super) fn right(
     }
 }
 
-/// What reading the object, or without a name all of its kind, takes today.
-pub(super) fn reading_right(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
+/// The permission to get the object, or without a name to list its resource.
+pub(super) fn read_permission(catalogue: &Catalogue, id: &ObjectId) -> RequestInfo {
     let (group, plural, _) = resource_of(catalogue, id);
     // The path of a Namespace names it as the request's namespace, too.
     let namespace = if id.resource == "namespaces" { &id.name } else { &id.namespace };
-    right(if id.name.is_empty() { "list" } else { "get" }, group, plural, namespace, &id.name)
+    permission(if id.name.is_empty() { "list" } else { "get" }, group, plural, namespace, &id.name)
 }
 
 /// `deployments.apps`.

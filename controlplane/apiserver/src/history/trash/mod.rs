@@ -21,12 +21,12 @@ use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::content::{NAMESPACES, SECRETS, key_of};
-use crate::exchange::Warnings;
-use crate::limits::{TRASH_BYTES_DEFAULT, TRASH_BYTES_MIN, TRASH_SECONDS_DEFAULT};
-use crate::status::ApiError;
-use crate::storage::{
+use crate::backend::storage::{
     Cas, Cipher, CipherKind, Client, Key, KeyRange, LeasePool, Pages, Revision, StoreError, encode,
 };
+use crate::base::exchange::Warnings;
+use crate::base::limits::{TRASH_BYTES_DEFAULT, TRASH_BYTES_MIN, TRASH_SECONDS_DEFAULT};
+use crate::base::status::ApiError;
 
 pub(super) const VOLUMES: &str = "persistentvolumes";
 /// Its value is a number of seconds. Without it the trash is off.
@@ -36,14 +36,14 @@ const BUDGET_KEY: &str = "/registry/kijabi-trash/budget";
 /// Deleting one of these revokes it, which must be final.
 const TOKENS: [&str; 2] = ["kubernetes.io/service-account-token", "bootstrap.kubernetes.io/token"];
 
-/// What is known of an item without the key.
+/// An item's unencrypted metadata.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(super) struct Label {
+pub(super) struct ItemMeta {
     /// Unique in its resource and namespace.
     id: String,
     resource: String,
-    /// Of a volume, its claim's.
+    /// For a volume, its claim's namespace.
     namespace: String,
     /// Empty if that namespace was gone.
     namespace_uid: String,
@@ -62,7 +62,7 @@ pub(super) struct Label {
     node: String,
 }
 
-impl Label {
+impl ItemMeta {
     fn key(&self) -> Result<Key, StoreError> {
         Key::object(&prefix(&self.resource), &self.namespace, &self.id)
     }
@@ -74,7 +74,7 @@ impl Label {
 }
 
 pub(super) struct Item {
-    pub(super) label: Label,
+    pub(super) label: ItemMeta,
     revision: Revision,
     sealed: Bytes,
 }
@@ -83,12 +83,12 @@ pub(super) struct Item {
 pub(crate) struct Trash {
     client: Client,
     cipher: Cipher,
-    /// For the retention that they were made for. They end items also if no server sweeps any more.
+    /// A lease pool and its retention. Leases expire items even if no server sweeps.
     leases: Mutex<(u64, Arc<LeasePool>)>,
     /// Bytes that this server has added since its last sweep.
     added: AtomicU64,
     has_grown: Notify,
-    /// The time as far as the history believes the clock.
+    /// The history's trusted time.
     time: AtomicU64,
 }
 
@@ -158,18 +158,18 @@ impl Trash {
         if has_cluster_keys || TOKENS.contains(&field(secret, "type")) {
             return Ok(());
         }
-        let label = Label {
+        let label = ItemMeta {
             id: format!("{}-{}", field(meta, "uid"), field(meta, "resourceVersion")),
             resource: SECRETS.into(),
             namespace: namespace.into(),
             overwritten: !is_deleted,
             superseded: secret["type"] == "helm.sh/release.v1"
                 && meta["labels"]["status"] == "superseded",
-            owners: crate::objects::items(&meta["ownerReferences"])
+            owners: crate::backend::objects::items(&meta["ownerReferences"])
                 .iter()
                 .map(|it| field(it, "uid").into())
                 .collect(),
-            ..Label::default()
+            ..ItemMeta::default()
         };
         match self.keep(label, secret).await {
             Err(error @ (StoreError::Unavailable(_) | StoreError::TimedOut)) => {
@@ -182,7 +182,11 @@ impl Trash {
     }
 
     /// Completes the label and writes the item, unless the trash is off.
-    async fn keep(&self, mut label: Label, object: &Value) -> Result<Option<Label>, StoreError> {
+    async fn keep(
+        &self,
+        mut label: ItemMeta,
+        object: &Value,
+    ) -> Result<Option<ItemMeta>, StoreError> {
         let seconds @ 1.. = self.retention().await? else { return Ok(None) };
         let (meta, namespace) = (&object["metadata"], self.namespace(&label.namespace).await?);
         // A volume outlives its namespace, whose name may be another tenant's by now.
@@ -243,13 +247,13 @@ impl Trash {
         Ok(items)
     }
 
-    async fn get(&self, label: &Label) -> Result<Option<Item>, StoreError> {
+    async fn get(&self, label: &ItemMeta) -> Result<Option<Item>, StoreError> {
         Ok(self.client.get(&label.key()?).await?.0.and_then(Item::of))
     }
 
     pub(super) async fn secret_name(&self, namespace: &str, id: &str) -> Option<String> {
         let [resource, namespace, id] = [SECRETS, namespace, id].map(str::to_owned);
-        let item = self.get(&Label { id, resource, namespace, ..Label::default() }).await;
+        let item = self.get(&ItemMeta { id, resource, namespace, ..ItemMeta::default() }).await;
         Some(item.ok()??.label.name)
     }
 
@@ -266,7 +270,7 @@ impl Trash {
 }
 
 impl Item {
-    fn of(record: crate::storage::Record) -> Option<Self> {
+    fn of(record: crate::backend::storage::Record) -> Option<Self> {
         let end = record.value.iter().position(|byte| *byte == b'\n')?;
         let label = serde_json::from_slice(&record.value[..end]).ok()?;
         Some(Self { label, revision: record.revision, sealed: record.value.slice(end + 1..) })

@@ -1,0 +1,14 @@
+//! Types and limits that every layer uses: requests, users, bodies and `Status` errors.
+
+pub mod body;
+pub mod configuration;
+pub mod exchange;
+pub(crate) mod failures;
+pub mod limits;
+pub mod loopback;
+pub mod request;
+pub mod status;
+pub(crate) mod streamed;
+pub(crate) mod system_fields;
+pub mod user;
+pub mod version;
