@@ -22,6 +22,7 @@ use crate::base::user::{SERVICE_ACCOUNT_PREFIX, User};
 
 /// The allowed clock skew.
 const LEEWAY_SECONDS: i64 = 10;
+const DELETION_LEEWAY_SECONDS: i64 = 60;
 /// The lifetime that the ServiceAccount admission plugin asks for, and what it is extended to.
 const INJECTED_SECONDS: i64 = 3_607;
 const EXTENDED_SECONDS: i64 = 365 * 24 * 3_600;
@@ -269,11 +270,17 @@ impl Tokens {
     ) -> Result<bool, ApiError> {
         let at = ObjectAt { group: "", plural, namespace, name };
         let is_same = |found: Option<Arc<Value>>| {
-            found.is_some_and(|object| object["metadata"]["uid"] == uid)
+            found.is_some_and(|it| it["metadata"]["uid"] == uid && !is_overdue_for_deletion(&it))
         };
         // The cache may lag, so a miss is confirmed against the store.
         Ok(is_same(self.objects.get(at).await?) || is_same(self.objects.get_live(at).await?))
     }
+}
+
+/// A finalizer or a lost node can keep a deleted object, but must not keep its tokens valid.
+fn is_overdue_for_deletion(object: &Value) -> bool {
+    let deleted = object["metadata"]["deletionTimestamp"].as_str().map(str::parse::<Timestamp>);
+    matches!(deleted, Some(Ok(at)) if at.as_second() + DELETION_LEEWAY_SECONDS < now_seconds())
 }
 
 fn now_seconds() -> i64 {
@@ -313,6 +320,18 @@ mod tests {
 
         let reborn = Tokens { objects: Arc::new(Fixture::new(vec![account("u2")])), ..tokens };
         assert_eq!(reborn.authenticate(&token).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn a_token_ends_a_minute_after_its_accounts_deletion_began() {
+        for (seconds_ago, is_valid) in [(0, true), (61, false)] {
+            let (mut held, at) =
+                (account("u1"), Timestamp::from_second(now_seconds() - seconds_ago));
+            held["metadata"]["deletionTimestamp"] = at.unwrap().to_string().into();
+            let tokens = tokens(vec![held]);
+            let (token, _) = tokens.issue(&subject(tokens.audiences(), 600)).unwrap();
+            assert_eq!(tokens.authenticate(&token).await.unwrap().is_some(), is_valid);
+        }
     }
 
     #[tokio::test]
