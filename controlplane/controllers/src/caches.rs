@@ -1,8 +1,8 @@
-//! The caches that controllers share: one watch a kind, however many controllers read it.
+//! The shared informer caches and their indexes: one watch per kind, however many controllers read
+//! it.
 //!
-//! Owns: which kinds can be watched, with which indexes. A cache is made when the first controller
-//! asks for its kind, and a controller begins when the caches it asked for have listed; the others do
-//! not matter to it. The caches are filled by separate watches, so one may be ahead of another.
+//! A cache is created on first use, and a controller waits only for those that it asked for. The
+//! watches are independent, so one cache may be ahead of another.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -56,15 +56,15 @@ pub(crate) trait Watched:
     /// The indexes of its cache.
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[];
 
-    /// The API level that brought the kind, if a cluster may have an older one. It has no objects there.
+    /// The API level that introduced the kind. Below it the cache is empty.
     const SINCE: Option<Level> = None;
 
-    /// Which of its objects are of use.
+    /// The objects to watch.
     fn selection(client: Client) -> (Api<Self>, Config) {
         (Api::all(client), Config::default())
     }
 
-    /// What is kept of an object's JSON.
+    /// Decodes an object, dropping what no controller reads.
     fn decode(text: &str) -> serde_json::Result<Self> {
         serde_json::from_str(text).map(compact)
     }
@@ -74,7 +74,7 @@ type StartWatch = Box<dyn FnOnce(&Client, &Shutdown) + Send>;
 
 struct Made {
     cache: Arc<dyn Any + Send + Sync>,
-    /// Until the watches are started.
+    /// Taken when the watch starts.
     start: Option<StartWatch>,
 }
 
@@ -223,7 +223,7 @@ impl Watched for PersistentVolumeClaim {
 impl Watched for PersistentVolume {
     const NAME: &'static str = "controllers-volumes";
 
-    /// `free` (class, of volumes that are kept for nobody), `claim` (namespace/name, of the others).
+    /// `free` (class, of volumes without a `claimRef`), `claim` (namespace/name, of the others).
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
         ("free", |volume| match claim_of(volume) {
             None => vec![class_of_volume(volume).to_owned()],
@@ -357,7 +357,7 @@ fn service_of(slice: &EndpointSlice, manager: &str) -> Vec<String> {
 impl Watched for EndpointSlice {
     const NAME: &'static str = "controllers-endpointslices";
 
-    /// `service` and `mirror` (namespace/name): whose slice it is, by who keeps it.
+    /// The Service's namespace/name, in `service` or `mirror` depending on the managing controller.
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
         ("service", |slice| service_of(slice, SLICE_CONTROLLER)),
         ("mirror", |slice| service_of(slice, MIRRORING_CONTROLLER)),
@@ -368,7 +368,7 @@ impl Watched for CertificateSigningRequest {
     const NAME: &'static str = "controllers-csr";
 }
 
-/// Of use only by name: see [`Inputs::selected`].
+/// Watched only by name: see [`Inputs::selected`].
 impl Watched for CustomResourceDefinition {
     const NAME: &'static str = "controllers-definitions";
 }
@@ -377,7 +377,7 @@ impl Watched for ClusterRole {
     const NAME: &'static str = "controllers-clusterroles";
 }
 
-/// Those of bootstrap tokens only.
+/// Only bootstrap tokens.
 impl Watched for Secret {
     const NAME: &'static str = "controllers-tokens";
 

@@ -1,7 +1,5 @@
-//! Claiming: an owner that selects by labels adopts what matches and lets go of what no longer does.
-//!
-//! Owns: the requests; which object is to be adopted or released is decided in [`crate::owner`]. Must
-//! not know: any kind in particular.
+//! Adopts and releases objects by their owner's selector, like Kubernetes' `ControllerRefManager`.
+//! The decisions are in [`crate::owner`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +15,7 @@ use serde_json::Value;
 use crate::owner::{self, Claim};
 use crate::worker::{Error, ignore_not_found};
 
-/// An owner, and what it would own.
+/// A namespaced object: an owner or a dependent.
 pub(crate) trait Object:
     Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + fmt::Debug
 {

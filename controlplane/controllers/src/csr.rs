@@ -1,7 +1,5 @@
-//! What the controllers of certificate signing requests have in common.
-//!
-//! Owns: the names of the signers, what a request for each must look like, and reading its conditions.
-//! Must not know: who approves or signs.
+//! Shared by the CertificateSigningRequest controllers: signer names, conditions and each signer's
+//! validation.
 
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition,
@@ -9,9 +7,9 @@ use k8s_openapi::api::certificates::v1::{
 pub(crate) use kijabi_client::well_known::CLIENT_SIGNER as CLIENT;
 use kijabi_credentials::CertificateRequest;
 
-/// The same for node agents.
+/// The signer of kubelet client certificates.
 pub(crate) const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// Certificates of node agents' servers.
+/// The signer of kubelet serving certificates.
 pub(crate) const NODE_SERVING: &str = "kubernetes.io/kubelet-serving";
 
 pub(crate) const APPROVED: &str = "Approved";
@@ -19,7 +17,7 @@ pub(crate) const DENIED: &str = "Denied";
 pub(crate) const FAILED: &str = "Failed";
 
 const NODES: &str = "system:nodes";
-/// What a node agent's user name starts with.
+/// The prefix of a kubelet's user name.
 pub(crate) const NODE_PREFIX: &str = "system:node:";
 
 const SIGNATURE: &str = "digital signature";
@@ -27,12 +25,10 @@ const ENCIPHERMENT: &str = "key encipherment";
 pub(crate) const CLIENT_AUTH: &str = "client auth";
 pub(crate) const SERVER_AUTH: &str = "server auth";
 
-/// The conditions of a request.
 pub(crate) fn conditions(csr: &CertificateSigningRequest) -> &[CertificateSigningRequestCondition] {
     csr.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default()
 }
 
-/// Whether a request has a condition of that type.
 pub(crate) fn has(csr: &CertificateSigningRequest, kind: &str) -> bool {
     conditions(csr).iter().any(|one| one.type_ == kind)
 }
@@ -43,12 +39,11 @@ pub(crate) fn certificate(csr: &CertificateSigningRequest) -> Option<&[u8]> {
     Some(issued.0.as_slice()).filter(|pem| !pem.is_empty())
 }
 
-/// What the certificate is to be used for.
 pub(crate) fn usages(csr: &CertificateSigningRequest) -> &[String] {
     csr.spec.usages.as_deref().unwrap_or_default()
 }
 
-/// Whether a request is what its signer signs, and in Kubernetes' words why not.
+/// Validates a request for its signer, with Kubernetes' error messages.
 pub(crate) fn check(
     signer: &str,
     request: &CertificateRequest,

@@ -1,8 +1,5 @@
-//! What an owner's template was like before: its ControllerRevisions.
-//!
-//! Owns: their data, numbers and names, and how many stay. Must not know: what is done with pods of an
-//! old template. A newcomer's trap: going back to an old template makes its revision the newest one
-//! again; no second one is made.
+//! The ControllerRevisions of DaemonSets and StatefulSets. A rollback renumbers the existing
+//! revision instead of creating another.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,35 +18,33 @@ use crate::pod_owner::{PodOwner, matching, owner_of, selector_of};
 use crate::worker::{Error, code_of, ignore_not_found};
 use crate::{claims, template};
 
-/// The label that says of which revision a pod is.
+/// The pod label that identifies its revision.
 pub(crate) const POD_LABEL: &str = "controller-revision-hash";
 
-/// An owner whose templates are remembered.
+/// An owner that keeps ControllerRevisions.
 pub(crate) trait Remembered: PodOwner {
     /// The label of a revision that holds its hash.
     const HASH_LABEL: &'static str;
 
-    /// What its pods are made from.
     fn template(&self) -> PodTemplateSpec;
 
-    /// How often a revision's name was taken.
+    /// `status.collisionCount`.
     fn collisions(&self) -> Option<i32>;
 }
 
 /// The revisions of an owner.
 #[derive(Clone, Debug)]
 pub(crate) struct History {
-    /// The one of the present template.
+    /// The revision of the current template.
     pub(crate) newest: Arc<ControllerRevision>,
     /// The others, the lowest numbers first.
     pub(crate) old: Vec<Arc<ControllerRevision>>,
 }
 
-/// What came of bringing the history up to date.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Known(History),
-    /// The name for the newest revision belongs to another one; a collision more changes the name.
+    /// A hash collision: the caller must increment `collisionCount`.
     NameTaken,
 }
 
@@ -101,9 +96,9 @@ pub(crate) async fn update<O: Remembered>(
 #[derive(Debug)]
 enum RevisionStep {
     Keep(Arc<ControllerRevision>),
-    /// It is to be the newest again.
+    /// A rollback: make this revision the newest.
     Renumber(Arc<ControllerRevision>, i64),
-    /// There is none yet; it gets this number.
+    /// Create a revision with this number.
     Create(i64),
 }
 
@@ -195,7 +190,7 @@ fn surplus(
     old.iter().filter(|one| !is_used(one)).take(count).cloned().collect()
 }
 
-/// Wakes the owners that a changed revision concerns.
+/// Queues the owners that a changed revision affects.
 pub(crate) fn on_revision<O: Remembered>(
     change: &ObjectChange<ControllerRevision>,
     owners: &Cache<O>,

@@ -1,8 +1,7 @@
-//! The controllers: each watches some kinds and brings the cluster nearer to what they ask for.
+//! The controllers of kube-controller-manager. They use only the Kubernetes API.
 //!
-//! Owns: one folder a controller; `plan.rs` thinks, `reconcile.rs` acts. Must not know: the store; all
-//! goes through the Kubernetes API, as with any client. Caches are shared and lag behind; no controller
-//! may take what it reads there for the present state.
+//! Each has a module, in which `plan.rs` holds the decisions as pure functions, and `reconcile.rs`
+//! or `mod.rs` the requests. Caches are shared and may be stale.
 
 mod accounttoken;
 mod attachdetach;
@@ -84,7 +83,7 @@ pub use self::csrsigning::ClusterSigning;
 use self::frame::OwnWrites;
 use self::identity::Identities;
 
-/// How long a node may be silent unless somebody wants it otherwise.
+/// The default of `--node-monitor-grace-period`.
 pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
 /// What the controllers need to run.
@@ -100,11 +99,12 @@ pub struct Options {
     /// The range pods' addresses come from, such as `172.16.0.0/16`; each node gets a /24 of it, or
     /// a /64 of an IPv6 range. One of each family may be given, as `A,B`.
     pub cluster_cidr: String,
-    /// What signs approved certificate requests; without it others must.
+    /// The CA for approved certificate requests. `None` leaves them to an external signer.
     pub cluster_signing: Option<ClusterSigning>,
-    /// Who we are in the leader election: unique among controller managers.
+    /// The leader election identity, unique among controller managers.
     pub identity: String,
-    /// How long a node may be silent until it counts as lost ([`NODE_MONITOR_GRACE_PERIOD`]).
+    /// How long a node may miss heartbeats before it is unreachable
+    /// ([`NODE_MONITOR_GRACE_PERIOD`]).
     pub node_monitor_grace_period: Duration,
 }
 
@@ -139,7 +139,7 @@ pub enum Error {
     /// The identity is empty, so that leaders could not be told apart.
     #[error("the controllers need an identity for their leader election")]
     NoIdentity,
-    /// The range for pods is not one.
+    /// The cluster CIDR is invalid.
     #[error(
         "invalid cluster CIDR {0:?}: want an IPv4 range of /24 or larger, an IPv6 range of /64 or larger, or one of each"
     )]
@@ -202,7 +202,7 @@ impl Context {
         receiver
     }
 
-    /// A recorder under the name users know the controller by.
+    /// An event recorder with this source component.
     fn recorder(&self, component: &'static str) -> Recorder {
         let (client, identity) = (self.client.clone(), self.identity.clone());
         Recorder::spawn(client, component, identity, EventApi::Core, self.term.clone())
@@ -259,7 +259,8 @@ pub async fn run_garbage_collection(options: Options, shutdown: Shutdown) -> Res
     Ok(())
 }
 
-/// One term of leadership: fresh caches, all controllers, until it ends. Then nothing here writes.
+/// Runs all controllers with fresh caches for one term of leadership. Nothing writes after it
+/// returns.
 async fn run_term(options: Arc<Options>, range: nodeipam::Range, tuning: Tuning, term: Shutdown) {
     let context = Context::new(&options, &term);
     let identities = context.identities.clone();

@@ -1,4 +1,4 @@
-//! Every bound of the controllers by name.
+//! Limits and intervals that the controllers share.
 
 use std::time::Duration;
 
@@ -8,23 +8,22 @@ pub(crate) const WORKERS: usize = 5;
 pub(crate) const BURST_REPLICAS: usize = 500;
 /// Pods one DaemonSet creates, and deletes, in one pass.
 pub(crate) const BURST_DAEMONS: usize = 250;
-/// Changes of nodes within this time are looked at together: nodes come in crowds.
+/// Batches node events, which arrive in bursts.
 pub(crate) const NODES_SETTLE: Duration = Duration::from_millis(50);
 /// Ended pods that one pass writes to a Job's status, so that it stays small.
 pub(crate) const JOB_PODS_COUNTED: usize = 500;
-/// Changes of a Job's pods within this time are looked at together.
+/// Batches the events of a Job's pods.
 pub(crate) const JOB_PODS_SETTLE: Duration = Duration::from_millis(200);
 /// The first batch of creations; each successful one doubles the next.
 pub(crate) const SLOW_START: usize = 1;
 /// Requests of one pass in flight at a time.
 pub(crate) const REQUESTS_IN_FLIGHT: usize = 32;
-/// A key whose writes are not in the cache is looked at again after this time, or at their event.
+/// The requeue delay while the cache lacks a key's writes.
 pub(crate) const CACHE_POLL: Duration = Duration::from_secs(1);
-/// The same for a key whose namespace was said to be terminating.
+/// The requeue delay after a `NamespaceTerminating` error.
 pub(crate) const NAMESPACE_POLL: Duration = Duration::from_secs(10);
 /// A pass that computes for less than this may be repeated at once.
 pub(crate) const CHEAP_PASS: Duration = Duration::from_micros(500);
-/// After a more expensive pass, the key rests for this multiple of the time it took.
+/// After a more expensive sync, the key is held back for this multiple of its CPU time.
 pub(crate) const REST_FACTOR: u32 = 16;
-/// The longest such rest.
 pub(crate) const REST_MAX: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! What several controllers ask about a Node.
+//! Node predicates that several controllers use.
 
 use k8s_openapi::api::core::v1::Node;
 

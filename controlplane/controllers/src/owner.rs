@@ -1,7 +1,5 @@
-//! Who owns what: controller references, and which objects a controller may claim.
-//!
-//! Owns: reading and writing owner references. Must not know: any kind in particular. A newcomer's
-//! trap: an object belongs to an owner by uid; a name that was reused is another owner (OWN-1).
+//! Controller references, and the decision to adopt or release an object. Ownership is by UID: a
+//! recreated owner is a different one (OWN-1).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::Resource;
@@ -12,7 +10,7 @@ pub(crate) fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
-/// Index values for "by the uid of the controller".
+/// The index function for the controller's UID.
 pub(crate) fn controller_uid<K: Resource>(object: &K) -> Vec<String> {
     controller_of(object.meta()).map(|owner| owner.uid.clone()).into_iter().collect()
 }
@@ -32,13 +30,12 @@ pub(crate) fn reference_to<K: Resource<DynamicType = ()>>(owner: &K) -> OwnerRef
 /// What an owner that selects by labels does with an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// It is the owner's and stays so.
+    /// Owned, and stays so.
     Keep,
-    /// It is nobody's and the selector matches: take it.
+    /// An orphan that the selector matches.
     Adopt,
-    /// It is the owner's but the selector no longer matches: let it go.
+    /// Owned, but the selector no longer matches.
     Release,
-    /// It is none of the owner's business.
     Ignore,
 }
 
@@ -60,7 +57,7 @@ pub(crate) fn adoption(owner: &OwnerReference, uid: &str) -> Value {
     json!({"metadata": {"uid": uid, "ownerReferences": [owner]}})
 }
 
-/// The strategic merge patch that takes the owner of this uid off the object of that uid.
+/// The strategic merge patch that removes an owner reference.
 pub(crate) fn release(owner_uid: &str, uid: &str) -> Value {
     json!({"metadata": {"uid": uid, "ownerReferences": [{"$patch": "delete", "uid": owner_uid}]}})
 }

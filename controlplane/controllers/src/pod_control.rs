@@ -1,8 +1,7 @@
-//! Making and deleting the pods of an owner, and what was done and not yet seen.
+//! Creates and deletes an owner's pods, with events and tracking of unobserved writes.
 //!
-//! Owns: batches and events. Pods are made in growing batches (1, 2, 4, …), so that a quota
-//! or a webhook that refuses them all is asked once and not five hundred times. Must not know: how many
-//! pods there should be, and the owner's kind.
+//! Creation uses slow start (batches of 1, 2, 4, …), so that a quota or webhook that rejects every
+//! pod sees one request rather than five hundred.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -43,10 +42,9 @@ pub(crate) struct Creations {
     in_doubt: BTreeSet<String>,
 }
 
-/// How events speak of pods.
+/// The StatefulSet controller words its events differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wording {
-    /// As most controllers have it.
     Common,
     OfStatefulSets,
 }
@@ -136,8 +134,7 @@ impl PodControl {
         self.owners.lock().remove(owner);
     }
 
-    /// Makes `count` pods for `owner`, each as `pod` says by its number. The error is the first
-    /// failure's message.
+    /// Creates `count` pods, calling `pod` with the number of each. Returns the first failure.
     pub(crate) async fn create<O: Resource<DynamicType = ()>>(
         &self,
         owner: &O,
@@ -194,7 +191,7 @@ impl PodControl {
         }
     }
 
-    /// Deletes pods of `owner`. The error is the first failure's message.
+    /// Deletes pods of `owner`. Returns the first failure.
     pub(crate) async fn delete<O: Resource<DynamicType = ()>>(
         &self,
         owner: &O,
@@ -227,7 +224,7 @@ impl PodControl {
                 Ok(())
             }
             Err(error) => {
-                // Gone already, or another pod of that name by now.
+                // Already deleted, or recreated.
                 if matches!(code_of(&error), 404 | 409) {
                     return Ok(());
                 }
@@ -258,7 +255,7 @@ impl PodControl {
     }
 }
 
-/// A pod for `owner` from a template, under a name that the API makes up.
+/// A pod for `owner` from a template, with a `generateName`.
 pub(crate) fn pod_of<O: Resource<DynamicType = ()>>(owner: &O, template: PodTemplateSpec) -> Pod {
     let meta = template.metadata.unwrap_or_default();
     let name = owner.meta().name.as_deref().unwrap_or_default();
@@ -277,7 +274,7 @@ pub(crate) fn pod_of<O: Resource<DynamicType = ()>>(owner: &O, template: PodTemp
     }
 }
 
-/// Does something `count` times, in batches that double as long as all goes well.
+/// Calls `act` `count` times, in batches that double until one fails.
 async fn slow_start<F, Fut>(count: usize, act: F) -> Result<(), String>
 where
     F: Fn(usize) -> Fut,

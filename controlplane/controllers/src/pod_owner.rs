@@ -1,7 +1,5 @@
-//! Objects that own pods and select them by labels: whom a changed pod wakes, and which pods are whose.
-//!
-//! Owns: finding owners by reference and by selector. Must not know: what an owner does with its pods. A
-//! newcomer's trap: an owner is found by name, but is the right one only if the uid is, too.
+//! Event handling and pod claiming for workloads that select their pods by labels. An owner is
+//! looked up by name and verified by UID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,22 +20,21 @@ use crate::{claims, owner};
 
 /// A kind whose objects own pods.
 pub(crate) trait PodOwner: Watched + claims::Object {
-    /// Changes of pods within this time are looked at together.
+    /// Pod events within this time cause a single sync.
     const SETTLE: Duration = Duration::ZERO;
 
     /// Whether pods that have ended are adopted, released and counted.
     const CLAIMS_ENDED: bool = true;
 
-    /// What selects its pods.
     fn selector(&self) -> Option<LabelSelector>;
 
-    /// The patch that makes a pod its own.
+    /// The patch that adopts a pod.
     fn adoption(owner: &OwnerReference, uid: &str) -> Value {
         owner::adoption(owner, uid)
     }
 }
 
-/// Wakes the owners when they or their pods change. Call it before the watches start.
+/// Queues owners when they or their pods change. Must be called before the watches start.
 pub(crate) fn subscribe<O: PodOwner>(caches: &Inputs<'_>, queue: &Arc<WorkQueue<Key>>) {
     caches.feed::<O>(queue);
     let (owners, to) = (caches.of::<O>(), queue.clone());
@@ -59,7 +56,7 @@ fn on_pod<O: PodOwner>(change: &ObjectChange<PodView>, owners: &Cache<O>, queue:
     }
 }
 
-/// The owner that an object names, by the cache.
+/// Resolves an object's controller reference in the cache.
 pub(crate) fn owner_of<O: PodOwner>(object: &ObjectMeta, owners: &Cache<O>) -> Option<Arc<O>> {
     let reference = controller_of(object).filter(|owner| owner.kind == O::kind(&()))?;
     let namespace = object.namespace.clone().unwrap_or_default();
@@ -80,7 +77,6 @@ pub(crate) fn matching<O: PodOwner>(object: &ObjectMeta, owners: &Cache<O>) -> V
     all.into_iter().filter(matches).collect()
 }
 
-/// The selector of an owner.
 pub(crate) fn selector_of<O: PodOwner>(owner: &O) -> Result<Selector, Error> {
     Selector::try_from(owner.selector().unwrap_or_default())
         .map_err(|error| Error::NotYet(format!("invalid label selector: {error}")))

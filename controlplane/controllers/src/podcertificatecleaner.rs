@@ -27,7 +27,6 @@ impl Watched for PodCertificateRequest {
     const SINCE: Option<Level> = Some(Level::new(37));
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let (queue, caches) = (Arc::new(WorkQueue::<Key>::new()), context.inputs());
     caches.feed::<PodCertificateRequest>(&queue);

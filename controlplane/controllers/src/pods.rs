@@ -1,7 +1,5 @@
-//! What several controllers ask of a pod.
-//!
-//! Owns: ready, available, over. Must not know: controllers. A newcomer's trap: a pod that is being
-//! deleted may still be ready; whether it counts is for the asker to say.
+//! Pod predicates that several controllers use. A terminating pod may still be ready; callers
+//! decide whether it counts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,33 +16,30 @@ pub(crate) fn phase_of(pod: &PodView) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// Whether it never runs again.
+/// Whether its phase is `Succeeded` or `Failed`.
 pub(crate) fn is_over(pod: &PodView) -> bool {
     is_terminal(Some(phase_of(pod)))
 }
 
-/// Whether it is to run on: neither over nor being deleted.
+/// Whether it is neither finished nor terminating.
 pub(crate) fn is_active(pod: &PodView) -> bool {
     !is_over(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
-/// The condition of this type.
 pub(crate) fn condition<'a>(pod: &'a PodView, type_: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == type_)
 }
 
-/// Whether it serves.
 pub(crate) fn is_ready(pod: &PodView) -> bool {
     condition(pod, "Ready").is_some_and(|condition| condition.status == "True")
 }
 
-/// Since when it serves.
 pub(crate) fn ready_since(pod: &PodView) -> Option<Timestamp> {
     let ready = condition(pod, "Ready").filter(|condition| condition.status == "True")?;
     ready.last_transition_time.as_ref().map(|at| at.0)
 }
 
-/// Whether it has served for at least `seconds`.
+/// Whether it has been ready for at least `seconds`.
 pub(crate) fn is_available(pod: &PodView, seconds: i32, now: Timestamp) -> bool {
     if !is_ready(pod) {
         return false;
@@ -54,7 +49,7 @@ pub(crate) fn is_available(pod: &PodView, seconds: i32, now: Timestamp) -> bool 
             .is_some_and(|since| millis_between(since, now) >= i64::from(seconds) * 1_000)
 }
 
-/// When the next of `pods` that serves has done so for `seconds`.
+/// The delay until the next ready pod becomes available.
 pub(crate) fn next_available(
     pods: &[Arc<PodView>],
     seconds: i32,
@@ -69,7 +64,7 @@ pub(crate) fn next_available(
         .min()
 }
 
-/// Restarts of its containers: the most of any one.
+/// The highest restart count among its containers.
 pub(crate) fn restarts_of(pod: &PodView) -> i32 {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     statuses.into_iter().flatten().map(|status| status.restart_count).max().unwrap_or(0)
@@ -80,7 +75,6 @@ pub(crate) fn node_of(pod: &PodView) -> &str {
     pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default()
 }
 
-/// When it was made.
 pub(crate) fn created(pod: &PodView) -> Option<Timestamp> {
     pod.metadata.creation_timestamp.as_ref().map(|at| at.0)
 }

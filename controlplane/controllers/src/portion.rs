@@ -1,10 +1,8 @@
-//! Numbers that may be written as a share: `maxUnavailable: 25%`.
-//!
-//! Owns: reading them. Must not know: which way who rounds.
+//! Resolves values that are a count or a percentage, such as `maxUnavailable: 25%`.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// A number, or a share of `of`, rounded up or down.
+/// The count, or the percentage of `of`, rounded up or down.
 pub(crate) fn portion(value: &IntOrString, of: i32, up: bool) -> i32 {
     match value {
         IntOrString::Int(number) => *number,

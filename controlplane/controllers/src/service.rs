@@ -1,7 +1,5 @@
-//! What the two endpoint controllers share: which pods serve a Service, and on which ports.
-//!
-//! Owns: selecting pods and resolving named ports. Must not know: Endpoints and EndpointSlices. A
-//! newcomer's trap: a named port may be another number in each pod of one Service.
+//! Pod selection and port resolution for the Endpoints and EndpointSlice controllers. A named port
+//! may resolve differently in each pod.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,17 +32,14 @@ pub(crate) fn selects(service: &Service, pod: &PodView) -> bool {
     })
 }
 
-/// Whether the Service has no address of its own.
 pub(crate) fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
-/// Whether pods that are not ready are published as if they were.
 pub(crate) fn publishes_not_ready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses).unwrap_or(false)
 }
 
-/// The Service's ports.
 pub(crate) fn ports_of(service: &Service) -> &[ServicePort] {
     service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default()
 }
@@ -58,7 +53,7 @@ pub(crate) fn families_of(service: &Service) -> Dual<Family> {
         .unwrap_or_else(|| by_address().unwrap_or_default().into())
 }
 
-/// The pod's address of this family, if it has one and is not over.
+/// The pod's IP of this family, unless the pod has finished.
 pub(crate) fn address_of(pod: &PodView, family: Family) -> Option<&str> {
     let mut all = addresses(pod).into_iter().flatten();
     all.find(|it| !it.is_empty() && Family::of_text(it) == family).filter(|_| !is_over(pod))
@@ -71,7 +66,7 @@ fn addresses(pod: &PodView) -> [Option<&str>; 2] {
         .unwrap_or_default()
 }
 
-/// The name the pod is known by below the Service's own, if it asked for one.
+/// The pod's hostname, if its subdomain is this Service.
 pub(crate) fn hostname_of<'a>(pod: &'a PodView, service: &Service) -> Option<&'a str> {
     let spec = pod.spec.as_ref()?;
     let hostname = spec.hostname.as_deref().filter(|hostname| !hostname.is_empty())?;
@@ -82,7 +77,7 @@ fn protocol(protocol: Option<&String>) -> &str {
     protocol.map_or("TCP", String::as_str)
 }
 
-/// The number of the pod's port that `port` leads to, if the pod has it.
+/// Resolves `targetPort` for a pod.
 pub(crate) fn target_port(pod: &PodView, port: &ServicePort) -> Option<i32> {
     let name = match &port.target_port {
         None => return Some(port.port),
@@ -142,7 +137,7 @@ pub(crate) fn selecting(services: &Cache<Service>, pod: &PodView) -> Vec<Arc<Ser
     found
 }
 
-/// Wakes the Services a changed pod concerns: those that selected it before or select it now.
+/// Queues the Services that selected a changed pod before, or select it now.
 pub(crate) fn wake_on_pods(
     pods: &Cache<PodView>,
     services: &Arc<Cache<Service>>,
@@ -161,7 +156,7 @@ pub(crate) fn wake_on_pods(
     });
 }
 
-/// All of a pod that endpoints show; a change of anything else wakes nobody.
+/// The fields of a pod that affect endpoints. Other changes are ignored.
 type Shown<'a> =
     ([Option<&'a str>; 2], bool, bool, bool, &'a str, Option<&'a BTreeMap<String, String>>);
 

@@ -1,10 +1,7 @@
-//! Taints and tolerations.
-//!
-//! Owns: whether one covers the other. Must not know: what an effect does.
+//! Matches tolerations against taints.
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
-/// Whether a pod with `toleration` bears `taint`.
 pub(crate) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let (effect, key) = (text(&toleration.effect), text(&toleration.key));

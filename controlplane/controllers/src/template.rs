@@ -1,7 +1,5 @@
-//! Pod templates: whether two are the same, and the hash that names what is made from one.
-//!
-//! Owns: comparing and hashing. Must not know: rollouts. A newcomer's trap: the hash only names; which
-//! ReplicaSet belongs to a template is decided by comparing the templates, never the hashes.
+//! Compares and hashes pod templates. The hash is only used for names: a template's ReplicaSet is
+//! found by comparing templates.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::Value;

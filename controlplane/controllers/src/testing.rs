@@ -1,4 +1,4 @@
-//! Short ways to write objects in tests.
+//! Builders for test objects.
 
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ pub(crate) fn signing_request(
     )
 }
 
-/// Draws values at the ends of what validation allows. A seed always gives the same ones.
+/// A seeded generator of the most extreme valid values.
 pub(crate) struct Extremes(pub(crate) u64);
 
 impl Extremes {

@@ -34,7 +34,6 @@ impl Watched for ClusterTrustBundle {
     }
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context, pem: &str) {
     if pem.is_empty() {
         return;

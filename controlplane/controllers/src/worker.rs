@@ -1,8 +1,8 @@
-//! How every controller runs: workers take keys from its queue and reconcile them.
+//! The worker loop of every controller: takes keys from the queue, reconciles them and retries with
+//! backoff.
 //!
-//! Owns: when a controller begins, retrying with backoff, and saying so. Must not know: what is
-//! reconciled. An error is normal (conflicts, a cache that is behind); one that stays is logged, again
-//! after twice as many tries each time, and counted in `workqueue_retries_total`.
+//! Errors such as conflicts are routine. Retries are counted in `workqueue_retries_total`, and a
+//! persistent failure is logged each time their number doubles.
 
 use std::fmt;
 use std::future::Future;
@@ -26,7 +26,7 @@ pub(crate) enum Error {
     /// The API refused or could not be reached.
     #[error("{}", message_of(.0))]
     Api(#[from] kube::Error),
-    /// Something that should pass by itself.
+    /// Any other failure, which is expected to be transient.
     #[error("{0}")]
     NotYet(String),
     /// The pass would not see the writes of an earlier one. This is neither a failure nor a success.
@@ -36,20 +36,19 @@ pub(crate) enum Error {
 
 /// One controller's work on one key.
 pub(crate) trait Reconcile: Send + Sync + 'static {
-    /// What names a piece of work.
     type Key: Ord + Clone + Send + Sync + fmt::Display + 'static;
     /// For logs.
     const NAME: &'static str;
 
-    /// Brings what `key` names in line. `Some(wait)` asks to be called again later.
+    /// Syncs one key. `Some(delay)` requeues it.
     fn reconcile(
         &self,
         key: &Self::Key,
     ) -> impl Future<Output = Result<Option<Duration>, Error>> + Send;
 }
 
-/// A [`Reconcile`] whose passes are boxed: the workers' code is compiled once for each type of key, and
-/// an idle worker holds no room for a pass.
+/// A [`Reconcile`] with boxed futures, so that the worker loop is compiled once per key type and
+/// idle workers stay small.
 trait Controller: Send + Sync {
     type Key;
 
@@ -70,13 +69,13 @@ impl<R: Reconcile> Controller for R {
     }
 }
 
-/// Failures of a key in a row that are worth a line in the log: more than a second of them.
+/// Consecutive failures of a key before it is logged; they take more than a second.
 const FAILURES_TO_TELL: u32 = 8;
-/// Many keys may fail for one reason: one line in this time is enough for a controller.
+/// Many keys may fail for one reason, so a controller logs at most once in this time.
 const TELL_PERIOD: Duration = Duration::from_secs(10);
 
-/// Starts `count` workers on `queue`. They begin once the caches that the controller reads have
-/// listed: one that does not see what is there would make it again.
+/// Starts `count` workers on `queue`. They wait for the controller's caches to sync, or they would
+/// recreate objects that exist.
 pub(crate) fn spawn<R: Reconcile>(
     context: &Context,
     caches: Inputs<'_>,
@@ -181,8 +180,8 @@ fn thread_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Ends a pass; an expensive key rests before its next one. A pass reads all pods of an owner and
-/// each pod's change asks for a pass, so without batching a rollout would take quadratic time.
+/// Marks a key as done, after a cooldown if its sync was expensive. A sync reads all of an owner's
+/// pods and every pod event queues one, so without batching a rollout would take quadratic time.
 fn release<K: Ord + Clone + Send + Sync + 'static>(
     queue: &Arc<WorkQueue<K>>,
     key: &K,
@@ -198,12 +197,12 @@ fn release<K: Ord + Clone + Send + Sync + 'static>(
     });
 }
 
-/// When a controller last complained, and how often it held back since.
+/// When a controller last logged a failure, and how many it has suppressed since.
 #[derive(Debug, Default)]
 struct Complaints(Mutex<(Option<Instant>, usize)>);
 
 impl Complaints {
-    /// Whether a key's failure number `failures` is told, and how many others were not.
+    /// If this failure should be logged, the number suppressed before it.
     fn next(&self, failures: u32, now: Instant) -> Option<usize> {
         if failures < FAILURES_TO_TELL || !failures.is_power_of_two() {
             return None;

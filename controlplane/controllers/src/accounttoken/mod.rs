@@ -1,10 +1,7 @@
-//! Fills Secrets of the type `kubernetes.io/service-account-token` with a token of the account that
-//! they name.
-//!
-//! Owns: those Secrets' data, and that they go with their account. A newcomer's trap: the token is
-//! bound to the Secret, so deleting the Secret takes it back.
-// Differs from Kubernetes: the token is one that an API server issues, for as long as one may live;
-// so no controller needs the key that signs.
+//! Populates Secrets of type `kubernetes.io/service-account-token`, and deletes them with their
+//! ServiceAccount. The token is bound to the Secret, so deleting the Secret revokes it.
+// Differs from Kubernetes: the token comes from a TokenRequest with the maximum lifetime, so no
+// controller needs the signing key.
 
 mod plan;
 
@@ -24,9 +21,9 @@ use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
 const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
-/// The longest life that may be asked for: 136 years.
+/// The maximum that a TokenRequest accepts: 136 years.
 const LIFE_SECONDS: i64 = 1 << 32;
-/// How soon it is seen that an account is gone, if the watch has missed it.
+/// Catches a ServiceAccount deletion that the watch missed.
 const LOOK_AGAIN: Duration = Duration::from_secs(300);
 
 struct AccountToken {
@@ -35,7 +32,6 @@ struct AccountToken {
     secrets: Arc<Cache<Secret>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context, ca_pem: &str, census: &Census) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -62,7 +58,7 @@ impl Reconcile for AccountToken {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(secret) = self.secrets.get(key) else { return Ok(None) };
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &key.namespace);
-        // Asked for itself: an account that was made a moment ago is not one that is gone.
+        // A live read, so that a new ServiceAccount is not mistaken for a deleted one.
         let account = accounts.get_opt(plan::account_of(&secret)).await?;
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &key.namespace);
         let done = match plan::plan(&secret, account.as_ref(), &self.ca_pem) {
@@ -84,7 +80,7 @@ impl Reconcile for AccountToken {
             }
         };
         match done {
-            // Gone or changed: the watch will bring us back.
+            // Deleted or modified: the watch requeues it.
             Err(error) if !matches!(code_of(&error), 404 | 409) => Err(error.into()),
             _ => Ok(Some(LOOK_AGAIN)),
         }

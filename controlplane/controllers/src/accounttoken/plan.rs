@@ -1,4 +1,4 @@
-//! What such a Secret lacks. Pure.
+//! Decides whether a service account token Secret is populated, deleted or left alone.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::TokenRequest;
@@ -8,7 +8,6 @@ const ACCOUNT: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const TOKEN: &str = "token";
 
-/// What to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum TokenSecretStep {
     Keep,

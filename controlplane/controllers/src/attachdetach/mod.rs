@@ -1,6 +1,5 @@
-//! Says which volumes of CSI drivers are to be attached to which nodes. The driver's own attacher does it.
-//!
-//! Owns: the VolumeAttachments that stand for pods. Must not know: what attaching means.
+//! The attach/detach controller: creates and deletes the VolumeAttachments that pods need. The CSI
+//! driver's external-attacher acts on them.
 
 mod plan;
 
@@ -26,7 +25,7 @@ use crate::pods::{claims_of, is_over, node_of};
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, worker};
 
-/// How soon it is looked again whether a volume is free.
+/// The poll interval while a volume is still in use.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 struct AttachDetach {
@@ -46,7 +45,6 @@ struct AttachDetach {
     unused: Mutex<BTreeMap<String, BTreeMap<String, Instant>>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -92,7 +90,7 @@ pub(crate) fn start(context: &Context) {
         deleted,
         unused: Mutex::default(),
     };
-    // One: whether a volume is free elsewhere must not change between the look and the write.
+    // A single worker, so that a volume cannot be attached elsewhere between check and write.
     worker::spawn(context, caches, Arc::new(controller), queue, 1);
 }
 
@@ -102,7 +100,7 @@ impl Reconcile for AttachDetach {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let uses = self.uses(&key.name);
-        // The volumes whose attachments the cache may not show rightly.
+        // The volumes whose cached attachments may be stale.
         let mut unsettled = BTreeSet::new();
         for Use { volume, .. } in &uses {
             if self.writes.check(&Key::of(&**volume)).await? != Visibility::Current {

@@ -1,7 +1,5 @@
-//! Which volumes are to be attached to a node, and which no longer. Pure.
-//!
-//! Owns: what counts as use, and who goes first when several nodes want one volume. Must not know: the
-//! API, or how a driver attaches.
+//! Decides which volumes to attach to a node or detach from it, and prevents multi-attach of
+//! exclusive volumes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +27,6 @@ pub(super) struct Use {
     pub(super) pod: Arc<PodView>,
 }
 
-/// What to do about one node.
 #[derive(Debug, Default)]
 pub(super) struct Steps {
     pub(super) attach: Vec<VolumeAttachment>,
@@ -38,7 +35,7 @@ pub(super) struct Steps {
     pub(super) blocked: Vec<(Arc<PodView>, String)>,
 }
 
-/// The name under which a driver's volume is attached to a node.
+/// The name of the VolumeAttachment.
 pub(super) fn name_of(handle: &str, driver: &str, node: &str) -> String {
     use std::fmt::Write as _;
 
@@ -95,7 +92,7 @@ pub(super) fn plan(
     }
     let is_left = |one: &&Arc<VolumeAttachment>| {
         let name = one.metadata.name.as_deref().unwrap_or_default();
-        // Others make attachments, too, under names of their own.
+        // Leave alone attachments that others created under other names.
         let is_ours = name.strip_prefix("csi-").is_some_and(|hash| hash.len() == 64);
         is_ours && one.metadata.deletion_timestamp.is_none() && !wanted.contains_key(name)
     };

@@ -1,7 +1,5 @@
-//! Signs the cluster's description (`cluster-info` in `kube-public`) with each bootstrap token, so that
-//! whoever was given a token can tell that it comes from the cluster that issued it.
-//!
-//! Owns: those signatures. Must not know: what the description says.
+//! Signs the `cluster-info` ConfigMap with each bootstrap token, so that a joining node can verify
+//! that it comes from the cluster that issued the token.
 
 mod plan;
 
@@ -19,9 +17,7 @@ use crate::caches::Inputs;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
-/// Where the description is.
 pub(crate) const NAMESPACE: &str = "kube-public";
-/// Its name.
 pub(crate) const NAME: &str = "cluster-info";
 
 struct BootstrapSigner {
@@ -30,7 +26,7 @@ struct BootstrapSigner {
     secrets: Arc<Cache<Secret>>,
 }
 
-/// The ConfigMap that describes the cluster to those who join.
+/// A cache of just that ConfigMap.
 pub(crate) fn cluster_info(caches: &Inputs<'_>) -> Arc<Cache<ConfigMap>> {
     caches.selected("controllers-clusterinfo", |client| {
         let by_name = watcher::Config::default().fields(&format!("metadata.name={NAME}"));
@@ -38,7 +34,6 @@ pub(crate) fn cluster_info(caches: &Inputs<'_>) -> Arc<Cache<ConfigMap>> {
     })
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -66,7 +61,7 @@ impl Reconcile for BootstrapSigner {
         };
         let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), &key.namespace);
         match api.replace(&key.name, &PostParams::default(), &signed).await {
-            // Changed meanwhile: the watch will bring us back.
+            // Deleted or modified: the watch requeues it.
             Err(error) if !matches!(code_of(&error), 404 | 409) => Err(error.into()),
             _ => Ok(None),
         }

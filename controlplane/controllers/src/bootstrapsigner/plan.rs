@@ -1,4 +1,4 @@
-//! Which signatures stand beside the cluster's description.
+//! Computes the JWS signatures in `cluster-info`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use kijabi_credentials::signature;
 
 use crate::tokencleaner::read;
 
-/// What is signed.
+/// The key of the signed data.
 const CONTENT: &str = "kubeconfig";
-/// What a signature's key starts with; the token's id follows.
+/// Followed by the token's ID.
 const PREFIX: &str = "jws-kubeconfig-";
 
-/// The ConfigMap as it should be, if it is not: signed once by each token that may sign.
+/// The ConfigMap with one signature per signing token, or `None` if it is up to date.
 pub(super) fn plan(
     present: &ConfigMap,
     secrets: &[Arc<Secret>],

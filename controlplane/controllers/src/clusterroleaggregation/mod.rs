@@ -1,7 +1,5 @@
-//! Gathers the rules of ClusterRoles into those that select them by labels, such as `admin` and `view`.
-//!
-//! Owns: the `rules` of roles with an `aggregationRule`. A newcomer's trap: a gathering role may itself be
-//! gathered, so one change may take as many passes as they stand deep.
+//! Fills in the `rules` of ClusterRoles that have an `aggregationRule`, such as `admin` and `view`.
+//! An aggregated role may itself be selected by another.
 
 mod plan;
 
@@ -18,7 +16,7 @@ use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, worker};
 
 const MANAGER: &str = "clusterrole-aggregation-controller";
-/// All roles are one piece of work: any of them may concern any other.
+/// The only queue key, since any role may affect any other.
 const ALL: &str = "all";
 
 struct Aggregation {
@@ -26,7 +24,6 @@ struct Aggregation {
     roles: Arc<Cache<ClusterRole>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<&'static str>::new());
     let caches = context.inputs();

@@ -1,4 +1,4 @@
-//! Which rules the gathering roles should have. Pure.
+//! Computes the rules of aggregated ClusterRoles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kube::core::{Selector, SelectorExt as _};
 
-/// The gathering roles whose rules are not what they gather, with what they should be.
+/// The aggregated roles that are out of date, with their desired rules.
 pub(super) fn plan(all: &[Arc<ClusterRole>]) -> Vec<(String, Vec<PolicyRule>)> {
     let mut all: Vec<&ClusterRole> = all.iter().map(Arc::as_ref).collect();
     all.sort_by(|one, other| one.metadata.name.cmp(&other.metadata.name));
@@ -18,8 +18,8 @@ pub(super) fn plan(all: &[Arc<ClusterRole>]) -> Vec<(String, Vec<PolicyRule>)> {
     differing.collect()
 }
 
-/// The rules of all roles that `role` selects, each once; `None` if it does not gather, or if what it
-/// selects cannot be told. Aggregating roles are looked through, so that cycles come to rest.
+/// The distinct rules of the roles that `role` selects; `None` without a valid `aggregationRule`.
+/// Aggregated roles are expanded rather than copied, so that cycles converge.
 fn gathered(role: &ClusterRole, all: &[&ClusterRole]) -> Option<Vec<PolicyRule>> {
     role.aggregation_rule.as_ref()?;
     let (mut rules, mut seen, mut stack) = (Vec::new(), BTreeSet::new(), vec![role]);

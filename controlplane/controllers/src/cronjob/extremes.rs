@@ -1,4 +1,4 @@
-//! Seeded property test: the plan holds for values at the ends of what validation allows.
+//! Seeded property test of the CronJob plan with the most extreme valid values.
 
 use k8s_openapi::api::batch::v1::CronJob;
 use serde_json::json;

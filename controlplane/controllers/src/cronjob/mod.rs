@@ -1,7 +1,7 @@
-//! CronJobs: Jobs that start at set times.
+//! The CronJob controller and its event handlers.
 //!
-//! Owns: which changes wake which CronJob. Must not know: pods. A newcomer's trap: a new schedule is not
-//! held against the past, or it would start a job for a time before it was there.
+//! A changed schedule is queued for its next time rather than at once, or it would start a Job for
+//! a time before the change.
 
 #[cfg(test)]
 mod extremes;
@@ -21,7 +21,6 @@ use self::reconcile::CronJobs;
 use crate::owner::controller_of;
 use crate::{Context, limits, worker};
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

@@ -1,7 +1,5 @@
-//! What to do next about one CronJob. Pure: same input, same steps.
-//!
-//! Owns: whether a job is due, what happens to one that still runs, and which old ones go. Must not know:
-//! the API. A newcomer's trap: of several times that were missed only the last one counts.
+//! Decides whether a CronJob is due, and applies its concurrency policy and history limits. Of
+//! several missed times, only the latest starts a Job.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +14,9 @@ use kijabi_client::time::{millis_between, whole_seconds};
 use super::schedule::Schedule;
 use crate::job::{COMPLETE, end_of};
 
-/// Added to each wait, so that the time has come for certain.
+/// Added to each delay, so that the requeue is never early.
 const SLACK: Duration = Duration::from_millis(100);
 
-/// One event to tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Told(pub(crate) EventType, pub(crate) &'static str, pub(crate) String);
 
@@ -29,17 +26,17 @@ pub(crate) struct Steps {
     pub(crate) told: Vec<Told>,
     /// Jobs beyond the history's limits.
     pub(crate) drop: Vec<Arc<Job>>,
-    /// Jobs that still run and must not.
+    /// Active Jobs to delete under the `Replace` policy.
     pub(crate) replace: Vec<ObjectReference>,
-    /// Make the job of this time.
+    /// The scheduled time to create a Job for.
     pub(crate) start: Option<Timestamp>,
-    /// As it is without the new job.
+    /// Does not include the new Job.
     pub(crate) status: CronJobStatus,
     pub(crate) look_again: Option<Duration>,
 }
 
-/// The steps to take now. `jobs`: those it owns; `is_gone`: whether an active job that is not among
-/// them is not in the cluster either.
+/// `jobs` are those that it owns. `is_gone` confirms that an active Job missing from them was
+/// deleted.
 pub(crate) fn plan(
     cron: &CronJob,
     jobs: &[Arc<Job>],
@@ -56,7 +53,7 @@ pub(crate) fn plan(
     steps
 }
 
-/// Takes the jobs that are over off the list of active ones.
+/// Removes finished and deleted Jobs from `status.active`.
 fn note_ended(jobs: &[Arc<Job>], is_gone: impl Fn(&ObjectReference) -> bool, steps: &mut Steps) {
     let mut active = steps.status.active.take().unwrap_or_default();
     active.retain(|one| {
@@ -80,7 +77,7 @@ fn note_ended(jobs: &[Arc<Job>], is_gone: impl Fn(&ObjectReference) -> bool, ste
     steps.status.last_successful_time = last;
 }
 
-/// The oldest jobs that are over and too many.
+/// The oldest finished Jobs beyond the history limits.
 fn beyond_limits(cron: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let limits = [
         (true, cron.spec.successful_jobs_history_limit),
@@ -122,7 +119,7 @@ pub(crate) fn schedule_of(cron: &CronJob) -> Result<Schedule, Told> {
     })
 }
 
-/// How long until the schedule comes round again.
+/// The delay until the next scheduled time.
 pub(crate) fn next_look(schedule: &Schedule, from: Timestamp, now: Timestamp) -> Option<Duration> {
     let next = schedule.next(from).filter(|next| *next > now).or_else(|| schedule.next(now))?;
     Some(Duration::from_millis(millis_between(now, next).max(0) as u64) + SLACK)
@@ -179,13 +176,13 @@ fn start(cron: &CronJob, steps: &mut Steps, now: Timestamp) {
     steps.start = Some(due);
 }
 
-/// One name for each time, so that no time has two jobs.
+/// Derived from the scheduled time, so that a retry cannot create a second Job.
 pub(crate) fn job_name(cron: &CronJob, due: Timestamp) -> String {
     let name = cron.metadata.name.as_deref().unwrap_or_default();
     format!("{name}-{}", due.as_second().div_euclid(60))
 }
 
-/// Writes down that `job` was started for this time.
+/// Records in the status that `job` was started for `due`.
 pub(crate) fn note_started(status: &mut CronJobStatus, job: &Job, due: Timestamp) {
     let reference = reference_to(job);
     let active = status.active.get_or_insert_default();
@@ -270,8 +267,8 @@ mod tests {
         }
     }
 
-    /// SYNC-1: what is started is written down after it was made; a crash in between makes no second
-    /// job, because the name is the same.
+    /// SYNC-1: a crash between creating the Job and writing the status creates no second Job,
+    /// because the name is the same.
     #[test]
     fn each_time_has_one_job_and_policies_see_the_one_before() {
         for (policy, starts, replaced) in

@@ -1,6 +1,4 @@
-//! Carries out the plan for one CronJob.
-//!
-//! Owns: requests and events. Must not know: when a job is due.
+//! Reconciles one CronJob: sends the requests and events of its plan.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +20,6 @@ use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 const CLEANUP_RETRY: Duration = Duration::from_secs(60);
 
-/// The CronJob controller.
 pub(crate) struct CronJobs {
     pub(crate) client: Client,
     pub(crate) cache: Arc<Cache<CronJob>>,
@@ -109,7 +106,7 @@ impl CronJobs {
         Ok(())
     }
 
-    /// The job of this time, which may be there already; none if a stranger has its name.
+    /// Creates or finds the Job for `due`. `None` if an unrelated Job has its name.
     async fn create(
         &self,
         cron: &CronJob,
@@ -149,7 +146,7 @@ impl CronJobs {
     }
 }
 
-/// The job of this time.
+/// The Job for a scheduled time.
 fn new_job(cron: &CronJob, due: Timestamp) -> Job {
     let spec = cron.spec.clone();
     let meta = spec.job_template.metadata.unwrap_or_default();

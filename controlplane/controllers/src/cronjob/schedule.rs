@@ -1,21 +1,21 @@
-//! When a schedule comes round.
+//! Computes the times of a cron schedule.
 //!
-//! When clocks change, an hour that does not exist is left out, and one that comes twice counts twice.
+//! At daylight saving transitions, a skipped hour never fires and a repeated hour fires twice.
 
 use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{SignedDuration, Timestamp, ToSpan as _, Zoned};
 use kijabi_model::cron;
 
-/// No date at all, such as the 31st of February, is looked for so far ahead.
+/// Bounds the search for an impossible date, such as 31 February.
 const YEARS_MAX: i16 = 5;
 const MINUTE: i64 = 60;
 
 /// A schedule in its time zone.
 #[derive(Clone, Debug)]
 pub(crate) enum Schedule {
-    /// At these minutes.
+    /// A cron expression.
     Fields(Fields, TimeZone),
-    /// So many seconds apart.
+    /// `@every`, in seconds.
     Every(i64),
 }
 
@@ -37,7 +37,7 @@ pub fn last_scheduled(
 // === impl Schedule ===
 
 impl Schedule {
-    /// Reads a schedule; none if it is not one.
+    /// `None` if the schedule is invalid.
     pub(crate) fn parse(text: &str, zone: TimeZone) -> Option<Self> {
         let (schedule, named) = cron::parse(text).ok()?;
         // New CronJobs cannot name their zone in the schedule, but older ones keep it.

@@ -1,8 +1,5 @@
-//! Approves what nodes need to join, to stay and to serve: their certificates.
-//!
-//! Owns: that decision, and only where it is "yes". Must not know: keys. A newcomer's trap: who may have
-//! a node's certificate is a right that the API server is asked for; here is only what a request must
-//! look like.
+//! Approves kubelets' client and serving certificate requests; it never denies one. Client requests
+//! are authorized by a SubjectAccessReview.
 
 mod plan;
 
@@ -36,7 +33,6 @@ struct Approver {
     cluster_info: Arc<Cache<ConfigMap>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -90,7 +86,7 @@ impl Approver {
         plan::check_serving(node, request, &cluster)
     }
 
-    /// Whether the requester has a right.
+    /// Runs a SubjectAccessReview for the requester.
     async fn may(&self, csr: &CertificateSigningRequest, grant: &Grant) -> Result<bool, Error> {
         let text = |text: &str| Some(text.to_owned());
         let spec = &csr.spec;
@@ -133,7 +129,7 @@ impl Approver {
         let name = csr.metadata.name.as_deref().unwrap_or_default();
         let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
         match api.replace_subresource("approval", name, &PostParams::default(), &approved).await {
-            // Gone or changed: the watch will bring us back.
+            // Deleted or modified: the watch requeues it.
             Err(error) if !matches!(code_of(&error), 404 | 409) => Err(error.into()),
             _ => Ok(None),
         }

@@ -1,4 +1,4 @@
-//! Which requests of nodes are approved without asking anybody.
+//! Recognizes the node certificate requests that can be approved automatically.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use crate::csr::{self, NODE_CLIENT, NODE_PREFIX, NODE_SERVING};
 
 const NODES: &str = "system:nodes";
 
-/// A right whose holder's request is approved: to create this subresource of requests.
+/// A request is approved if the requester may `create` this subresource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) subresource: &'static str,
@@ -29,7 +29,7 @@ const FIRST: Grant = Grant {
     message: "The requester may have client certificates made for nodes.",
 };
 
-/// The rights that would do for a request, to be tried in this order.
+/// The permissions that would authorize a request, in the order to check them.
 pub(super) fn grants(
     csr: &CertificateSigningRequest,
     request: &CertificateRequest,
@@ -43,7 +43,7 @@ pub(super) fn grants(
     }
 }
 
-/// What there is besides the node that asks.
+/// The names and addresses that a serving certificate must not impersonate.
 pub(super) struct Cluster<'a> {
     pub(super) nodes: &'a [Arc<Node>],
     pub(super) services: &'a [Arc<Service>],
@@ -51,7 +51,7 @@ pub(super) struct Cluster<'a> {
     pub(super) api_servers: BTreeSet<String>,
 }
 
-/// The node that asks for a certificate for its own server, if that is what the request is.
+/// The node's name, if it requests a serving certificate for itself.
 pub(super) fn serving_node<'a>(
     csr: &'a CertificateSigningRequest,
     request: &CertificateRequest,
@@ -64,9 +64,9 @@ pub(super) fn serving_node<'a>(
     user.strip_prefix(NODE_PREFIX).filter(|_| is_node && fits)
 }
 
-// Differs from Kubernetes: there nobody approves these requests unless told to.
-/// Whether all that the request names is the node's own, and else what is not. A node reports its own
-/// addresses, so its word is not enough: what others are reached by is refused.
+// Differs from Kubernetes: kube-controller-manager does not approve serving requests.
+/// Checks that every SAN belongs to the node. Nodes report their own addresses, so those in use by
+/// others are rejected.
 pub(super) fn check_serving(
     name: &str,
     request: &CertificateRequest,
@@ -103,7 +103,7 @@ pub(super) fn check_serving(
     Ok(())
 }
 
-/// One spelling for all that TLS clients take for the same host.
+/// Normalizes spellings that TLS clients treat as the same host.
 fn canonical(host: &str) -> String {
     match host.parse::<IpAddr>() {
         Ok(address) => address.to_canonical().to_string(),
@@ -115,8 +115,8 @@ fn is_address(text: &str, wanted: IpAddr) -> bool {
     text.parse::<IpAddr>().is_ok_and(|address| address.to_canonical() == wanted)
 }
 
-/// The node's name, with a domain behind or without one. A node may choose its name when it joins, so
-/// names that mean something else in every cluster are nobody's.
+/// Whether `dns` is the node's name, with or without a domain. A node chooses its name when it
+/// joins, so reserved names never match.
 fn is_own_name(name: &str, dns: &str) -> bool {
     let starts = |long: &str, short: &str| {
         long.strip_prefix(short).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
@@ -143,7 +143,7 @@ fn is_service_at(service: &Service, wanted: IpAddr) -> bool {
     all.any(|one| is_address(one, wanted))
 }
 
-/// The hosts of the API servers: those in the cluster's description and those behind its service.
+/// The API servers' hosts, from `cluster-info` and the `kubernetes` Endpoints.
 pub(super) fn api_servers(
     cluster_info: Option<&ConfigMap>,
     service: Option<&Endpoints>,

@@ -1,6 +1,4 @@
-//! Removes certificate signing requests that are answered or that nobody answers.
-//!
-//! Owns: that removal. A newcomer's trap: the certificate lives on without its request.
+//! Deletes old CertificateSigningRequests. This does not revoke their certificates.
 
 mod plan;
 
@@ -21,7 +19,6 @@ struct Cleaner {
     requests: Arc<Cache<CertificateSigningRequest>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -45,7 +42,7 @@ impl Reconcile for Cleaner {
         let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
         let same = Preconditions { uid: csr.metadata.uid.clone(), resource_version: None };
         match api.delete(&key.name, &DeleteParams::default().preconditions(same)).await {
-            // Gone, or another of that name.
+            // Already deleted, or recreated.
             Err(error) if !matches!(code_of(&error), 404 | 409) => Err(error.into()),
             _ => Ok(None),
         }

@@ -8,12 +8,12 @@ use kijabi_credentials::certificate::end_of_chain;
 
 use crate::csr::{APPROVED, DENIED, FAILED, certificate, conditions};
 
-/// A request that nobody answered, or that was approved and never signed.
+/// For a request that is pending, or approved but never signed.
 const PENDING: Duration = Duration::from_secs(24 * 3_600);
-/// One that was answered: issued, denied or failed.
+/// For one that was issued, denied or failed.
 const ANSWERED: Duration = Duration::from_secs(3_600);
 
-/// When a request may go: the earliest reason there is for it.
+/// The earliest time at which a request can be deleted.
 pub(super) fn ends(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let after = |time: Timestamp, kept: Duration| time.checked_add(kept).unwrap_or(Timestamp::MAX);
     let issued = certificate(csr);

@@ -1,17 +1,16 @@
-//! What the certificate for a request says, which is what kube-controller-manager makes it say.
-//!
-//! Nothing of a request is copied as it is; what is not read is not signed.
+//! Issues certificates with the same contents as kube-controller-manager's. Only parsed fields of a
+//! request are signed; nothing is copied verbatim.
 
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kijabi_credentials::CertificateRequest;
 use kijabi_pki::{Leaf, Signer};
 
-/// How long before its issue a certificate is valid: clocks differ.
+/// Allows for clock skew.
 const BACKDATED: SignedDuration = SignedDuration::from_mins(5);
-/// A certificate that lives shorter than this is not shortened by that.
+/// Backdating does not reduce a lifetime shorter than this.
 const SHORT: SignedDuration = SignedDuration::from_hours(8);
 
-/// What a certificate is to say besides what the request says.
+/// The parts of a certificate that do not come from the PKCS #10 request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms<'a> {
     pub(crate) usages: &'a [String],
@@ -19,17 +18,16 @@ pub(crate) struct Terms<'a> {
     pub(crate) now: Timestamp,
 }
 
-/// The authority.
 #[derive(Debug)]
 pub(crate) struct Authority(Signer);
 
 impl Authority {
-    /// The authority of a certificate and its key in PEM, the key in any form kubeadm writes.
+    /// Accepts the key in any format that kubeadm writes.
     pub(crate) fn from_pem(certificate: &str, key: &str) -> Result<Self, String> {
         Signer::from_pem(certificate, key).map(Self)
     }
 
-    /// A certificate in PEM for what `request` says.
+    /// Returns the certificate in PEM.
     pub(crate) fn sign(
         &self,
         request: &CertificateRequest,

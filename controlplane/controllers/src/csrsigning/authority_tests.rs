@@ -1,4 +1,4 @@
-//! What is in a certificate, read by another library than the one that wrote it.
+//! Checks issued certificates with a different library than the one that wrote them.
 
 use k8s_openapi::jiff::SignedDuration;
 use kijabi_credentials::CertificateRequest;

@@ -1,7 +1,5 @@
-//! Signs approved requests with the cluster's certificate authority.
-//!
-//! Owns: the use of its key. Must not know: why a request was approved. A newcomer's trap: the files are
-//! read for each certificate, so a renewed authority needs no restart.
+//! Signs approved CertificateSigningRequests with the cluster CA. Its files are read for each
+//! certificate, so a renewed CA needs no restart.
 
 mod authority;
 #[cfg(test)]
@@ -35,12 +33,12 @@ pub struct ClusterSigning {
     pub cert_file: PathBuf,
     /// Its private key in PEM.
     pub key_file: PathBuf,
-    /// How long certificates last at most.
+    /// The maximum lifetime of a certificate.
     pub duration: Duration,
 }
 
 impl ClusterSigning {
-    /// Reads the authority; the text says which file is wrong and how.
+    /// Loads the CA from its files.
     async fn authority(&self) -> Result<Authority, String> {
         let (certificate, key) = (read(&self.cert_file).await?, read(&self.key_file).await?);
         let (cert_file, key_file) = (self.cert_file.display(), self.key_file.display());
@@ -65,7 +63,6 @@ struct Signer {
     signing: ClusterSigning,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context, signing: &ClusterSigning) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -105,7 +102,7 @@ impl Reconcile for Signer {
         }
         let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
         match api.replace_status(&key.name, &PostParams::default(), &answered).await {
-            // Gone or changed: the watch will bring us back.
+            // Deleted or modified: the watch requeues it.
             Err(error) if !matches!(code_of(&error), 404 | 409) => Err(error.into()),
             _ => Ok(None),
         }

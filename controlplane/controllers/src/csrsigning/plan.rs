@@ -5,10 +5,10 @@ use k8s_openapi::jiff::SignedDuration;
 
 use crate::csr::{APPROVED, CLIENT, FAILED, NODE_CLIENT, NODE_SERVING, certificate, has};
 
-/// A certificate lives at least this long, twice what it is dated back.
+/// Twice the backdating.
 const LASTS_MIN: SignedDuration = SignedDuration::from_mins(10);
 
-/// Whether a request waits for us.
+/// Whether a request is approved, unsigned and for one of our signers.
 pub(super) fn is_due(csr: &CertificateSigningRequest) -> bool {
     // Differs from Kubernetes: `kubernetes.io/legacy-unknown` is not signed; the API takes no new
     // requests for it.
@@ -16,7 +16,7 @@ pub(super) fn is_due(csr: &CertificateSigningRequest) -> bool {
     is_ours && has(csr, APPROVED) && !has(csr, FAILED) && certificate(csr).is_none()
 }
 
-/// How long the certificate is to last: as asked for, but at most `most`.
+/// The requested lifetime, capped at `most`.
 pub(super) fn lasts(csr: &CertificateSigningRequest, most: SignedDuration) -> SignedDuration {
     let asked = csr.spec.expiration_seconds.map(|one| SignedDuration::from_secs(i64::from(one)));
     asked.map_or(most, |asked| asked.max(LASTS_MIN).min(most))

@@ -1,8 +1,5 @@
-//! DaemonSets: one pod on each node that is fit for it.
-//!
-//! Owns: which changes wake which set. Must not know: how the scheduler binds; each pod only says for
-//! which node it is meant. A newcomer's trap: nodes change all the time; only what placement looks at
-//! matters here.
+//! The DaemonSet controller and its event handlers. Nodes are updated constantly, so only changes
+//! to their labels and taints requeue the sets.
 
 mod placement;
 mod plan;
@@ -27,7 +24,6 @@ use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, worker};
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

@@ -1,8 +1,5 @@
-//! Which nodes are fit for a daemon.
-//!
-//! Owns: node name, node selector, required affinity and taints. Must not know: other pods, or whether
-//! there is room: that is the scheduler's. A newcomer's trap: a taint that only keeps new pods away
-//! leaves the daemon's pod where it is.
+//! Decides whether a node should run a daemon pod, from node name, selector, required affinity and
+//! taints. Resources are left to the scheduler.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +9,16 @@ use kijabi_client::node_selector::NodeSelector;
 use super::pod::tolerations;
 use crate::taints::tolerates;
 
-/// What becomes of a daemon on a node.
+/// The result of Kubernetes' `NodeShouldRunDaemonPod`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
-    /// It is to run there.
     Runs,
-    /// A pod that is there stays; none is made.
+    /// An untolerated `NoSchedule` taint: an existing pod stays, but none is created.
     Stays,
-    /// It must not be there.
     Leaves,
 }
 
-/// What a daemon's template asks of its nodes.
+/// The template's scheduling constraints.
 #[derive(Debug)]
 pub(crate) struct Placement {
     node_name: String,
@@ -73,7 +68,7 @@ fn taints(node: &Node) -> &[Taint] {
     node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default()
 }
 
-/// What of a node decides about daemons.
+/// The parts of a Node that affect placement.
 pub(crate) fn matters(node: &Node) -> (BTreeMap<String, String>, Vec<Taint>) {
     (node.metadata.labels.clone().unwrap_or_default(), taints(node).to_vec())
 }

@@ -1,8 +1,6 @@
-//! What to do next about one DaemonSet. Pure: same input, same steps.
+//! Decides which nodes get a daemon pod and which pods are deleted.
 //!
-//! Owns: which nodes get a pod and which pods go. Must not know: the API. A newcomer's trap: a pod that
-//! is being deleted still holds its place, so its successor is made when it is gone; only a surge puts
-//! two on a node.
+//! A terminating pod still occupies its node, so its replacement waits unless `maxSurge` is set.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +18,7 @@ use crate::history::Remembered as _;
 use crate::limits;
 use crate::pods::{created, is_available, is_over, is_ready, node_of, phase_of};
 
-/// A node, and the daemon's pods that are there or meant for it, the oldest first.
+/// A node with the daemon pods that are bound to it or target it, oldest first.
 #[derive(Clone, Debug)]
 pub(crate) struct Spot {
     pub(crate) node: String,
@@ -28,27 +26,25 @@ pub(crate) struct Spot {
     pub(crate) pods: Vec<Arc<PodView>>,
 }
 
-/// What one pass looks at.
+/// The inputs of one sync.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
     pub(crate) set: &'a DaemonSet,
-    /// Of the present template.
+    /// The hash of the current template.
     pub(crate) hash: &'a str,
     pub(crate) spots: Vec<Spot>,
-    /// Pods without a node, meant for one that is gone: nobody else will delete them.
+    /// Unscheduled pods whose target node is gone. Nothing else would delete them.
     pub(crate) strays: Vec<Arc<PodView>>,
     pub(crate) now: Timestamp,
 }
 
-/// The steps to take now.
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
     /// The nodes that get a pod.
     pub(crate) create: Vec<String>,
     pub(crate) delete: Vec<Arc<PodView>>,
-    /// Those of them that had ended, with their nodes.
+    /// The finished pods among `delete`, with their nodes.
     pub(crate) ended: Vec<(String, Arc<PodView>)>,
-    /// Come back though nothing changed.
     pub(crate) look_again: Option<Duration>,
 }
 
@@ -63,7 +59,7 @@ impl<'a> View<'a> {
         now: Timestamp,
     ) -> Self {
         let mut by_node: BTreeMap<&str, Vec<Arc<PodView>>> = BTreeMap::new();
-        // What is over and being deleted only waits for its finalizers.
+        // A finished, terminating pod only waits for its finalizers.
         let is_done = |pod: &PodView| is_over(pod) && pod.metadata.deletion_timestamp.is_some();
         for pod in pods.iter().filter(|pod| !is_done(pod)) {
             by_node.entry(target_of(pod)).or_default().push(pod.clone());
@@ -78,7 +74,7 @@ impl<'a> View<'a> {
             Spot { fit: placement.fit(node), node: name, pods }
         };
         let spots = nodes.iter().map(spot).collect();
-        // A pod that names no node is none of ours, though we may have adopted it.
+        // Ignore adopted pods without a target node.
         by_node.remove("");
         let strays = by_node.into_values().flatten().filter(|pod| node_of(pod).is_empty());
         let strays = strays.collect();
@@ -98,7 +94,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// The steps to take now. `wait`: how long a failed pod on this node still stays.
+/// `wait` is the remaining backoff before a node's failed pod is replaced.
 pub(crate) fn plan(view: &View<'_>, wait: impl Fn(&str) -> Option<Duration>) -> Steps {
     let strays = view.strays.iter().filter(|pod| stays(pod)).cloned();
     let mut steps = Steps { delete: strays.collect(), ..Steps::default() };
@@ -110,7 +106,7 @@ pub(crate) fn plan(view: &View<'_>, wait: impl Fn(&str) -> Option<Duration>) -> 
             Fit::Runs | Fit::Stays => keep_one(view, spot, surges, &wait, &mut steps),
         }
     }
-    // One thing after the other: a rollout goes on when all else is in place.
+    // A rollout proceeds only when nothing else is pending.
     if steps.create.is_empty() && steps.delete.is_empty() {
         rolling::roll(view, &mut steps);
     }
@@ -123,7 +119,7 @@ fn stays(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_none()
 }
 
-/// Takes away what has ended, and what is too much.
+/// Deletes a node's finished and surplus pods.
 fn keep_one(
     view: &View<'_>,
     spot: &Spot,

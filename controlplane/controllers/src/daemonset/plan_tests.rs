@@ -1,4 +1,4 @@
-//! Plans for DaemonSets, and whole rollouts taken apart into single steps.
+//! Tests of DaemonSet plans, including rollouts interrupted at every step.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +64,7 @@ fn each_fit_node_has_one_pod() {
     let full = || vec![pod("a", "w0", "Ready"), pod("b", "w1", "Ready"), pod("c", "w2", "Ready")];
     assert_eq!(steps(&set, &[]), (of(&["w0", "w1", "w2"]), of(&[])));
     assert_eq!(steps(&set, &full()), (of(&[]), of(&[])));
-    // A second one, one that failed, one that is on its way out.
+    // A duplicate, a failed pod and a terminating pod.
     let mut more = full();
     more.push(pod("d", "w1", "Ready"));
     assert_eq!(steps(&set, &more), (of(&[]), of(&["d"])));
@@ -108,8 +108,7 @@ fn old_pods_stay_until_somebody_deletes_them() {
     assert_eq!((status.number_available, status.observed_generation), (Some(3), Some(2)));
 }
 
-/// SYNC-1: a rollout of which each single request may be the controller's last one. What is made
-/// gets ready at once, and what is deleted is gone.
+/// SYNC-1: the controller restarts after every request. Pods start and terminate instantly.
 #[test]
 fn a_rollout_ends_whatever_the_last_request_was_and_never_takes_too_many() {
     for (unavailable, surge, down, extra) in [

@@ -1,7 +1,5 @@
-//! A daemon's pod: what it bears, and for which node it is meant.
-//!
-//! Owns: what is added to the template. Must not know: how many pods there are. The node is named in
-//! the pod's affinity, so that the scheduler binds it as any other and finds room for it.
+//! Builds daemon pods. The target node goes into the pod's node affinity, so that the scheduler
+//! binds it and makes room for it as for any other pod.
 
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
@@ -13,12 +11,12 @@ use crate::history::{POD_LABEL, Remembered as _};
 use crate::pod_control::pod_of;
 use crate::pods::node_of;
 
-/// The label older clients tell the template's changes by.
+/// Older clients identify the template by this label.
 const GENERATION_LABEL: &str = "pod-template-generation";
 const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 const NODE_NAME: &str = "metadata.name";
 
-/// What every daemon bears: it runs on a node that is in trouble, too.
+/// Taints that every daemon pod tolerates, so that it also runs on unhealthy nodes.
 const BORNE: &[(&str, &str)] = &[
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -27,7 +25,7 @@ const BORNE: &[(&str, &str)] = &[
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
-/// And if it uses the node's own network.
+/// Also tolerated with `hostNetwork`.
 const BORNE_ON_HOST_NETWORK: (&str, &str) =
     ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
@@ -52,7 +50,7 @@ pub(crate) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     all
 }
 
-/// The number of the set's template, if an older API server counted it.
+/// The deprecated template generation, if an API server set it.
 fn generation(set: &DaemonSet) -> Option<&String> {
     set.metadata.annotations.as_ref()?.get(GENERATION_ANNOTATION)
 }
@@ -75,14 +73,14 @@ pub(crate) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
         operator: "In".to_owned(),
         values: Some(vec![node.to_owned()]),
     };
-    // In place of the template's own terms, which the node has met.
+    // Replaces the template's terms, which the node already satisfies.
     let term = NodeSelectorTerm { match_fields: Some(vec![this_one]), match_expressions: None };
     affinity.required_during_scheduling_ignored_during_execution =
         Some(NodeSelector { node_selector_terms: vec![term] });
     pod
 }
 
-/// The node a pod is on or meant for, empty if it says none.
+/// The node that a pod is bound to or targets; empty if none.
 pub(crate) fn target_of(pod: &PodView) -> &str {
     let bound = node_of(pod);
     if !bound.is_empty() {

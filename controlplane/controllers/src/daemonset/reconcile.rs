@@ -1,6 +1,4 @@
-//! Carries out the plan for one DaemonSet.
-//!
-//! Owns: the order of history, pods and status. Must not know: which nodes are fit.
+//! Reconciles one DaemonSet: its revisions, then its pods, then its status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +22,6 @@ use crate::pod_owner::{claim_pods, selector_of};
 use crate::pods::{next_available, phase_of};
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
-/// The DaemonSet controller.
 pub(crate) struct DaemonSets {
     pub(crate) cache: Arc<Cache<DaemonSet>>,
     pub(crate) revisions: Arc<Cache<ControllerRevision>>,
@@ -99,7 +96,7 @@ impl DaemonSets {
         let made =
             self.control.create(set, nodes.len(), |number| new_pod(set, hash, &nodes[number]));
         let made = made.await;
-        // What must go goes even if nothing can be made.
+        // Delete even if creation failed.
         let deleted = self.control.delete(set, steps.delete).await;
         made.and(deleted).map_err(Error::NotYet)
     }

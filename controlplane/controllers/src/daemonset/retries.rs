@@ -1,7 +1,5 @@
-//! How long a node waits for its next pod after one failed.
-//!
-//! Owns: the waits, which double with each failure. Must not know: why pods fail. A newcomer's trap:
-//! a node that refuses each pod at once would otherwise get new ones as fast as the API can make them.
+//! Exponential backoff for failed daemon pods. Without it, a kubelet that rejects every pod would
+//! cause a hot loop.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,23 +14,23 @@ const LONGEST: Duration = Duration::from_secs(15 * 60);
 /// The set's uid and generation, and the node.
 type Place = (String, i64, String);
 
-/// The last failure of each place, and the wait after it.
+/// The current delay and the time of the last failure.
 #[derive(Debug, Default)]
 pub(crate) struct Retries(Mutex<BTreeMap<Place, (Duration, Instant)>>);
 
 // === impl Retries ===
 
 impl Retries {
-    /// How long the failed pod there still stays.
+    /// The time left before the failed pod may be replaced.
     pub(crate) fn wait(&self, place: &Place, now: Instant) -> Option<Duration> {
         let (wait, since) = *self.0.lock().get(place)?;
         wait.checked_sub(now.saturating_duration_since(since)).filter(|left| !left.is_zero())
     }
 
-    /// A failed pod there is being replaced.
+    /// Records the replacement of a failed pod.
     pub(crate) fn replaced(&self, place: Place, now: Instant) {
         let mut all = self.0.lock();
-        // Who has not failed for long begins anew.
+        // The backoff resets after a long time without failures.
         all.retain(|_, (_, since)| now.saturating_duration_since(*since) < LONGEST * 2);
         let backoff = Backoff { min: FIRST, max: LONGEST };
         let next = all.get(&place).map_or(backoff.min, |(wait, _)| backoff.after(*wait));

@@ -1,7 +1,5 @@
-//! Replacing the pods of an old template, a few nodes at a time.
-//!
-//! Owns: `maxUnavailable` and `maxSurge`. Must not know: nodes without a pod, which get one anyway. A
-//! newcomer's trap: an old pod that serves nobody may go at any time, but counts as unavailable.
+//! Rolling updates of a DaemonSet, within `maxUnavailable` and `maxSurge`. An unavailable old pod
+//! may be replaced at any time, but counts against `maxUnavailable`.
 
 use std::sync::Arc;
 
@@ -29,7 +27,7 @@ fn surge(rolling: &RollingUpdateDaemonSet, nodes: i32) -> i32 {
     rolling.max_surge.as_ref().map_or(0, |surge| portion(surge, nodes, true))
 }
 
-/// (maxSurge, maxUnavailable) in nodes; one may always be without, if nothing else is allowed.
+/// (maxSurge, maxUnavailable) in nodes. If both are zero, one node may be unavailable.
 fn fenceposts(rolling: &RollingUpdateDaemonSet, nodes: i32) -> (usize, usize) {
     let unavailable =
         rolling.max_unavailable.as_ref().map_or(1, |number| portion(number, nodes, true));
@@ -41,7 +39,7 @@ fn fenceposts(rolling: &RollingUpdateDaemonSet, nodes: i32) -> (usize, usize) {
 /// A new pod and an old one.
 type Pair = (Option<Arc<PodView>>, Option<Arc<PodView>>);
 
-/// The pods on a node that stay; none if there are too many of either.
+/// A node's non-terminating pods; `None` if it has more than one new or old pod.
 fn pair(view: &View<'_>, spot: &Spot) -> Option<Pair> {
     let staying = spot.pods.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
     let (new, old): (Vec<_>, Vec<_>) = staying.cloned().partition(|pod| view.is_updated(pod));
@@ -61,7 +59,7 @@ pub(crate) fn roll(view: &View<'_>, steps: &mut Steps) {
     }
 }
 
-/// Old pods go first; the next pass makes new ones.
+/// Without surge: deletes old pods, and the next sync creates new ones.
 fn replace<'a>(
     view: &View<'_>,
     spots: impl Iterator<Item = &'a Spot>,
@@ -84,7 +82,7 @@ fn replace<'a>(
     steps.delete.extend(candidates);
 }
 
-/// New pods come first; the old ones go when those serve.
+/// With surge: creates new pods, and deletes the old ones once those are available.
 fn add<'a>(
     view: &View<'_>,
     spots: impl Iterator<Item = &'a Spot>,

@@ -1,7 +1,4 @@
-//! The counts in a DaemonSet's status.
-//!
-//! Owns: what counts as what. Must not know: the steps. A newcomer's trap: of several pods on a node the
-//! oldest one counts.
+//! Computes a DaemonSet's status. If a node has several pods, the oldest counts.
 
 use k8s_openapi::api::apps::v1::DaemonSetStatus;
 
@@ -9,7 +6,7 @@ use super::placement::Fit;
 use super::plan::View;
 use crate::pods::is_ready;
 
-/// The status that `view` makes. Only who acted on the present spec may say so (`has_acted`).
+/// `observedGeneration` advances only if `has_acted`.
 pub(crate) fn status(view: &View<'_>, has_acted: bool) -> DaemonSetStatus {
     let before = view.set.status.clone().unwrap_or_default();
     let (mut desired, mut current, mut misscheduled) = (0, 0, 0);

@@ -1,12 +1,10 @@
-//! Dropping old ReplicaSets beyond `revisionHistoryLimit`.
-//!
-//! Owns: which ones. Must not know: when. A newcomer's trap: a set that still has pods, or whose
-//! status is behind, is not dropped, though it counts.
+//! Enforces `revisionHistoryLimit`. A ReplicaSet that still has pods or a stale status counts
+//! towards the limit, but is not deleted.
 
 use super::plan::{Pass, RolloutStep};
 use super::revision::revision_of;
 
-/// Plans the deletion of the old sets that are too many, the lowest revisions first.
+/// Plans the deletion of surplus old sets, lowest revision first.
 pub(crate) fn drop_old(pass: &mut Pass) {
     let Some(limit) = pass.deployment.spec.revision_history_limit else { return };
     let mut sets: Vec<_> = pass.sets.old.iter().filter(|set| !set.deleting).collect();

@@ -1,7 +1,5 @@
-//! Deployments: versions of a set of pods, rolled out, scaled, and rolled back.
-//!
-//! Owns: which changes wake which deployment. Must not know: pods beyond whether some still run. A
-//! newcomer's trap: a deployment never touches pods; it only gives its ReplicaSets their sizes.
+//! The Deployment controller and its event handlers. It creates and scales ReplicaSets, and never
+//! modifies pods.
 
 mod cleanup;
 #[cfg(test)]
@@ -40,7 +38,6 @@ fn set_name(deployment: &Deployment) -> String {
     format!("{}-{hash}", name.trim_end_matches('.'))
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -57,7 +54,7 @@ pub(crate) fn start(context: &Context) {
     let to = queue.clone();
     let sets = caches.of::<ReplicaSet>();
     caches.of::<PodView>().subscribe(move |change| {
-        // Only the going of pods matters here: a Recreate rollout waits for it.
+        // Only pod termination matters: a Recreate rollout waits for it.
         let gone = change.new.is_none()
             || change.new.as_ref().is_some_and(|pod| crate::pods::is_over(pod));
         if !gone {
@@ -88,8 +85,8 @@ fn owner_key(set: &ReplicaSet) -> Option<Key> {
     Some(Key::new(Key::of(set).namespace, owner.name.clone()))
 }
 
-/// The deployments a changed set concerns: its owners before and after, or, if it has none now,
-/// all whose selector matches it.
+/// The Deployments to queue for a changed set: its old and new owners or, for an orphan, all whose
+/// selector matches.
 fn woken_by_set(
     change: &ObjectChange<ReplicaSet>,
     deployments: impl Fn() -> Vec<Arc<Deployment>>,

@@ -1,7 +1,5 @@
-//! What to do next about one deployment. Pure: same input, same steps.
-//!
-//! Owns: the order of a rollout. Must not know: the API. A newcomer's trap: one pass takes one step of
-//! scaling and then waits for the sets' statuses to follow; the next change starts the next pass.
+//! Plans the next steps of a Deployment's rollout. Each sync scales once; the ReplicaSets' status
+//! updates trigger the next.
 
 use std::time::Duration;
 
@@ -13,34 +11,30 @@ use super::rounding::{is_rolling, replicas_of};
 use super::set::Set;
 use super::{cleanup, rolling, scaling, status};
 
-/// One thing to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RolloutStep {
-    /// Make the set for the present template.
+    /// Create the ReplicaSet for the current template.
     Create { replicas: i32, annotations: Annotations },
-    /// Change a set's size, and what it is scaled for.
+    /// Set a ReplicaSet's replicas and replica annotations.
     Scale { set: String, version: String, from: i32, to: i32, annotations: Annotations },
     /// Bring the newest set's annotations and `minReadySeconds` up to date.
     Annotate { set: String, version: String, annotations: Annotations, min_ready_seconds: i32 },
-    /// Write the revision on the deployment.
     SetRevision(i64),
-    /// Delete a set of no further use.
+    /// Delete an old ReplicaSet.
     Delete { set: String, uid: String },
-    /// Write the status.
     WriteStatus(Box<DeploymentStatus>),
-    /// Come back though nothing changed.
     LookAgain(Duration),
 }
 
-/// The sets by part: the one for the present template, and all others.
+/// The ReplicaSet of the current template, and the old ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Sets {
     pub(crate) newest: Option<Set>,
-    /// From the oldest to the youngest.
+    /// Oldest first.
     pub(crate) old: Vec<Set>,
 }
 
-/// One pass: what it looks at and the steps chosen so far.
+/// The inputs of one sync and the steps planned so far.
 #[derive(Debug)]
 pub(crate) struct Pass {
     /// The deployment; its conditions may run ahead of what is written.
@@ -48,7 +42,7 @@ pub(crate) struct Pass {
     pub(crate) sets: Sets,
     pub(crate) now: Timestamp,
     pub(crate) steps: Vec<RolloutStep>,
-    /// The status that stands.
+    /// The status as stored.
     written: DeploymentStatus,
 }
 
@@ -88,7 +82,6 @@ impl Sets {
         Self { newest, old }
     }
 
-    /// All sets.
     pub(crate) fn all(&self) -> Vec<Set> {
         self.old.iter().chain(&self.newest).cloned().collect()
     }
@@ -133,7 +126,7 @@ impl Pass {
         self.finish_quietly();
     }
 
-    /// All old pods go first, then the new ones come.
+    /// The Recreate strategy: new pods start only after all old ones have terminated.
     fn recreate(&mut self) {
         self.adjust_newest();
         let going: Vec<Set> =
@@ -183,14 +176,14 @@ impl Pass {
         self.note_found();
     }
 
-    /// Notes in the conditions that there is a set for the template already.
+    /// Sets `Progressing` for a ReplicaSet that already existed.
     fn note_found(&mut self) {
         let Some(newest) = &self.sets.newest else { return };
         if status::progress_deadline(&self.deployment).is_none() {
             return;
         }
         let present = self.deployment.status.get_or_insert_default();
-        // Success of another set says nothing of this one (its own note may have been lost).
+        // The condition may still report the previous set's success, if a status write was lost.
         let is_stale = status::find(present, status::PROGRESSING).is_none_or(|progressing| {
             progressing.reason.as_deref() == Some(status::NEW_SET_AVAILABLE)
                 && progressing
@@ -214,7 +207,7 @@ impl Pass {
         }
     }
 
-    /// Makes the newest set, and says so.
+    /// Creates the new ReplicaSet and updates the status.
     pub(crate) fn create(&mut self, replicas: i32) {
         let revision = revision::next_revision(&self.sets.old);
         let annotations =
@@ -231,7 +224,7 @@ impl Pass {
         self.finish_quietly();
     }
 
-    /// Gives a set this size and notes what it is scaled for.
+    /// Scales a set and updates its replica annotations.
     pub(crate) fn scale(&mut self, set: &Set, to: i32) {
         let mut annotations = set.annotations.clone();
         revision::set_replicas(&mut annotations, &self.deployment);
@@ -254,7 +247,7 @@ impl Pass {
         }
     }
 
-    /// Ends a pass of a rollout: its status, with progress judged.
+    /// Writes the status, including the rollout's progress.
     pub(crate) fn finish(&mut self) {
         let all = self.sets.all();
         let newest = self.sets.newest.as_ref();
@@ -262,7 +255,7 @@ impl Pass {
         self.write(status);
     }
 
-    /// Ends a pass that is no rollout: its status, progress not judged.
+    /// Writes the status without evaluating progress.
     fn finish_quietly(&mut self) {
         let all = self.sets.all();
         let newest = self.sets.newest.as_ref();

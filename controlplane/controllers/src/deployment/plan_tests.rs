@@ -1,7 +1,6 @@
-//! Rollouts told as transcripts: a simulated cluster carries out the plan's steps one at a time.
+//! Tests rollouts against a simulated cluster that executes one step at a time.
 //!
-//! Each scenario is also run with a crash after every single step: planning starts anew from what the
-//! steps so far left behind, and must come to the same end (SYNC-1).
+//! Each scenario also runs with a crash after every step, and must reach the same state (SYNC-1).
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -21,7 +20,7 @@ struct World {
     /// Images whose pods never become ready.
     bad_images: Vec<String>,
     log: Vec<String>,
-    /// Most pods there ever were, fewest available ones since the first rollout.
+    /// The peak number of pods, and the fewest available since the first rollout.
     most: i32,
     fewest_available: i32,
 }
@@ -360,7 +359,7 @@ fn deleting_writes_the_status_and_does_nothing_else() {
     assert!(matches!(steps.as_slice(), [RolloutStep::WriteStatus(_)]), "{steps:?}");
 }
 
-/// SYNC-1: with a crash after every single step, each story ends the same.
+/// SYNC-1.
 #[test]
 fn a_crash_after_any_step_changes_nothing_about_the_end() {
     type Story = fn(&mut World, bool);

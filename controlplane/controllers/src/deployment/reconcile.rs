@@ -1,8 +1,7 @@
-//! Carries out the plan for one deployment.
+//! Reconciles one Deployment: claims its ReplicaSets and executes the plan.
 //!
-//! Owns: reading the caches, claiming ReplicaSets, requests and events. Must not know: what is next.
-//! The status is written with the version the last write returned, or every pass
-//! that changes two things would end in a conflict.
+//! Each write uses the resource version that the previous one returned; otherwise a sync with two
+//! writes would always conflict.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +31,6 @@ const FREE_COLLISIONS: u32 = 3;
 /// The age that such a set must have after that. A webhook that changes templates makes each collide.
 const COLLISIONS: Backoff = Backoff { min: Duration::from_secs(2), max: Duration::from_secs(300) };
 
-/// The deployment controller.
 pub(crate) struct Deployments {
     pub(crate) client: Client,
     pub(crate) cache: Arc<Cache<Deployment>>,
@@ -183,7 +181,7 @@ impl Deployments {
         }
     }
 
-    /// The name is taken: by our own set, which the cache has not shown yet, or by a stranger.
+    /// Handles AlreadyExists: either our own set, which is not cached yet, or a hash collision.
     async fn resolve_collision(
         &self,
         latest: &mut Deployment,
@@ -227,7 +225,6 @@ impl Deployments {
     }
 }
 
-/// Asks the API, not the cache: a deployment that is gone must adopt nothing.
 async fn write_status(
     api: &Api<Deployment>,
     latest: &mut Deployment,

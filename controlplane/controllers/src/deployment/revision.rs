@@ -1,8 +1,7 @@
-//! Revisions and the annotations a deployment shares with its ReplicaSets.
+//! Revision numbers, and the annotations that a Deployment copies to its ReplicaSets.
 //!
-//! Owns: which annotations are copied, and how a set is renumbered. Must not know: scaling. A
-//! newcomer's trap: rolling back makes no new set; the old one becomes the newest revision, and its
-//! former number is remembered in its history.
+//! A rollback reuses the old set: it gets the next revision, and its former one goes into its
+//! revision history.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +10,13 @@ use k8s_openapi::api::apps::v1::Deployment;
 use super::rounding::{max_surge, replicas_of};
 use super::set::Set;
 
-/// The number of a rollout, on the deployment and on each set.
+/// Set on the Deployment and on each ReplicaSet.
 pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Former numbers of a set that was rolled back to.
 pub(crate) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// What the deployment's replicas were when the set was last scaled.
 pub(crate) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
-/// How many pods there could be in all when the set was last scaled.
+/// `replicas` plus `maxSurge` when the set was last scaled.
 pub(crate) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
 /// Annotations that are not copied from a deployment to its sets.
@@ -33,7 +32,6 @@ const NOT_COPIED: [&str; 6] = [
 /// Longest history kept, in characters.
 const HISTORY_CHARS_MAX: usize = 2_000;
 
-/// The annotations of an object.
 pub(crate) type Annotations = BTreeMap<String, String>;
 
 /// The number in `annotations`, 0 if there is none.
@@ -87,7 +85,7 @@ fn remember(annotations: &mut Annotations, revision: i64) {
     annotations.insert(REVISION_HISTORY.to_owned(), joined);
 }
 
-/// Writes down what the set is scaled for.
+/// Sets the `desired-replicas` and `max-replicas` annotations.
 pub(crate) fn set_replicas(annotations: &mut Annotations, deployment: &Deployment) {
     let replicas = replicas_of(deployment);
     let max = replicas.saturating_add(max_surge(deployment));

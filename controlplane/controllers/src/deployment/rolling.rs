@@ -1,7 +1,5 @@
-//! Rolling updates: new pods come and old ones go within what surge and unavailability allow.
-//!
-//! Owns: how many of which set now. Must not know: conditions. A newcomer's trap: old pods that are
-//! not available go first, as they serve nobody; then as many as the available ones can spare.
+//! The RollingUpdate strategy, within `maxSurge` and `maxUnavailable`. Unavailable old pods are
+//! removed first, since that costs no availability.
 
 use super::plan::Pass;
 use super::rounding::{max_surge, max_unavailable};
@@ -22,7 +20,7 @@ pub(crate) fn roll(pass: &mut Pass) {
     pass.finish();
 }
 
-/// The size the newest set, of size `present` now, may have.
+/// The replicas that the new set may have, given its `present` ones.
 fn room_for_new(pass: &Pass, present: i32) -> i32 {
     let replicas = pass.replicas();
     let total = sum(&pass.sets.all(), |set| set.replicas);
@@ -61,7 +59,7 @@ fn shrink_old(pass: &mut Pass, newest: &Set) -> bool {
         return false;
     }
     drop_unavailable(&mut old, spare);
-    // A set that has just shrunk still reports the pods that are on their way out.
+    // A set that was just scaled down still counts the pods that it is about to delete.
     let available = sum(&pass.sets.all(), |set| set.available.min(set.replicas));
     drop_available(&mut old, available - minimum);
     let mut shrunk = false;
@@ -75,7 +73,7 @@ fn shrink_old(pass: &mut Pass, newest: &Set) -> bool {
     shrunk
 }
 
-/// Takes pods that serve nobody from old sets, the oldest first.
+/// Removes up to `spare` unavailable replicas, from the oldest set first.
 fn drop_unavailable(old: &mut [Set], mut spare: i32) {
     for set in old {
         let drop = (set.replicas - set.available).clamp(0, spare.max(0));
@@ -84,7 +82,7 @@ fn drop_unavailable(old: &mut [Set], mut spare: i32) {
     }
 }
 
-/// Takes pods that can be spared from old sets, the oldest first.
+/// Removes up to `spare` replicas, from the oldest set first.
 fn drop_available(old: &mut [Set], mut spare: i32) {
     for set in old {
         let drop = set.replicas.min(spare.max(0));

@@ -1,7 +1,6 @@
-//! The arithmetic of rolling updates: how many more and how many fewer pods there may be.
+//! The arithmetic of rolling updates and proportional scaling.
 //!
-//! Owns: percentages and Kubernetes' way of rounding them. Must not know: sets. A newcomer's trap:
-//! surge rounds up and unavailability down, and if both come to zero, one may be unavailable.
+//! `maxSurge` rounds up and `maxUnavailable` down. If both are zero, one pod may be unavailable.
 
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -14,13 +13,13 @@ pub(crate) fn replicas_of(deployment: &Deployment) -> i32 {
     deployment.spec.replicas.unwrap_or(1)
 }
 
-/// Whether pods are replaced a few at a time, not all at once.
+/// Whether the strategy is RollingUpdate.
 pub(crate) fn is_rolling(deployment: &Deployment) -> bool {
     let strategy = deployment.spec.strategy.as_ref();
     strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("Recreate")
 }
 
-/// A number or a share of `of`; a quarter unless given.
+/// Resolves a count or a percentage of `of`. The default is 25%.
 fn resolve(value: Option<&IntOrString>, of: i32, up: bool) -> i32 {
     match value {
         None => portion(&IntOrString::String("25%".to_owned()), of, up),
@@ -53,8 +52,8 @@ pub(crate) fn max_unavailable(deployment: &Deployment) -> i32 {
     fenceposts(deployment).1.min(replicas)
 }
 
-/// By how much one set grows or shrinks when `to_add` pods (negative: to take away) are shared
-/// out in proportion to size. `before`: how many there could be before the scaling.
+/// One set's share of `to_add` replicas, which is negative when scaling down. `before` is the
+/// maximum total before scaling.
 pub(crate) fn proportion(
     set: &Set,
     deployment: &Deployment,

@@ -1,7 +1,5 @@
-//! Scaling a deployment whose template did not change, or that is paused, or in mid-rollout.
-//!
-//! Owns: sharing pods out over the sets that have any. Must not know: rollouts. A newcomer's trap:
-//! in mid-rollout each set grows in proportion, so that a bad new version does not get all new pods.
+//! Scales a Deployment without advancing its rollout. In mid-rollout the sets scale proportionally,
+//! so that a bad new version does not get all the added pods.
 
 use super::plan::Pass;
 use super::revision::{DESIRED_REPLICAS, MAX_REPLICAS, written};
@@ -60,7 +58,7 @@ fn is_saturated(pass: &Pass) -> bool {
     })
 }
 
-/// Shares the difference out in proportion to size; what is left over goes to the largest.
+/// Distributes the difference in proportion to size. The largest set gets the remainder.
 fn share_out(pass: &mut Pass) {
     let replicas = pass.replicas();
     let mut sets: Vec<Set> = pass.sets.all().into_iter().filter(|set| set.replicas > 0).collect();

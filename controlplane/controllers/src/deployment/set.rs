@@ -1,7 +1,4 @@
-//! A ReplicaSet as the deployment controller sees it: the few figures its plan needs.
-//!
-//! Owns: reading them off the API object. Must not know: what is planned. A newcomer's trap:
-//! `replicas` is what was asked for, `current` is what there is.
+//! The fields of a ReplicaSet that the Deployment plan needs.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +7,6 @@ use k8s_openapi::jiff::Timestamp;
 
 use crate::template::equal_ignoring_hash;
 
-/// Figures of one ReplicaSet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Set {
     pub(crate) name: String,
@@ -26,11 +22,11 @@ pub(crate) struct Set {
     pub(crate) terminating: Option<i32>,
     pub(crate) annotations: BTreeMap<String, String>,
     pub(crate) min_ready_seconds: i32,
-    /// Whether its status speaks of its present spec.
+    /// Whether `observedGeneration` is current.
     pub(crate) settled: bool,
     pub(crate) deleting: bool,
     pub(crate) failure: Option<ReplicaSetCondition>,
-    /// Whether it makes the pods the deployment wants now.
+    /// Whether its template equals the Deployment's.
     pub(crate) is_current_template: bool,
     /// Its pods that have not ended.
     pub(crate) running_pods: usize,
@@ -74,7 +70,7 @@ impl Set {
     }
 }
 
-/// The sum of one figure over sets.
+/// Sums one count over sets.
 pub(crate) fn sum<'a>(sets: impl IntoIterator<Item = &'a Set>, of: fn(&Set) -> i32) -> i32 {
     sets.into_iter().map(of).fold(0, i32::saturating_add)
 }

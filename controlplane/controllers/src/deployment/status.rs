@@ -1,7 +1,5 @@
-//! What a deployment's status should say.
-//!
-//! Owns: figures, conditions, the progress deadline. Must not know: what is done to make progress. A
-//! newcomer's trap: progress is judged against the status last written, so it must be read, not made up.
+//! Computes a Deployment's status, conditions and progress deadline. Progress is measured against
+//! the stored status, so callers must pass that one.
 
 use std::time::Duration;
 
@@ -21,7 +19,6 @@ pub(crate) const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 pub(crate) const PAUSED: &str = "DeploymentPaused";
 pub(crate) const RESUMED: &str = "DeploymentResumed";
 
-/// A condition to be set now.
 pub(crate) fn condition(
     type_: &str,
     status: bool,
@@ -39,7 +36,6 @@ pub(crate) fn condition(
     }
 }
 
-/// The condition of this type.
 pub(crate) fn find<'a>(
     status: &'a DeploymentStatus,
     type_: &str,
@@ -58,7 +54,7 @@ pub(crate) fn set(status: &mut DeploymentStatus, condition: DeploymentCondition)
     }
 }
 
-/// Sets a condition in any case; the time of its last transition stays if its status does.
+/// Sets a condition unconditionally, keeping `lastTransitionTime` if its status is unchanged.
 fn put(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
     if let Some(present) = find(status, condition.type_.as_deref().unwrap_or_default())
         && present.status == condition.status
@@ -69,7 +65,6 @@ fn put(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
     status.conditions.get_or_insert_default().push(condition);
 }
 
-/// Takes a condition away.
 pub(crate) fn unset(status: &mut DeploymentStatus, type_: &str) {
     if let Some(conditions) = &mut status.conditions {
         conditions.retain(|condition| condition.type_.as_deref() != Some(type_));
@@ -85,7 +80,7 @@ pub(crate) fn progress_deadline(deployment: &Deployment) -> Option<Duration> {
     (seconds != i32::MAX).then(|| Duration::from_secs(seconds.max(0) as u64))
 }
 
-/// The figures and the Available condition; the other conditions are carried over.
+/// The replica counts and the Available condition. Other conditions are carried over.
 pub(crate) fn calculate(
     deployment: &Deployment,
     sets: &[Set],
@@ -128,7 +123,7 @@ pub(crate) fn is_complete(deployment: &Deployment, status: &DeploymentStatus) ->
         && status.observed_generation >= deployment.metadata.generation
 }
 
-/// Whether `new` is nearer to the goal than `old`.
+/// Whether the rollout advanced from `old` to `new`.
 fn is_progress(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
     let figure = |figure: Option<i32>| figure.unwrap_or(0);
     let outdated =
@@ -196,7 +191,7 @@ fn judge_progress(
         set(status, condition(PROGRESSING, true, NEW_SET_AVAILABLE, message, now));
     } else if is_progress(present, status) {
         let message = format!("{who} is progressing.");
-        // Set anew even if it said so before: the deadline runs from the last progress.
+        // Always updated, because the deadline runs from the last progress.
         put(status, condition(PROGRESSING, true, "ReplicaSetUpdated", message, now));
     } else if is_timed_out(deployment, status, now) {
         let message = format!("{who} has timed out progressing.");
@@ -218,7 +213,7 @@ fn replica_failure(sets: &[Set], newest: Option<&Set>) -> Option<DeploymentCondi
     })
 }
 
-/// When to look again though nothing changes: at the deadline.
+/// The delay until the progress deadline.
 pub(crate) fn look_again(
     deployment: &Deployment,
     status: &DeploymentStatus,

@@ -1,4 +1,4 @@
-//! Seeded property test: the plan holds for values at the ends of what validation allows.
+//! Seeded property test of a budget's status with the most extreme valid values.
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kijabi_client::pod_view::PodView;

@@ -1,7 +1,5 @@
-//! Disruption budgets: how many of some pods may be evicted now.
-//!
-//! Owns: which changes wake which budget. Must not know: evictions; the API server takes what is allowed
-//! from the status that is written here.
+//! The disruption controller: maintains the status of PodDisruptionBudgets, which the API server
+//! consults for evictions.
 
 #[cfg(test)]
 mod extremes;
@@ -25,7 +23,6 @@ use self::reconcile::Budgets;
 use self::scale::Scales;
 use crate::{Context, limits, worker};
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -73,7 +70,7 @@ impl Selectors {
         }
     }
 
-    /// The budgets that are about a pod.
+    /// The budgets that select a pod.
     fn budgets_of(&self, pod: &PodView) -> Vec<Key> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let all = self.0.read();
@@ -85,8 +82,7 @@ impl Selectors {
     }
 }
 
-/// Which pods of its namespace a budget is about. One without a selector is about none, and one with an
-/// empty selector about all.
+/// A missing selector matches no pods, and an empty one all in the namespace.
 fn selector_of(budget: &PodDisruptionBudget) -> Option<Selector> {
     Selector::try_from(budget.spec.as_ref()?.selector.clone()?).ok()
 }

@@ -1,7 +1,7 @@
-//! What the status of one disruption budget is to say. Pure.
+//! Computes a PodDisruptionBudget's status.
 //!
-//! Owns: the counts. Must not know: the API. A newcomer's trap: an eviction notes its pod in the status
-//! before it deletes it; until that is seen, or for two minutes, the pod counts as gone.
+//! An eviction adds its pod to `disruptedPods` before deleting it. The pod counts as disrupted
+//! until the deletion is observed, or for two minutes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const ALLOWED: &str = "DisruptionAllowed";
 /// An eviction that has not become a deletion by then never will.
 const EVICTION_MS: i64 = 2 * 60 * 1_000;
 
-/// Whether the number of pods that there should be matters, because the bound is relative to it.
+/// Whether the budget is relative to the expected number of pods.
 pub(crate) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     let spec = budget.spec.as_ref();
     spec.is_some_and(|spec| {
@@ -28,7 +28,7 @@ pub(crate) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     })
 }
 
-/// The status, and when it must be looked at again. `scale`: how many pods there should be.
+/// The status and the requeue delay. `scale` is the expected number of pods.
 pub(crate) fn plan(
     budget: &PodDisruptionBudget,
     pods: &[Arc<PodView>],
@@ -65,7 +65,7 @@ pub(crate) fn plan(
     (status, again.map(|millis| Duration::from_millis(millis.max(1) as u64)))
 }
 
-/// The status when the counts cannot be had: nothing may be evicted.
+/// The fail-safe status, which allows no disruptions.
 pub(crate) fn failed(
     budget: &PodDisruptionBudget,
     why: &str,

@@ -1,6 +1,4 @@
-//! Keeps the status of one disruption budget.
-//!
-//! Owns: reading the caches, events, the request. Must not know: the arithmetic.
+//! Reconciles one PodDisruptionBudget: counts its pods and writes its status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +16,6 @@ use super::{selector_of, selects};
 use crate::frame::OwnWrites;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
-/// The disruption controller.
 pub(crate) struct Budgets {
     pub(crate) cache: Arc<Cache<PodDisruptionBudget>>,
     pub(crate) pods: Arc<Cache<PodView>>,

@@ -1,6 +1,4 @@
-//! How many pods the controllers of some pods want together.
-//!
-//! Owns: finding a controller's scale, of any kind that has one. Must not know: budgets.
+//! Finds a budget's expected pod count from the scale of the pods' controllers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +15,6 @@ use kube::{Client, Resource};
 use crate::owner::controller_of;
 use crate::worker::{Error, code_of};
 
-/// Where the scales are.
 pub(crate) struct Scales {
     pub(crate) client: Client,
     pub(crate) controllers: Arc<Cache<ReplicationController>>,
@@ -26,7 +23,7 @@ pub(crate) struct Scales {
     pub(crate) stateful_sets: Arc<Cache<StatefulSet>>,
 }
 
-/// The uid of a controller, and how many pods it wants.
+/// A controller's UID and desired replicas.
 type Scale = (String, i32);
 
 // === impl Scales ===
@@ -34,7 +31,7 @@ type Scale = (String, i32);
 impl Scales {
     /// The sum over all controllers of `pods`, and the pods that have none.
     pub(crate) async fn of(&self, pods: &[Arc<PodView>]) -> Result<(i32, Vec<String>), Error> {
-        // By the uid of what the pods name, which may belong to something else in turn.
+        // By the UID of the pods' direct owner, which may have a controller of its own.
         let mut seen: BTreeMap<String, Scale> = BTreeMap::new();
         let mut unmanaged = Vec::new();
         for pod in pods {
@@ -80,7 +77,7 @@ impl Scales {
         })
     }
 
-    /// That of its deployment, if it has one.
+    /// Uses the owning Deployment's scale, if there is one.
     fn of_replica_set(&self, set: &ReplicaSet) -> Scale {
         let owner = controller_of(&set.metadata).filter(|owner| owner.kind == "Deployment");
         let deployment = owner.and_then(|owner| {
@@ -93,7 +90,7 @@ impl Scales {
         }
     }
 
-    /// That of a kind with a scale subresource, such as a custom resource.
+    /// Reads the `scale` subresource, as of a custom resource.
     async fn of_any(
         &self,
         owner: &OwnerReference,

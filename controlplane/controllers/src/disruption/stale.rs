@@ -1,6 +1,4 @@
-//! Pods that were to be disrupted and were not.
-//!
-//! Owns: taking the condition `DisruptionTarget` back after two minutes. Must not know: who set it.
+//! Resets the `DisruptionTarget` condition of pods that are still not deleted after two minutes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +37,7 @@ pub(crate) fn start(context: &Context) {
     worker::spawn(context, caches, controller, queue, 1);
 }
 
-/// Milliseconds until the condition is stale. What the node's own agent says stands.
+/// Milliseconds until the condition is stale. One set by the kubelet never is.
 fn left(pod: &PodView, now: Timestamp) -> Option<i64> {
     let target = condition(pod, TARGET).filter(|target| target.status == "True")?;
     let is_over = !is_active(pod) || target.reason.as_deref() == Some("TerminationByKubelet");
@@ -60,7 +58,7 @@ impl Reconcile for Stale {
         let api: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
         let condition = json!({"type": TARGET, "status": "False", "reason": null, "message": null,
             "lastTransitionTime": now_time()});
-        // The version protects the mark of a disruption that has just begun.
+        // The precondition protects the condition of a disruption that has just begun.
         let metadata = json!({"resourceVersion": pod.metadata.resource_version});
         let patch =
             Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [condition]}}));

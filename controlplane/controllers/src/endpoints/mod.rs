@@ -1,7 +1,4 @@
-//! Endpoints: the addresses behind each Service, in one object.
-//!
-//! Owns: keeping that object right. Must not know: slices. A newcomer's trap: Endpoints of Services
-//! without a selector belong to whoever made them and are left alone.
+//! The Endpoints controller. It leaves alone the Endpoints of Services without a selector.
 
 mod plan;
 
@@ -28,7 +25,6 @@ struct EndpointsController {
     writes: OwnWrites<Endpoints>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

@@ -1,7 +1,5 @@
-//! What a Service's Endpoints should be. Pure.
-//!
-//! Owns: grouping addresses by the ports they share. Must not know: the API. A newcomer's trap: what we
-//! delete is only what we made, told by its label; others' Endpoints stay when a Service goes.
+//! Computes a Service's Endpoints, with one subset per set of ports. Endpoints without a Service
+//! are deleted only if they have our `managed-by` label.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +18,6 @@ const MANAGED_BY: (&str, &str) = ("endpoints.kubernetes.io/managed-by", "endpoin
 /// Addresses one object may have (Kubernetes' limit).
 const ADDRESSES_MAX: usize = 1_000;
 
-/// What to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum EndpointsWrite {
     Create(Box<Endpoints>),
@@ -63,7 +60,7 @@ pub(crate) fn plan(
     (wanted != normal).then(|| EndpointsWrite::Replace(Box::new(wanted)))
 }
 
-/// Ports in an order, to group by.
+/// Sorted, for use as a map key.
 type Ports = Vec<(Option<String>, i32, String, Option<String>)>;
 
 #[derive(Default)]

@@ -1,7 +1,7 @@
-//! EndpointSlices: the addresses behind each Service, at most 100 to an object.
+//! The EndpointSlice controller.
 //!
-//! Owns: keeping the slices right. Must not know: Endpoints. A newcomer's trap: slices have random
-//! names, so a slice just made and not yet in the cache would be made again; `OwnWrites` prevents it.
+//! Slices have generated names, so one that is not cached yet would be created twice. `OwnWrites`
+//! prevents that.
 
 mod hints;
 mod plan;
@@ -36,7 +36,6 @@ struct EndpointSlices {
     altered: Mutex<BTreeMap<Key, Vec<EndpointSlice>>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -81,7 +80,7 @@ impl Reconcile for EndpointSlices {
     const NAME: &'static str = "endpointslice";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        // Slices of a Service that is gone are the garbage collector's.
+        // The garbage collector removes the slices of a deleted Service.
         let Some(service) = self.services.get(key) else {
             self.writes.forget(key);
             self.altered.lock().remove(key);

@@ -1,7 +1,5 @@
-//! What a Service's slices should be. Pure.
-//!
-//! Owns: sharing endpoints out over slices, changing as few as possible. Must not know: the API. A
-//! newcomer's trap: endpoints whose ports differ cannot share a slice.
+//! Distributes a Service's endpoints over EndpointSlices with as few writes as possible. Endpoints
+//! with different ports cannot share a slice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +21,6 @@ const MANAGED_BY: (&str, &str) =
 /// Endpoints in one slice (`--max-endpoints-per-slice`).
 const ENDPOINTS_MAX: usize = 100;
 
-/// What to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum SliceWrite {
     Create(Box<EndpointSlice>),
@@ -38,7 +35,7 @@ pub(crate) fn owner_of(slice: &EndpointSlice) -> Option<&str> {
     labels.get(SERVICE_LABEL).filter(|_| is_ours).map(String::as_str)
 }
 
-/// Ports in an order, to group by: name, port, protocol, application protocol.
+/// Name, port, protocol and application protocol; sorted, for use as a map key.
 type Ports = Vec<(String, Option<i32>, String, Option<String>)>;
 
 /// `pods`: those the Service selects. `present`: its slices.
@@ -82,7 +79,7 @@ fn plan_family(
 ) {
     hints::assign(service, groups.values_mut().flat_map(BTreeMap::values_mut), zones);
     if groups.is_empty() {
-        // One slice without endpoints says that there are none.
+        // A Service without endpoints gets a placeholder slice.
         groups.insert(Ports::new(), BTreeMap::new());
     }
     let mut unused: Vec<_> = present.iter().filter(|it| is_of(it, family)).collect();
@@ -257,7 +254,7 @@ fn share_out(
     }
 }
 
-/// A list that is empty reads back as none or as empty, which is the same.
+/// Normalizes empty lists to `None` for comparison.
 fn normal(slice: &EndpointSlice) -> EndpointSlice {
     let mut slice = slice.clone();
     slice.endpoints = slice.endpoints.filter(|endpoints| !endpoints.is_empty());
@@ -290,7 +287,7 @@ fn slice_of(
     };
     let mut metadata = present.map_or_else(fresh, |present| present.metadata.clone());
     metadata.labels = Some(labels);
-    // A list that is empty is written as none, as it reads back so.
+    // Empty lists are written as `None`, which is how they read back.
     EndpointSlice {
         metadata,
         address_type: family.name().to_owned(),

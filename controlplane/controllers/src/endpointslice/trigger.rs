@@ -1,7 +1,8 @@
-//! The annotation that says when the change happened which a slice is written for. Pure.
+//! Sets the `last-change-trigger-time` annotation, from which service proxies measure their
+//! latency.
 //!
-//! Service proxies measure their latency from it. Like Kubernetes, it is the earliest change since the
-//! last write: a pod's change of readiness, or the creation of the Service.
+//! As in Kubernetes, it is the earliest change since the last write: a pod's readiness, or the
+//! creation of the Service.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

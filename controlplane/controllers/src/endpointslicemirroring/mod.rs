@@ -1,7 +1,4 @@
-//! EndpointSlices for Endpoints that somebody wrote by hand.
-//!
-//! Owns: keeping the copies right. Must not know: pods. A newcomer's trap: what a Service selects is
-//! nobody's to write; only Services without a selector have Endpoints of their own.
+//! Mirrors the custom Endpoints of Services without a selector to EndpointSlices.
 
 mod plan;
 
@@ -27,7 +24,6 @@ struct Mirror {
     writes: OwnWrites<EndpointSlice>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

@@ -1,7 +1,5 @@
-//! Which slices copy some Endpoints. Pure.
-//!
-//! Owns: one slice for each set of ports and family of addresses. Must not know: the API. A newcomer's
-//! trap: labels and annotations are copied, too, so that selectors find both.
+//! Computes the mirrored slices: one per address type and set of ports. Labels and annotations are
+//! copied too, so that selectors match both objects.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,15 +15,14 @@ use crate::owner;
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const US: &str = crate::caches::MIRRORING_CONTROLLER;
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Endpoints that are a lock say so here.
+/// Marks Endpoints that are used as a leader election lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// What is not copied.
+/// Annotations that are not mirrored.
 const OWN_ANNOTATIONS: [&str; 2] =
     [kijabi_client::well_known::TRIGGER_TIME, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Addresses copied from one subset (`--mirroring-max-endpoints-per-subset`).
 const ADDRESSES_MAX: usize = 1_000;
 
-/// What to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum MirrorWrite {
     Create(Box<EndpointSlice>),
@@ -40,7 +37,7 @@ pub(crate) fn mirrored(slice: &EndpointSlice) -> Option<&str> {
     labels.get(SERVICE_LABEL).filter(|_| is_ours).map(String::as_str)
 }
 
-/// The family of addresses and the ports, which name a slice's place.
+/// A slice's address type and ports.
 type Place = (String, Vec<(String, i32, String, Option<String>)>);
 
 /// The steps that make `present` a copy of `endpoints`.

@@ -1,5 +1,5 @@
-//! Makes the claims that pods have for themselves (`ephemeral.volumeClaimTemplate`). They belong to their
-//! pod and go with it.
+//! Creates the PersistentVolumeClaims of generic ephemeral volumes. The pod owns them, so they are
+//! deleted with it.
 
 mod plan;
 
@@ -24,7 +24,6 @@ struct EphemeralVolumes {
     events: Recorder,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -73,7 +72,7 @@ impl EphemeralVolumes {
         let Key { namespace, name } = Key::of(&claim);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);
         let made = api.create(&PostParams::default(), &claim).await;
-        // Made a moment ago: the cache does not know it yet.
+        // Just created, and not cached yet.
         if made.as_ref().is_err_and(|error| code_of(error) == 409) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Which claim a pod's ephemeral volume still needs. Pure.
+//! Builds the claim for a generic ephemeral volume.
 
 use std::sync::Arc;
 
@@ -35,7 +35,6 @@ pub(super) fn own_volumes(pod: &PodView) -> impl Iterator<Item = &Volume> {
     volumes.filter(|volume| volume.ephemeral.is_some())
 }
 
-/// The claim of a pod's own volume.
 fn claim_for(pod: &PodView, volume: &Volume) -> PersistentVolumeClaim {
     let template = volume.ephemeral.as_ref().and_then(|it| it.volume_claim_template.clone());
     let template = template.unwrap_or_default();

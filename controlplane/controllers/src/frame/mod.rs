@@ -1,4 +1,4 @@
-//! What keeps every controller right when watches are late and replies are lost.
+//! Keeps controllers correct when watches lag and responses are lost.
 
 pub(crate) mod barrier;
 pub(crate) mod live;

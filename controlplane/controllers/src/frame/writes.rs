@@ -1,7 +1,8 @@
-//! Tells a pass whether a cache reflects the writes of earlier passes.
+//! Tracks whether a cache reflects a controller's own writes, in place of Kubernetes' expectations.
 //!
-//! A plan made without them would create the same pod, or hand out the same address, again. No record
-//! expires: it ends when the cache has reached the write's resource version, or by a live list.
+//! A sync that missed them would create the same pod, or allocate the same address, again. Records
+//! never expire: they end when the cache reaches the write's resource version, or after a live
+//! list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

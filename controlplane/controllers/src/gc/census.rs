@@ -1,7 +1,5 @@
-//! How many objects of each kind a namespace has.
-//!
-//! Owns: the numbers, as the watches of all kinds tell them. Must not know: why somebody counts. A
-//! newcomer's trap: a kind that has not listed yet has no number, which is not zero.
+//! Counts objects by kind and namespace, from the garbage collector's watches. Until a kind has
+//! listed, its count is unknown rather than zero.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +11,11 @@ use parking_lot::{Mutex, RwLock};
 use super::graph::Identity;
 use crate::discovery::ServedKind;
 
-/// Told the namespace in which a number has changed; an empty one if that may be any.
+/// Called with the namespace whose counts changed; empty means any.
 type Listener = Box<dyn Fn(&str) + Send + Sync>;
-/// Told the namespace and name of an object.
+/// Called with an object's namespace and name.
 type RemovalListener = Box<dyn Fn(&str, &str) + Send + Sync>;
 
-/// All numbers.
 #[derive(Default)]
 pub(crate) struct Census {
     numbers: Mutex<Numbers>,
@@ -31,14 +28,14 @@ pub(crate) struct Census {
 struct Numbers {
     /// The kinds that have listed, by group and plural.
     listed: BTreeMap<(String, String), ApiResource>,
-    /// How far the watch of each has come.
+    /// The resource version that each watch has reached.
     versions: BTreeMap<(String, String), Arc<AtomicU64>>,
     /// By group, kind and namespace.
     counts: BTreeMap<(String, String, String), usize>,
 }
 
 impl Census {
-    /// Calls `listener` for each change from now on; it must not wait.
+    /// Calls `listener` for each later change. It must not block.
     pub(crate) fn subscribe(&self, listener: impl Fn(&str) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(listener));
     }
@@ -77,12 +74,10 @@ impl Census {
         self.numbers.lock().versions.entry(place).or_default().clone()
     }
 
-    /// There is one object more.
     pub(super) fn add(&self, object: &Identity) {
         self.change(object, |count| count + 1);
     }
 
-    /// There is one object less.
     pub(super) fn remove(&self, object: &Identity) {
         self.change(object, |count| count.saturating_sub(1));
         for (_, listener) in self.removal_listeners.read().iter().filter(|it| it.0 == object.kind) {
@@ -104,7 +99,7 @@ impl Census {
         self.tell(namespace);
     }
 
-    /// All objects of the kind have been told once.
+    /// Marks the kind's initial list as complete.
     pub(super) fn listed(&self, kind: &ServedKind) {
         let place = (kind.resource.group.clone(), kind.resource.plural.clone());
         let known = self.numbers.lock().listed.insert(place, kind.resource.clone());

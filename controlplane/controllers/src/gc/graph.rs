@@ -1,22 +1,20 @@
-//! Who owns whom, over all kinds, by uid. Pure.
+//! The graph of owners and dependents, by UID.
 //!
-//! Owns: the graph and which objects a change makes worth a look. Must not know: the API. A newcomer's
-//! trap: the graph only says where to look; what is deleted is decided on a live read (OWN-1).
+//! It only selects objects to check. Deletions are decided on live reads (OWN-1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-/// Deletion waits for the dependents.
+/// The finalizer of foreground deletion.
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
-/// Deletion lets the dependents live on.
+/// The finalizer of orphaning deletion.
 pub(crate) const ORPHAN: &str = "orphan";
 
-/// An object's uid.
 pub(crate) type Uid = String;
 
-/// Where to find an object.
+/// A reference to an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Identity {
     pub(crate) api_version: String,
@@ -42,12 +40,11 @@ impl Identity {
     }
 }
 
-/// A piece of work.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Work {
-    /// See whether the object of this uid is to be deleted.
+    /// Check whether the object should be deleted.
     Look(Uid),
-    /// Set the dependents of the object of this uid free.
+    /// Remove the object from its dependents' owner references.
     Free(Uid),
 }
 
@@ -60,7 +57,6 @@ impl fmt::Display for Work {
     }
 }
 
-/// One object.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) identity: Identity,
@@ -70,12 +66,10 @@ pub(crate) struct Node {
     orphan: bool,
 }
 
-/// Whether `meta` has this finalizer.
 pub(crate) fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
     meta.finalizers.iter().flatten().any(|one| one == finalizer)
 }
 
-/// The graph.
 #[derive(Debug, Default)]
 pub(crate) struct Graph {
     nodes: BTreeMap<Uid, Node>,
@@ -85,19 +79,17 @@ pub(crate) struct Graph {
     deleted: BTreeSet<Uid>,
     /// The objects that wait for their dependents to be orphaned.
     orphaning: BTreeSet<Uid>,
-    /// Whether all kinds have listed, so that an owner not here is worth a look.
+    /// Whether all kinds have listed, so that an owner missing here may be deleted.
     pub(crate) is_complete: bool,
 }
 
 // === impl Graph ===
 
 impl Graph {
-    /// How many objects there are.
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// The object of this uid.
     pub(crate) fn get(&self, uid: &str) -> Option<&Node> {
         self.nodes.get(uid)
     }
@@ -156,7 +148,7 @@ impl Graph {
         is_same.then(|| self.work_for(node).collect())
     }
 
-    /// An object came or changed.
+    /// Records an added or updated object.
     pub(crate) fn upsert(&mut self, identity: Identity, meta: &ObjectMeta) -> Vec<Work> {
         let uid = identity.uid.clone();
         let node = Node {
@@ -177,7 +169,7 @@ impl Graph {
             for owner in &node.owners {
                 self.dependents.entry(owner.uid.clone()).or_default().insert(uid.clone());
             }
-            // An owner that waits for its dependents may have been let go of, or blocked no longer.
+            // The change may unblock a former owner's foreground deletion.
             work.extend(old_owners.iter().filter_map(|owner| self.waiting(&owner.uid)));
         }
         work.extend(self.work_for(&node));
@@ -195,7 +187,7 @@ impl Graph {
         work
     }
 
-    /// An object is gone.
+    /// Records a deletion.
     pub(crate) fn remove(&mut self, uid: &str) -> Vec<Work> {
         let Some(node) = self.nodes.remove(uid) else { return Vec::new() };
         self.orphaning.remove(uid);
@@ -211,7 +203,7 @@ impl Graph {
         work
     }
 
-    /// All kinds have listed: objects without their owners, and unfinished deletions, are worth a look.
+    /// Marks all kinds as listed. Returns work for missing owners and unfinished deletions.
     pub(crate) fn complete(&mut self) -> Vec<Work> {
         self.is_complete = true;
         self.nodes.values().flat_map(|node| self.work_for(node)).collect()
@@ -230,8 +222,8 @@ impl Graph {
         look.then(|| Work::Look(uid.clone())).into_iter().chain(free)
     }
 
-    /// A kind has listed after the start. An owner of that kind that came and went while it was not
-    /// watched left no event, so its dependents are worth a look.
+    /// Handles a kind that listed after startup. An owner that was created and deleted before its
+    /// watch began left no event, so its dependents are checked.
     pub(crate) fn listed(&self, kind: &str) -> Vec<Work> {
         if !self.is_complete {
             return Vec::new();
@@ -257,7 +249,7 @@ impl Graph {
         })
     }
 
-    /// The owner, if it waits for its dependents to go.
+    /// Work for the owner, if it is in foreground deletion.
     fn waiting(&self, uid: &str) -> Option<Work> {
         let node = self.nodes.get(uid)?;
         (node.deleting && node.foreground).then(|| Work::Look(uid.to_owned()))

@@ -1,8 +1,8 @@
-//! The garbage collector: deletes what has lost its owners.
+//! The garbage collector: deletes objects whose owners are gone, and completes foreground and
+//! orphaning deletions.
 //!
-//! Owns: watching all kinds, and the order of foreground and orphaning deletion. Must not know: any
-//! kind in particular. A newcomer's trap: the collector never deletes on what it remembers; before each
-//! deletion it reads the object and each of its owners from the API, and names the uid in the request.
+//! It never trusts its graph for a deletion: it reads the object and its owners live, and sends a
+//! UID precondition.
 
 mod census;
 mod graph;
@@ -27,7 +27,7 @@ use self::reconcile::Collector;
 use crate::discovery::ServedKinds;
 use crate::{Context, worker};
 
-/// Objects looked at side by side (`--concurrent-gc-syncs` is 20 there).
+/// Kubernetes' `--concurrent-gc-syncs` defaults to 20.
 const WORKERS: usize = 10;
 
 /// What the watches and the workers share.
@@ -35,7 +35,7 @@ struct Shared {
     client: kube::Client,
     graph: Mutex<Graph>,
     kinds: RwLock<ServedKinds>,
-    /// Told when a CustomResourceDefinition or an APIService changes.
+    /// Notified when a CustomResourceDefinition or an APIService changes.
     kinds_changed: Notify,
     /// The names of deleted definitions whose deleted objects may still be in the graph.
     undefined: Mutex<BTreeSet<String>>,
@@ -44,7 +44,7 @@ struct Shared {
     census: Arc<Census>,
 }
 
-/// Starts the controller, which tells `census` of all objects.
+/// Starts the controller, which also keeps `census` up to date.
 pub(crate) fn start(context: &Context, census: Arc<Census>) {
     let queue = Arc::new(WorkQueue::new());
     let shared = Arc::new(Shared {

@@ -1,7 +1,7 @@
-//! The collector's next request about one object. Pure.
+//! Decides the garbage collector's next request for an object.
 //!
-//! An owner whose state cannot be told keeps its dependents alive (OWN-1). Whatever depends on an
-//! object's dependents waits for the graph to be complete: after a restart they may not be listed yet.
+//! An owner in an unknown state keeps its dependents alive (OWN-1). Decisions that involve
+//! dependents wait for a complete graph, since after a restart they may not be listed yet.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
@@ -10,17 +10,17 @@ use super::graph::{FOREGROUND, Graph, Identity, ORPHAN, has_finalizer};
 /// An owner as it was found by a live read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// It is there and stays, or is deleted without waiting.
+    /// It exists and is not in foreground deletion.
     Solid,
     /// There is no object of this uid where the reference says.
     Absent,
     /// It is being deleted and waits for its dependents.
     Waiting,
-    /// It could not be told.
+    /// The reference cannot be resolved.
     Unknown,
 }
 
-/// How the object's own dependents fare.
+/// The deletion's propagation policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Policy {
     Background,
@@ -74,7 +74,7 @@ pub(crate) fn plan(meta: &ObjectMeta, owners: &[Owner], graph: &Graph) -> Option
         return Some(Request::SetOwners(references().map(unblock).collect()));
     }
     Some(Request::Delete(if is_awaited && graph.dependents(uid).next().is_some() {
-        // The owner waits for us, so we wait for ours.
+        // Foreground deletion cascades.
         Policy::Foreground
     } else if has_finalizer(meta, ORPHAN) {
         Policy::Orphan

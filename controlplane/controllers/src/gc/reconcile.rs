@@ -1,8 +1,5 @@
-//! Looks at one object live and does what is decided.
-//!
-//! Owns: live reads of the object and its owners, and the requests. Must not know: how work comes
-//! about. A newcomer's trap: each request names the uid, so that an object of the same name made in the
-//! meantime is not touched (OWN-1).
+//! The garbage collector's workers: read an object and its owners live, then send the planned
+//! request. Every request carries the UID, so a recreated object is not affected (OWN-1).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,18 +20,17 @@ use super::plan::{Owner, Policy, Request, detach, orphaning, plan};
 use crate::limits;
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 
-/// The workers' side of the collector.
 pub(super) struct Collector {
     pub(super) shared: Arc<Shared>,
     pub(super) absent: Mutex<Absent>,
     pub(super) scans: super::scan::Scans,
 }
 
-/// How many owners known to be gone are remembered.
+/// The size of the absent owner cache.
 const ABSENT_MAX: usize = 500;
 
-/// Owners that were found to be gone, by all that the reference says: another one may have the uid
-/// with a wrong name. This saves one read for each of a thousand pods of one set.
+/// Owners known to be absent, which saves a read for each of a set's pods. Keyed by the whole
+/// reference, since another one may have the same UID with a wrong name.
 #[derive(Debug, Default)]
 pub(super) struct Absent {
     known: BTreeSet<Identity>,
@@ -124,7 +120,7 @@ impl Collector {
         self.send(&node.identity, &meta, request).await
     }
 
-    /// What became of an owner, by a live read where the reference says it is.
+    /// Classifies an owner by a live read.
     async fn find(&self, owner: &OwnerReference, dependent: &Identity) -> Result<Owner, Error> {
         let is_namespaced = {
             let kinds = self.shared.kinds.read();
@@ -134,7 +130,7 @@ impl Collector {
             (Some(false), _) => None,
             (Some(true), Some(namespace)) => Some(namespace.clone()),
             (None, _) if self.was_deleted(&owner.uid) => return Ok(Owner::Absent),
-            // Not served, or a namespaced owner of an object without a namespace: it cannot be told.
+            // The kind is not served, or a cluster-scoped object names a namespaced owner.
             (None, _) | (Some(true), None) => return Ok(Owner::Unknown),
         };
         let identity = Identity {
@@ -154,7 +150,7 @@ impl Collector {
         Ok(found)
     }
 
-    /// Sets the dependents of an object free, then lets it go.
+    /// Orphans an object's dependents, then removes its finalizer.
     async fn free(&self, uid: &str) -> Result<(), Error> {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(owner) = found else { return Ok(()) };

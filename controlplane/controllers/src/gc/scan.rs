@@ -16,7 +16,7 @@ use super::{Shared, WORKERS};
 use crate::frame::{barrier, live};
 use crate::worker::Error;
 
-/// Lists of one scan at once.
+/// Concurrent lists per scan.
 const LISTS_MAX: usize = 8;
 /// For so long after its first failed scan, an owner waits for a kind that cannot be listed.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -76,7 +76,7 @@ impl Scans {
         Ok(all.get(&owner.uid).cloned())
     }
 
-    /// Whether the owner's patience is over. If not, it is queued for that time.
+    /// Whether the owner's deadline has passed. If not, queues it for then.
     fn has_waited(&self, shared: &Shared, owner: &str) -> bool {
         let now = clock::now();
         let deadline = *self.deadlines.lock().entry(owner.to_owned()).or_insert(now + PATIENCE);
@@ -111,8 +111,8 @@ async fn list(
     barrier::each_unseen(&shared.client, &resource, namespace, version, &mut note).await
 }
 
-/// The kinds that a dependent may be of, but for those of aggregated APIs: their servers must not
-/// hold up everybody, so the watches alone tell of them, as in Kubernetes.
+/// The kinds to scan. Aggregated APIs are only watched, as in Kubernetes, so that a broken
+/// extension server cannot block all orphaning.
 async fn local_kinds(shared: &Shared, namespace: &str) -> kube::Result<Vec<ApiResource>> {
     let kind = GroupVersionKind::gvk("apiregistration.k8s.io", "v1", "APIService");
     let api = Api::all_with(shared.client.clone(), &ApiResource::from_gvk(&kind));

@@ -1,9 +1,8 @@
-//! Watches all kinds there are, as they come and go, and feeds the graph.
+//! The graph builder: runs a metadata watch for each discovered kind. Pods come from the shared
+//! cache.
 //!
-//! Owns: one watch a kind, of metadata only; pods come from the shared cache. Must not know: what is
-//! decided. After a relist, objects of the kind that were not listed are gone, and are taken out of the
-//! graph. A kind that cannot be listed holds the others up for a while only: what is deleted is decided
-//! on live reads, not on the graph.
+//! A relist removes the objects that it did not return. A kind that cannot be listed delays the
+//! others only briefly, which is safe because deletions are decided on live reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,23 +27,21 @@ use super::Shared;
 use super::graph::{Identity, Work};
 use crate::discovery::{ServedKind, ServedKinds};
 
-/// How often the kinds are looked at anew.
 const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
-/// The same until the first look succeeded, and after a change, which another API server may learn of
-/// a moment later than the one that is watched.
+/// Used until discovery first succeeds, and after a change, which may reach other API servers
+/// slightly later than the watched one.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
-/// While definitions keep changing, the pause between two looks is this many times as long as a look.
+/// While definitions keep changing, discovery pauses for this multiple of its own duration.
 const DISCOVERY_PAUSE_FACTOR: u32 = 4;
-/// The resources whose objects make kinds.
+/// The resources that define other kinds.
 const DEFINING: [&str; 2] = ["apiservices", "customresourcedefinitions"];
 
-/// How long kinds that have not listed yet hold up the first look at all objects.
+/// How long startup waits for all kinds to list.
 const COMPLETE_MAX: Duration = Duration::from_secs(30);
 
-/// Kinds that are listed for the first time at once. Hundreds would fill the API server's queues, and
-/// users' requests would wait behind them.
+/// Concurrent initial lists. Hundreds would fill the API server's queues and delay users' requests.
 const FIRST_LISTS_MAX: usize = 4;
-/// How long one of them keeps the next from starting.
+/// How long an initial list may hold its permit.
 const FIRST_LIST_TURN: Duration = Duration::from_millis(250);
 
 struct Watch {
@@ -95,7 +92,7 @@ async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shut
     }
 }
 
-/// Starts watches of kinds that came and ends those of kinds that went.
+/// Starts watches for new kinds and stops those of removed ones.
 fn adjust(
     shared: &Arc<Shared>,
     pods: &Arc<Cache<PodView>>,
@@ -151,7 +148,7 @@ async fn forget_undefined(shared: &Shared) {
     }
 }
 
-/// Starts `following` when it has a turn, and gives that back once it has `listed`, or has had its time.
+/// Runs `following` once a permit is free, and releases that when `listed` or after a timeout.
 async fn in_turn(
     turns: &Semaphore,
     mut listed: watch::Receiver<bool>,
@@ -165,7 +162,7 @@ async fn in_turn(
     tokio::join!(following, holding);
 }
 
-/// Once all kinds have listed for the first time, an owner not in the graph is worth a look.
+/// Waits for the initial lists, then marks the graph complete.
 async fn complete(shared: &Shared, watches: &mut BTreeMap<String, Watch>) {
     if shared.graph.lock().is_complete {
         return;

@@ -1,6 +1,4 @@
-//! A Job's conditions.
-//!
-//! Owns: their names, reading and setting them. Must not know: what they are set for.
+//! Reads and sets a Job's conditions.
 
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus};
 use k8s_openapi::jiff::Timestamp;
@@ -22,13 +20,13 @@ pub(crate) fn holds(status: &JobStatus, type_: &str) -> bool {
     find(status, type_).is_some()
 }
 
-/// The condition that says that a job is over.
+/// The `Complete` or `Failed` condition, if the Job has finished.
 pub(crate) fn end_of(job: &Job) -> Option<&JobCondition> {
     let status = job.status.as_ref()?;
     find(status, COMPLETE).or_else(|| find(status, FAILED))
 }
 
-/// Sets a condition; one that says the same already stays as it is.
+/// Sets a condition, unless it is unchanged.
 pub(crate) fn set(
     status: &mut JobStatus,
     type_: &str,

@@ -1,8 +1,7 @@
-//! How many pods of a Job run, ended well, and failed.
+//! Counts a Job's active, succeeded and failed pods.
 //!
-//! Owns: adding up the status and what is new in the cache. Must not know: what follows. A newcomer's
-//! trap: `uncountedTerminatedPods` holds those that were written down but still had their finalizer; only
-//! without it they join the counters, so each pod does so once.
+//! A finished pod stays in `uncountedTerminatedPods` until its finalizer is removed, and only then
+//! moves to the counters, so it is counted exactly once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,20 +15,19 @@ use super::pod::{has_finalizer, index_of};
 use super::replace::is_failed;
 use crate::pods::{is_active, is_over, is_ready, phase_of};
 
-/// The counts of one pass.
 #[derive(Debug, Default)]
 pub(crate) struct Count {
     pub(crate) active: Vec<Arc<PodView>>,
     pub(crate) ready: i32,
-    /// Being deleted and not over yet.
+    /// Being deleted, but not yet finished.
     pub(crate) terminating: i32,
-    /// With those that are not written down yet.
+    /// Includes those not yet in the status.
     pub(crate) succeeded: i32,
     pub(crate) failed: i32,
-    /// Ended and not written down.
+    /// Finished, but not yet in the status.
     pub(crate) new_succeeded: Vec<Arc<PodView>>,
     pub(crate) new_failed: Vec<Arc<PodView>>,
-    /// Of an indexed job: those that are done.
+    /// The completed indexes of an Indexed Job.
     pub(crate) done: Indexes,
 }
 
@@ -81,7 +79,7 @@ impl Count {
     }
 }
 
-/// The uids that the status holds.
+/// The UIDs in `uncountedTerminatedPods`.
 fn written(status: &JobStatus) -> BTreeSet<String> {
     let uncounted = status.uncounted_terminated_pods.iter();
     uncounted.flat_map(|one| [&one.succeeded, &one.failed]).flatten().flatten().cloned().collect()

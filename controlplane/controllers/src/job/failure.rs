@@ -1,20 +1,16 @@
-//! What the failure of a pod means for its Job.
-//!
-//! Owns: `podFailurePolicy`. Must not know: counts. The first rule that matches decides.
+//! Evaluates `podFailurePolicy`. The first matching rule wins.
 
 use k8s_openapi::api::batch::v1::{PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement};
 use kijabi_client::pod_view::{ContainerStatus, PodView};
 
-/// The verdict on one failed pod.
+/// The policy's action for one failed pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// It counts towards the limit.
+    /// Count it towards `backoffLimit`.
     Counts,
-    /// It is as if it had never been.
     Ignored,
-    /// Its index is given up.
     EndsIndex,
-    /// The whole job fails, with this message.
+    /// With the message for the Job's condition.
     EndsJob(String),
 }
 

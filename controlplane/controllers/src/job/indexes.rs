@@ -1,18 +1,16 @@
-//! Sets of completion indexes, as a Job's status writes them: `1,3-5,7`.
-//!
-//! Owns: reading, writing and merging them. Must not know: pods. A set takes memory by its gaps, not by
-//! its size.
+//! Sets of completion indexes in the format of a Job's status: `1,3-5,7`. They are stored as
+//! ranges, so memory does not grow with `completions`.
 
 use std::fmt;
 
-/// Ranges with both ends, in order, with gaps between them.
+/// Sorted, inclusive, non-adjacent ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Indexes(Vec<(i32, i32)>);
 
 // === impl Indexes ===
 
 impl Indexes {
-    /// Reads those below `completions`. What is no range is left out.
+    /// Parses the indexes below `completions`, skipping malformed parts.
     pub(crate) fn parse(text: &str, completions: i32) -> Self {
         let range = |part: &str| -> Option<(i32, i32)> {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -23,7 +21,6 @@ impl Indexes {
         Self::merged(text.split(',').filter_map(range).collect())
     }
 
-    /// The set of these indexes.
     pub(crate) fn of(all: impl IntoIterator<Item = i32>) -> Self {
         Self::merged(all.into_iter().map(|index| (index, index)).collect())
     }
@@ -42,7 +39,7 @@ impl Indexes {
         Self(merged)
     }
 
-    /// All that is in one or the other.
+    /// The union.
     pub(crate) fn with(&self, other: &Self) -> Self {
         Self::merged(self.0.iter().chain(&other.0).copied().collect())
     }
@@ -52,12 +49,11 @@ impl Indexes {
         after.checked_sub(1).is_some_and(|at| index <= self.0[at].1)
     }
 
-    /// How many there are.
     pub(crate) fn count(&self) -> i32 {
         self.0.iter().map(|(first, last)| last - first + 1).fold(0, i32::saturating_add)
     }
 
-    /// How many are in both.
+    /// The size of the intersection.
     pub(crate) fn shared_with(&self, other: &Self) -> i32 {
         let size = |one: &Self| i64::from(one.count());
         // |A ∩ B| = |A| + |B| - |A ∪ B|

@@ -1,7 +1,5 @@
-//! Jobs: pods that run to their end.
-//!
-//! Owns: which changes wake which Job, and pods whose Job is gone. Must not know: schedules. A newcomer's
-//! trap: a Job's pods have a finalizer; whoever deletes the Job leaves them to us.
+//! The Job controller. Pods carry a tracking finalizer, which `orphans` removes if their Job is
+//! deleted.
 
 mod condition;
 mod count;
@@ -34,7 +32,6 @@ use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, owner, worker};
 
-/// Starts the controllers of Jobs.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -69,7 +66,7 @@ impl PodOwner for Job {
     }
 }
 
-/// Whether another controller looks after the job.
+/// Whether `managedBy` names another controller.
 fn is_foreign(job: &Job) -> bool {
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")

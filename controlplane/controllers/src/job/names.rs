@@ -3,13 +3,13 @@
 //! The next pod takes the name that is in doubt. However late the first request arrives, only one of
 //! the two is stored.
 
-// Differs from Kubernetes: there the API server draws the name, after mutating admission.
+// Differs from Kubernetes: there the API server generates the name, after mutating admission.
 
 use std::collections::BTreeSet;
 
 use kijabi_common::rng;
 
-/// The API server's.
+/// The alphabet of `generateName`.
 const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LENGTH: usize = 5;
 

@@ -1,7 +1,5 @@
-//! Pods that still have a Job's finalizer though nobody will count them.
-//!
-//! Owns: taking it off. Must not know: counts. A newcomer's trap: without this the pods of a deleted Job
-//! would be deleted for ever.
+//! Removes the tracking finalizer from pods that no Job will count. Otherwise the pods of a deleted
+//! Job would stay terminating forever.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +49,7 @@ pub(crate) fn start(context: &Context) {
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
-/// Whether a pod waits to be counted and no Job does it.
+/// Whether a pod has the finalizer, but no Job that will remove it.
 fn is_forgotten(pod: &PodView, jobs: &Cache<Job>) -> bool {
     let is_counted = |job: Arc<Job>| end_of(&job).is_none() || is_foreign(&job);
     let is_others = controller_of(&pod.metadata).is_some_and(|owner| owner.kind != "Job");

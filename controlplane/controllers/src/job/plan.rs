@@ -1,8 +1,7 @@
-//! What to do next about one Job. Pure: same input, same steps.
+//! Decides when a Job finishes, and which pods to create or delete.
 //!
-//! Owns: when a Job is over, and which pods come and go. Must not know: the API. A newcomer's trap: a
-//! decision is written to the status before anything is done about it, and a pod is written down as
-//! ended before its finalizer goes; so no crash can make a Job forget or count twice.
+//! Each decision is written to the status before it is acted on, and a finished pod is recorded
+//! before its finalizer is removed. A crash therefore neither loses a pod nor counts it twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,15 +28,13 @@ use crate::limits;
 pub(crate) enum Action {
     #[default]
     Nothing,
-    /// Make these.
     Create(Vec<Option<Place>>),
-    /// There are too many: delete these, which do not count as failed.
+    /// Delete surplus pods, which do not count as failed.
     Remove(Vec<Arc<PodView>>),
-    /// The job is over: delete these, which are counted already.
+    /// Delete the pods of a finishing Job, which are already counted.
     End(Vec<Arc<PodView>>),
 }
 
-/// One event to tell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Told(pub(crate) EventType, pub(crate) &'static str, pub(crate) String);
 
@@ -45,14 +42,14 @@ pub(crate) struct Told(pub(crate) EventType, pub(crate) &'static str, pub(crate)
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Steps {
     pub(crate) status: JobStatus,
-    /// Pods that are written down in the status, whose finalizer may go.
+    /// Pods that the status records, so that their finalizer can be removed.
     pub(crate) release: Vec<Arc<PodView>>,
     pub(crate) action: Action,
     pub(crate) look_again: Option<Duration>,
     pub(crate) told: Vec<Told>,
 }
 
-/// What one pass looks at, and what follows from it.
+/// The inputs of one sync and the steps planned so far.
 #[derive(Debug)]
 pub(crate) struct Pass<'a> {
     pub(crate) job: &'a Job,
@@ -64,7 +61,7 @@ pub(crate) struct Pass<'a> {
     pub(crate) steps: Steps,
 }
 
-/// The steps to take now. `has_seen_all`: whether what was done before is in `pods`.
+/// `has_seen_all` says whether `pods` reflects the controller's earlier writes.
 pub(crate) fn plan(
     job: &Job,
     pods: &[Arc<PodView>],
@@ -141,14 +138,14 @@ impl Pass<'_> {
         self.steps
     }
 
-    /// Writes down that the job will end, and why, before anything ends.
+    /// Sets `SuccessCriteriaMet` or `FailureTarget`, before any pod is terminated.
     fn note_verdict(&mut self, verdict: &Verdict) {
         let type_ = if verdict.is_success { SUCCESS } else { FAILURE_TARGET };
         let (reason, message) = (&verdict.reason, &verdict.message);
         condition::set(&mut self.steps.status, type_, true, reason, message, self.now);
     }
 
-    /// The last word: all pods have ended and are counted.
+    /// Sets `Complete` or `Failed`, once all pods have finished and are counted.
     fn close(&mut self, verdict: &Verdict) {
         let type_ = if verdict.is_success { COMPLETE } else { FAILED };
         let status = &mut self.steps.status;
@@ -163,11 +160,11 @@ impl Pass<'_> {
         self.steps.told.push(told);
     }
 
-    /// Brings the number of pods in line. The answer is a verdict if there is nothing left to do.
+    /// Plans creations and deletions. Returns a verdict if the Job is complete.
     fn manage(&mut self) -> Option<Verdict> {
         self.steps.action = self.next_action();
         let is_done = match self.spec.completions {
-            // Any success is enough; the others may go on to their end.
+            // A work queue: one success is enough, and the other pods run to completion.
             None => self.count.succeeded > 0,
             Some(completions) => self.count.succeeded >= completions,
         };
@@ -232,14 +229,13 @@ impl Pass<'_> {
         if places.is_empty() { Action::Nothing } else { Action::Create(places) }
     }
 
-    /// Milliseconds until the job has been active for too long, if there is a limit.
+    /// Milliseconds left of `activeDeadlineSeconds`.
     pub(crate) fn left_of_deadline(&self) -> Option<i64> {
         let seconds = self.spec.active_deadline_seconds.filter(|_| !self.is_suspended())?;
         let start = self.steps.status.start_time.as_ref()?.0;
         Some(seconds.saturating_mul(1_000).saturating_sub(millis_between(start, self.now)))
     }
 
-    /// The indexes that are given up.
     pub(crate) fn failed_indexes(&self) -> Indexes {
         let before = self.steps.status.failed_indexes.as_deref().unwrap_or_default();
         let limit = self.spec.backoff_limit_per_index.unwrap_or(i32::MAX);

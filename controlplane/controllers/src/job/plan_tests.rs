@@ -1,4 +1,4 @@
-//! Whole lives of Jobs, taken apart into single requests (SYNC-1).
+//! Runs Jobs to completion with a controller restart after every request (SYNC-1).
 
 use serde_json::{Value, json};
 

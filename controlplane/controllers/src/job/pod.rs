@@ -1,7 +1,4 @@
-//! A Job's pod: its finalizer, its index, and when it ended.
-//!
-//! Owns: what is added to the template, and reading it back. Must not know: how many pods there are. A
-//! newcomer's trap: a pod with the finalizer has not been counted for good yet.
+//! Builds a Job's pods, and reads back their index, failure counts and finish time.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{
@@ -19,18 +16,17 @@ const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
 const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
-/// The longest name before what the API adds to it.
+/// The longest `generateName` that the API server does not truncate.
 pub(super) const PREFIX_MAX: usize = 58;
 
-/// The place of a pod in an indexed job.
+/// What distinguishes a pod of an Indexed Job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) index: i32,
-    /// How often the index failed before, if that is counted: (counted, ignored).
+    /// The index's earlier (counted, ignored) failures, with `backoffLimitPerIndex`.
     pub(crate) failures: Option<(i32, i32)>,
 }
 
-/// A pod for `job`, at its place if the job is indexed.
 pub(crate) fn new_pod(job: &Job, place: Option<Place>) -> Pod {
     let mut template: PodTemplateSpec =
         job.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
@@ -95,7 +91,7 @@ pub(crate) fn has_finalizer(pod: &PodView) -> bool {
     pod.metadata.finalizers.iter().flatten().any(|one| one == FINALIZER)
 }
 
-/// When it ended, as well as can be told.
+/// The best available estimate.
 pub(crate) fn ended_at(pod: &PodView) -> Timestamp {
     let statuses = pod.status.as_ref().and_then(|status| status.container_statuses.as_ref());
     let ends: Option<Vec<Timestamp>> = statuses

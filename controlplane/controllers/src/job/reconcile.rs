@@ -1,7 +1,5 @@
-//! Carries out the plan for one Job.
-//!
-//! Owns: the order: the status first, then finalizers, then pods. Must not know: when a Job is over. The
-//! status is written with the version that was read, so a cache that is behind counts nothing twice.
+//! Reconciles one Job: writes the status, then removes finalizers, then creates or deletes pods.
+//! The status write is conditional, so a stale cache counts nothing twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +24,6 @@ use crate::pod_control::PodControl;
 use crate::pod_owner::claim_pods;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
-/// The Job controller.
 pub(crate) struct Jobs {
     pub(crate) cache: Arc<Cache<Job>>,
     pub(crate) pods: Arc<Cache<PodView>>,
@@ -138,7 +135,7 @@ impl Jobs {
     }
 }
 
-/// Takes the finalizer off these pods; with `only_as_seen`, off those that have not changed since.
+/// Removes the tracking finalizer; with `only_as_seen`, only from unchanged pods.
 pub(crate) async fn release(
     client: &Client,
     pods: &[Arc<PodView>],
@@ -162,7 +159,7 @@ async fn release_each(
             patch["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
         }
         match api.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-            // Another pod has that name by now, or it has changed, which wakes us again.
+            // The pod was recreated or modified, which requeues the Job.
             Err(error) if crate::worker::code_of(&error) == 409 => Ok(None),
             outcome => ignore_not_found(outcome).map(|()| Some(pod)),
         }

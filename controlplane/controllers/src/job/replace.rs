@@ -1,8 +1,7 @@
-//! Which pods of a Job go, and for which indexes new ones come.
+//! Chooses the pods to remove and the indexes to create, following `podReplacementPolicy`.
 //!
-//! Owns: `podReplacementPolicy`, indexes that are doubled or missing. Must not know: how many there are
-//! to be. A newcomer's trap: with a limit for each index, a failed pod stays until its successor is there,
-//! because the number of failures is handed on from pod to pod.
+//! With `backoffLimitPerIndex`, a failed pod is kept until its replacement exists, because the
+//! failure count is passed on in annotations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,18 +18,18 @@ use crate::limits;
 use crate::pods::{is_over, phase_of};
 use crate::replicaset::rank;
 
-/// Whether a pod that is being deleted is replaced only when it has ended.
+/// Whether a terminating pod is replaced only once it has failed.
 pub(crate) fn only_failed(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
 
-/// Whether a pod has failed: one that is being deleted may never get that far by itself.
+/// A terminating pod can count as failed, since it may never reach that phase.
 pub(crate) fn is_failed(pod: &PodView, spec: &JobSpec) -> bool {
     let is_going = pod.metadata.deletion_timestamp.is_some();
     phase_of(pod) == "Failed" || (!only_failed(spec) && is_going && phase_of(pod) != "Succeeded")
 }
 
-/// Deletes `at_least` so many active pods, and all whose index is taken or none.
+/// Deletes `at_least` active pods, including all with a duplicate or invalid index.
 pub(crate) fn remove(pass: &Pass<'_>, at_least: i32) -> Action {
     let active = &pass.count.active;
     let are_distinct = || {
@@ -46,7 +45,7 @@ pub(crate) fn remove(pass: &Pass<'_>, at_least: i32) -> Action {
     rank::sort(&mut left, &BTreeMap::new(), pass.now);
     let mut doomed = Vec::new();
     if pass.is_indexed() {
-        // The best of an index comes last and stays.
+        // The best pod of an index sorts last and is kept.
         let mut taken = BTreeSet::new();
         let (keep, excess): (Vec<_>, Vec<_>) = left.into_iter().rev().partition(|pod| {
             index_of(pod).is_some_and(|index| index < pass.completions() && taken.insert(index))
@@ -64,7 +63,7 @@ fn indexes<'a>(pods: impl Iterator<Item = &'a Arc<PodView>>) -> Indexes {
     Indexes::of(pods.filter_map(|pod| index_of(pod)))
 }
 
-/// The places of `count` new pods: the lowest indexes that nobody has.
+/// The lowest `count` indexes that need a pod.
 pub(crate) fn places(pass: &mut Pass<'_>, count: usize) -> Vec<Option<Place>> {
     let mut taken = pass.count.done.with(&indexes(pass.count.active.iter()));
     if only_failed(&pass.spec) {
@@ -99,7 +98,7 @@ pub(crate) fn places(pass: &mut Pass<'_>, count: usize) -> Vec<Option<Place>> {
     places
 }
 
-/// The failed pods whose successors are still to come, by index.
+/// The failed pods that await a replacement, by index.
 pub(crate) fn delayed(pass: &Pass<'_>) -> BTreeMap<i32, Arc<PodView>> {
     let mut last: BTreeMap<i32, Arc<PodView>> = BTreeMap::new();
     if pass.spec.backoff_limit_per_index.is_none() || !pass.is_indexed() {

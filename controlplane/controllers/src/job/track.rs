@@ -1,8 +1,5 @@
-//! Writing down which pods have ended, so that each is counted once.
-//!
-//! Owns: which uids go to the status and which pods may lose their finalizer. Must not know: why a Job
-//! ends. A newcomer's trap: the status holds few uids at a time; the next ones follow when those have
-//! become numbers.
+//! Records finished pods in `uncountedTerminatedPods`, and decides which may lose their finalizer.
+//! The list is bounded; further pods follow once it has been flushed to the counters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,8 +14,7 @@ use super::verdict::Verdict;
 use crate::limits;
 use crate::pods::{is_over, phase_of};
 
-/// Notes the pods that have ended, or all if the job ends now. The answer: whether nothing is left to
-/// count.
+/// Records the finished pods, or all if the Job is finishing. Returns whether all are counted.
 pub(crate) fn count_ended(pass: &mut Pass<'_>, verdict: Option<&Verdict>) -> bool {
     let is_going = pass.job.metadata.deletion_timestamp.is_some();
     let waiting: BTreeSet<String> =
@@ -75,7 +71,7 @@ fn counts_as_failed(
         None => has_failed,
         // Whatever still ran when the job failed has failed with it.
         Some(verdict) if !verdict.is_success => true,
-        // What a success cut short has not failed.
+        // Pods that were terminated because the Job succeeded have not failed.
         Some(_) => is_over(pod) && pod.metadata.deletion_timestamp.is_none(),
     };
     let policy = pass.spec.pod_failure_policy.as_ref();

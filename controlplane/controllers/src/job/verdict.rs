@@ -1,7 +1,5 @@
-//! Whether a Job is over, and why.
-//!
-//! Owns: the limits and policies that end a Job, in Kubernetes' order. Must not know: what is done with
-//! its pods then. What was once written to the conditions stands.
+//! Evaluates the limits and policies that finish a Job, in Kubernetes' order. An outcome that is
+//! already in the conditions is final.
 
 use k8s_openapi::api::batch::v1::{JobSpec, SuccessPolicyRule};
 
@@ -46,7 +44,7 @@ pub(crate) fn known(reason: &str) -> &'static str {
     REASONS.into_iter().find(|one| *one == reason).unwrap_or("Failed")
 }
 
-/// The verdict, unless pods are still to come.
+/// `None` while the Job continues.
 pub(crate) fn verdict(pass: &mut Pass<'_>) -> Option<Verdict> {
     written(pass).or_else(|| limits(pass)).or_else(|| by_indexes(pass))
 }
@@ -85,7 +83,7 @@ fn limits(pass: &mut Pass<'_>) -> Option<Verdict> {
     None
 }
 
-/// Pods that are restarted in place fail without ending: their restarts count.
+/// With `restartPolicy: OnFailure`, container restarts count towards `backoffLimit`.
 fn restarts_exceed(pass: &Pass<'_>, limit: i32) -> bool {
     let is_restarted = |spec: &JobSpec| {
         let pod = spec.template.spec.as_ref();

@@ -1,8 +1,8 @@
-//! Load balancers on bare metal: addresses from pools, for which one node answers on the local network,
-//! or without a pool the addresses of the nodes themselves.
+//! LoadBalancer Services on bare metal. A Service gets an address from a pool, which one node
+//! announces on the local network, or without a pool the nodes' own addresses.
 //!
-//! Pools are MetalLB's custom resources; nothing happens while MetalLB itself runs. The nodes' agents
-//! answer for a pool's addresses, as an annotation says.
+//! Pools are MetalLB's custom resources, and the controller is idle while MetalLB runs. An
+//! annotation tells the agents which node announces an address.
 
 mod on_nodes;
 mod plan;
@@ -36,13 +36,12 @@ use crate::frame::OwnWrites;
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 use crate::{Context, worker};
 
-/// Changes within this time are looked at together.
 const GATHER: Duration = Duration::from_millis(50);
 /// Poll interval while the pools are listed.
 const LISTED_LOOK: Duration = Duration::from_secs(1);
 /// Addresses that an event names.
 const EVENT_ADDRESSES_MAX: usize = 10;
-/// All services are one piece of work: they share the addresses.
+/// The only queue key, since Services compete for addresses.
 const ALL: &str = "all";
 /// The conditions that this controller writes: type, reason and message.
 const CONDITIONS: [(&str, &str, &str); 2] = [
@@ -61,7 +60,7 @@ struct LoadBalancers {
     deployments: Arc<Cache<Deployment>>,
     ingresses: Arc<Cache<Ingress>>,
     classes: Arc<Cache<IngressClass>>,
-    /// Followed once they are defined.
+    /// Watched once their CRD exists.
     pools: Mutex<Option<Pools>>,
     /// All under one key.
     writes: OwnWrites<Service>,
@@ -74,7 +73,6 @@ struct Pools {
     advertisements: Arc<Cache<L2Advertisement>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<String>::new());
     let caches = context.inputs();
@@ -142,7 +140,7 @@ pub(crate) fn start(context: &Context) {
 
 type Labels = BTreeMap<String, String>;
 
-/// What of a node the plans depend on.
+/// The parts of a Node that the plans depend on.
 fn seen(node: &Node) -> ([bool; 2], Option<Dual<IpAddr>>, [Option<&Labels>; 2]) {
     let maps = [node.metadata.labels.as_ref(), node.metadata.annotations.as_ref()];
     (
@@ -201,7 +199,7 @@ impl Reconcile for LoadBalancers {
         }
         if uses_pools {
             for (service, share) in plan(&view) {
-                // The plan gives away no address that another Service still shows.
+                // The plan never assigns an address that is still in another Service's status.
                 outcome = outcome.and(self.give(&service, &share).await);
             }
         } else if is_in_charge && is_on_nodes {
@@ -214,7 +212,7 @@ impl Reconcile for LoadBalancers {
 // === impl LoadBalancers ===
 
 impl LoadBalancers {
-    /// The pools, followed from the first time that they are defined.
+    /// The pools' caches, which start when their CRD first appears.
     fn pools(&self) -> Option<Pools> {
         let mut known = self.pools.lock();
         let is_served = |definition: &Arc<CustomResourceDefinition>| {
@@ -363,7 +361,7 @@ impl LoadBalancers {
     }
 }
 
-/// So is another one of the same name.
+/// Also ignores the conflict with a recreated object.
 fn gone_is_fine<T>(outcome: kube::Result<T>) -> kube::Result<()> {
     match outcome {
         Err(error) if code_of(&error) == 409 => Ok(()),

@@ -1,7 +1,5 @@
-//! Which address each load balancer has, and which node answers for it. Pure.
-//!
-//! Owns: MetalLB's rules for that. What a service has stays as long as it is allowed; what another
-//! controller has given it is left alone.
+//! Assigns pool addresses and announcing nodes by MetalLB's rules. An assignment is kept while it
+//! is valid, and those of other controllers are left alone.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,31 +17,29 @@ use super::pool::{IpAddressPool, L2Advertisement};
 use crate::service::families_of;
 use crate::suspects::is_suspected;
 
-/// Says on a service from which pool its address is.
+/// The annotation that records a Service's pool.
 pub(crate) const FROM_POOL: &str = "metallb.io/ip-allocated-from-pool";
 const WANTED_IPS: &str = "metallb.io/loadBalancerIPs";
 pub(super) const WANTED_POOL: &str = "metallb.io/address-pool";
 const SHARING_KEY: &str = "metallb.io/allow-shared-ip";
-/// Keeps a node from being asked by load balancers.
 pub(super) const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Addresses of one pool that are looked at for a free one.
+/// The most addresses of a pool to search for a free one.
 const TRIES_MAX: usize = 1 << 16;
 
 /// The services that have each address.
 type Holders<'a> = BTreeMap<IpAddr, Vec<&'a Service>>;
 
-/// What the plan follows from.
 #[derive(Debug, Default)]
 pub(crate) struct View {
     pub(crate) services: Vec<Arc<Service>>,
     pub(crate) pools: Vec<Arc<IpAddressPool>>,
     pub(crate) advertisements: Vec<Arc<L2Advertisement>>,
     pub(crate) nodes: Vec<Arc<Node>>,
-    /// Of services whose traffic stays on the node where it comes in.
+    /// Only for Services with `externalTrafficPolicy: Local`.
     pub(crate) slices: BTreeMap<Key, Vec<Arc<EndpointSlice>>>,
 }
 
-/// What one service is to have.
+/// The desired state of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Share {
     /// One of each of its families that the pool has.
@@ -54,7 +50,7 @@ pub(crate) struct Share {
     pub(crate) problem: Option<String>,
 }
 
-/// What each service is to have that this controller takes care of, in the order of `view`.
+/// The assignments of the Services that this controller manages, in the order of `view`.
 pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
     let mut pools = view.pools.clone();
     pools.sort_by_key(|pool| {
@@ -63,7 +59,7 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
     });
     let ours: Vec<&Arc<Service>> =
         view.services.iter().filter(|service| is_ours(service)).collect();
-    // Whoever has an address is asked before those who want one.
+    // Existing assignments take precedence over new ones.
     let mut taken = Holders::new();
     for service in &view.services {
         for address in shown(service) {
@@ -98,7 +94,7 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
                     taken.entry(*address).or_default().push(service);
                 }
                 let address = addresses[0];
-                // One node answers for a shared address.
+                // A shared address has a single announcer.
                 let first = keepers.get(&address).map_or(&**service, |it| it[0]);
                 let node = announcers
                     .entry(address)
@@ -136,14 +132,14 @@ fn can_share(one: &Service, other: &Service) -> bool {
     a.0.is_some() && a == b && ports(other).iter().all(|port| !used.contains(port))
 }
 
-/// What a service asks of MetalLB also counts under the former prefix.
+/// Reads an annotation. Those that users set also count under MetalLB's former prefix.
 pub(crate) fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
     let all = service.metadata.annotations.as_ref()?;
     let wish = name.strip_prefix("metallb.io/").filter(|_| name != FROM_POOL);
     all.get(name).or_else(|| all.get(&format!("metallb.universe.tf/{}", wish?))).map(String::as_str)
 }
 
-/// The addresses that a service shows.
+/// The addresses in `status.loadBalancer`.
 pub(crate) fn shown(service: &Service) -> Vec<IpAddr> {
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
@@ -174,7 +170,7 @@ fn selects(selectors: &[LabelSelector], labels: Option<&BTreeMap<String, String>
     })
 }
 
-/// Whether the pool is for this service at all.
+/// Whether the pool's `serviceAllocation` admits the Service.
 fn serves(service: &Service, pool: &IpAddressPool) -> bool {
     let Some(allocation) = &pool.spec.service_allocation else { return true };
     let namespace = service.metadata.namespace.clone().unwrap_or_default();
@@ -194,8 +190,8 @@ fn may_have(service: &Service, pool: &IpAddressPool, address: IpAddr) -> bool {
     is_wanted && is_pool && serves(service, pool) && pool.spec.allows(address)
 }
 
-/// The addresses that a service gets from one pool: those that it holds, and free ones for its other
-/// families. Only a service that prefers both families does with one.
+/// The addresses that a Service holds in a pool, plus free ones for its other families. Only
+/// `PreferDualStack` accepts a missing family.
 fn from_pool(
     service: &Service,
     pool: &IpAddressPool,
@@ -219,7 +215,7 @@ fn from_pool(
 }
 
 // Differs from Kubernetes: there is a controller for load balancers without a cloud.
-/// Free addresses for a service that has none, or in MetalLB's words why there are none.
+/// Allocates addresses for a Service that has none. The errors are MetalLB's.
 fn choose(
     service: &Service,
     pools: &[Arc<IpAddressPool>],
@@ -251,7 +247,7 @@ fn choose(
     best.ok_or_else(|| "no available IPs".to_owned())
 }
 
-/// The node that answers for an address: the one that does, if it still may.
+/// The node to announce an address; the current one while it is eligible.
 fn announcer(
     view: &View,
     service: &Service,

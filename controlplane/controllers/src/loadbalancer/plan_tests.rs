@@ -1,4 +1,4 @@
-//! Who gets which address, and who answers for it.
+//! Tests of address assignment and the choice of announcer.
 
 use serde_json::{Value, json};
 

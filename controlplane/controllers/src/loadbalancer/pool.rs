@@ -1,6 +1,4 @@
-//! `IPAddressPool` and `L2Advertisement`, as MetalLB has them.
-//!
-//! Owns: reading them. Fields that mean nothing here are ignored.
+//! MetalLB's `IPAddressPool` and `L2Advertisement`. Unsupported fields are ignored.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -12,7 +10,7 @@ use kijabi_common::ip::{self, Family, OfFamily as _};
 use serde::Deserialize;
 
 const GROUP: &str = "metallb.io";
-/// Once this is there, pools are.
+/// The name of the pools' CRD.
 pub(crate) const DEFINITION: &str = "ipaddresspools.metallb.io";
 
 /// Addresses that load balancers may have.
@@ -29,7 +27,7 @@ pub(crate) struct IpAddressPool {
 pub(crate) struct PoolSpec {
     #[serde(default)]
     addresses: Vec<String>,
-    /// Whether services may get them that do not ask for this pool.
+    /// Whether to assign addresses to Services that do not name this pool.
     pub(crate) auto_assign: Option<bool>,
     /// Whether those that end in 0 or 255 are left out.
     #[serde(default, rename = "avoidBuggyIPs")]
@@ -50,7 +48,7 @@ pub(crate) struct Allocation {
     pub(crate) service_selectors: Vec<LabelSelector>,
 }
 
-/// Which pools' addresses nodes answer for on the local network.
+/// Selects the pools that are announced on the local network.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct L2Advertisement {
     #[serde(default)]
@@ -67,7 +65,7 @@ pub(crate) struct AdvertisementSpec {
     pub(crate) ip_address_pools: Vec<String>,
     #[serde(default)]
     pub(crate) ip_address_pool_selectors: Vec<LabelSelector>,
-    /// Which nodes may answer: any that one of them selects.
+    /// A node is eligible if any selector matches.
     #[serde(default)]
     pub(crate) node_selectors: Vec<LabelSelector>,
 }

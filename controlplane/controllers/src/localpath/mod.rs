@@ -1,8 +1,7 @@
-//! Makes volumes from folders of the nodes, for the class `local-path` and others of its provisioner.
+//! The `local-path` provisioner, which the binder treats like any external one.
 //!
-//! Owns: the volumes' objects. The folders are the node agents' affair: an agent says on its Node where
-//! they are, and takes a folder away before it takes the finalizer off the volume. To the binder this is
-//! an external provisioner like any other.
+//! It only manages PersistentVolumes. Each agent publishes its volume root on its Node, and removes
+//! a volume's directory before it removes the finalizer.
 
 mod plan;
 
@@ -37,7 +36,6 @@ struct LocalPath {
     events: Recorder,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -132,7 +130,8 @@ impl LocalPath {
                 let message =
                     format!("failed to provision volume with StorageClass {class:?}: {why}");
                 tell(EventType::Warning, "ProvisioningFailed", message);
-                // What a claim asks for is as impossible on every other node that has room.
+                // If the node supports local volumes, the claim is at fault and no other node would
+                // help.
                 let has_room =
                     node.is_some_and(|node| annotation(&node.metadata, ROOT_NOTE).is_some());
                 return if has_room { Ok(()) } else { self.ask_for_another_node(claim).await };
@@ -172,7 +171,7 @@ impl LocalPath {
         Ok(())
     }
 
-    /// The scheduler chooses again when a claim no longer says which node was chosen.
+    /// Removes the `selected-node` annotation, so that the scheduler picks again.
     async fn ask_for_another_node(&self, claim: &PersistentVolumeClaim) -> Result<(), Error> {
         let mut changed = claim.clone();
         let notes = changed.metadata.annotations.get_or_insert_default();
@@ -185,7 +184,7 @@ impl LocalPath {
         Ok(())
     }
 
-    /// Deletes a volume whose claim is gone, and gives up on folders of nodes that are gone, too.
+    /// Deletes a released volume, and drops its finalizer if its node is gone.
     async fn end(&self, volume: &PersistentVolume) -> Result<(), Error> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         let name = volume.metadata.name.as_deref().unwrap_or_default();

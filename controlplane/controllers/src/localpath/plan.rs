@@ -1,6 +1,4 @@
-//! The volume that a claim gets, or why it gets none. Pure.
-//!
-//! Owns: what a local volume looks like. Must not know: the API.
+//! Builds the PersistentVolume for a `local-path` claim, and plans its expansion.
 
 use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition,

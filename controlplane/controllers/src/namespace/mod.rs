@@ -1,8 +1,7 @@
-//! Empties a namespace that is being deleted, then lets it go.
+//! The namespace controller: deletes all content of a terminating namespace, then finalizes it.
 //!
-//! Owns: deleting all content of all kinds, by discovery. Must not know: any kind but pods, which go
-//! first. A newcomer's trap: content may be made, or held by finalizers, while we delete; the namespace
-//! goes only when a fresh look finds nothing.
+//! Objects may be created or held by finalizers meanwhile, so it finalizes only after a fresh list
+//! finds nothing.
 
 mod plan;
 
@@ -24,9 +23,9 @@ use crate::gc::Census;
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
 use crate::{Context, limits, worker};
 
-/// The wait before another look while content remains.
+/// The requeue delay while content remains.
 const AGAIN: Duration = Duration::from_secs(2);
-/// It grows with the age of the deletion up to this, as long as no object goes.
+/// The delay grows up to this while nothing is removed.
 const AGAIN_MAX: Duration = Duration::from_secs(30);
 /// Kinds of one namespace that are emptied concurrently.
 const KINDS_AT_ONCE: usize = 8;
@@ -71,7 +70,7 @@ impl Reconcile for Namespaces {
         if !self.cache.get(key).is_some_and(|namespace| plan::is_to_empty(&namespace)) {
             return Ok(None);
         }
-        // The cache may be behind; what is deleted here does not come back.
+        // A live read, because the deletions are irreversible.
         let api: Api<Namespace> = Api::all(self.client.clone());
         let Some(namespace) = api.get_opt(&key.name).await? else { return Ok(None) };
         if !plan::is_to_empty(&namespace) {
@@ -101,7 +100,7 @@ impl Reconcile for Namespaces {
 }
 
 impl Namespaces {
-    /// Deletes what is in the namespace; what it found left, and what failed.
+    /// Deletes the namespace's content, and returns what remains and what failed.
     async fn empty(&self, namespace: &str) -> Findings {
         let mut findings = Findings::default();
         let kinds = ServedKinds::discover(&self.client).await.unwrap_or_else(|error| {

@@ -1,4 +1,5 @@
-//! How a namespace is emptied: the order of kinds, the deletions, its conditions, and when it goes. Pure.
+//! Plans a namespace's deletion: the order of kinds, the requests, its conditions and its
+//! finalization.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,6 @@ use kube::core::discovery::verbs;
 
 use crate::discovery::ServedKind;
 
-/// The finalizer that is ours.
 const FINALIZER: &str = "kubernetes";
 
 /// Objects of one kind that are still there.
@@ -22,7 +22,7 @@ pub(crate) struct Remaining {
     finalizers: BTreeMap<String, usize>,
 }
 
-/// What one look found.
+/// The result of one attempt to delete the content.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Findings {
     pub(crate) discovery_error: Option<String>,
@@ -47,7 +47,7 @@ pub(crate) enum NamespaceWrite {
 // === impl Remaining ===
 
 impl Remaining {
-    /// Counts; none if nothing is left.
+    /// `None` if nothing is left.
     pub(crate) fn of(
         plural: &str,
         group: &str,
@@ -68,7 +68,7 @@ impl Remaining {
 // === impl Findings ===
 
 impl Findings {
-    /// Whether the namespace can go.
+    /// Whether the namespace can be finalized.
     pub(crate) fn is_empty(&self) -> bool {
         self.discovery_error.is_none() && self.is_phase_done()
     }
@@ -79,7 +79,7 @@ impl Findings {
     }
 }
 
-/// Whether the namespace is being deleted and still waits for us.
+/// Whether the namespace is terminating and still has our finalizer.
 pub(crate) fn is_to_empty(namespace: &Namespace) -> bool {
     let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_ref());
     namespace.metadata.deletion_timestamp.is_some()
@@ -109,7 +109,7 @@ pub(crate) fn deletions(kind: &ServedKind, found: &[ObjectMeta]) -> Vec<Deletion
     }
 }
 
-/// The next write after a look at the content; none while the namespace has to wait.
+/// `None` while the namespace has to wait.
 pub(crate) fn next_write(
     namespace: &Namespace,
     findings: &Findings,
@@ -132,7 +132,7 @@ fn finalized(namespace: &Namespace) -> Namespace {
     namespace
 }
 
-/// The conditions after a look, or none if they stand as they are.
+/// The updated conditions, or `None` if they are unchanged.
 fn conditions(
     namespace: &Namespace,
     findings: &Findings,
@@ -159,7 +159,7 @@ fn conditions(
 
 type Verdict = (&'static str, (&'static str, &'static str), Option<(&'static str, String)>);
 
-/// Each condition: its type, reason and message when all is well, and those of the trouble, if any.
+/// For each condition: its type, its reason and message when false, and those when true.
 fn verdicts(findings: &Findings) -> [Verdict; 5] {
     let discovery = findings
         .discovery_error

@@ -1,7 +1,7 @@
-//! Gives each node its ranges of pod addresses: by default a /24 for IPv4 and a /64 for IPv6.
+//! Allocates each node's `podCIDRs`: by default a /24 for IPv4 and a /64 for IPv6.
 //!
-//! Owns: handing out ranges. Must not know: pod networks. A newcomer's trap: what was handed out but is
-//! not yet in the cache is remembered here, or two nodes could get the same range.
+//! The allocator remembers ranges that are not in the cache yet, or two nodes could get the same
+//! one.
 
 mod plan;
 
@@ -31,7 +31,6 @@ struct NodeIpam {
     events: Recorder,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context, range: Range) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

@@ -1,7 +1,4 @@
-//! The arithmetic of address ranges. Pure.
-//!
-//! Owns: which range is next. Must not know: nodes. A newcomer's trap: a range outside the
-//! cluster's, set by hand on a node, takes nothing away from it.
+//! The allocator of node CIDRs. A manually set range outside the cluster CIDR occupies nothing.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
-//! Notices nodes that no longer report, says so in their conditions and taints, and in their pods.
+//! The node lifecycle controller: detects missed heartbeats, and updates the node's conditions,
+//! taints and pods. Eviction follows from the taints.
 //!
-//! Owns: when each node was last heard of. Must not know: evicting pods, which follows from the taints.
-//! A newcomer's trap: "heard of" is measured by our monotonic clock, from when a Lease or a condition
-//! changed: neither a node whose time is wrong nor a machine whose time is set right makes nodes
-//! silent. After a restart every node starts with a full grace period.
+//! A heartbeat is timed by our monotonic clock when a Lease or condition changes, so clock skew and
+//! clock steps do not matter. After a restart, every node gets a full grace period.
 
 mod plan;
 mod pods;
@@ -29,7 +28,7 @@ use self::zones::Zones;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
 
-/// How often each node is looked at (`--node-monitor-period`).
+/// `--node-monitor-period`.
 const PERIOD: Duration = Duration::from_secs(5);
 
 struct NodeLifecycle {
@@ -45,12 +44,11 @@ struct NodeLifecycle {
     unhealthy: Arc<WorkQueue<Key>>,
     heard: Mutex<BTreeMap<String, Heard>>,
     zones: Arc<Mutex<Zones>>,
-    /// How long a node that has reported may be silent.
+    /// `--node-monitor-grace-period`.
     grace: Duration,
     events: Recorder,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context, grace: Duration) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -92,7 +90,7 @@ impl Reconcile for NodeLifecycle {
         // Also after a failure, whose backoff grows longer than this.
         self.queue.add_after(key.clone(), PERIOD);
         let mut silence = self.listen(&node).elapsed();
-        // It may be the watch that is silent.
+        // Confirm with a live read: the watch may be stalled.
         if silence > self.grace && crate::nodes::is_ready(&node) {
             let named =
                 kube::api::ListParams::default().fields(&format!("metadata.name={}", key.name));
@@ -110,7 +108,7 @@ impl Reconcile for NodeLifecycle {
 }
 
 impl NodeLifecycle {
-    /// Takes note of what the node says now; since when it has said nothing new.
+    /// Returns when the node's last heartbeat was observed.
     fn listen(&self, node: &Node) -> clock::Instant {
         let name = node.metadata.name.clone().unwrap_or_default();
         let cached = self.leases.get(&Key::new("kube-node-lease", name.clone()));
@@ -127,7 +125,7 @@ impl NodeLifecycle {
         at
     }
 
-    /// An event about the node, by name, as users see it.
+    /// Records an event for the node.
     fn note(&self, name: &str, node: Option<&Node>, reason: &'static str, what: &str) {
         let by_name = || ObjectReference {
             kind: Some("Node".to_owned()),
@@ -158,7 +156,8 @@ impl NodeLifecycle {
             }
             NodeWrite::MarkPodsNotReady => self.unhealthy.add(Key::of(node)),
             NodeWrite::WriteTaints(taints) => {
-                // The whole list, with the version it was read at: taints others set are not lost.
+                // The patch replaces the list, so the precondition protects taints that others
+                // added.
                 let version = node.metadata.resource_version.clone();
                 let patch =
                     json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});

@@ -1,7 +1,5 @@
-//! What a node's silence and conditions mean for its conditions and taints. Pure.
-//!
-//! Owns: grace periods and which condition makes which taint. Must not know: the API. A newcomer's
-//! trap: if no node at all is heard of, it is more likely us than them, and nothing is evicted.
+//! Derives a node's conditions and taints from its heartbeats. If all nodes are unreachable, the
+//! fault is probably ours, and nothing is evicted.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -16,13 +14,13 @@ use kijabi_common::clock::Instant;
 
 use crate::nodes::is_ready;
 
-/// A node that never reported may take so long (`--node-startup-grace-period`).
+/// For a node that has never posted a status (`--node-startup-grace-period`).
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
 
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Which condition, in which status, makes which NoSchedule taint.
+/// Condition type, status and the resulting NoSchedule taint.
 const TAINTS: [(&str, &str, &str); 6] = [
     ("Ready", "False", NOT_READY),
     ("Ready", "Unknown", UNREACHABLE),
@@ -32,7 +30,7 @@ const TAINTS: [(&str, &str, &str); 6] = [
     ("NetworkUnavailable", "True", "node.kubernetes.io/network-unavailable"),
 ];
 
-/// What was last heard of a node, and when.
+/// A node's last heartbeat, and when it was observed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Heard {
     heartbeat: Option<Time>,
@@ -40,7 +38,6 @@ pub(crate) struct Heard {
     pub(crate) at: Instant,
 }
 
-/// One thing to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum NodeWrite {
     WriteConditions(Vec<NodeCondition>),
@@ -65,8 +62,8 @@ pub(crate) fn eviction_taint(node: &Node) -> Option<&Taint> {
     taints.find(|one| one.effect == NO_EXECUTE && (one.key == NOT_READY || one.key == UNREACHABLE))
 }
 
-/// Takes note of a new heartbeat or a renewed Lease, whatever time they name: a node whose clock was
-/// set back lives, too. `wall` is only for how old a node is that has never reported.
+/// Any change of the heartbeat or Lease time counts, even backwards. `wall` only gives the age of a
+/// node that has never posted a status.
 pub(crate) fn listen(
     known: Option<&Heard>,
     node: &Node,
@@ -93,8 +90,8 @@ pub(crate) fn listen(
     Heard { heartbeat, renewed, at }
 }
 
-/// The steps for one node that has said nothing for so long. `grace` is for those that reported
-/// before.
+/// `silence` is the time since the last heartbeat. `grace` applies once the node has posted a
+/// status.
 pub(crate) fn plan(
     node: &Node,
     silence: Duration,
@@ -128,7 +125,7 @@ pub(crate) fn plan(
     steps
 }
 
-/// The conditions with those the node should report turned unknown.
+/// The node's conditions, with the kubelet's set to `Unknown`.
 fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
     let mut all =
         node.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();

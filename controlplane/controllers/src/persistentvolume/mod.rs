@@ -1,7 +1,5 @@
-//! Binds claims to volumes, and decides what becomes of a volume whose claim is gone.
-//!
-//! Owns: which changes wake which claim or volume. Must not know: how volumes are made; a provisioner
-//! sees an annotation on the claim and makes one.
+//! The PersistentVolume controller: binds claims and reclaims released volumes. Provisioning is
+//! left to external provisioners, which act on an annotation.
 
 mod plan;
 mod protection;
@@ -22,7 +20,7 @@ pub(crate) use self::plan::policy_of;
 use self::reconcile::Binder;
 use crate::{Context, limits, worker};
 
-/// Starts the binder, and those who keep claims and volumes that are in use.
+/// Starts the binder and the protection controllers.
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -77,8 +75,8 @@ pub(crate) fn start(context: &Context) {
     unused::start(&context.account("pvc-protection-controller"));
 }
 
-/// Tells the owner of a claim whose request was raised what it waits for. This is all that Kubernetes'
-/// expand controller does for volumes with a resizer of their own, and there are no others here.
+/// Records an event when a claim's request grows. Kubernetes' expand controller does no more for
+/// volumes with an external resizer, and there are no others here.
 fn announce_expansions(claims: &Cache<PersistentVolumeClaim>, events: Recorder) {
     let requested = |claim: &PersistentVolumeClaim| {
         claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage").map(whole)
@@ -94,7 +92,7 @@ fn announce_expansions(claims: &Cache<PersistentVolumeClaim>, events: Recorder) 
     });
 }
 
-/// Claims of a class that have no volume yet.
+/// Queues the unbound claims of a class.
 fn wake_pending(claims: &Cache<PersistentVolumeClaim>, to: &WorkQueue<Key>, class: &str) {
     for claim in claims.indexed("pending", class) {
         to.add(Key::of(&*claim));

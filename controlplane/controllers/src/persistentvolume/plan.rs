@@ -1,8 +1,7 @@
-//! What a claim and a volume need next. Pure: same input, same step.
+//! Plans the binding and reclaiming of volumes.
 //!
-//! Owns: who is bound to whom, and what becomes of a volume whose claim is gone. Must not know: the API.
-//! Both sides name each other, and there is no moment at which both are written: each step stands alone,
-//! and whoever comes next finds from the two objects where the last one stopped.
+//! A claim and its volume refer to each other but cannot be written atomically, so every step can
+//! be resumed from the state of the two objects.
 
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ use kijabi_client::volumes::{
     names_class, phase_of, same_mode, volume_of,
 };
 
-/// Provisioners that were part of Kubernetes, and the CSI drivers that took their place.
+/// In-tree provisioners and the CSI drivers that replaced them.
 const MIGRATED: [(&str, &str); 7] = [
     ("kubernetes.io/aws-ebs", "ebs.csi.aws.com"),
     ("kubernetes.io/azure-disk", "disk.csi.azure.com"),
@@ -28,7 +27,7 @@ const MIGRATED: [(&str, &str); 7] = [
     ("kubernetes.io/vsphere-volume", "csi.vsphere.vmware.com"),
 ];
 
-/// Something to tell about a claim or a volume.
+/// An event for a claim or a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Tell {
     pub(crate) kind: EventType,
@@ -46,7 +45,7 @@ impl Tell {
     }
 }
 
-/// What one pass over a claim looks at.
+/// The inputs of one claim's sync.
 #[derive(Debug)]
 pub(crate) struct ClaimView<'a> {
     pub(crate) claim: &'a PersistentVolumeClaim,
@@ -55,28 +54,23 @@ pub(crate) struct ClaimView<'a> {
     pub(crate) default_class: Option<&'a str>,
     /// The volume that the claim names, if it is there.
     pub(crate) named: Option<Arc<PersistentVolume>>,
-    /// Those that may suit it.
+    /// The candidate volumes.
     pub(crate) volumes: &'a [Arc<PersistentVolume>],
-    /// Pods that use the claim and are on no node yet.
+    /// Unscheduled pods that use the claim.
     pub(crate) waiting_pods: &'a [String],
 }
 
-/// What a claim needs.
 #[derive(Debug)]
 pub(crate) enum ClaimStep {
-    /// It gets this volume.
     Bind(Arc<PersistentVolume>),
-    /// It waits.
     Pending(Option<Tell>),
     /// Its volume is gone.
     Lost(Tell),
-    /// It gets this class.
     SetClass(String),
-    /// Somebody has to make a volume for it.
+    /// Request a volume from this provisioner.
     Provision(String),
 }
 
-/// What a claim needs.
 pub(crate) fn plan_claim(view: &ClaimView<'_>) -> ClaimStep {
     let is_complete = annotation(&view.claim.metadata, BIND_COMPLETED).is_some();
     match (is_complete, volume_of(view.claim), &view.named) {
@@ -104,7 +98,7 @@ fn is_claimed(volume: &PersistentVolume) -> bool {
     volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_some())
 }
 
-/// A claim that names its volume before it is bound.
+/// Plans for a claim that is pre-bound by `volumeName`.
 fn take_named(volume: &Arc<PersistentVolume>, claim: &PersistentVolumeClaim) -> ClaimStep {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     if is_bound_to(volume, claim) {
@@ -168,22 +162,20 @@ fn waits_for(pods: &[String]) -> Tell {
     Tell::normal("WaitForPodScheduled", message)
 }
 
-/// What a volume needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum VolumeStep {
-    /// It is in this phase.
     Phase(&'static str),
-    /// The claim it is kept for is to be bound to it.
+    /// The claim's own sync completes the binding.
     WakeClaim,
-    /// The claim it is kept for cannot have it: what to tell about the volume, and about the claim.
+    /// The volume does not fit its claim: an event for the volume, and one for the claim.
     Mismatch(Tell, Tell),
-    /// Its claim went elsewhere.
+    /// Its claim is bound to another volume.
     Unbind,
     /// Its claim is gone.
     Reclaim,
 }
 
-/// What a volume needs. `claim` is the one it names, if that is still there.
+/// `claim` is the target of the volume's `claimRef`, if it exists.
 pub(crate) fn plan_volume(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
@@ -222,14 +214,13 @@ pub(crate) fn plan_volume(
     }
 }
 
-/// What is to become of a volume whose claim is gone.
+/// The reclaim policy.
 pub(crate) fn policy_of(volume: &PersistentVolume) -> &str {
     let spec = volume.spec.as_ref();
     spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()).unwrap_or("Retain")
 }
 
-/// What happens to a volume whose claim is gone: nothing more, or it has failed, for this reason.
-/// Volumes that a provisioner made are its own affair.
+/// The failure to report for a released volume, if any. Provisioners delete their own volumes.
 pub(crate) fn reclaim(volume: &PersistentVolume) -> Option<Tell> {
     let tell = |reason, message: &str| Some(Tell::warning(reason, message));
     match policy_of(volume) {
@@ -247,7 +238,7 @@ pub(crate) fn reclaim(volume: &PersistentVolume) -> Option<Tell> {
     }
 }
 
-// === the single writes of a binding ===
+// === The individual writes of a binding ===
 
 /// The volume in another phase, unless it is in it already.
 pub(crate) fn in_phase(
@@ -267,7 +258,7 @@ pub(crate) fn in_phase(
     Some(PersistentVolume { status: Some(status), ..volume.clone() })
 }
 
-/// The volume as it names no claim, or keeps the name for which a user had made it.
+/// Unbinds the volume. A `claimRef` that a user set keeps its name.
 pub(crate) fn without_claim(volume: &PersistentVolume) -> PersistentVolume {
     let mut free = volume.clone();
     let notes = free.metadata.annotations.as_mut();
@@ -282,7 +273,7 @@ pub(crate) fn without_claim(volume: &PersistentVolume) -> PersistentVolume {
     free
 }
 
-/// The claim as it names the volume, unless it does already.
+/// The claim bound to the volume, or `None` if unchanged.
 pub(crate) fn with_volume(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
@@ -299,7 +290,7 @@ pub(crate) fn with_volume(
     Some(bound)
 }
 
-/// The claim with the status that its volume gives it, unless it has that already.
+/// The claim with its status updated from the volume, or `None` if unchanged.
 pub(crate) fn with_status(
     claim: &PersistentVolumeClaim,
     phase: &str,
@@ -316,7 +307,7 @@ pub(crate) fn with_status(
             status.capacity = None;
             status.current_volume_attributes_class_name = None;
         }
-        // Later the size is the affair of who makes the volume grow.
+        // After binding, the resizer maintains the capacity.
         Some(spec) if is_new => {
             status.capacity.clone_from(&spec.capacity);
             status

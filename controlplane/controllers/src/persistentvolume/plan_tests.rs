@@ -1,4 +1,4 @@
-//! Plans for claims and volumes, and whole bindings taken apart into single writes.
+//! Tests of the binder's plans, including bindings interrupted after each write.
 
 use kijabi_client::volumes::with_claim;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ fn class(provisioner: &str, mode: &str) -> StorageClass {
     .unwrap()
 }
 
-/// The step in short: what is done, and what is told.
+/// A summary of the step and its event.
 fn shown(step: &ClaimStep) -> String {
     match step {
         ClaimStep::Bind(volume) => format!("bind {}", volume.metadata.name.as_deref().unwrap()),
@@ -165,7 +165,7 @@ fn write_one(volume: &mut Arc<PersistentVolume>, claim: &mut PersistentVolumeCla
     true
 }
 
-/// SYNC-1: a binding that is cut off after any write is finished by whoever looks next.
+/// SYNC-1: the next sync completes a binding that was interrupted after any write.
 #[test]
 fn a_crash_after_any_write_of_a_binding_changes_nothing_about_the_end() {
     let class = class("p", "Immediate");

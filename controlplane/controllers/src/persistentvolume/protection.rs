@@ -1,6 +1,5 @@
-//! Keeps claims that pods use and volumes that are bound: they are deleted when nobody needs them.
-//!
-//! Owns: the finalizers that admission adds. Must not know: what becomes of the data.
+//! The protection controllers: remove the finalizers that admission puts on claims, volumes and
+//! VolumeAttributesClasses, once the object is deleted and unused.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +21,14 @@ use crate::{Context, limits, worker};
 const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
 const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
 const OF_ATTRIBUTES: &str = "kubernetes.io/vac-protection";
-/// How soon it is looked again whether a class of attributes is free.
+/// The poll interval while a VolumeAttributesClass is in use.
 const LOOK_AGAIN: Duration = Duration::from_secs(10);
 
-/// What is missing of a finalizer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Due {
-    /// To be added: the object is from before there was one.
+    /// The object predates the finalizer.
     Add,
-    /// To be taken off as soon as nobody uses the object.
+    /// Once the object is unused.
     Remove,
 }
 
@@ -69,7 +67,6 @@ struct AttributesProtection {
     volumes: Arc<Cache<PersistentVolume>>,
 }
 
-/// Starts the controllers.
 pub(super) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
@@ -124,8 +121,7 @@ pub(super) fn start(context: &Context) {
     worker::spawn(context, caches, Arc::new(controller), queue, 1);
 }
 
-/// Whether a pod that may run needs the claim. One that is on no node yet will not start with a claim
-/// that is being deleted.
+/// Unscheduled pods do not count: they cannot start with a terminating claim.
 fn uses(pod: &PodView, claim: &PersistentVolumeClaim) -> bool {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());

@@ -1,6 +1,4 @@
-//! Carries out the plan for one claim or one volume.
-//!
-//! Owns: the order of the writes. Must not know: which volume suits which claim.
+//! Reconciles one claim or volume: sends the planned writes in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +21,13 @@ use super::plan::{
 };
 use crate::worker::{Error, Reconcile};
 
-/// How often a claim that waits is told about again, so that its events stay.
+/// Keeps the events of a pending claim from expiring.
 const REMIND: Duration = Duration::from_secs(60);
 const IS_DEFAULT: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
 ];
 
-/// The binder.
 pub(super) struct Binder {
     pub(super) client: Client,
     pub(super) claims: Arc<Cache<PersistentVolumeClaim>>,
@@ -110,7 +107,7 @@ impl Binder {
         }
     }
 
-    /// The youngest of the default classes, as admission has it.
+    /// The newest default class, as in admission.
     fn default_class(&self) -> Option<String> {
         let classes = self.classes.all();
         let defaults = classes.iter().filter(|class| {
@@ -122,7 +119,7 @@ impl Binder {
         youngest.and_then(|class| class.metadata.name.clone())
     }
 
-    /// Names of the pods that use a claim and are on no node yet.
+    /// The unscheduled pods that use a claim.
     fn waiting_pods(&self, claim: &str) -> Vec<String> {
         let pods = self.pods.indexed("claim", claim);
         pods.iter()
@@ -176,7 +173,7 @@ impl Binder {
         Ok(true)
     }
 
-    /// Says on the claim who is to make a volume for it.
+    /// Annotates the claim with its provisioner.
     async fn ask_for_volume(
         &self,
         claim: &PersistentVolumeClaim,
@@ -208,7 +205,7 @@ impl Binder {
         let claim = self.claim_of(volume).await?;
         match plan_volume(volume, claim.as_ref()) {
             VolumeStep::Phase(phase) => self.write_phase(volume, phase, "").await.map(drop),
-            // The claim is in the queue, too: whatever changes a volume wakes its claim.
+            // Any change of a volume also queues its claim.
             VolumeStep::WakeClaim => Ok(()),
             VolumeStep::Mismatch(of_volume, of_claim) => {
                 self.tell(volume, of_volume);
@@ -228,8 +225,8 @@ impl Binder {
         }
     }
 
-    /// The claim that a volume names. That it is gone is only believed if the API says so: what follows
-    /// may end the data.
+    /// The volume's claim. Its absence is confirmed by a live read, because reclaiming may destroy
+    /// data.
     async fn claim_of(
         &self,
         volume: &PersistentVolume,

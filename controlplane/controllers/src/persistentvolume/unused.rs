@@ -1,4 +1,5 @@
-//! Keeps a bound claim's condition `Unused`, whose time says since when no pod has referred to it.
+//! Maintains the `Unused` condition of bound claims, which shows since when no pod has referenced
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,6 @@ struct Unused {
     pods: Arc<Cache<PodView>>,
 }
 
-/// Starts the controller.
 pub(super) fn start(context: &Context) {
     let (queue, caches) = (Arc::new(WorkQueue::<Key>::new()), context.inputs());
     // After a rollback nobody would keep the condition true.

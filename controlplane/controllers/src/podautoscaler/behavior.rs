@@ -1,21 +1,19 @@
-//! How quickly replicas may follow what metrics ask for. PURE.
-//!
-//! Owns: what was recommended and done lately, and the limits that follow from it. Must not know: metrics.
-//! Without a behaviour the highest recommendation of five minutes holds, and replicas at most double.
+//! Applies an autoscaler's stabilization windows and scaling policies. Without a `behavior`, the
+//! highest recommendation of five minutes holds, and replicas at most double.
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
 
-/// How long the highest recommendation holds unless a behaviour says otherwise, in seconds.
+/// The default scale-down window, in seconds.
 const DOWNSCALE_STABILIZATION: i64 = 300;
 /// The longest time that a behaviour can look back, in seconds.
 const HISTORY: i64 = 3_600;
 
-/// Replicas at a time.
+/// A timestamped replica count.
 type Noted = (Timestamp, i32);
 
-/// What an autoscaler has wanted and done.
+/// Recent recommendations and scale events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
     recommended: Vec<Noted>,
@@ -23,7 +21,7 @@ pub(super) struct History {
     removed: Vec<Noted>,
 }
 
-/// The bounds of an autoscaler, and the replicas there are.
+/// `minReplicas`, `maxReplicas` and the current replicas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bounds {
     pub(super) least: i32,
@@ -31,10 +29,10 @@ pub(super) struct Bounds {
     pub(super) present: i32,
 }
 
-/// A reason and a sentence for a condition.
+/// A condition's reason and message.
 pub(super) type Why = (&'static str, &'static str);
 
-/// What is left of a recommendation.
+/// A recommendation after stabilization and rate limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limited {
     pub(super) replicas: i32,
@@ -70,7 +68,7 @@ fn is_within(noted: &Noted, seconds: i64, now: Timestamp) -> bool {
 }
 
 impl History {
-    /// What was there before anything was recommended counts as the first recommendation.
+    /// The initial replicas count as the first recommendation.
     pub(super) fn begin(&mut self, replicas: i32, now: Timestamp) {
         if self.recommended.is_empty() {
             self.recommended.push((now, replicas));
@@ -84,7 +82,7 @@ impl History {
         }
     }
 
-    /// Notes a change that was made.
+    /// Records a scale event.
     pub(super) fn changed(&mut self, from: i32, to: i32, now: Timestamp) {
         let noted = if to > from { &mut self.added } else { &mut self.removed };
         noted.push((now, (to - from).abs()));
@@ -122,8 +120,8 @@ impl History {
         recent.map(|one| one.1).fold(wanted, i32::max)
     }
 
-    /// Between the lowest recommendation of one time and the highest of another, as near to what there
-    /// is as can be.
+    /// Clamps `present` between the lowest recommendation in the scale-up window and the highest in
+    /// the scale-down window.
     fn stable(
         &self,
         up: Option<&HPAScalingRules>,
@@ -141,7 +139,7 @@ impl History {
         present.max(lowest).min(highest)
     }
 
-    /// Within the policies of a behaviour.
+    /// Applies the scaling policies.
     fn at_rate(
         &self,
         up: Option<&HPAScalingRules>,

@@ -1,4 +1,4 @@
-//! Seeded property test: the plan holds for values at the ends of what validation allows.
+//! Seeded property test of the autoscaler's plan with the most extreme valid values.
 
 use std::time::Duration;
 

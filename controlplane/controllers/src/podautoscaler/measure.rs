@@ -1,7 +1,5 @@
-//! Fetches the figures of metrics, from whichever servers answer for them.
-//!
-//! Owns: the paths of the three metrics APIs and reading their answers. Must not know: what follows from a
-//! figure. All three are served behind APIServices; only the first is there in every cluster.
+//! The client of the resource, custom and external metrics APIs. Only the first exists in every
+//! cluster.
 
 use std::time::Duration;
 
@@ -23,7 +21,7 @@ const CUSTOM: &str = "custom.metrics.k8s.io";
 /// The window of a custom metric that names none.
 const CUSTOM_WINDOW: Duration = Duration::from_secs(60);
 
-/// The figures of one target's pods.
+/// Fetches metrics for one scale target.
 pub(super) struct Source<'a> {
     pub(super) client: &'a Client,
     pub(super) namespace: &'a str,
@@ -32,7 +30,7 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// What each metric says. Failures are for people.
+    /// One result per metric. The errors are Kubernetes' messages, for conditions and events.
     pub(super) async fn measure(&self, metrics: &[MetricSpec]) -> Vec<Result<Measured, String>> {
         let is_resource =
             |it: &MetricSpec| it.resource.is_some() || it.container_resource.is_some();
@@ -96,7 +94,7 @@ impl Source<'_> {
         Ok(Measured::Total(found.first().map_or(0, |item| milli(&item["value"]))))
     }
 
-    /// The values at a place of the custom metrics API.
+    /// The values at a path of the custom metrics API.
     async fn custom(
         &self,
         place: &str,
@@ -173,7 +171,7 @@ fn at(item: &Value) -> Timestamp {
     item["timestamp"].as_str().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-/// What pods use of a resource: one container, or all. A pod of which a part was not measured is left out.
+/// The pods' usage of a resource, in one container or all. Partly measured pods are left out.
 fn resource(pods: &[Value], name: &str, container: &str) -> Measured {
     let value = |pod: &Value| {
         let containers = pod["containers"].as_array()?;

@@ -1,6 +1,5 @@
-//! What one metric of an autoscaler asks for, and what its status says of it. PURE.
-//!
-//! Owns: the five sources and their words. Must not know: how figures are fetched, or other metrics.
+//! Turns each of the five metric source types into a replica proposal and a status, with
+//! Kubernetes' messages.
 
 use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricStatus, ExternalMetricSource, ExternalMetricStatus, MetricSpec,
@@ -24,21 +23,20 @@ pub(super) enum Measured {
     Total(i64),
 }
 
-/// What a metric asks for: replicas, its name in sentences, its status.
+/// The replicas, the metric's description for messages, and its status.
 pub(super) type Asked = (i32, String, MetricStatus);
 
-/// Why a metric asks for nothing.
+/// Why a metric yields no proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failed {
     /// For the condition and the event.
     pub(super) reason: &'static str,
-    /// The cause.
     pub(super) why: String,
-    /// The same among other metrics.
+    /// The cause, prefixed with the metric.
     pub(super) summary: String,
 }
 
-/// An amount in thousandths as the API has it.
+/// Converts from milli-units.
 fn quantity(milli: i64, resource: &str) -> ApiQuantity {
     let decimal = Quantity::from_milli(milli);
     let binary = decimal.as_integer().filter(|_| resource == "memory");
@@ -71,7 +69,6 @@ pub(super) fn shown(selector: Option<&LabelSelector>) -> String {
     )
 }
 
-/// What a metric asks for.
 pub(super) fn ask(
     spec: &MetricSpec,
     namespace: &str,
@@ -220,7 +217,7 @@ fn object(
     status_replicas: i32,
 ) -> Result<(i32, String, ObjectMetricStatus), String> {
     let (name, about) = (&source.metric.name, &source.described_object);
-    // Kubernetes' own sentence, whose parts are not in the order that was meant.
+    // Kubernetes' message, including its misordered arguments.
     let found = total(measured).map_err(|why| {
         format!("unable to get metric {name}: {} on {namespace} {}/{why}", about.kind, about.name)
     });

@@ -1,6 +1,4 @@
-//! HorizontalPodAutoscalers: as many replicas as metrics ask for.
-//!
-//! Owns: which changes wake which autoscaler. Must not know: the kinds that are scaled; each has a scale.
+//! The HorizontalPodAutoscaler controller. It scales any kind with a `scale` subresource.
 
 mod behavior;
 #[cfg(test)]
@@ -27,13 +25,12 @@ use crate::{Context, worker};
 /// A pass mostly waits for metrics. With few workers, one slow adapter would occupy them all.
 const WORKERS: usize = 64;
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
     let to = queue.clone();
     caches.of::<HorizontalPodAutoscaler>().subscribe(move |change| {
-        // Its status changes with each look, which must not be the reason for another.
+        // Every sync writes the status, which must not trigger another.
         let both = change.old.as_ref().zip(change.new.as_ref());
         if both.is_none_or(|(old, new)| old.spec != new.spec) {
             to.add(Key::of(&**change.latest()));

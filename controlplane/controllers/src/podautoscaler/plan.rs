@@ -1,7 +1,5 @@
-//! What an autoscaler does now: to how many replicas it goes, and what its status says. PURE.
-//!
-//! Owns: the greatest wish of all metrics, conditions, events and their words. Must not know: requests.
-//! A metric that fails never lets replicas become fewer.
+//! Computes an autoscaler's desired replicas, conditions and events. The largest proposal wins, and
+//! a failing metric prevents scaling down.
 
 use std::sync::Arc;
 
@@ -18,26 +16,24 @@ use super::behavior::{Bounds, History};
 use super::metric::{Asked, Failed, Measured, ask};
 use super::replicas::{Present, Tolerances};
 
-/// How far from its target a metric may be, as a share.
+/// The default tolerance, as a fraction of the target.
 const TOLERANCE: f64 = 0.1;
 
 const SCALED_TO_ZERO: &str = "ScaledToZero";
 
-/// What there is.
 pub(super) struct View<'a> {
     pub(super) autoscaler: &'a HorizontalPodAutoscaler,
-    /// The replicas that the target is to have.
+    /// The scale's `spec.replicas`.
     pub(super) wanted: i32,
-    /// Those that it has.
+    /// The scale's `status.replicas`.
     pub(super) present: i32,
-    /// Its pods.
     pub(super) pods: &'a [Arc<PodView>],
-    /// What was measured for each metric, if anything had to be, or why its pods are not known.
+    /// One result per metric, if metrics were needed.
     pub(super) measured: Result<Vec<Result<Measured, String>>, Unselected>,
     pub(super) now: Timestamp,
 }
 
-/// Why it is not known which pods an autoscaler is about.
+/// Why the target's pods cannot be determined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Unselected {
     pub(super) event: &'static str,
@@ -48,14 +44,13 @@ pub(super) struct Unselected {
     pub(super) why: String,
 }
 
-/// A warning: one word and a sentence.
+/// An event's reason and message.
 pub(super) type Warning = (&'static str, String);
 
-/// What is to be done.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) status: HorizontalPodAutoscalerStatus,
-    /// Another number of replicas, and why.
+    /// The new replica count and the reason.
     pub(super) rescale: Option<(i32, String)>,
     pub(super) warnings: Vec<Warning>,
 }
@@ -65,7 +60,7 @@ fn bounds(autoscaler: &HorizontalPodAutoscaler, present: i32) -> Bounds {
     Bounds { least: spec.min_replicas.unwrap_or(1), most: spec.max_replicas, present }
 }
 
-/// Whether metrics have a say: they have none while the replicas are out of bounds.
+/// Metrics are ignored while the replicas are out of bounds.
 pub(super) fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, wanted: i32) -> bool {
     let bounds = bounds(autoscaler, wanted);
     !is_paused(autoscaler, wanted) && wanted <= bounds.most && wanted >= bounds.least
@@ -130,7 +125,6 @@ pub(super) fn without_scale(
     status
 }
 
-/// What to do now.
 pub(super) fn plan(view: &View<'_>, history: &mut History) -> Plan {
     let (autoscaler, now) = (view.autoscaler, view.now);
     let bounds = bounds(autoscaler, view.wanted);
@@ -182,7 +176,7 @@ pub(super) fn plan(view: &View<'_>, history: &mut History) -> Plan {
     plan
 }
 
-/// The most replicas that a metric asks for, and its name. None if that cannot be said.
+/// The largest proposal and its metric, or `None` if failures prevent a decision.
 fn greatest_wish(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
     let (now, status) = (view.now, &mut plan.status);
     let measured = match &view.measured {
@@ -209,7 +203,7 @@ fn greatest_wish(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
         .collect();
     let statuses = asked.iter().map(|it| match it {
         Ok((_, _, status)) => status.clone(),
-        // The place of a metric that says nothing is kept.
+        // A failed metric keeps its position in the list.
         Err(_) => MetricStatus::default(),
     });
     status.current_metrics = Some(statuses.collect()).filter(|all: &Vec<_>| !all.is_empty());
@@ -257,14 +251,14 @@ fn tolerances(autoscaler: &HorizontalPodAutoscaler) -> Tolerances {
     }
 }
 
-/// Notes that the target has another number of replicas now.
+/// Records a successful rescale.
 pub(super) fn rescaled(status: &mut HorizontalPodAutoscalerStatus, replicas: i32, now: Timestamp) {
     let message = format!("the HPA controller was able to update the target scale to {replicas}");
     set_condition(status, "AbleToScale", true, ("SucceededRescale", message), now);
     status.last_scale_time = Some(whole_seconds(now));
 }
 
-/// Notes that the target could not be scaled.
+/// Records a failed rescale.
 pub(super) fn not_rescaled(
     status: &mut HorizontalPodAutoscalerStatus,
     before: i32,

@@ -1,4 +1,4 @@
-//! Autoscalers and figures in, replicas and conditions out.
+//! Tests of the replicas and conditions that result from given metrics.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,5 @@
-//! Carries out the plan for one autoscaler.
-//!
-//! Owns: reading and writing scales, the requests, events, what was done lately. Must not know: how many
-//! replicas there should be.
+//! Reconciles one autoscaler: reads its target's scale and metrics, then writes the scale, status
+//! and events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,11 +25,10 @@ use super::plan::{
 };
 use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
 
-/// How often an autoscaler looks at its metrics.
+/// `--horizontal-pod-autoscaler-sync-period`.
 const PERIOD: Duration = Duration::from_secs(15);
 const CONFLICT_RETRIES: usize = 4;
 
-/// The autoscaling controller.
 pub(crate) struct Autoscalers {
     pub(crate) client: Client,
     pub(crate) cache: Arc<Cache<HorizontalPodAutoscaler>>,
@@ -42,13 +39,13 @@ pub(crate) struct Autoscalers {
     pub(crate) known: Mutex<BTreeMap<Key, Known>>,
 }
 
-/// What is remembered of an autoscaler.
+/// Kept for each autoscaler between syncs.
 #[derive(Clone, Default)]
 pub(crate) struct Known {
     history: History,
-    /// Which pods it is about.
+    /// The selector of its target's pods.
     selector: Option<LabelSelector>,
-    /// Where its target's kind is served.
+    /// The REST mapping of its target's kind.
     resource: Option<(GroupVersionKind, ApiResource)>,
 }
 
@@ -137,7 +134,7 @@ impl Autoscalers {
         Ok((api, scale))
     }
 
-    /// Where a kind is served: in the version that is named, or in another one of its group.
+    /// Maps a kind to its resource, falling back to another version of its group.
     async fn resource(&self, kind: &GroupVersionKind) -> Result<ApiResource, String> {
         if let Ok((resource, _)) = kube::discovery::pinned_kind(&self.client, kind).await {
             return Ok(resource);
@@ -148,7 +145,7 @@ impl Autoscalers {
         group.recommended_kind(&kind.kind).map(|(resource, _)| resource).ok_or_else(missing)
     }
 
-    /// The pods of a target, if no other autoscaler has them, too.
+    /// The target's pods. Fails if another autoscaler also selects them.
     fn select(
         &self,
         key: &Key,
@@ -194,7 +191,7 @@ impl Autoscalers {
         Err(refused("AmbiguousSelector", why))
     }
 
-    /// Scales the target and tells of it. The answer is the status.
+    /// Scales the target, records events and returns the new status.
     async fn carry_out(
         &self,
         autoscaler: &HorizontalPodAutoscaler,

@@ -1,7 +1,5 @@
-//! How many replicas one metric asks for. PURE.
-//!
-//! Owns: the arithmetic from figures to a number. Must not know: limits, behaviours or other metrics.
-//! Pods without figures, or that have just begun, count as what moves the number least.
+//! The replica calculator. Pods that are unready or lack metrics are assumed to have the value that
+//! changes the replicas least.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +12,12 @@ use kijabi_model::quantity::Quantity;
 
 use crate::pods::{condition, is_ready, phase_of};
 
-/// A pod's CPU is not believed for so long after its start, unless it was ready all the time.
+/// For this long after its start, a pod's CPU sample counts only if the pod was ready throughout.
 const CPU_INITIALIZATION: Duration = Duration::from_secs(300);
 /// A pod that became unready within this time of its start has never been ready.
 const INITIAL_READINESS: Duration = Duration::from_secs(30);
 
-/// What a metric says of one pod, in thousandths.
+/// One pod's sample, in milli-units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PodValue {
     pub(super) milli: i64,
@@ -27,10 +25,10 @@ pub(super) struct PodValue {
     pub(super) window: Duration,
 }
 
-/// The same for pods by name.
+/// By pod name.
 pub(super) type PodValues = BTreeMap<String, PodValue>;
 
-/// How far from its target a metric may be without anything being done, as a share.
+/// The deviation from the target that causes no scaling, as a fraction.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Tolerances {
     pub(super) down: f64,
@@ -43,7 +41,7 @@ impl Tolerances {
     }
 }
 
-/// The replicas that are there, and the pods of the target.
+/// The current state of the scale target.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Present<'a> {
     pub(super) replicas: i32,
@@ -52,16 +50,15 @@ pub(super) struct Present<'a> {
     pub(super) now: Timestamp,
 }
 
-/// What a metric is compared with.
 #[derive(Clone, Debug)]
 pub(super) enum Aim {
-    /// A percentage of what pods request, in thousandths by name.
+    /// A percentage, and the pods' requests in milli-units by name.
     Utilization(i32, BTreeMap<String, i64>),
     /// An average over the pods, in thousandths.
     Average(i64),
 }
 
-/// What one metric asks for.
+/// The result for one metric.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
@@ -71,13 +68,13 @@ pub(super) struct Proposal {
     pub(super) percent: Option<i32>,
 }
 
-/// Pods by what their figures are worth.
+/// Pods by whether their samples can be used.
 #[derive(Default)]
 struct Groups {
     ready: i32,
-    /// They have begun only now.
+    /// Pending or still starting.
     unready: BTreeSet<String>,
-    /// There are no figures for them.
+    /// Without a sample.
     missing: BTreeSet<String>,
 }
 
@@ -129,7 +126,7 @@ pub(super) fn for_pods(
     Ok(if turned { stay } else { Proposal { replicas, ..found } })
 }
 
-/// Replicas for a total that is compared with a target for all pods together.
+/// Replicas for a `Value` target.
 pub(super) fn for_total(present: Present<'_>, total: i64, target: i64) -> Result<Proposal, String> {
     let ratio = total as f64 / target as f64;
     let replicas = if present.replicas == 0 {
@@ -147,7 +144,7 @@ pub(super) fn for_total(present: Present<'_>, total: i64, target: i64) -> Result
     Ok(Proposal { replicas, milli: total, percent: None })
 }
 
-/// Replicas for a total that is compared with a target for each pod. `replicas` are those there are.
+/// Replicas for an `AverageValue` target, given the current `replicas`.
 pub(super) fn for_share(
     replicas: i32,
     tolerances: Tolerances,
@@ -160,7 +157,7 @@ pub(super) fn for_share(
     Proposal { replicas, milli: (total / count.max(1.0)).ceil() as i64, percent: None }
 }
 
-/// Sorts the pods, and takes out the values that say nothing.
+/// Groups the pods, and removes unusable samples from `values`.
 fn grouped(present: Present<'_>, values: &mut PodValues, is_cpu: bool) -> Groups {
     let mut groups = Groups::default();
     for pod in present.pods {
@@ -184,7 +181,7 @@ fn grouped(present: Present<'_>, values: &mut PodValues, is_cpu: bool) -> Groups
     groups
 }
 
-/// Whether a pod's CPU is that of its work, and not that of its start.
+/// Whether a CPU sample was taken after the pod's startup.
 fn is_settled(pod: &PodView, value: &PodValue, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|it| it.start_time.as_ref()).map(|it| it.0);
     let (Some(ready), Some(started)) = (condition(pod, "Ready"), started) else { return false };
@@ -199,7 +196,7 @@ fn is_settled(pod: &PodView, value: &PodValue, now: Timestamp) -> bool {
 }
 
 impl Aim {
-    /// How far the values are from the target: 1 is right there.
+    /// The ratio of usage to target.
     fn ratio(&self, values: &PodValues) -> Result<(f64, Proposal), String> {
         let sum = |values: &mut dyn Iterator<Item = i64>| values.fold(0, i64::saturating_add);
         match self {
@@ -224,7 +221,7 @@ impl Aim {
         }
     }
 
-    /// What a pod without figures counts as when there may be fewer pods: as much as is aimed at.
+    /// The value assumed for a pod without a sample when scaling down.
     fn when_missing(&self, name: &str) -> i64 {
         match self {
             Self::Average(target) => *target,
@@ -236,7 +233,7 @@ impl Aim {
     }
 }
 
-/// What pods request of a resource, in thousandths by name; with `container`, what that one does.
+/// The requests of each pod, or of its `container`, in milli-units by pod name.
 pub(super) fn requests(
     pods: &[Arc<PodView>],
     resource: &str,
@@ -315,12 +312,12 @@ mod tests {
             (&[R, R][..], &[100, 100][..], 50, (4, Some(100))),
             (&[R, R], &[52, 52], 50, (2, Some(52))),
             (&[R, R, R], &[10, 10, 10], 50, (1, Some(10))),
-            // Half of the pods say nothing: they count as idle when more are wanted.
+            // Pods without metrics count as idle when scaling up.
             (&[R, R], &[150], 50, (3, Some(150))),
             (&[R, R], &[60], 50, (2, Some(60))),
-            // And as fully used when fewer are.
+            // And as fully used when scaling down.
             (&[R, R], &[10], 50, (2, Some(10))),
-            // One that has not begun is no reason for more.
+            // A pending pod does not cause a scale-up.
             (&[R, "Pending"], &[90], 50, (2, Some(90))),
             (&[R, "Failed"], &[200], 50, (4, Some(200))),
         ] {

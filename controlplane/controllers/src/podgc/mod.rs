@@ -1,7 +1,7 @@
-//! Removes pods nobody else will: on nodes that are gone, never placed but deleted, or long over.
+//! The pod garbage collector: periodically deletes pods of deleted nodes, unscheduled terminating
+//! pods and excess terminated pods.
 //!
-//! Owns: looking at all pods from time to time. Must not know: why nodes go. A newcomer's trap: a node
-//! may be missing from the cache only for a moment; its pods are touched only after a while.
+//! A node may be missing from the cache briefly, so its pods are deleted only after a quarantine.
 
 mod plan;
 
@@ -25,13 +25,12 @@ use self::plan::{Doomed, Why};
 use crate::worker::{Error, Reconcile, ignore_not_found};
 use crate::{Context, limits, worker};
 
-/// How often all pods are looked at.
 const PERIOD: Duration = Duration::from_secs(20);
 
 /// The delay when a finalizer holds a deleted pod that has no node.
 const SOON: Duration = Duration::from_secs(1);
 
-/// There is one piece of work: the whole.
+/// The only queue key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Everything;
 
@@ -49,7 +48,6 @@ struct PodGc {
     over_max: usize,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context, over_max: usize) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::new());
@@ -107,7 +105,7 @@ impl PodGc {
     async fn remove(&self, doomed: &Doomed) -> Result<(), Error> {
         let key = Key::of(doomed.pod.as_ref());
         let api: Api<PodView> = Api::namespaced(self.client.clone(), &key.namespace);
-        // The cache may be wrong about a node; the API is not.
+        // Confirm the node's absence with a live read.
         let nodes: Api<Node> = Api::all(self.client.clone());
         if doomed.why == Why::NodeGone
             && nodes.get_opt(crate::pods::node_of(&doomed.pod)).await?.is_some()

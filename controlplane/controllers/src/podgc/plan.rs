@@ -1,7 +1,4 @@
-//! Which pods nobody else will remove. Pure.
-//!
-//! Owns: the reasons. Must not know: the API. A newcomer's trap: the limit on pods that are over
-//! spares the youngest.
+//! Selects the pods to garbage-collect. Of the terminated ones, the newest are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,27 +14,25 @@ use crate::pods::{is_over, node_of};
 /// A node must be missing for so long before its pods are removed.
 const QUARANTINE_MS: i64 = 40_000;
 
-/// Why a pod goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Why {
     /// Its node is gone.
     NodeGone,
-    /// It was deleted before it had a node, so no node will end it.
+    /// It is terminating, but has no kubelet to complete the deletion.
     NeverPlaced,
     /// It is terminating on a node that an administrator declared out of service (KEP-2268).
     OutOfService,
-    /// Too many pods are over.
+    /// There are more terminated pods than the threshold.
     TooManyOver,
 }
 
-/// A pod to remove.
 #[derive(Clone, Debug)]
 pub(crate) struct Doomed {
     pub(crate) pod: Arc<PodView>,
     pub(crate) why: Why,
 }
 
-/// Notes since when each node that pods name has been missing.
+/// Updates since when each pod's node has been missing.
 pub(crate) fn note_missing(
     missing_since: &mut BTreeMap<String, Timestamp>,
     pods: &[Arc<PodView>],

@@ -1,8 +1,6 @@
-//! ReplicaSets and ReplicationControllers: so many pods of one template.
+//! The ReplicaSet and ReplicationController controllers.
 //!
-//! Owns: the controllers' start, and what the two kinds have in common. Must not know: deployments, but
-//! that sets with a common owner are related. A newcomer's trap: pods are made under random names, so
-//! only `OwnWrites` keeps a cache that is behind from making too many.
+//! Pods have generated names, so only `OwnWrites` keeps a stale cache from causing too many.
 
 mod plan;
 pub(crate) mod rank;
@@ -23,19 +21,18 @@ use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, worker};
 
-/// A kind that keeps so many pods of one template, as a ReplicaSet does.
+/// A ReplicaSet or a ReplicationController.
 pub(crate) trait Replicated: PodOwner + Serialize {
-    /// For logs, and the name that users know the controller by.
+    /// The controller's name in logs, and in events.
     const NAMES: (&'static str, &'static str);
 
-    /// The same as a ReplicaSet.
+    /// The object converted to a ReplicaSet.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
     /// The object with this status.
     fn with_status(&self, status: ReplicaSetStatus) -> Self;
 }
 
-/// Starts the controller of a kind.
 pub(crate) fn start<O: Replicated>(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

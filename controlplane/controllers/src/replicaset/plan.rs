@@ -1,7 +1,5 @@
-//! What to do next about one ReplicaSet. Pure: same input, same steps.
-//!
-//! Owns: how many pods to make or take, which ones, and the status. Must not know: the API. A
-//! newcomer's trap: the status describes what was there before the steps, not what they will make.
+//! Decides how a ReplicaSet scales, and computes its status. The status describes the pods before
+//! the step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +15,9 @@ use crate::pods::{is_active, is_available, is_over, is_ready, next_available};
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// One thing to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ScaleStep {
-    /// Make so many pods.
     Create(usize),
-    /// Delete these.
     Delete(Vec<Arc<PodView>>),
 }
 
@@ -31,8 +26,7 @@ pub(crate) fn replicas_of(set: &ReplicaSet) -> i32 {
     set.spec.replicas.unwrap_or(1)
 }
 
-/// What brings the number of pods in line. `owned`: its pods; `related`: those of all sets of the
-/// same owner, itself included.
+/// `owned` are the set's pods, and `related` those of all sets with the same owner.
 pub(crate) fn plan(
     set: &ReplicaSet,
     owned: &[Arc<PodView>],
@@ -54,7 +48,7 @@ pub(crate) fn plan(
     None
 }
 
-/// The `count` pods to go first.
+/// The `count` pods to delete.
 pub(crate) fn choose(
     active: &[Arc<PodView>],
     related: &[Arc<PodView>],
@@ -69,16 +63,13 @@ pub(crate) fn choose(
     pods
 }
 
-/// What went wrong in the steps, if anything: making or deleting, and the message.
+/// The cause and message of a `ReplicaFailure` condition.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
-    /// A pod could not be made.
     Create(String),
-    /// A pod could not be deleted.
     Delete(String),
 }
 
-/// The status that `owned` pods and the outcome of the steps make.
 pub(crate) fn status(
     set: &ReplicaSet,
     owned: &[Arc<PodView>],

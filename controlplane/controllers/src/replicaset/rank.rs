@@ -1,7 +1,5 @@
-//! Which pods go first when a ReplicaSet shrinks.
-//!
-//! Owns: the order, criterion by criterion. Must not know: how many go. A newcomer's trap: pods that
-//! double up on a node go before pods that are alone on theirs, so that 9 on 3 nodes become 1 on each.
+//! Ranks pods for deletion when a ReplicaSet scales down. Colocated pods go first, so that nine
+//! pods on three nodes shrink to one on each.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,7 +11,7 @@ use kijabi_client::well_known::DELETION_COST;
 
 use crate::pods::{condition, created, is_ready, node_of, phase_of, restarts_of};
 
-/// How many pods of the same owner, other than over ones, are on each node.
+/// Counts the active pods on each node.
 pub(crate) fn pods_by_node(related: &[Arc<PodView>]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for pod in related.iter().filter(|pod| crate::pods::is_active(pod)) {
@@ -22,10 +20,10 @@ pub(crate) fn pods_by_node(related: &[Arc<PodView>]) -> BTreeMap<String, usize> 
     counts
 }
 
-/// Sorts pods so that those to go first come first.
+/// Sorts pods in the order of deletion.
 ///
-/// Differs from Kubernetes: a node's count falls with each pod of it that is to go, so that what is
-/// left is spread evenly; there all pods of a node keep the count that stood at the beginning.
+/// Differs from Kubernetes: a node's count drops with each pod chosen from it, so that the
+/// remaining pods are spread evenly. Kubernetes keeps the initial counts.
 pub(crate) fn sort(pods: &mut [Arc<PodView>], by_node: &BTreeMap<String, usize>, now: Timestamp) {
     pods.sort_by(|one, other| before_crowd(one, other).then_with(|| after_crowd(one, other, now)));
     let mut left = by_node.clone();
@@ -50,7 +48,7 @@ pub(crate) fn sort(pods: &mut [Arc<PodView>], by_node: &BTreeMap<String, usize>,
     }
 }
 
-/// The criteria that come before how crowded the node is.
+/// The criteria that take precedence over colocation.
 fn before_crowd(one: &PodView, other: &PodView) -> Ordering {
     let is_assigned = |pod: &PodView| !node_of(pod).is_empty();
     is_assigned(one)

@@ -1,7 +1,4 @@
-//! Carries out the plan for one ReplicaSet.
-//!
-//! Owns: the order of claiming, making and deleting pods, and the status. Must not know: which pods go
-//! first.
+//! Reconciles one ReplicaSet: claims its pods, scales, then writes its status.
 
 use std::sync::Arc;
 use std::time::Duration;

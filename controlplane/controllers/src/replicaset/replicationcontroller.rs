@@ -1,6 +1,4 @@
-//! ReplicationControllers, seen as ReplicaSets.
-//!
-//! Owns: the way there and back. Must not know: how pods are kept.
+//! Converts ReplicationControllers to and from ReplicaSets, so that one controller serves both.
 
 use std::borrow::Cow;
 

@@ -53,7 +53,6 @@ impl Watched for ResourceClaimTemplate {
     const NAME: &'static str = "controllers-resourceclaimtemplates";
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Work>::new());

@@ -1,4 +1,4 @@
-//! Decisions of the ResourceClaim controller. PURE.
+//! Builds generated ResourceClaims, and decides when a claim is released.
 
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimStatus, ResourceClaimTemplate};
 use kijabi_client::pod_view::PodView;

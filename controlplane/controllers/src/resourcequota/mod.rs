@@ -1,8 +1,6 @@
-//! Keeps the status of ResourceQuotas in line with what there is.
+//! The ResourceQuota controller: recomputes usage when objects change or are deleted.
 //!
-//! Owns: counting anew when something has gone or changed. Must not know: who is refused; the API
-//! server charges what is created. A newcomer's trap: both write the same status, each only in place of
-//! the state that it has seen.
+//! Admission adds the usage of new objects to the same status, so both write it conditionally.
 
 mod plan;
 mod recent;
@@ -32,13 +30,12 @@ use crate::gc::Census;
 use crate::worker::{Error, Reconcile, code_of};
 use crate::{Context, worker};
 
-/// Namespaces looked at side by side (`--concurrent-resource-quota-syncs`).
+/// `--concurrent-resource-quota-syncs`.
 const WORKERS: usize = 5;
-/// Changes within this time are counted together.
 const GATHER: Duration = Duration::from_millis(100);
 /// Writes of one count while charges keep changing the quota.
 const WRITE_TRIES_MAX: usize = 16;
-/// How often all is counted anew though nothing has changed (`--resource-quota-sync-period`).
+/// `--resource-quota-sync-period`.
 const PERIOD: Duration = Duration::from_secs(5 * 60);
 
 struct Controller {
@@ -51,13 +48,13 @@ struct Controller {
     census: Arc<Census>,
     /// By namespace and uid of the quota.
     recent: Mutex<BTreeMap<String, BTreeMap<String, Recent>>>,
-    /// What pods count for, by uid, with the version that was looked at.
+    /// Each pod's usage by UID, with the resource version that it was computed from.
     charges: Mutex<BTreeMap<String, ByUid>>,
 }
 
 type ByUid = BTreeMap<String, (String, Arc<Charge>)>;
 
-/// Starts the controller. `census` counts what has no rules of its own.
+/// Starts the controller. `census` serves plain object count quotas.
 pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     let queue = Arc::new(WorkQueue::<String>::new());
     let caches = context.inputs();
@@ -89,7 +86,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     };
     let look = limited(&queue);
     pods.subscribe(move |change| {
-        // Only its end, its deletion and a resize change what a pod that is there counts for.
+        // A pod's usage changes only when it finishes, is deleted or is resized.
         let state = |pod: &PodView| {
             (
                 crate::pods::is_over(pod),
@@ -161,7 +158,7 @@ fn value_of(object: &impl Serialize) -> Value {
     serde_json::to_value(object).unwrap_or_default()
 }
 
-/// What the caches have of a quota's names.
+/// A quota's usage according to the caches.
 struct Count {
     began: Instant,
     amounts: Amounts,
@@ -170,7 +167,7 @@ struct Count {
 }
 
 impl Controller {
-    /// Returns when to look again.
+    /// Returns the requeue delay.
     async fn update(&self, object: &ResourceQuota, recent: &mut Recent) -> Result<Duration, Error> {
         let (namespace, began) = (Key::of(object).namespace, clock::now());
         let (quota, version) = (Quota::of(&value_of(object)), version_of(&object.metadata));
@@ -180,7 +177,7 @@ impl Controller {
         let mut amounts = self.count(&namespace, &quota).await?;
         let mut freed = plan::freed(&quota, &amounts, &recent.total(began));
         let mut caught_up = Ok(());
-        // A cache may lack what was charged, so only a current one makes room.
+        // A stale cache may lack admitted objects, so only a current one can lower usage.
         if !freed.is_empty() {
             caught_up = self.catch_up(&namespace, &mut freed).await;
             amounts = self.count(&namespace, &quota).await?;
@@ -265,7 +262,7 @@ impl Controller {
         Ok(charges.collect())
     }
 
-    /// What the pods count for; each version of a pod is looked at once.
+    /// The usage of a namespace's pods, computed once per resource version.
     fn pods_in(&self, namespace: &str) -> Vec<Arc<Charge>> {
         // Not locked while pods are looked at: each namespace has one worker at a time.
         let mut known = self.charges.lock().remove(namespace).unwrap_or_default();
@@ -274,7 +271,7 @@ impl Controller {
             let meta = &pod.metadata;
             let text = |text: &Option<String>| text.clone().unwrap_or_default();
             let (uid, version) = (text(&meta.uid), text(&meta.resource_version));
-            // What a deleted pod counts for changes with time.
+            // A terminating pod's usage depends on the time.
             let same =
                 |(seen, _): &(String, _)| *seen == version && meta.deletion_timestamp.is_none();
             let charge = known.remove(&uid).filter(same).map(|(_, charge)| charge);
@@ -305,7 +302,7 @@ impl Controller {
                 Some(object) => Some(Arc::unwrap_or_clone(object)),
                 None => api.list(&named).await?.items.pop(),
             };
-            // The watch brings another pass.
+            // The watch requeues it.
             let Some(mut object) = present.filter(is_same) else { return Ok(PERIOD) };
             let quota = Quota::of(&value_of(&object));
             recent.observe(version_of(&object.metadata), &quota.used, clock::now());

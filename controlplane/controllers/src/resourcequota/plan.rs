@@ -1,8 +1,7 @@
-//! What the status of a quota should be. Pure.
+//! Computes a ResourceQuota's status.
 //!
-//! Owns: adding up usage, and when the sum is believed. Must not know: the API. A
-//! newcomer's trap: an object is charged a moment before it is stored, so less than what is charged may
-//! only mean that something is on its way; recent charges stay.
+//! Admission charges an object just before it is stored, so a lower count may only mean that a
+//! create is in flight. Recent charges are therefore kept.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,25 +12,24 @@ use kijabi_model::quantity::{Format, Quantity};
 use kijabi_model::quota::{Amounts, Charge, Quota, Sort, sum, to_map};
 use serde_json::{Value, json};
 
-// Differs from Kubernetes: there, what is seen is believed at once, so that a quota can be overrun by what
-// was charged and is not stored yet.
+// Differs from Kubernetes: its controller lowers usage at once, so objects that are admitted but
+// not yet stored can exceed a quota.
 /// How long an object may take from its charge to the store.
 pub(super) const STORE_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// What is to be done.
 #[derive(Debug, PartialEq)]
 pub(super) struct StatusUpdate {
     /// The new status, if it differs.
     pub(super) status: Option<Value>,
-    /// When to look again.
+    /// The requeue delay.
     pub(super) again: Option<Duration>,
 }
 
-/// Charges by how they are counted; a sort that is not there is not known.
+/// Charges by evaluator. A missing entry means unknown.
 pub(super) type Charges = BTreeMap<Sort, Vec<Arc<Charge>>>;
 
-/// What the quota's names amount to, as far as that is known.
-/// `objects` counts the objects of a group and plural.
+/// The usage of each of the quota's resource names, where known. `objects` counts by group and
+/// plural.
 pub(super) fn count(
     quota: &Quota,
     charges: &Charges,

@@ -1,6 +1,6 @@
-//! What a quota was charged so lately that the objects may not be stored yet.
+//! Tracks charges so recent that their objects may not be stored yet.
 //!
-//! Only the controller lowers usage, so all other differences between two states are charges.
+//! Only the controller lowers usage, so every other change of the status is a charge.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,5 @@
-//! Gives every namespace the cluster's CA certificate, as the ConfigMap `kube-root-ca.crt`.
-//!
-//! Owns: that one ConfigMap. Must not know: who made the CA. A newcomer's trap: it is brought back
-//! when someone changes or deletes it.
+//! Publishes the cluster CA in every namespace as the ConfigMap `kube-root-ca.crt`, and restores it
+//! if it is changed or deleted.
 
 mod plan;
 
@@ -24,7 +22,6 @@ struct RootCa {
     config_maps: Arc<Cache<ConfigMap>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context, pem: &str) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -59,7 +56,7 @@ impl Reconcile for RootCa {
         };
         match written {
             Err(error) if code_of(&error) != 409 => Err(error.into()),
-            // Changed meanwhile: the watch will bring us back.
+            // Modified concurrently: the watch requeues it.
             _ => Ok(None),
         }
     }

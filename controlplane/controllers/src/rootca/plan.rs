@@ -1,6 +1,4 @@
-//! What a namespace's `kube-root-ca.crt` lacks. Pure.
-//!
-//! Owns: its contents. Must not know: the API. A newcomer's trap: annotations others added stay.
+//! Builds `kube-root-ca.crt`, keeping annotations that others added.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +7,12 @@ use kube::api::ObjectMeta;
 
 use crate::serviceaccount::is_active;
 
-/// The ConfigMap's name.
 pub(crate) const NAME: &str = "kube-root-ca.crt";
 const DESCRIPTION_KEY: &str = "kubernetes.io/description";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
      endpoints such as the internal service IP or kubernetes.default.svc. No other usage is \
      guaranteed across distributions of Kubernetes clusters.";
 
-/// What to do.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RootCaWrite {
     Create(Box<ConfigMap>),

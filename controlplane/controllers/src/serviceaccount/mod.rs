@@ -1,7 +1,5 @@
-//! Gives every namespace its ServiceAccount `default`, which pods run as unless they say otherwise.
-//!
-//! Owns: that one account. Must not know: tokens. A newcomer's trap: a namespace that is being deleted
-//! must not get it back, or it could never empty.
+//! Creates the `default` ServiceAccount in every namespace, except terminating ones, which could
+//! otherwise never be emptied.
 
 mod plan;
 
@@ -24,7 +22,6 @@ struct ServiceAccounts {
     accounts: Arc<Cache<ServiceAccount>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

@@ -1,15 +1,12 @@
-//! Whether a namespace lacks its default ServiceAccount. Pure.
-//!
-//! Owns: that question. Must not know: the API. A newcomer's trap: an account being deleted is still
-//! there; the new one is made when it is gone.
+//! Decides whether to create the `default` ServiceAccount. A terminating one is replaced only once
+//! it is gone.
 
 use k8s_openapi::api::core::v1::{Namespace, ServiceAccount};
 use kube::api::ObjectMeta;
 
-/// The account's name.
 pub(crate) const DEFAULT: &str = "default";
 
-/// Whether things may still be made in the namespace.
+/// Whether the namespace is not terminating.
 pub(crate) fn is_active(namespace: &Namespace) -> bool {
     let phase = namespace.status.as_ref().and_then(|status| status.phase.as_deref());
     namespace.metadata.deletion_timestamp.is_none() && phase != Some("Terminating")

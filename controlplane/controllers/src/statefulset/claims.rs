@@ -1,7 +1,5 @@
-//! The claims of a StatefulSet's pods: what they are called, what they ask for, and who owns them.
-//!
-//! Owns: the retention policy. Must not know: the API. A claim is found by its name alone, so that a pod
-//! gets the data of the one before it.
+//! A StatefulSet's PersistentVolumeClaims and their retention policy. Claims are matched by name
+//! alone, so a replacement pod gets its predecessor's data.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
@@ -13,18 +11,16 @@ use kube::Resource;
 
 use crate::owner::reference_to;
 
-/// What becomes of the claims' owners.
+/// The change to a claim's owner references.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Owners {
-    /// They stay as they are.
     Keep,
-    /// They are these from now on.
     Set(Vec<OwnerReference>),
-    /// Another controller has the claim: the policy does not hold for it.
+    /// Another controller owns the claim, so the policy does not apply.
     Foreign(Vec<OwnerReference>),
 }
 
-/// The claims that the pod of this number needs, with the names of its volumes.
+/// The volume names and claims for an ordinal.
 pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<(String, PersistentVolumeClaim)> {
     let spec = &set.spec;
     let name = set.metadata.name.as_deref().unwrap_or_default();
@@ -68,7 +64,7 @@ fn is_to<O: Resource<DynamicType = ()>>(reference: &OwnerReference, owner: &O) -
     Some(&reference.uid) == owner.meta().uid.as_ref()
 }
 
-/// Why a claim that is there cannot be used by a new pod: it is going, or goes with an earlier pod.
+/// Why a new pod cannot use an existing claim: it is terminating, or owned by an earlier pod.
 pub(super) fn obstacle(claim: &PersistentVolumeClaim, pod: &PodView) -> Option<String> {
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let mut owners = claim.metadata.owner_references.iter().flatten();
@@ -77,8 +73,8 @@ pub(super) fn obstacle(claim: &PersistentVolumeClaim, pod: &PodView) -> Option<S
     is_going.then(|| format!("pvc {name} is being deleted"))
 }
 
-/// Who is to own the claim of a pod, so that it goes with the set or with the pod if the set says so.
-/// `is_wanted`: whether the pod is one of those that the set is to have.
+/// The owner references that implement the retention policy. `is_wanted` is false for a pod that is
+/// being scaled down.
 pub(super) fn owners(
     claim: &PersistentVolumeClaim,
     set: &StatefulSet,
@@ -92,7 +88,7 @@ pub(super) fn owners(
     let before = claim.metadata.owner_references.clone().unwrap_or_default();
     let is_named_so = |one: &OwnerReference| is_named(one, set) || is_named(one, pod);
     let is_ours = |one: &OwnerReference| is_to(one, set) || is_to(one, pod);
-    // It goes with an earlier set or pod of the name.
+    // It belongs to an earlier set or pod of the same name.
     if before.iter().any(|one| is_named_so(one) && !is_ours(one)) {
         return Owners::Keep;
     }

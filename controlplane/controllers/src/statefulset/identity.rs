@@ -1,6 +1,4 @@
-//! Who a StatefulSet's pod is: its name, number, host name and labels.
-//!
-//! Owns: making a pod of a number, and reading the number back. Must not know: when pods are made.
+//! The stable identity of a StatefulSet's pod: name, ordinal, hostname and labels.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -14,7 +12,7 @@ use crate::pod_control::pod_of;
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
-/// The number of a pod of the set; none if its name is not one of the set's.
+/// `None` if the pod's name does not belong to the set.
 pub(crate) fn ordinal_of(set: &StatefulSet, pod: &PodView) -> Option<i32> {
     let (parent, number) = pod.metadata.name.as_deref()?.rsplit_once('-')?;
     let is_number = number.bytes().all(|digit| digit.is_ascii_digit());
@@ -23,7 +21,7 @@ pub(crate) fn ordinal_of(set: &StatefulSet, pod: &PodView) -> Option<i32> {
         .flatten()
 }
 
-/// The set's pod of this number, from the template of `revision`.
+/// The pod for an ordinal, from the template of `revision`.
 pub(crate) fn new_pod(
     set: &StatefulSet,
     template: PodTemplateSpec,
@@ -50,7 +48,7 @@ pub(crate) fn revision_of(pod: &PodView) -> &str {
     labels.and_then(|labels| labels.get(POD_LABEL)).map(String::as_str).unwrap_or_default()
 }
 
-/// The merge patch that gives a pod back the labels with its name and number, if it lost the first.
+/// The merge patch that restores the name and index labels, if the name label is wrong.
 pub(crate) fn lost_label(pod: &PodView) -> Option<Value> {
     let labels = pod.metadata.labels.as_ref();
     let has = labels.and_then(|labels| labels.get(NAME_LABEL));

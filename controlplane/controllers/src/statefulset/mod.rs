@@ -1,7 +1,5 @@
-//! StatefulSets: pods with names that stay, made and taken in order.
-//!
-//! Owns: which changes wake which set. Must not know: how volumes are made. A pod's number is in its name;
-//! two pods with one name cannot be, so the old one must be gone before the new one comes.
+//! The StatefulSet controller and its event handlers. A pod's name is fixed by its ordinal, so a
+//! replacement can be created only once the old pod is gone.
 
 mod claims;
 #[cfg(test)]
@@ -27,7 +25,6 @@ use crate::pod_control::{PodControl, Wording};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, worker};
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

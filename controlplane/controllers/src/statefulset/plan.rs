@@ -1,8 +1,7 @@
-//! What to do next about one StatefulSet. Pure: same input, same steps.
+//! Plans the order in which a StatefulSet's pods are created, deleted and updated.
 //!
-//! Owns: the order in which pods come, go and are replaced. Must not know: the API. A newcomer's trap:
-//! in order, one pod that is not available holds up all that come after it, also when the set shrinks
-//! or gets a new template.
+//! With `OrderedReady`, an unavailable pod blocks all later steps, including scale-down and
+//! updates.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,33 +16,32 @@ use crate::limits;
 use crate::pods::{is_available, is_over, is_ready, phase_of};
 use crate::portion::portion;
 
-/// What one pass looks at.
+/// The inputs of one sync.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
     pub(crate) set: &'a StatefulSet,
     spec: StatefulSetSpec,
-    /// The name of the revision that pods had before the present rollout.
+    /// `status.currentRevision`.
     pub(crate) current: &'a str,
-    /// The name of the present template's revision.
+    /// `status.updateRevision`.
     pub(crate) update: &'a str,
-    /// By number.
+    /// By ordinal.
     pub(crate) pods: BTreeMap<i32, Arc<PodView>>,
     pub(crate) now: Timestamp,
 }
 
-/// The steps to take now.
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
-    /// Numbers of new pods, and whether they get the present template.
+    /// The ordinals to create, and whether each gets the update revision.
     pub(crate) create: Vec<(i32, bool)>,
     pub(crate) delete: Vec<Arc<PodView>>,
-    /// Pods that lost the label with their name.
+    /// Pods whose identity labels must be restored.
     pub(crate) label: Vec<Arc<PodView>>,
-    /// Whether it is the turn of the pods beyond the set's size.
+    /// Whether the plan has reached the scale-down phase.
     pub(crate) shrinks: bool,
 }
 
-/// Whether a pass goes on to what comes next.
+/// Whether planning proceeds to the next phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     GoOn,
@@ -69,7 +67,7 @@ impl<'a> View<'a> {
         self.spec.replicas.unwrap_or(1).max(0)
     }
 
-    /// The numbers that pods are to have.
+    /// The desired ordinals.
     pub(crate) fn ordinals(&self) -> Range<i32> {
         let start = self.spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
         start..start.saturating_add(self.replicas())
@@ -79,7 +77,7 @@ impl<'a> View<'a> {
         self.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
 
-    /// The rolling update's settings; none if pods are only replaced when somebody deletes them.
+    /// `None` for the `OnDelete` strategy.
     pub(crate) fn rolling(&self) -> Option<RollingUpdateStatefulSetStrategy> {
         let strategy = self.spec.update_strategy.clone().unwrap_or_default();
         (strategy.type_.as_deref() != Some("OnDelete"))
@@ -95,16 +93,16 @@ impl<'a> View<'a> {
         phase_of(pod) == "Running" && is_available(pod, self.min_ready_seconds(), self.now)
     }
 
-    /// Whether a pod serves and goes on to.
+    /// Whether a pod is available and not terminating.
     fn is_healthy(&self, pod: &PodView) -> bool {
         self.is_available(pod) && !is_going(pod)
     }
 
-    /// Whether the new pod of this number gets the present template, or still the one before.
+    /// Whether a new pod gets the update revision rather than the current one.
     fn starts_updated(&self, ordinal: i32) -> bool {
         let strategy = self.spec.update_strategy.as_ref();
         if strategy.is_some_and(|it| it.rolling_update.is_none()) && self.rolling().is_some() {
-            // Without a partition, the pods that the update has not reached yet stand for one.
+            // Without a partition, the number of pods that are not updated yet acts as one.
             let is_old = |pod: &&Arc<PodView>| !is_going(pod) && revision_of(pod) == self.current;
             let before = usize::try_from(ordinal - self.ordinals().start).unwrap_or(0);
             return self.current == self.update
@@ -113,7 +111,7 @@ impl<'a> View<'a> {
         self.is_updated_at(ordinal)
     }
 
-    /// Whether the partition leaves the pod of this number to the present template.
+    /// Whether the ordinal is at or above the partition.
     fn is_updated_at(&self, ordinal: i32) -> bool {
         let partition = self.rolling().map_or(0, |rolling| rolling.partition.unwrap_or(0));
         ordinal >= self.ordinals().start.saturating_add(partition)
@@ -124,7 +122,6 @@ fn is_going(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// The steps to take now.
 pub(crate) fn plan(view: &View<'_>) -> Steps {
     let mut steps = Steps::default();
     steps.shrinks = !is_going_set(view.set) && fill(view, &mut steps) == Next::GoOn;
@@ -139,7 +136,7 @@ fn is_going_set(set: &StatefulSet) -> bool {
     set.metadata.deletion_timestamp.is_some()
 }
 
-/// Makes the pods that are missing, in order.
+/// Creates missing pods and deletes finished ones, in order.
 fn fill(view: &View<'_>, steps: &mut Steps) -> Next {
     let in_order = view.is_in_order();
     for ordinal in view.ordinals() {
@@ -151,7 +148,7 @@ fn fill(view: &View<'_>, steps: &mut Steps) -> Next {
             continue;
         };
         if is_over(pod) {
-            // The next one of its name comes when it is gone.
+            // It is recreated once it is gone.
             if !is_going(pod) {
                 steps.delete.push(pod.clone());
             }
@@ -170,7 +167,7 @@ fn fill(view: &View<'_>, steps: &mut Steps) -> Next {
     Next::GoOn
 }
 
-/// Takes the pods beyond the set's size, the highest numbers first.
+/// Deletes condemned pods, highest ordinal first.
 fn shrink(view: &View<'_>, steps: &mut Steps) -> Next {
     let wanted = view.ordinals();
     let beyond = || view.pods.iter().filter(|(ordinal, _)| !wanted.contains(ordinal));
@@ -179,7 +176,7 @@ fn shrink(view: &View<'_>, steps: &mut Steps) -> Next {
         steps.delete.extend(staying.map(|(_, pod)| pod.clone()));
         return Next::GoOn;
     }
-    // Of those that serve nobody the lowest may go; the others must wait for it.
+    // An unhealthy pod is deleted only if it is the lowest unhealthy one.
     let first_unhealthy = beyond().find(|(_, pod)| !view.is_healthy(pod)).map(|(at, _)| *at);
     let Some((ordinal, pod)) = beyond().next_back() else { return Next::GoOn };
     if !is_going(pod) && (view.is_available(pod) || first_unhealthy == Some(*ordinal)) {
@@ -188,17 +185,17 @@ fn shrink(view: &View<'_>, steps: &mut Steps) -> Next {
     Next::Wait
 }
 
-/// Replaces pods of another template, the highest numbers first.
+/// Replaces outdated pods, highest ordinal first.
 fn update(view: &View<'_>, steps: &mut Steps) {
     let Some(rolling) = view.rolling() else { return };
     match &rolling.max_unavailable {
-        // Rounded down, but one at least: nothing would ever be replaced.
+        // Rounded down, but at least one, or the update could not progress.
         Some(most) => update_several(view, portion(most, view.replicas(), false).max(1), steps),
         None => update_next(view, steps),
     }
 }
 
-/// Replaces the highest pod of another template once all above it serve, whatever is below it.
+/// Replaces the highest outdated pod once all above it are healthy, regardless of those below.
 fn update_next(view: &View<'_>, steps: &mut Steps) {
     for ordinal in view.ordinals().rev().take_while(|ordinal| view.is_updated_at(*ordinal)) {
         let Some(pod) = view.pods.get(&ordinal) else { return };
@@ -229,12 +226,11 @@ fn update_several(view: &View<'_>, max_unavailable: i32, steps: &mut Steps) {
             }
             unavailable += i32::from(view.is_healthy(pod));
         }
-        // One that serves nobody may always be replaced: the new template may be what it needs.
+        // An unready pod may always be replaced: the new template may fix it.
         steps.delete.push(pod.clone());
     }
 }
 
-/// Whether a pod is ready while it runs.
 pub(crate) fn is_running_and_ready(pod: &PodView) -> bool {
     phase_of(pod) == "Running" && is_ready(pod)
 }

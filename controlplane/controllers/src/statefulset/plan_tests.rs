@@ -1,4 +1,4 @@
-//! Plans for StatefulSets, and whole lives of sets taken apart into single steps.
+//! Tests of StatefulSet plans, including rollouts interrupted at every step.
 
 use serde_json::{Value, json};
 
@@ -70,7 +70,7 @@ fn what_comes_next() {
             vec![(0, "new", "Pending"), (1, "new", "Pending"), (2, "new", "Ready")],
             "-2 -1",
         ),
-        // Numbers that begin elsewhere.
+        // A custom start ordinal.
         (json!({"replicas": 2, "ordinals": {"start": 5}}), vec![(5, "new", "Ready")], "+6"),
         (
             json!({"replicas": 1, "ordinals": {"start": 1}}),
@@ -117,7 +117,7 @@ fn as_many_are_replaced_at_once_as_may_be_missing() {
     };
     assert_eq!(planned(&set, &of(["Ready"; 5])), "-4 -3");
     assert_eq!(planned(&set, &of(["Ready", "Ready", "Ready", "Ready", "Going"])), "-3");
-    // Those that serve nobody may need the new template to get ready.
+    // Unready pods may need the new template to become ready.
     assert_eq!(planned(&set, &of(["Pending", "Pending", "Pending", "Ready", "Ready"])), "-2 -1 -0");
 }
 

@@ -1,6 +1,4 @@
-//! Carries out the plan for one StatefulSet.
-//!
-//! Owns: the order of revisions, pods and status. Must not know: which pod is next.
+//! Reconciles one StatefulSet: its revisions, then its pods, then its status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +21,6 @@ use crate::pod_owner::claim_pods;
 use crate::pods::next_available;
 use crate::worker::{Error, Reconcile, ignore_not_found};
 
-/// The StatefulSet controller.
 pub(crate) struct StatefulSets {
     pub(crate) cache: Arc<Cache<StatefulSet>>,
     pub(crate) revisions: Arc<Cache<ControllerRevision>>,
@@ -121,7 +118,7 @@ impl StatefulSets {
         made.and(deleted).map_err(Error::NotYet)
     }
 
-    /// A set that is being deleted still says how many pods it has.
+    /// Keeps the replica counts of a terminating set up to date.
     async fn count_remaining(&self, set: &StatefulSet) -> Result<Option<Duration>, Error> {
         let before = set.status.clone().unwrap_or_default();
         if let (Some(current), Some(update)) = (&before.current_revision, &before.update_revision) {
@@ -132,7 +129,7 @@ impl StatefulSets {
         Ok(None)
     }
 
-    /// Revisions that pods have, or that a rollout comes from, do not count.
+    /// The current revision and those that pods use do not count towards the limit.
     async fn drop_old(
         &self,
         set: &StatefulSet,

@@ -1,6 +1,4 @@
-//! The counts in a StatefulSet's status.
-//!
-//! Owns: what counts as what, and when a rollout is over. Must not know: the steps.
+//! Computes a StatefulSet's status, and detects the end of a rollout.
 
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
 use kijabi_client::pod_view::PodView;
@@ -8,7 +6,7 @@ use kijabi_client::pod_view::PodView;
 use super::identity::revision_of;
 use super::plan::{View, is_running_and_ready};
 
-/// The status that `view` makes. Only who acted on the present spec may say so (`has_acted`).
+/// `observedGeneration` advances only if `has_acted`.
 pub(crate) fn status(view: &View<'_>, has_acted: bool) -> StatefulSetStatus {
     let before = view.set.status.clone().unwrap_or_default();
     let count = |holds: &dyn Fn(&PodView) -> bool| {

@@ -1,7 +1,5 @@
-//! Makes the claims of a StatefulSet's pods and keeps their owners.
-//!
-//! Owns: the requests. Must not know: the retention policy. Claims come before their pod, and their owners
-//! change before a pod goes that is to take them along.
+//! Creates a StatefulSet's claims and updates their owner references. Claims are created before
+//! their pod, and change owners before a pod whose deletion should remove them.
 
 use std::sync::Arc;
 
@@ -17,7 +15,6 @@ use super::plan::{Steps, View};
 use crate::pods::phase_of;
 use crate::worker::{Error, code_of, ignore_not_found, message_of};
 
-/// The claims of all sets.
 pub(crate) struct Storage {
     pub(crate) client: Client,
     pub(crate) cache: Arc<Cache<PersistentVolumeClaim>>,
@@ -25,7 +22,7 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    /// Makes ready what `steps` need.
+    /// Does the work on claims that must precede `steps`.
     pub(super) async fn prepare(&self, view: &View<'_>, steps: &Steps) -> Result<(), Error> {
         let templates = view.set.spec.volume_claim_templates.as_ref();
         if templates.is_none_or(Vec::is_empty) {
@@ -61,7 +58,7 @@ impl Storage {
         (Api::namespaced(self.client.clone(), &namespace), name)
     }
 
-    /// Makes the claims of a pod that are missing.
+    /// Creates a pod's missing claims.
     async fn make(&self, view: &View<'_>, ordinal: i32, pod: &PodView) -> Result<(), Error> {
         for (_, claim) in claims(view.set, ordinal) {
             if let Some(there) = self.cache.get(&Key::of(&claim)) {
@@ -117,7 +114,6 @@ impl Storage {
     }
 }
 
-/// What was done for which pod of which set, and how it ended.
 fn said(what: &str, pod: &PodView, view: &View<'_>, end: &str) -> String {
     let (pod, set) = (pod.metadata.name.as_deref(), view.set.metadata.name.as_deref());
     format!("{what} {} in StatefulSet {} {end}", pod.unwrap_or_default(), set.unwrap_or_default())

@@ -54,7 +54,6 @@ fn resource_of(migration: &StorageVersionMigration) -> String {
     format!("{}.{}", resource.resource, resource.group)
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let (queue, caches) = (Arc::new(WorkQueue::<Key>::new()), context.inputs());
     let (migrations, to) = (caches.of::<StorageVersionMigration>(), queue.clone());
@@ -89,7 +88,7 @@ impl Reconcile for Migrator {
             }
             Some(kind) => run.migrate(&kind.resource).await?,
         };
-        // The definition first: nobody comes back to a migration that has ended.
+        // The definition first, because a finished migration is not synced again.
         run.mark_definition(&end).await?;
         ignore_not_found(run.report(&end).await)?;
         Ok(Some(limits::CACHE_POLL))

@@ -46,7 +46,6 @@ impl Watched for DeviceTaintRule {
     const SINCE: Option<Level> = Some(Level::new(37));
 }
 
-/// Starts the controller.
 pub(super) fn start(context: &Context) -> Arc<RuleStatuses> {
     let (queue, caches) = (Arc::new(WorkQueue::<Key>::new()), context.inputs());
     let (rules, to) = (caches.of::<DeviceTaintRule>(), queue.clone());

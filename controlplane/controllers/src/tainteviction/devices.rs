@@ -48,7 +48,6 @@ fn pool_of(slice: &ResourceSlice) -> String {
     format!("{}/{}", slice.spec.driver, slice.spec.pool.name)
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());

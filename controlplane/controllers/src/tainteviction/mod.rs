@@ -1,7 +1,5 @@
-//! Evicts pods from nodes with NoExecute taints they do not tolerate, or not for ever.
-//!
-//! Owns: when which pod goes. Must not know: who taints nodes. A newcomer's trap: the time a pod may
-//! stay runs from when the taint was put on the node, not from when this controller started.
+//! Evicts pods from nodes with NoExecute taints that they do not tolerate. `tolerationSeconds` runs
+//! from when the taint was added, not from the controller's start.
 
 mod device_rules;
 pub(crate) mod devices;
@@ -36,7 +34,6 @@ struct TaintEviction {
     events: Recorder,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();

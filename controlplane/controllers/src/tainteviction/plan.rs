@@ -1,7 +1,4 @@
-//! What NoExecute taints mean for one pod. Pure.
-//!
-//! Owns: matching tolerations and the shortest stay. Must not know: the API. A newcomer's trap: a pod
-//! that tolerates one taint for five minutes and another not at all goes at once.
+//! Decides when NoExecute taints evict a pod. The taint with the shortest toleration wins.
 
 use std::time::Duration;
 
@@ -17,7 +14,6 @@ use kijabi_client::time::{millis_between, whole_seconds};
 use crate::pods::{condition, created, is_active};
 use crate::taints::tolerates;
 
-/// What becomes of the pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Stays,
@@ -25,10 +21,10 @@ pub(crate) enum Fate {
     Goes,
 }
 
-/// `seen`: when the pod was first seen under these taints, for taints that do not say when they came.
+/// `seen` stands in for a missing `timeAdded`.
 ///
-/// Differs from Kubernetes: a stay is counted from the taint's `timeAdded`, so that it is not begun
-/// anew when the controller restarts; there it is counted from when the controller saw the taint.
+/// Differs from Kubernetes: `tolerationSeconds` runs from `timeAdded` rather than from when the
+/// controller saw the taint, so a restart does not reset it.
 pub(crate) fn plan(pod: &PodView, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Fate {
     if !is_active(pod) {
         return Fate::Stays;

@@ -1,7 +1,5 @@
-//! Removes the Secrets of bootstrap tokens that have ended.
-//!
-//! Owns: that removal. A newcomer's trap: a token ends by its time, not by its Secret going; this only
-//! tidies up behind it.
+//! Deletes the Secrets of expired bootstrap tokens. This is only cleanup: authentication checks the
+//! expiry itself.
 
 mod plan;
 
@@ -25,7 +23,6 @@ struct TokenCleaner {
     secrets: Arc<Cache<Secret>>,
 }
 
-/// Starts the controller.
 pub(crate) fn start(context: &Context) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
@@ -47,13 +44,13 @@ impl Reconcile for TokenCleaner {
             TokenExpiry::Delete => {}
         }
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &key.namespace);
-        // A new one of that name, or one that was given more time, stays.
+        // Spare a token that was recreated or extended.
         let same = Preconditions {
             uid: secret.metadata.uid.clone(),
             resource_version: secret.metadata.resource_version.clone(),
         };
         match api.delete(&key.name, &DeleteParams::default().preconditions(same)).await {
-            // Gone or changed: the watch will bring us back.
+            // Deleted or modified: the watch requeues it.
             Err(error) if !matches!(code_of(&error), 404 | 409) => Err(error.into()),
             _ => Ok(None),
         }

@@ -1,4 +1,4 @@
-//! When a token's Secret goes.
+//! Decides when a bootstrap token's Secret is deleted.
 
 use std::time::Duration;
 
@@ -6,14 +6,10 @@ use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_credentials::TokenSecret;
 
-/// What there is to do about one Secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TokenExpiry {
-    /// It never ends.
     Keep,
-    /// It ends then.
     LookAgain(Duration),
-    /// It has ended.
     Delete,
 }
 
@@ -25,7 +21,6 @@ pub(super) fn plan(secret: &Secret, now: Timestamp) -> TokenExpiry {
     }
 }
 
-/// What the Secret says of its token.
 pub(crate) fn read(secret: &Secret) -> TokenSecret {
     TokenSecret::read(|field| {
         let value = secret.data.as_ref()?.get(field)?;

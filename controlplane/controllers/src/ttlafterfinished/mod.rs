@@ -1,6 +1,4 @@
-//! Deletes Jobs some time after they have ended, if they ask for it.
-//!
-//! Owns: `ttlSecondsAfterFinished`. Must not know: pods; the garbage collector takes them.
+//! Deletes finished Jobs after `ttlSecondsAfterFinished`. The garbage collector deletes their pods.
 
 mod plan;
 
@@ -47,7 +45,7 @@ impl Reconcile for TtlAfterFinished {
             return Ok(Some(Duration::from_millis(left as u64)));
         }
         let api: Api<Job> = Api::namespaced(self.client.clone(), &key.namespace);
-        // With its version: the limit may just have been raised.
+        // The precondition catches a TTL that was just raised.
         let same = Preconditions {
             uid: job.metadata.uid.clone(),
             resource_version: job.metadata.resource_version.clone(),

@@ -1,4 +1,4 @@
-//! When a finished Job is deleted. Pure.
+//! Computes when a finished Job expires.
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::Timestamp;
@@ -6,7 +6,7 @@ use kijabi_client::time::millis_between;
 
 use crate::job::end_of;
 
-/// Milliseconds a job that is over still has, if it has a limit.
+/// The milliseconds left of a finished Job's TTL.
 pub(super) fn left(job: &Job, now: Timestamp) -> Option<i64> {
     if job.metadata.deletion_timestamp.is_some() {
         return None;
