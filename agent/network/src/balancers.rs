@@ -1,9 +1,8 @@
-//! Addresses of load balancers for which this node answers on its local network.
+//! Announces the load balancer addresses that a Service annotation assigns to this node.
 //!
-//! Owns: a device that has exactly those addresses; the kernel answers ARP for all that it has, on
-//! whichever device it is asked. It answers NDP only on the device that has the address, so an IPv6
-//! address is on that of its subnet, too. Must not know: who chose the node; an annotation of the
-//! service says it. Where the connections go is the proxy's affair.
+//! They are put on a dedicated device, since the kernel answers ARP on any interface for all its
+//! addresses. It answers NDP only on the interface with the address, so an IPv6 address is also
+//! added to that of its subnet.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,11 +19,11 @@ use crate::links::{Change, Device, Links, Setting, apply};
 use crate::services::{Directory, has_node_addresses};
 use crate::{Error, Monitor, neighbours};
 
-/// Between two looks at what has changed.
+/// The minimum time between syncs.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often the device is looked at though nothing changed.
+/// The resync period.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// Seconds for which the kernel has an address: some looks.
+/// An address's lifetime in seconds, which spans several resyncs.
 const LIFETIME: u32 = 150;
 
 /// The addresses of one node.
@@ -32,7 +31,7 @@ const LIFETIME: u32 = 150;
 pub struct Balancers {
     /// The name of the Node.
     pub node: String,
-    /// The name of the device; it is made when it is needed.
+    /// The name of the device, which is created on demand.
     pub device: String,
     /// The Services.
     pub directory: Directory,
@@ -41,7 +40,7 @@ pub struct Balancers {
 // === impl Balancers ===
 
 impl Balancers {
-    /// Keeps the addresses until the shutdown. They stay for a moment then, as connections do.
+    /// Maintains the addresses until `shutdown`. They then remain until they expire.
     pub async fn run(self, monitor: Arc<Monitor>, shutdown: Shutdown) {
         let (changes, mut links) = (self.directory.changes(), monitor.links());
         tokio::select! {
@@ -103,7 +102,7 @@ impl Balancers {
         on(links.device(&self.device)) == *addresses && addresses.iter().all(is_announced)
     }
 
-    /// Makes the device have exactly these addresses. The answer is which of them are new.
+    /// Gives the device exactly these addresses, and returns the new ones.
     async fn set(&self, wanted: &BTreeSet<IpAddr>) -> Result<Vec<IpAddr>, Error> {
         let mut links = Links::read_devices().await?;
         if on(links.device(&self.device)).union(wanted).any(IpAddr::is_ipv6) {
@@ -114,8 +113,8 @@ impl Balancers {
     }
 }
 
-/// The commands that leave exactly these addresses. The kernel drops what no agent renews: another
-/// node answers then.
+/// The changes that leave exactly these addresses. They expire unless renewed, so that another node
+/// can take over.
 fn commands(links: &Links, name: &str, wanted: &BTreeSet<IpAddr>) -> Vec<Change> {
     let (device, mut commands) = (links.device(name), Vec::new());
     if device.is_none() && !wanted.is_empty() {
@@ -152,7 +151,7 @@ fn on(device: Option<&Device>) -> BTreeSet<IpAddr> {
     device.into_iter().flat_map(Device::addresses).map(|it| it.addr()).collect()
 }
 
-/// The addresses of a service for which `node` answers.
+/// The addresses of a Service that `node` announces.
 fn announced(service: &Service, node: &str) -> Vec<IpAddr> {
     let by = service.metadata.annotations.as_ref().and_then(|all| all.get(ANNOUNCED_BY));
     let is_balancer =

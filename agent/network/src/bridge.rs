@@ -206,8 +206,8 @@ impl PodNetwork {
     }
 }
 
-/// One rule for the whole node, instead of one iptables chain a pod as the plugin's `ipMasq` makes.
-/// Global IPv6 addresses leave as they are, unless `is_forced`.
+/// One rule per node, rather than the iptables chain per pod of the plugin's `ipMasq`. Global IPv6
+/// addresses are not masqueraded unless `is_forced`.
 fn masquerade_chain(pods: IpNet, inside: IpNet, is_forced: bool) -> Option<String> {
     if !is_forced && matches!(pods.addr(), IpAddr::V6(it) if !it.is_unique_local()) {
         return None;

@@ -1,7 +1,5 @@
-//! Programs of the system that the agent calls: where they are found, and that they are there.
-//!
-//! Must not know: what they are called for. A newcomer's trap: a service manager or cron gives a
-//! short PATH without the sbin folders, where runc, nft and ip are.
+//! Finds and runs system programs. Service managers and cron set a PATH without the sbin
+//! directories, which hold `runc`, `nft` and `ip`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -13,7 +11,7 @@ use tokio::process::Command;
 
 use crate::Error;
 
-/// Folders looked into after those of PATH.
+/// Searched after PATH.
 const MORE_FOLDERS: [&str; 4] = ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/bin"];
 /// Time for a program that only lists something or makes one change.
 const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -30,7 +28,7 @@ pub fn find(program: &str) -> Option<PathBuf> {
     std::env::split_paths(&path()).map(|folder| folder.join(program)).find(is_executable)
 }
 
-/// A command that is looked for in the system folders, too, as are the programs it calls.
+/// A command whose PATH includes the system directories.
 pub fn command(program: &str) -> Command {
     // Given a bare name and another PATH, the standard library forks instead of using `posix_spawn`.
     // A fork takes time in proportion to this process's memory.
@@ -40,7 +38,7 @@ pub fn command(program: &str) -> Command {
     command
 }
 
-/// Runs a program that reads `input`, and returns what it said if it failed.
+/// Runs a program with `input` on stdin. The error includes its output.
 pub async fn with_input(
     program: &'static str,
     arguments: &[&str],
@@ -68,7 +66,7 @@ pub(crate) async fn feed(mut command: Command, name: &str, input: &str) -> Resul
     let program = name.split(' ').next().unwrap_or_default();
     let mut child = command.spawn().map_err(Error::file(program))?;
     let mut stdin = child.stdin.take().expect("stdin was asked for above");
-    // A program that does not read on says why by its exit.
+    // If the program stops reading, its exit status explains why.
     let writing = async move { drop(stdin.write_all(input.as_bytes()).await) };
     let ((), output) = tokio::join!(writing, child.wait_with_output());
     let output = output.map_err(Error::file(program))?;

@@ -1,7 +1,8 @@
-//! An address that one machine at a time has, beside those of load balancers.
+//! A virtual IP that one machine holds at a time.
 //!
-//! It is on the device of its subnet, so that the kernel answers NDP, and ARP also with
-//! `arp_ignore=1`. Its lifetime ends before the holder's Lease, so a process that dies or hangs has lost it in time.
+//! It is on the device of its subnet, so that the kernel answers NDP, and ARP even with
+//! `arp_ignore=1`. It expires before the holder's Lease, so a process that dies or hangs loses it
+//! in time.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -33,8 +34,8 @@ const FLAGS: u16 = 8;
 const LOCAL: u16 = 2;
 const LIFETIMES: u16 = 6;
 
-/// Answers for the address until `term`, and tells the neighbours so. The address then stays for 8 s
-/// at least, or until [`release`].
+/// Holds and announces the address until `term`. It then stays for at least 8 s, or until
+/// [`release`].
 pub(crate) async fn hold_during(address: IpAddr, term: Shutdown) {
     let (extend, expiry) = watch::channel(clock::now() + LIFETIME);
     let extending = async {
@@ -48,7 +49,7 @@ pub(crate) async fn hold_during(address: IpAddr, term: Shutdown) {
     }
 }
 
-/// Answers for the address while `expiry` is moved on. The kernel removes it before that time.
+/// Holds the address while `expiry` is extended. The kernel removes it before that time.
 pub async fn hold_until(address: IpAddr, mut expiry: watch::Receiver<Instant>) {
     loop {
         let device = neighbours::device_for(address).map_or(LOOPBACK_INDEX, |device| device.index);
@@ -92,7 +93,8 @@ pub async fn release(address: IpAddr) {
     let _ = apply([Change::DeleteAddress(device, address.into())]).await;
 }
 
-/// Without a wait between reading the clock and the request, by which the lifetime would end late.
+/// Synchronous, because a delay between reading the clock and the request would extend the
+/// lifetime.
 fn renew(address: IpAddr, device: u32, expiry: Instant) -> Result<(), Errno> {
     let seconds = expiry.saturating_duration_since(clock::now() + TIMER_SLACK).as_secs() as u32;
     if seconds == 0 {

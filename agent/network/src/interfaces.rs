@@ -20,7 +20,7 @@ pub struct Global {
     pub is_lasting: bool,
 }
 
-/// All of them; none if the kernel does not tell.
+/// All global addresses; empty if they cannot be read.
 pub fn global_addresses() -> Vec<Global> {
     // In IPv6 the first flag means temporary.
     let passing = Flags::Secondary | Flags::Deprecated | Flags::Dadfailed;

@@ -11,15 +11,15 @@ pub const HEALTH_CONNECTIONS_MAX: usize = 512;
 pub const AFFINITY_CLIENTS_MAX: usize = 1 << 20;
 /// Distinct session affinity timeouts; each is a rule that connections with affinity may pass.
 pub const AFFINITY_TIMEOUTS_MAX: usize = 64;
-/// Questions about names that wait for other servers at one time.
+/// Concurrent queries to upstream DNS servers.
 pub const DNS_WAITING_MAX: usize = 1_000;
-/// TCP connections of clients that ask for names.
+/// Concurrent TCP connections to the DNS server.
 pub const DNS_CONNECTIONS_MAX: usize = 256;
-/// Answers of other DNS servers that are kept.
+/// Cached upstream responses.
 pub const DNS_CACHED_MAX: usize = 8_192;
-/// Largest one that is kept.
+/// The largest cached response.
 pub const DNS_CACHED_BYTES: usize = 2_048;
-/// Longest time for which one is kept (CoreDNS' in a cluster of kubeadm).
+/// The longest time that a response is cached, as in kubeadm's Corefile.
 pub const DNS_CACHED_SECONDS: u32 = 30;
 /// Entries in the service proxy's table for one namespace; `proxy/budget.rs` counts them.
 pub const NAMESPACE_SERVICE_ENTRIES_MAX: usize = 400_000;

@@ -12,9 +12,9 @@ use rustix::net::{
     socket_with,
 };
 
-/// Longest wait for the next part of the kernel's answer.
+/// The receive timeout.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// The kernel's parts have at most 32 KiB.
+/// The kernel's datagrams have at most 32 KiB.
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
 pub(crate) const REQUEST: u16 = 1;

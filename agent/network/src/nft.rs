@@ -8,7 +8,7 @@ use crate::Error;
 use crate::command::with_input;
 use crate::ruleset::Written;
 
-/// What differs between the families in the language of `nft`.
+/// The `nft` syntax that differs between IP families.
 pub(crate) trait Words: Copy {
     /// The family of a table, and the header in a match.
     fn ip(self) -> &'static str;

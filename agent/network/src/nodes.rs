@@ -1,5 +1,5 @@
-//! The cluster's Nodes as the network sees them, and the annotations by which this one tells the
-//! others and the load balancer controller about itself.
+//! Publishes this node's network settings as Node annotations, for other nodes and the load
+//! balancer controller, and counts the nodes that can run system pods.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ const WIREGUARD_KEY: &str = "kijabi.io/wireguard-key";
 pub const EXTERNAL_SERVERS: &str = "kijabi.io/external-api-servers";
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// What is read of a Node. Its images and conditions would take most of the memory.
+/// A partial Node. Its images and conditions would take most of the memory.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct SeenNode {
     pub(crate) metadata: ObjectMeta,
@@ -84,7 +84,7 @@ pub async fn count_open(directory: Directory, label: &'static str, count: watch:
         let now = directory.nodes.all().iter().filter(|it| it.is_open(label)).count();
         count.send_if_modified(|before| std::mem::replace(before, now) != now);
         changed.notified().await;
-        // Nodes come in crowds, and the scheduler has to see them, too.
+        // Nodes join in bursts, and the scheduler has to see them too.
         tokio::time::sleep(RETRY_AFTER).await;
     }
 }

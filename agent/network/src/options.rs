@@ -1,4 +1,4 @@
-//! What an administrator can choose about a node's network.
+//! The configurable settings of a node's network.
 
 use std::collections::BTreeSet;
 

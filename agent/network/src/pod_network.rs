@@ -1,4 +1,4 @@
-//! One node's place in the built-in pod network. `bridge`, `firewall` and `routes` each keep a part.
+//! The settings of the built-in pod network, which `bridge`, `firewall` and `routes` implement.
 
 use std::net::IpAddr;
 

@@ -81,7 +81,7 @@ fn run(program: &str, arguments: &[&str], input: &str) -> Option<Result<String, 
     let mut command = command(program).into_std();
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().ok()?;
-    // A program that does not read on says why by its exit.
+    // If the program stops reading, its exit status explains why.
     let _ = child.stdin.take()?.write_all(input.as_bytes());
     let output = child.wait_with_output().ok()?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

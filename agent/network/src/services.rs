@@ -1,8 +1,6 @@
-//! The cluster's services and endpoints, as one watch of each kind tells them.
+//! The caches of Services, EndpointSlices and Nodes that the proxy, DNS and pod environments share.
 //!
-//! Owns: the two local copies, and which services changed since somebody last asked. Must not know:
-//! what for: the proxy, the names and the pods' environment read here. A newcomer's trap: a service
-//! without endpoints and one whose endpoints are not listed yet look the same until both are synced.
+//! Until they have synced, a Service may wrongly appear to have no endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -37,7 +35,7 @@ pub struct Directory {
     pub(crate) nodes: Arc<Cache<SeenNode>>,
 }
 
-/// Which services changed, they or their endpoints.
+/// The Services that changed, or whose endpoints did.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     keys: Mutex<BTreeSet<Key>>,
@@ -55,7 +53,7 @@ impl Default for Directory {
 }
 
 impl Directory {
-    /// Empty, and nobody fills it.
+    /// Empty caches, without watches.
     pub fn new() -> Self {
         let by_service: IndexFn<EndpointSlice> = service_as_text;
         let slices = Cache::new(&[(BY_SERVICE, by_service), (BY_ADDRESS, addresses_of_endpoints)]);
@@ -64,7 +62,7 @@ impl Directory {
         Self { services, slices, nodes: Cache::new(&[]) }
     }
 
-    /// Keeps it up to date until the shutdown.
+    /// Starts the watches, which run until `shutdown`.
     pub fn follow(&self, client: &kube::Client, shutdown: &Shutdown) {
         let services = kube::Api::all(client.clone());
         let config = watcher::Config::default;
@@ -91,7 +89,7 @@ impl Directory {
         self.slices.wait_synced().await;
     }
 
-    /// Tells of changes from now on. What is listed later counts as changed.
+    /// Subscribes to changes, including those of a later initial list.
     pub(crate) fn changes(&self) -> Arc<Changes> {
         let changes = Arc::new(Changes::default());
         let told = changes.clone();
@@ -142,7 +140,7 @@ fn address_of(service: &Service) -> Vec<String> {
     cluster_ips(service).into_iter().flat_map(Dual::iter).map(|it| it.to_string()).collect()
 }
 
-/// A Service's own addresses; none if it is headless or an alias.
+/// `None` for a headless or ExternalName Service.
 pub(crate) fn cluster_ips(service: &Service) -> Option<Dual<IpAddr>> {
     let spec = service.spec.as_ref().filter(|it| it.type_.as_deref() != Some("ExternalName"))?;
     let all = spec.cluster_ip.iter().chain(spec.cluster_ips.iter().flatten());
@@ -172,7 +170,6 @@ fn service_of(slice: &EndpointSlice) -> Option<Key> {
 // === impl Changes ===
 
 impl Changes {
-    /// Adds some.
     pub(crate) fn add(&self, keys: impl IntoIterator<Item = Key>) {
         self.keys.lock().extend(keys);
         self.more.notify_one();

@@ -1,5 +1,5 @@
-//! The watches of a node's network, for simulated nodes: the API server has their load, and what comes
-//! is dropped unread.
+//! Opens the watches of a node's network for a simulated node, to load the API server. Events are
+//! discarded.
 
 use futures::StreamExt as _;
 use kijabi_client::watch::{Collection, texts};

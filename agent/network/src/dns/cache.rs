@@ -1,7 +1,5 @@
-//! Answers of other servers, kept for as long as they hold, half a minute at most.
-//!
-//! Owns: the bound: two generations, of which the older one goes when the newer one is full. Pure but
-//! for the time, which comes in.
+//! Caches upstream responses for their TTL, up to 30 seconds. Its size is bounded by two
+//! generations: the old one is dropped when the new one is full.
 
 use std::collections::HashMap;
 
@@ -10,16 +8,15 @@ use hickory_proto::op::Message;
 use super::decode::decode;
 use crate::limits::{DNS_CACHED_BYTES, DNS_CACHED_MAX, DNS_CACHED_SECONDS};
 
-/// What is kept.
 #[derive(Debug)]
 struct Entry {
     answer: Vec<u8>,
-    /// Seconds on a clock that only goes forward.
+    /// Seconds on a monotonic clock.
     since: u64,
     until: u64,
 }
 
-/// The answers by their questions, as those are sent to other servers.
+/// Responses by their encoded upstream query.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     new: HashMap<Vec<u8>, Entry>,
@@ -29,7 +26,7 @@ pub(super) struct Answers {
 // === impl Answers ===
 
 impl Answers {
-    /// An answer that still holds, with the time it has left.
+    /// An unexpired response, with its remaining TTL.
     pub(super) fn get(&self, question: &[u8], now: u64) -> Option<Message> {
         let entry = self.new.get(question).or_else(|| self.old.get(question))?;
         let mut answer = decode(&entry.answer).filter(|_| entry.until > now)?;
@@ -41,7 +38,7 @@ impl Answers {
         Some(answer)
     }
 
-    /// Keeps an answer, if it may be kept.
+    /// Stores a response if it is cacheable.
     pub(super) fn put(&mut self, question: Vec<u8>, answer: &Message, now: u64) {
         let seconds = answer.all_sections().map(|record| record.ttl).min();
         let bytes = answer.to_vec().ok().filter(|it| it.len() <= DNS_CACHED_BYTES);

@@ -1,4 +1,5 @@
-//! The ConfigMap `coredns-custom`, by which k3s' users extend CoreDNS: its hosts and stub domains. Pure.
+//! Reads hosts and stub domains from `coredns-custom`, the ConfigMap by which k3s users extend
+//! CoreDNS.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,7 +11,7 @@ use super::message::parse_name;
 
 /// Plugins that change no answer.
 const NEUTRAL: [&str; 5] = ["cache", "errors", "loadbalance", "loop", "reload"];
-/// Lines without effect that are named.
+/// How many ignored lines are reported.
 const IGNORED_MAX: usize = 5;
 /// Zones of one server block, and servers of one `forward`.
 const WORDS_MAX: usize = 16;

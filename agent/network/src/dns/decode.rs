@@ -1,5 +1,5 @@
-//! Decoding that takes what CoreDNS takes. `hickory-proto` refuses a whole message for one record or
-//! option that it finds odd, and for counts that are too high. Pure.
+//! Decodes DNS messages as leniently as CoreDNS. `hickory-proto` rejects a whole message for one
+//! unusual record or option, or for overstated counts.
 
 use hickory_proto::op::{Edns, Header, Message, Query};
 use hickory_proto::rr::rdata::{NULL, OPT};
@@ -36,7 +36,7 @@ fn record_by_record(bytes: &[u8]) -> Option<Message> {
             }
         }
     }
-    // Else a message that was cut would say that the name has no such records.
+    // Otherwise a truncated message would read as NODATA.
     if message.answers.is_empty() && counts.answers > 0 {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Stub domains and upstream servers, in the format of the ConfigMap `kube-system/kube-dns`. Pure.
+//! Stub domains and upstream servers, in the format of the ConfigMap `kube-system/kube-dns`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,4 @@
-//! Which DNS requests are accepted, and how responses are fitted to them. `hickory-proto` is the codec.
-//! Pure.
+//! Validates DNS requests, and encodes replies within their size limits.
 
 use hickory_proto::ProtoError;
 use hickory_proto::op::{

@@ -1,24 +1,10 @@
-//! The cluster's DNS: each agent answers its own node's pods, at the address of the service `kube-dns`.
+//! Cluster DNS: each agent serves its own node's pods at the cluster IP of `kube-dns`.
 //!
-//! Owns: the sockets, and who gets which part of an answer. No pod has to run for names to work, and
-//! other nodes answer while this agent does not (`proxy/dns.rs`). The proxy leads here only while the
-//! service has no other endpoints, so a DNS server deployed behind it takes over. Nothing here may wait for a
-//! single client: what is not known at once is answered by a task of its own, and there is a bound for
-//! those.
-//!
-//! ```text
-//! message.rs     PURE: requests and replies
-//! decode.rs      PURE: messages with odd records
-//! zone.rs        PURE: what the cluster's names mean
-//! upstream.rs    who is asked for all others
-//! forwarders.rs  PURE: stub domains
-//! custom.rs      PURE: hosts and stub domains in k3s' format
-//! quota.rs       limits per client
-//! cache.rs       what they said
-//! unresolved.rs  names that a client cannot resolve
-//! ```
-//!
-// Differs from Kubernetes: the `coredns` pods only show this server, and there is no Corefile.
+//! No pod is needed, and other nodes take over while this agent is down (`proxy/dns.rs`). The proxy
+//! sends queries here only while the Service has no other endpoints, so a DNS server deployed
+//! behind it takes precedence. The receive loops must never wait: a query that cannot be answered
+//! at once gets its own task, subject to a quota.
+// Differs from Kubernetes: the `coredns` pods only represent this server, and there is no Corefile.
 
 mod cache;
 mod custom;
@@ -58,25 +44,25 @@ use crate::services::Directory;
 /// Selects the ConfigMap with the settings, in `kube-system`.
 pub(crate) const SETTINGS: &str = "metadata.name=kube-dns";
 pub(crate) const CUSTOM: &str = "metadata.name=coredns-custom";
-/// The container of the pods in `kube-system` that show this server.
+/// The container name of the pods in `kube-system` that represent this server.
 pub const POD_CONTAINER: &str = "coredns";
 /// Their image, which is never pulled.
 pub const POD_IMAGE: &str = "kijabi:built-in";
-/// Largest question that is read.
+/// The largest accepted query.
 const QUESTION_BYTES: usize = 4_096;
 /// Largest answer over TCP.
 const TCP_BYTES: u16 = u16::MAX;
-/// How long a connection may say nothing.
+/// The idle timeout of a TCP connection.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// How long the cluster's names, and then the standbys, are waited for.
+/// How long to wait for the caches to sync, and then for the standbys.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Connections by which the standbys are tried. Each goes to a random one.
 const STANDBY_TRIES: usize = 8;
-/// Aliases that are followed for one answer.
+/// The longest CNAME chain that is followed.
 const ALIASES_MAX: usize = 8;
-/// Ports that are tried first, below those that the kernel gives to clients.
+/// Preferred ports, below the ephemeral range.
 const PORTS: std::ops::Range<u16> = 20_000..30_000;
-/// How often the server shows the kernel that it can answer.
+/// The period of the heartbeat that keeps the proxy from failing over.
 pub(crate) const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// The port at which a node takes other nodes' queries. It exists in the proxy's rules only.
 pub const STANDBY_PORT: u16 = 10_253;
@@ -94,7 +80,6 @@ pub struct Sockets {
     unresolved: Arc<Unresolved>,
 }
 
-/// Who answers.
 #[derive(Debug)]
 struct Server {
     zone: Zone,
@@ -106,8 +91,8 @@ struct Server {
 // === impl Sockets ===
 
 impl Sockets {
-    /// Opens them at a port that stays the same over restarts, if nobody else has it: the kernel
-    /// remembers where it sent a client's last question. `id` tells agents on one machine apart.
+    /// Binds the same port after each restart if possible, because conntrack keeps sending existing
+    /// flows there. `id` distinguishes agents on one machine.
     pub fn open_in(family: Family, id: &str, node_ip: Option<IpAddr>) -> io::Result<Self> {
         let number = u32::from_str_radix(id.get(..8).unwrap_or_default(), 16).unwrap_or_default();
         let first = PORTS.start + (number % PORTS.len() as u32) as u16;
@@ -129,7 +114,7 @@ impl Sockets {
             }
             Ok(socket)
         };
-        // Whoever listens there for TCP keeps others away; UDP sockets have to share the port.
+        // The TCP listener reserves the port, which the UDP sockets must share.
         let tcp = new(Type::STREAM, Protocol::TCP)?;
         tcp.set_reuse_address(true)?;
         tcp.set_nonblocking(true)?;
@@ -209,8 +194,8 @@ impl Sockets {
 // === impl Server ===
 
 impl Server {
-    /// Sends an empty datagram from the server's port to itself, once it knows the cluster's names.
-    /// Outside names alone are still better than standbys that do not answer.
+    /// Sends empty datagrams from the server's port to itself, once the caches have synced. It also
+    /// does so if the standbys are unreachable, since external names are better than none.
     async fn send_heartbeats(self: Arc<Self>, socket: Arc<UdpSocket>, port: u16) {
         let family = socket.local_addr().map(|it| it.ip().family()).unwrap_or_default();
         let mut is_wanted = false;
@@ -234,7 +219,7 @@ impl Server {
     async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>, shutdown: Shutdown) {
         let mut buffer = [0; QUESTION_BYTES];
         loop {
-            // An error is about an earlier answer, whose receiver has gone.
+            // Errors are ICMP reports about earlier responses.
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
             let began = clock::now();
             let request = match Request::read(&buffer[..length]) {
@@ -270,7 +255,7 @@ impl Server {
         let connections = Quota::new(DNS_CONNECTIONS_MAX);
         loop {
             let Ok((stream, client)) = listener.accept().await else {
-                // Out of descriptors: others have to close theirs first.
+                // Out of file descriptors: wait for connections to close.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
@@ -321,7 +306,7 @@ impl Server {
         }
     }
 
-    /// The answer, if nobody else has to be asked.
+    /// The response, if it needs no upstream query.
     fn at_once(&self, request: &Request) -> Option<Message> {
         if !self.zone.is_ready() {
             return None;
@@ -330,14 +315,15 @@ impl Server {
         found.alias.is_none().then(|| self.answer(found))
     }
 
-    /// The answer of others, or one that leads there. None for a client that had better ask again.
+    /// Resolves a query that needs upstream servers or CNAME chasing. `None` drops it, so that the
+    /// client retries.
     async fn later(&self, request: &Request, is_tcp: bool) -> Option<Message> {
         if !self.zone.has(&request.query.name) {
             return Some(self.outside(request, is_tcp).await.unwrap_or_else(failure));
         }
         if !self.zone.is_ready() {
-            // What is not known yet must not be taken for what does not exist. After a failure,
-            // resolvers go on with their search list.
+            // Unsynced caches must not cause NXDOMAIN, and even SERVFAIL makes resolvers move on in
+            // their search list.
             return self.is_cut_off().then(failure);
         }
         let mut found = self.zone.find(&request.query.name, request.query.query_type)?;
@@ -362,7 +348,7 @@ impl Server {
         Some(answer)
     }
 
-    /// The answer for a name outside the cluster's domain: a custom host, a node, or what others say.
+    /// Resolves a name outside the cluster domain: custom hosts, node names, then upstream.
     async fn outside(&self, request: &Request, is_tcp: bool) -> Option<Message> {
         let (name, asked) = (&request.query.name, request.query.query_type);
         let custom = self.upstream.custom.lock().hosts.get(name).cloned();
@@ -379,7 +365,7 @@ impl Server {
 
     fn answer(&self, found: Found) -> Message {
         let mut answers = found.answers;
-        // Clients take the first address: each endpoint has its turn.
+        // Clients use the first address, so rotate them.
         if answers.len() > 1 && answers.iter().all(|record| record.record_type().is_ip_addr()) {
             let first = rng::below(answers.len() as u64) as usize;
             answers.rotate_left(first);
@@ -417,7 +403,7 @@ async fn send(
 ) {
     count("udp", request, answer, began);
     if let Some(bytes) = request.reply(answer, request.limit()) {
-        // The client asks again.
+        // The client retries.
         let _ = socket.send_to(&bytes, client).await;
     }
 }

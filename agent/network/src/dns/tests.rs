@@ -1,4 +1,4 @@
-//! The server as clients know it: over UDP and TCP, with another server behind it.
+//! Tests the server over UDP and TCP, with a mock upstream.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::message::{parse_name, tests::resolved};
 use super::*;
 
-/// A server for all other names, which says 192.0.2.1 to everything and counts.
+/// An upstream that answers 192.0.2.1 to every query, and counts them.
 async fn other_server() -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (address, count) = (socket.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
@@ -150,7 +150,7 @@ async fn a_service_that_is_not_known_yet_is_not_denied() {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     socket.connect(address).await.unwrap();
     socket.send(&question("many.a.svc.cluster.local")).await.unwrap();
-    // Others' names are answered all the same; by then the first question has been passed over.
+    // External names still resolve; by then the first query has been dropped.
     by_udp(address, &question("example.com")).await;
     let full = self::directory();
     directory.services.replace(full.services.all().iter().map(|it| (**it).clone()).collect());

@@ -1,7 +1,6 @@
-//! Questions about names outside of the cluster: a stub domain's servers or the node's answer them.
+//! Forwards queries for external names to a stub domain's servers or the node's.
 //!
-//! Owns: who is asked, how often and for how long. Must not know: the cluster's names. A newcomer's
-//! trap: an answer counts only if it has our number and our question; anybody can send a packet.
+//! Anyone can send a UDP packet, so a response is accepted only if its ID and question match.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -32,13 +31,13 @@ const UNSUPPORTED: &str = "the built-in DNS server knows only `hosts` with inlin
     `forward` to addresses; run CoreDNS for the rest. Without effect";
 /// The bits QR and TC in the third byte of a message.
 const TRUNCATED_RESPONSE: u8 = 0x82;
-/// Time for one server.
+/// The timeout per server.
 const SERVER_MAX: Duration = Duration::from_secs(2);
-/// Largest answer over UDP; the question says that it should be smaller.
+/// The UDP receive buffer, larger than the size that queries advertise.
 const ANSWER_BYTES: usize = 4_096;
-/// Time for all of them: clients ask again after five seconds.
+/// The overall timeout. Clients retry after five seconds.
 const ALL_MAX: Duration = Duration::from_millis(4_500);
-/// How long the list of servers is taken to be right.
+/// How long the servers from resolv.conf are cached.
 const SERVERS_LAST: Duration = Duration::from_secs(5);
 /// The least time between two health checks of a server.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
@@ -50,7 +49,7 @@ struct Health {
     checking: BTreeSet<SocketAddr>,
 }
 
-/// The other servers and what they said.
+/// The upstream servers and the cache of their responses.
 #[derive(Debug)]
 pub(super) struct Upstream {
     answers: Mutex<Answers>,
@@ -59,7 +58,7 @@ pub(super) struct Upstream {
     servers: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
     health: Arc<Mutex<Health>>,
     pub(super) started: Instant,
-    /// Our own service address, at which we would ask ourselves.
+    /// The cluster DNS address. Forwarding to it would loop.
     pub(super) own: IpAddr,
     resolv_conf: PathBuf,
 }
@@ -132,7 +131,7 @@ impl Upstream {
         }
     }
 
-    /// An answer to this question, if need be that nobody can say; none if nobody answers in time.
+    /// The upstream response, possibly a failure; `None` on timeout.
     pub(super) async fn ask(&self, request: &Request, is_tcp: bool) -> Option<Message> {
         let mut question = request.forwarded();
         let key = question.to_vec().ok()?;

@@ -1,9 +1,7 @@
-//! What the cluster's own names mean, by the Kubernetes DNS specification 1.1.
+//! The records of the cluster domain, per the Kubernetes DNS specification 1.1.
 //!
-//! Owns: the names of services, of their endpoints and ports, of pods, and the way back from an
-//! address. Must not know: the wire. A newcomer's trap: a name that exists without a record of the
-//! type asked for is answered with success and nothing, or else clients that ask for IPv6 first give
-//! up before they ask for IPv4.
+//! An existing name without records of the queried type gets NODATA. After NXDOMAIN, clients that
+//! try AAAA first would never ask for A.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,9 +16,9 @@ use kijabi_common::ip::Dual;
 use super::message::parse_name;
 use crate::services::{Directory, cluster_ips};
 
-/// Seconds for which answers hold: services come and go quickly.
+/// In seconds. Short, because Services change quickly.
 const TTL: u32 = 5;
-/// Of the specification.
+/// The version of the specification.
 const VERSION: &str = "1.1.0";
 
 /// The cluster's domain and what is in it.
@@ -32,15 +30,15 @@ pub(super) struct Zone {
     directory: Directory,
 }
 
-/// What is known of a name.
+/// The result of a lookup.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Found {
-    /// Whether the name is there, be it without such a record.
+    /// Whether the name exists, even without records of this type.
     pub(super) exists: bool,
     pub(super) answers: Vec<Record>,
     /// Addresses of what the answers name.
     pub(super) additionals: Vec<Record>,
-    /// The answer is another name: where to go on.
+    /// The CNAME target to resolve next.
     pub(super) alias: Option<Name>,
 }
 
@@ -66,7 +64,7 @@ impl Found {
 // === impl Zone ===
 
 impl Zone {
-    /// `None` if the domain is no name.
+    /// `None` if the domain is invalid.
     pub(super) fn new(domain: &str, directory: Directory) -> Option<Self> {
         let domain = parse_name(domain)?;
         Some(Self { words: words(&domain), domain, directory })
@@ -77,12 +75,12 @@ impl Zone {
         self.domain.zone_of(name)
     }
 
-    /// Whether all there is to know is known.
+    /// Whether the caches have synced.
     pub(super) fn is_ready(&self) -> bool {
         self.directory.services.is_synced() && self.directory.slices.is_synced()
     }
 
-    /// What is known here; `None`: others have to be asked.
+    /// `None` if the query must be forwarded.
     pub(super) fn find(&self, name: &Name, asked: RecordType) -> Option<Found> {
         let words = words(name);
         let Some(inside) = words.strip_suffix(self.words.as_slice()) else {
@@ -96,7 +94,8 @@ impl Zone {
                 Found::with(vec![record(name, RData::TXT(version))])
             }
             [] | ["dns-version" | "svc" | "pod"] | [_, "pod"] => Found::nothing(),
-            // With "there is nothing" for any word, musl would end its search before the right domain.
+            // NODATA for any label would make musl stop searching before it reaches the right
+            // domain.
             [namespace, "svc"] => {
                 Found { exists: self.directory.services.has_any_in(namespace), ..Found::default() }
             }
@@ -118,7 +117,7 @@ impl Zone {
         self.directory.nodes.get(&Key::new("", words(name).join(".")))?.internal_addresses()
     }
 
-    /// Says who has the zone, and how long "there is no such name" holds.
+    /// The SOA record, which sets the negative caching TTL.
     pub(super) fn authority(&self) -> Record {
         let below = |label: &str| child(&self.domain, label).unwrap_or_else(|| self.domain.clone());
         let (server, mailbox) = (below("ns"), below("hostmaster"));
@@ -230,7 +229,7 @@ impl Zone {
         child(&child(&child(&self.domain, "svc")?, &key.namespace)?, &key.name)
     }
 
-    /// The way back from an address of a service, or of a ready endpoint.
+    /// The PTR records of a cluster IP or a ready endpoint.
     fn name_of(&self, name: &Name, words: &[String]) -> Option<Found> {
         let ip = reversed(words)?;
         let address = ip.to_string();
@@ -371,7 +370,7 @@ mod tests {
         Zone::new("cluster.local", directory).unwrap()
     }
 
-    /// What is answered, as short lines; `-`: no such name; `?`: others are asked.
+    /// The answers as short lines; `-` is NXDOMAIN, and `?` means forwarded.
     fn ask(zone: &Zone, name: &str, asked: RecordType) -> Vec<String> {
         let Some(found) = zone.find(&parse_name(name).unwrap(), asked) else {
             return vec!["?".to_owned()];

@@ -1,4 +1,4 @@
-//! Which rules a chain of the host's firewall needs for pods, and where. Pure.
+//! Computes the rules that a chain of the host's firewall needs for pods, and their position.
 
 use std::fmt::Write as _;
 

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 
 use kijabi_common::ip::{IpNet, OfFamily as _};
 
-/// The routes of this agent are told from others by it; see `man 8 ip-route`, "proto".
+/// The routing protocol number that marks the agent's routes; see `man 8 ip-route`.
 pub(crate) const PROTOCOL: u8 = 75;
 
 /// An Ethernet address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mac(pub(crate) [u8; 6]);
 
-/// Texts are names of devices.
+/// The strings are device names.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     AddBridge(String, Option<Mac>),
@@ -21,17 +21,17 @@ pub(crate) enum Change {
     AddWireguard(String),
     Set(String, Setting),
     Delete(String),
-    /// Usable at once: IPv6's search for a duplicate would take a second or two.
+    /// Skips IPv6 duplicate address detection, which takes a second or two.
     Address(String, IpNet),
-    /// One that the kernel drops after so many seconds. In IPv6 it is not preferred, and so no source of
-    /// this machine's own connections.
+    /// With a lifetime in seconds. An IPv6 address is deprecated, so that it is not chosen as a
+    /// source.
     ExpiringAddress(String, IpAddr, u32),
     DeleteAddress(String, IpNet),
     Route(IpNet, Hop),
     DeleteRoute(IpNet),
     DeleteUnreachable(IpNet),
     Neighbour(String, IpAddr, Mac),
-    /// The other end of a VXLAN tunnel for an Ethernet address.
+    /// An FDB entry: the VXLAN endpoint for a MAC address.
     Forward(String, IpAddr, Mac),
 }
 

@@ -1,16 +1,8 @@
-//! NetworkPolicies: which connections this node's pods may take and make.
+//! Enforces NetworkPolicies for this node's pods, with one nftables table per IP family.
 //!
-//! Owns: an nftables table a family and its copy, and that a pod is isolated before its first container starts. Like the
-//! proxy's, the table stays when the agent stops, and one that starts writes nothing before it knows
-//! everything. Pods of the whole cluster are only followed once there is a policy.
-//!
-//! ```text
-//! seen.rs     what is kept of every pod
-//! plan.rs     PURE: policies and pods → rules for this node
-//! table.rs    PURE: rules → transactions for `nft`
-//! rule_set.rs PURE: those of both families together
-//! copy.rs     the same rules in a table that outlasts `nft flush ruleset`
-//! ```
+//! A pod is isolated before its first container starts. The tables outlive the agent, and a
+//! starting agent writes nothing until its caches have synced. The cluster's pods are watched only
+//! once a policy exists.
 
 // Differs from Kubernetes: this is part of the node agent.
 
@@ -55,11 +47,11 @@ use crate::{Error, Monitor, Names};
 /// The pods that rules can name. Each node watches them all, so their first changes are left out.
 pub(crate) const PODS_WITH_ADDRESS: &str =
     "status.podIP!=,status.phase!=Succeeded,status.phase!=Failed";
-/// Least time between two transactions: what changes meanwhile goes into the next one.
+/// The minimum time between transactions, which batches changes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Thinking takes at most one part in so many of the time, however large the cluster is.
+/// Planning may use at most one part in this many of the time, whatever the cluster's size.
 const SHARE: u32 = 10;
-/// How often the whole table is written though nothing changed: somebody may have edited it.
+/// The period of full rewrites, which undo edits by others.
 const ANEW_EVERY: Duration = Duration::from_secs(300);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the API may take to show the address of a pod that has started.
@@ -79,7 +71,7 @@ pub struct Isolation {
     namespaces: Arc<Cache<Namespace>>,
     /// Pods that have an address which the API does not show yet, by uid and family.
     starting: Mutex<BTreeMap<(String, Family), (Instant, Member)>>,
-    /// Counts pods that wait for their rules; `written` is how many of them have them.
+    /// Numbers the requests of starting pods; `written` is the last one whose rules are in force.
     asked: AtomicU64,
     written: watch::Sender<u64>,
     wake: Notify,
@@ -133,7 +125,7 @@ impl Isolation {
         });
     }
 
-    /// Returns once the rules of a pod are in force that has just been given these addresses.
+    /// Waits until the rules for a pod's new addresses are in force.
     pub async fn isolate_all(&self, pod: &Pod, addresses: &[String]) -> Result<(), String> {
         let addresses: Vec<IpAddr> = addresses.iter().filter_map(|it| it.parse().ok()).collect();
         if addresses.is_empty() {
@@ -179,7 +171,7 @@ impl Isolation {
         Ok(())
     }
 
-    /// Keeps the table until the shutdown. It stays then: containers go on.
+    /// Maintains the tables until `shutdown`, and leaves them in place for the running containers.
     pub async fn run(
         self: Arc<Self>,
         client: kube::Client,
@@ -262,7 +254,7 @@ impl Isolation {
         }
     }
 
-    /// Tells the owners of policies that have just ceased to fit.
+    /// Records an event for each policy that has just exceeded its budget.
     fn report_over_budget(&self, old: Option<&RuleSet>, new: &RuleSet, events: &Recorder) {
         let over = |rules: &RuleSet| -> BTreeSet<Key> {
             rules.0.iter().flat_map(|it| it.over_budget.iter().cloned()).collect()
@@ -324,7 +316,7 @@ impl Isolation {
         plan(&World { family, policies, ingress, namespaces: self.namespaces.all(), pods, dns })
     }
 
-    /// Tells the kernel. `old`: what it has; none: nobody knows.
+    /// Writes the rules. `old` is what the kernel has, if known.
     async fn write(
         &self,
         old: Option<RuleSet>,

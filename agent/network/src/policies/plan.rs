@@ -1,8 +1,7 @@
-//! From policies and pods to what the kernel is told about this node's pods.
+//! Compiles NetworkPolicies into nftables rules for this node's pods.
 //!
-//! Owns: what a NetworkPolicy means. Pure. Everything here becomes text for `nft`, so only parsed
-//! addresses, numbers and digests get in. Pods multiply with peers and ports, so each namespace has a
-//! budget; a rule that does not fit allows nothing.
+//! The output is `nft` source, so only parsed addresses, numbers and digests may enter it. Rules
+//! grow with pods × peers × ports, so each namespace has a budget; a rule beyond it allows nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,16 +22,14 @@ use crate::dns::STANDBY_PORT;
 use crate::limits::NAMESPACE_POLICY_RULES_MAX;
 use crate::nft::Words as _;
 
-/// Which way a connection goes, seen from the pod that a policy is about.
+/// Relative to the pod that a policy selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Way {
-    /// To it.
     Ingress,
-    /// From it.
     Egress,
 }
 
-/// What the table says. Names of sets and chains follow from their contents where pods share them.
+/// The table's contents. Sets and chains that pods share are named by a digest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rules {
     /// Sets: whether they hold ports, too, and their elements.
@@ -44,7 +41,7 @@ pub(super) struct Rules {
     pub(super) over_budget: BTreeSet<Key>,
 }
 
-/// What the rules of one family follow from. All its addresses are of that family.
+/// The inputs for one IP family.
 #[derive(Debug)]
 pub(super) struct World {
     pub(super) family: Family,
@@ -57,7 +54,7 @@ pub(super) struct World {
     pub(super) ingress: BTreeSet<IpAddr>,
 }
 
-/// A policy, read once.
+/// A parsed policy.
 struct Policy<'a> {
     name: &'a str,
     namespace: &'a str,
@@ -71,7 +68,7 @@ struct Allowed<'a> {
     ports: &'a [NetworkPolicyPort],
 }
 
-/// The rules while they are written.
+/// Accumulates the rules.
 struct Writer<'a> {
     world: &'a World,
     labels: BTreeMap<&'a str, &'a BTreeMap<String, String>>,
@@ -93,7 +90,7 @@ impl Way {
         }
     }
 
-    /// Where a packet has the pod's own address.
+    /// The header field with the pod's address.
     pub(super) fn own(self) -> &'static str {
         match self {
             Self::Ingress => "daddr",
@@ -101,7 +98,7 @@ impl Way {
         }
     }
 
-    /// Where it has the other one's.
+    /// The header field with the peer's address.
     fn other(self) -> &'static str {
         match self {
             Self::Ingress => "saddr",
@@ -128,7 +125,7 @@ pub(super) fn plan(world: &World) -> Rules {
         for way in Way::BOTH {
             let mut allowed = those.iter().filter_map(|it| Some((*it, it.ways.get(&way)?)));
             let Some(first) = allowed.next() else { continue };
-            // Nobody can be kept from himself, which he may reach through a service.
+            // A pod may always reach itself, for example through a Service.
             let mut chain = vec![format!("{ip} {} {address} accept", way.other())];
             for (policy, rules) in std::iter::once(first).chain(allowed) {
                 let mut is_whole = true;
@@ -171,7 +168,7 @@ fn read(policy: &NetworkPolicy) -> Option<Policy<'_>> {
     Some(Policy { name, namespace: policy.metadata.namespace.as_deref()?, selector, ways })
 }
 
-/// One that is not given selects everything. None for one that the API server would have refused.
+/// A missing selector matches everything. `None` if it is invalid.
 fn selector(given: Option<&LabelSelector>) -> Option<Selector> {
     Selector::try_from(given.cloned().unwrap_or_default()).ok()
 }
@@ -343,7 +340,7 @@ impl Writer<'_> {
         all
     }
 
-    /// Packets of a peer: the condition, and rules for those that are not meant after all.
+    /// The match for a peer's packets, and the rules for its `except` ranges.
     fn source(
         &mut self,
         way: Way,
@@ -366,7 +363,7 @@ impl Writer<'_> {
         Some((format!("{ip} {other} @{set} "), Vec::new()))
     }
 
-    /// Where pods have a port of this name: each may have another number.
+    /// The set for a named port, whose number may differ between pods.
     fn named_ports(
         &mut self,
         namespace: &str,
@@ -394,7 +391,7 @@ impl Writer<'_> {
         set
     }
 
-    /// Those of `all` that a peer means.
+    /// Those of `all` that a peer selects.
     fn members<'m>(
         &self,
         all: &'m [Member],
@@ -414,7 +411,7 @@ impl Writer<'_> {
         Some(all.iter().filter(|pod| is_in(pod) && pods.matches(&pod.labels)).collect())
     }
 
-    /// A chain that all who say the same have in common.
+    /// Adds a chain named by its contents, so that identical ones are shared.
     fn shared_chain(&mut self, rules: Vec<String>) -> String {
         let name = format!("rules/{}", digest(&rules.join("\n")));
         self.rules.chains.insert(name.clone(), rules);
@@ -422,7 +419,7 @@ impl Writer<'_> {
     }
 }
 
-/// A block of this family: the range, and what is not meant of it.
+/// The `cidr` and `except` ranges of an `ipBlock` in this family.
 fn ranges(block: &IPBlock, family: Family) -> Option<(IpNet, Vec<IpNet>)> {
     let range = |text: &String| ip::range(text).filter(|it| it.family() == family);
     Some((range(&block.cidr)?, block.except.iter().flatten().filter_map(range).collect()))
@@ -448,7 +445,7 @@ fn is_dns_port(port: &NetworkPolicyPort, over: &str) -> bool {
         }
 }
 
-/// Two peers with the same text mean the same pods.
+/// Peers with the same ID select the same pods.
 fn peer_id(namespace: &str, peer: &NetworkPolicyPeer) -> String {
     let namespace = if peer.namespace_selector.is_some() { "" } else { namespace };
     format!("{namespace}/{}", serde_json::to_string(peer).unwrap_or_default())

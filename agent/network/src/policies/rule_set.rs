@@ -24,7 +24,7 @@ impl RuleSet {
         self.families().next().is_none()
     }
 
-    /// The transaction that makes the tables, in place of any that are there.
+    /// The transaction that creates or replaces the tables.
     pub(super) fn whole(&self, name: &str) -> String {
         nft::families().map(|it| table::whole(&TableId::new(it, name), self.of(it))).collect()
     }

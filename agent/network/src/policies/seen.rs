@@ -1,7 +1,5 @@
-//! A pod as policies see it: who it is, where it is, and the names of its ports.
-//!
-//! Owns: the few fields that are kept of every pod of the cluster; whole pods would take ten times the
-//! memory on each node.
+//! The fields of a pod that policies need. Every node caches all pods, and whole ones would take
+//! ten times the memory.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +12,6 @@ use serde::Deserialize;
 
 use crate::dns::{POD_CONTAINER, POD_IMAGE};
 
-/// What is read of a pod.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct SeenPod {
     metadata: ObjectMeta,
@@ -79,7 +76,7 @@ pub(super) struct Member {
 kijabi_client::stands_for_pods!(SeenPod);
 
 impl SeenPod {
-    /// None if it has no such address of its own, or somebody else may have that by now.
+    /// `None` if it has no pod IP of this family, or the IP may have been reused.
     pub(super) fn member(&self, node: &str, family: Family) -> Option<Member> {
         let is_over = is_terminal(self.status.phase.as_deref());
         let all = self.status.pod_ip.iter().chain(self.status.pod_ips.iter().map(|it| &it.ip));

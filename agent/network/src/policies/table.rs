@@ -1,8 +1,7 @@
-//! The table of policies, and what has to be told to `nft` when rules change.
+//! Renders the policy table, and changes to it, as `nft` transactions.
 //!
-//! Owns: the chains that the kernel calls, and the order of commands in a transaction. Pure. Rules
-//! look at the first packet of a connection; the node's own connections to its pods do not pass here,
-//! so its probes always arrive.
+//! Only a connection's first packet is checked. Connections from the node to its own pods bypass
+//! these hooks, so probes always work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -13,15 +12,15 @@ use super::plan::{Rules, Way};
 use crate::bridge::NEIGHBOUR_DISCOVERY;
 use crate::nft::{TableId, Words as _};
 
-/// Chains and sets that nothing leads to any more. The kernel may take a moment to see that.
+/// Unreferenced chains and sets. The kernel may take a moment to release them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Leftovers {
     chains: BTreeSet<String>,
     sets: BTreeSet<String>,
 }
 
-/// The transaction that makes the whole table, in place of one that may be there. Without rules there
-/// is none: packets then cost nothing.
+/// The transaction that replaces the whole table. Without rules the table is deleted, so that
+/// packets cost nothing.
 pub(super) fn whole(table: &TableId, rules: &Rules) -> String {
     let deletion = table.deletion();
     if *rules == Rules::default() {
@@ -57,7 +56,7 @@ pub(super) fn contents(table: &TableId, rules: &Rules) -> String {
     text + &change(table, &Rules::default(), rules)
 }
 
-/// The transaction that carries out a change, but for what it leaves over.
+/// The transaction for a change, without the removal of leftovers.
 pub(super) fn change(table: &TableId, old: &Rules, new: &Rules) -> String {
     let mut text = String::new();
     for (name, (has_ports, elements)) in &new.sets {

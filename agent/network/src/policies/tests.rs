@@ -1,4 +1,4 @@
-//! What policies mean for this node's pods, and that the kernel takes it.
+//! Tests the rules that policies produce, and that the kernel accepts them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -110,7 +110,7 @@ fn what_each_rule_allows() {
             "ip saddr 10.0.0.0/8 jump [ip saddr 10.1.0.0/16 return; meta l4proto sctp accept]",
             "ip daddr 10.0.0.0/8 jump [ip daddr 10.1.0.0/16 return; meta l4proto sctp accept]",
         ),
-        // The number is the business of whoever is asked.
+        // A named port is resolved on the destination pod.
         (
             json!({"ports": [http]}),
             "meta l4proto tcp th dport 5432 accept",

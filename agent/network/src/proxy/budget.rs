@@ -1,7 +1,7 @@
-//! How much of the table the Services of one namespace may take. Pure.
+//! Limits the table entries of each namespace's Services.
 //!
-//! Ports multiply with addresses and with endpoints, so a Service of a few hundred kilobytes can ask
-//! for more entries than a node has memory. The count is made before any of them.
+//! Ports multiply with addresses and endpoints, so a Service of a few hundred kilobytes can need
+//! more entries than fit in memory. They are counted before any is built.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(super) struct Budget {
     namespaces: BTreeMap<String, usize>,
     admitted: BTreeMap<Key, usize>,
     refused: BTreeMap<Key, usize>,
-    /// Refused Services whose owners have not been told, each with the reason.
+    /// Refused Services whose event is still to be recorded, with the reason.
     pub(super) untold: Vec<(Arc<Service>, String)>,
 }
 

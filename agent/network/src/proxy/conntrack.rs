@@ -1,8 +1,7 @@
-//! Counts tracked connections, and deletes UDP flows to endpoints that a service no longer has.
+//! Counts conntrack entries, and deletes UDP flows to endpoints that a Service no longer has.
 //!
-//! Owns: the few requests to `nf_conntrack_netlink` that this takes. Must not know: services. A
-//! newcomer's trap: rules decide about the first packet of a flow only; the kernel remembers the rest,
-//! and a client that goes on sending would reach a pod that is gone for ever.
+//! NAT rules apply only to a flow's first packet, so a client that keeps sending would otherwise be
+//! stuck with a deleted pod.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,18 +24,18 @@ const REPLY: u16 = 2;
 const STATUS: u16 = 3;
 const ASSURED: u32 = 1 << 2;
 
-/// One flow, by its first packet.
+/// A conntrack entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Flow {
-    /// What the kernel calls it.
+    /// The original tuple, which identifies it.
     tuple: Vec<u8>,
     asked: SocketAddr,
-    /// Who really answers.
+    /// The source of the reply direction: the endpoint.
     answers: SocketAddr,
 }
 
-/// Forgets the flows from `fronts` to whoever is not among their endpoints. An endpoint without an
-/// address stands for its port at every address.
+/// Deletes the flows to `fronts` that lead to none of their endpoints. An endpoint with the
+/// unspecified address matches its port at any address.
 pub(super) fn forget(
     family: Family,
     fronts: &BTreeMap<Front, BTreeSet<SocketAddr>>,
@@ -48,7 +47,7 @@ pub(super) fn forget(
         gone.extend(flow(entry).filter(|flow| is_stale(flow, fronts, is_own)));
     })?;
     for flow in &gone {
-        // One that has ended meanwhile is as good; there is no answer to wait for.
+        // No acknowledgement is needed: a flow that has already ended is fine.
         send(
             &socket,
             &message(DELETE, REQUEST, netlink::family(family), &flow.tuple),

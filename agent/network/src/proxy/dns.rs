@@ -1,9 +1,9 @@
-//! The way to the cluster DNS: this node's agent, or other nodes' while it does not answer. Pure.
+//! Routes cluster DNS to this node's agent, or to other nodes while it is down.
 //!
-//! The kernel decides alone, because the agent may have crashed or hang. Its DNS server sends itself a
-//! datagram every second, which renews the element of the set `dns-alive`. Without that element, queries
-//! go to a pool of standbys: the first address of other nodes' pod CIDRs, which is routed to those
-//! nodes and belongs to no pod.
+//! Failover happens in the kernel, because the agent may have crashed or hung. Its DNS server sends
+//! itself a datagram every second, which renews the element of the set `dns-alive`. Without that
+//! element, queries go to a pool of standbys: the first address of other nodes' pod CIDRs, which is
+//! routed to those nodes and belongs to no pod.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

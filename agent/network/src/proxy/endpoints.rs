@@ -1,6 +1,5 @@
-//! Which endpoints of a service take the connections of one of its ports on this node.
-//!
-//! Owns: readiness, draining, and the hints of topology, by kube-proxy's rules. Pure.
+//! Selects a Service port's endpoints by readiness, termination and topology hints, like
+//! kube-proxy's `CategorizeEndpoints`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +8,7 @@ use k8s_openapi::api::core::v1::ServicePort;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kijabi_common::ip::{Family, OfFamily as _};
 
-/// Where this node stands among the others.
+/// The node for which endpoints are selected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) node: String,
@@ -22,9 +21,9 @@ pub(super) struct Place {
 /// The endpoints of one port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Targets {
-    /// For connections that may go to any node.
+    /// For the traffic policy `Cluster`.
     pub(super) all: Vec<SocketAddr>,
-    /// For those that must stay on this one.
+    /// For the traffic policy `Local`.
     pub(super) local: Vec<SocketAddr>,
     /// How many local endpoints are ready. Load balancers must leave a node with only draining ones.
     pub(super) local_ready: usize,
@@ -33,7 +32,7 @@ pub(super) struct Targets {
 struct Candidate<'a> {
     endpoint: &'a Endpoint,
     is_ready: bool,
-    /// Ends soon, but still answers.
+    /// Terminating, but still serving.
     is_draining: bool,
     is_local: bool,
 }
@@ -51,7 +50,7 @@ pub(super) fn targets<'a>(
             let address = endpoint.addresses.first().and_then(|it| it.parse::<IpAddr>().ok());
             let Some(address) = address.filter(|it| it.family() == place.family) else { continue };
             let (key, candidate) = (SocketAddr::new(address, number), candidate(endpoint, place));
-            // For a moment an endpoint may be in two slices: what is ready counts.
+            // An endpoint may briefly be in two slices. The ready copy wins.
             if found.get(&key).is_none_or(|known| candidate.is_ready && !known.is_ready) {
                 found.insert(key, candidate);
             }
@@ -75,7 +74,7 @@ fn candidate<'a>(endpoint: &'a Endpoint, place: &Place) -> Candidate<'a> {
     }
 }
 
-/// The number behind the service's port in this slice.
+/// The target port in this slice.
 fn port_number(slice: &EndpointSlice, port: &ServicePort) -> Option<u16> {
     let name = port.name.as_deref().unwrap_or_default();
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
@@ -87,7 +86,7 @@ fn port_number(slice: &EndpointSlice, port: &ServicePort) -> Option<u16> {
     u16::try_from(same.port?).ok().filter(|number| *number > 0)
 }
 
-/// Those that are ready; if there are none, those that end but still answer.
+/// The ready endpoints or, if there are none, the terminating ones that still serve.
 fn usable(
     found: &BTreeMap<SocketAddr, Candidate<'_>>,
     may: impl Fn(&Candidate<'_>) -> bool,
@@ -102,7 +101,7 @@ fn usable(
 
 type Near = fn(&Endpoint, &Place) -> bool;
 
-/// What the hints say, if each ready endpoint has one and one of them is for this node.
+/// The hint to filter by, if every ready endpoint has one and at least one matches this node.
 fn nearness<'a>(
     found: impl Iterator<Item = &'a Candidate<'a>> + Clone,
     place: &Place,

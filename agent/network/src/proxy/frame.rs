@@ -1,4 +1,4 @@
-//! The chains that the kernel calls: the part of the table that does not depend on services. Pure.
+//! The base chains of the proxy's table, which do not depend on Services.
 
 use std::fmt::Write as _;
 
@@ -8,18 +8,16 @@ use super::dns::LocalDns;
 use super::reserved;
 use crate::nft::{TableId, Words as _};
 
-/// What of the table does not depend on services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
     pub(super) table: TableId,
     /// This node's own devices, whose names start like those of other agents'.
     pub(super) bridge: String,
     pub(super) tunnel: String,
-    /// All pods' range, and that of this node.
+    /// The cluster CIDR, and this node's pod CIDR.
     pub(super) cluster: Option<IpNet>,
     pub(super) own: Option<IpNet>,
-    /// Whether packets between pods of this node pass the kernel's tables, which then translate the
-    /// answers back.
+    /// Whether bridged traffic passes netfilter, which then reverses DNAT between local pods.
     pub(super) bridge_is_filtered: bool,
     pub(super) dns: Option<LocalDns>,
     /// Whether the other Services are left to another proxy.
@@ -29,7 +27,7 @@ pub(super) struct Frame {
 // === impl Frame ===
 
 impl Frame {
-    /// The chains that the kernel calls, and those that all services share.
+    /// The base chains, and those that all Services share.
     pub(super) fn chains(&self, text: &mut String) {
         let Self { bridge, tunnel, table: TableId { family, .. }, .. } = self;
         let (ip, address) = (family.ip(), family.address_type());
@@ -109,9 +107,9 @@ impl Frame {
         );
     }
 
-    /// Connections whose answers would not come back this way without it.
-    // Differs from Kubernetes: kube-proxy masquerades all connections from outside to services that
-    // have no local traffic policy; here a pod of this node sees who asks.
+    /// Masquerades connections whose replies would otherwise bypass this node.
+    // Differs from Kubernetes: kube-proxy masquerades all external connections to Services without
+    // a local traffic policy; here a pod on this node sees the client's address.
     fn masquerade(&self) -> String {
         let (ip, loopback) = (self.table.family.ip(), self.table.family.loopback());
         let mut rules = format!(

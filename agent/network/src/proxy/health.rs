@@ -26,7 +26,7 @@ use tokio::sync::watch;
 
 use crate::limits::{HEADER_MAX, HEALTH_CONNECTIONS_MAX};
 
-/// A service and how many endpoints of it this node has.
+/// A Service and its number of local endpoints.
 type Asked = (Key, usize);
 
 /// The proxy is unhealthy once a change has waited this long (kube-proxy's value).
@@ -161,7 +161,7 @@ async fn serve(
 ) {
     loop {
         let Ok((stream, client)) = listener.accept().await else {
-            // Out of descriptors: others have to close theirs first.
+            // Out of file descriptors: wait for connections to close.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
@@ -172,7 +172,7 @@ async fn serve(
                 let answer = answer(request.uri().path());
                 async move { Ok::<_, Infallible>(answer) }
             });
-            // One question a connection: whoever stays would keep a place.
+            // No keep-alive, or an idle client would hold a connection slot.
             let mut server = http1::Builder::new();
             server.timer(TokioTimer::new()).header_read_timeout(HEADER_MAX).keep_alive(false);
             let _ = server.serve_connection(TokioIo::new(stream), service).await;

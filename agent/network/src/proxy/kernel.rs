@@ -1,9 +1,9 @@
-//! Settings of the kernel that services depend on.
+//! The sysctls that Services depend on: forwarding, `route_localnet`, bridge netfilter and the
+//! conntrack size.
 //!
-//! Owns: that a port of the node answers at 127.0.0.1, too, and that packets between pods of one node
-//! pass the kernel's tables. [`restore`] gives back the first; the second stays, since other programs
-//! on the machine may have come to need it. While loopback addresses are routed, those that come from
-//! elsewhere have to be dropped, which the table does: it is written first.
+//! [`restore`] reverts only `route_localnet`, since other programs may have come to rely on the
+//! rest. It must be enabled after the table is written, which drops loopback addresses from
+//! outside.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ const FILTER_BRIDGES_V6: &str = "/proc/sys/net/bridge/bridge-nf-call-ip6tables";
 const CONNTRACK_COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
 const CONNTRACK_MAX: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
 
-/// Says that it was this agent who changed the setting.
+/// A marker file that records that this agent enabled `route_localnet`.
 fn mark(names: &Names) -> PathBuf {
     names.dir.join("route_localnet")
 }
@@ -45,10 +45,10 @@ pub(super) fn route_loopback(names: &Names) {
     }
 }
 
-/// Whether packets between pods of one node pass the kernel's tables, if need be from now on.
+/// Enables bridge netfilter, and returns whether it is on.
 pub(crate) async fn filter_bridges() -> bool {
     if !Path::new(FILTER_BRIDGES).exists() {
-        // Without the module there is another way, which costs the pods' addresses.
+        // Without the module, the proxy masquerades instead, which hides the pods' addresses.
         let _ = command("modprobe").args(["--quiet", "br_netfilter"]).status().await;
     }
     let enable = |setting| is_on(setting) || std::fs::write(setting, "1").is_ok();
@@ -127,7 +127,7 @@ pub(super) fn size_conntrack() {
     }
 }
 
-/// Gives back what this agent has changed for loopback addresses.
+/// Reverts `route_localnet` if this agent enabled it.
 pub(super) fn restore(names: &Names) {
     let mark = mark(names);
     if mark.exists() && std::fs::write(ROUTE_LOOPBACK, "0").is_ok() {

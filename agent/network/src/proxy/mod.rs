@@ -1,24 +1,9 @@
-//! The service proxy: connections to a service's address reach one of its endpoints.
+//! The service proxy, with one nftables table per IP family. Neither the cost of a packet nor that
+//! of an update grows with the number of Services.
 //!
-//! Owns: an nftables table a family, which the kernel consults for the first packet of each connection; what a
-//! packet costs and a change writes does not grow with the number of services. Must not know: pods. A
-//! newcomer's trap: the table stays when the agent stops, and an agent that starts writes nothing
-//! before it knows all services, so connections are forwarded all the time.
-//!
-//! ```text
-//! services.rs    which services changed
-//! endpoints.rs   PURE: which endpoints take part
-//! plan.rs        PURE: a service → its pools of endpoints, and the addresses that lead to them
-//! sets.rs        PURE: the maps from an address to a pool
-//! pools.rs       PURE: the maps from a pool to an endpoint; session affinity
-//! dns.rs         PURE: the way to the cluster DNS, and to other nodes while this one does not answer
-//! reserved.rs    PURE: the cluster's own ports, which no Service gets
-//! frame.rs       PURE: the chains that the kernel calls
-//! table.rs       PURE: all services → one transaction for `nft`
-//! conntrack.rs   flows of UDP that lead to endpoints which are gone
-//! flood.rs       pods that fill the connection tracking table
-//! ```
-//!
+//! `plan` computes a Service's rules, and `table` merges all of them into transactions. The table
+//! outlives the agent, and a starting agent writes nothing until it has listed all Services, so a
+//! restart does not interrupt traffic.
 // Differs from Kubernetes: the proxy is a part of the node agent.
 
 use kijabi_common::backoff::Backoff;
@@ -65,9 +50,9 @@ use crate::ruleset::Written;
 use crate::services::{Changes, Directory};
 use crate::{Error, Monitor, Names, ReservedPorts, metrics};
 
-/// Least time between two transactions: what changes meanwhile goes into the next one.
+/// The minimum time between transactions, which batches changes.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Waits after a transaction that was refused.
+/// The backoff after a failed transaction.
 const RETRY: Backoff = Backoff { min: Duration::from_millis(500), max: Duration::from_secs(4) };
 
 /// What the proxy of one node needs.
@@ -92,9 +77,9 @@ pub struct ServiceProxy {
     pub metrics_address: Option<SocketAddr>,
     /// The ports that no Service gets on node addresses.
     pub reserved: ReservedPorts,
-    /// Tells when rules change, and is told when they cannot be written.
+    /// Signals ruleset changes and collects failures.
     pub monitor: Arc<Monitor>,
-    /// Tells the owners of Services that are too large.
+    /// For events on Services that exceed their budget.
     pub events: Recorder,
     /// How the agent follows and restarts the proxy.
     pub control: Arc<Control>,
@@ -105,11 +90,11 @@ pub struct ServiceProxy {
 pub struct Control {
     /// Whether the kernel accepted the last transaction.
     pub is_synced: watch::Sender<bool>,
-    /// Has the whole table written anew.
+    /// Requests a full rewrite of the table.
     pub resync: Notify,
 }
 
-/// What the kernel has been told in one family.
+/// The programmed state of one IP family.
 struct State {
     table: Table,
     budget: Budget,
@@ -123,8 +108,8 @@ struct State {
 // === impl ServiceProxy ===
 
 impl ServiceProxy {
-    /// Keeps the table until the shutdown. It stays then: containers go on. `ready` is told once the
-    /// table is there.
+    /// Maintains the table until `shutdown`, and leaves it in place for the running containers.
+    /// `ready` fires after the first sync.
     pub async fn run(self, ready: oneshot::Sender<()>, shutdown: Shutdown) {
         self.serve(false, ready, shutdown).await;
     }
@@ -200,7 +185,7 @@ impl ServiceProxy {
                     if families.has(Family::V4) {
                         kernel::route_loopback(&self.names);
                     }
-                    // Nobody may wait for it any more.
+                    // The receiver may be gone.
                     let _ = ready.send(());
                 }
                 retries.reset();
@@ -327,7 +312,7 @@ impl ServiceProxy {
             for alias in state.dns_aliases.values() {
                 plan::add_dns_alias(&mut rules, *alias);
             }
-            // No Service is without a namespace.
+            // The empty namespace cannot collide with a Service.
             state.table.set(&Key::new("", "dns-standbys"), rules, &mut change);
         }
         change
@@ -412,7 +397,7 @@ impl State {
 
     async fn write(&mut self, change: TableDiff) -> Result<(), Error> {
         let family = self.frame.table.family;
-        // Until the transaction is through, nobody knows what the kernel has.
+        // If the transaction fails, the kernel's state is unknown.
         let mut flows = if let Some(written) = self.written.take() {
             nft(&self.table.commands(&self.frame.table, &change)).await?;
             self.written = Some(written);

@@ -1,9 +1,7 @@
-//! From a service and its endpoints to what the kernel is told about it.
+//! Computes one Service's table entries, with kube-proxy's semantics.
 //!
-//! Owns: kube-proxy's rules: which of a service's addresses lead where, from whom, and what is
-//! refused. Pure. Must not know: other services, or what the kernel has already. A newcomer's trap:
-//! everything here becomes text for `nft`, so only what was parsed as a number, an address or a name
-//! of Kubernetes gets in.
+//! The output becomes `nft` source, so only parsed numbers, addresses and Kubernetes names may
+//! enter it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -25,9 +23,9 @@ pub(super) struct Rules {
     pub(super) pools: BTreeMap<PoolName, PoolSpec>,
     /// Entries in the sets and maps, by key.
     pub(super) elements: BTreeMap<(Group, String), Entry<PoolName>>,
-    /// Where UDP is forwarded to, for the kernel's memory of earlier packets.
+    /// The endpoints of each UDP frontend, for conntrack cleanup.
     pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
-    /// For load balancers: the port, and how many endpoints this node has.
+    /// The `healthCheckNodePort` and the number of local endpoints.
     pub(super) health: Option<(u16, usize)>,
 }
 
@@ -46,14 +44,14 @@ enum Scope {
     Node,
 }
 
-/// An address and port of a service; no address: a port of the node.
+/// A Service's address and port, or without an address a node port.
 pub(super) type Front = (Option<IpAddr>, u16);
 
-/// What of the node and its network the rules depend on.
+/// The properties of the node that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Around {
     pub(super) place: Place,
-    /// All pods' range.
+    /// The cluster CIDR.
     pub(super) cluster: Option<IpNet>,
 }
 
@@ -62,7 +60,7 @@ struct Port<'a> {
     protocol: &'static str,
     number: u16,
     targets: Targets,
-    /// How long a client stays with its endpoint.
+    /// The session affinity timeout, in seconds.
     affinity: Option<u32>,
     around: &'a Around,
 }
@@ -140,7 +138,7 @@ fn is_ours(service: &Service) -> bool {
     labels.is_none_or(|it| !it.contains_key("service.kubernetes.io/service-proxy-name"))
 }
 
-/// Addresses of load balancers that hand packets on as they are.
+/// The load balancer IPs with `ipMode: VIP`.
 fn balancers(service: &Service, family: Family) -> BTreeSet<IpAddr> {
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
@@ -186,7 +184,7 @@ struct Way {
 // === impl Port ===
 
 impl Port<'_> {
-    /// What the sets have to know of the endpoints.
+    /// Adds the endpoints to the sets that control masquerading.
     fn endpoints(&self, rules: &mut Rules) {
         for target in self.targets.all.iter().chain(&self.targets.local) {
             let is_pod = self.around.cluster.is_some_and(|pods| pods.contains(&target.ip()));
@@ -200,13 +198,13 @@ impl Port<'_> {
         }
     }
 
-    /// The way from the service's own address.
+    /// For the cluster IP.
     fn inside(&self, spec: &ServiceSpec, rules: &mut Rules) -> Way {
         let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
         self.way(if is_local { Scope::Node } else { Scope::Cluster }, rules)
     }
 
-    /// The way from addresses that are known outside of the cluster.
+    /// For node ports, external IPs and load balancer IPs.
     fn outside(&self, spec: &ServiceSpec, rules: &mut Rules) -> Way {
         let mut way = self.way(Scope::Cluster, rules);
         if let Entry::Forward(all) = way.entry
@@ -222,7 +220,7 @@ impl Port<'_> {
         let entry = match self.pool(scope, rules) {
             Some(pool) => Entry::Forward(pool),
             None if self.targets.all.is_empty() => Entry::Refuse,
-            // Other nodes have some: a load balancer tries those when nothing comes back.
+            // Other nodes have endpoints, and a load balancer tries those after a timeout.
             None => Entry::Drop,
         };
         Way { entry, endpoints: self.targets_in(scope).iter().copied().collect() }
@@ -243,7 +241,7 @@ impl Port<'_> {
         }
     }
 
-    /// Closes the load balancers' addresses to all but those who are named.
+    /// Enforces `loadBalancerSourceRanges`.
     fn guard(&self, spec: &ServiceSpec, balancers: &BTreeSet<IpAddr>, rules: &mut Rules) {
         let ranges = spec.load_balancer_source_ranges.as_ref().filter(|it| !it.is_empty());
         let Some(ranges) = ranges else { return };
@@ -268,7 +266,7 @@ impl Port<'_> {
 // === impl Rules ===
 
 impl Rules {
-    /// Lets connections to the port at `front` take this way.
+    /// Adds the entry for one frontend of a port.
     fn open(&mut self, group: Group, front: Front, port: &Port<'_>, way: &Way) {
         self.elements.insert((group, port.key(front.0, front.1)), way.entry.clone());
         if port.protocol == "udp" {

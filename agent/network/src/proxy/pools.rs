@@ -1,4 +1,4 @@
-//! Pools of endpoints, and the rules that choose one for a connection. Pure.
+//! Pools of endpoints, and the rules that choose one for a connection.
 //!
 //! The rules are the same for all pools. They pass a 32-bit number from one lookup to the next: a
 //! pool's in the upper 18 bits, and that of an endpoint within the pool in the lower 14. It travels in
@@ -40,7 +40,7 @@ const LONGEST_TIMEOUT: u32 = 86_400;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PoolId(u32);
 
-/// What a pool is to be.
+/// The desired state of a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PoolSpec {
     /// At least one, without duplicates.
@@ -53,7 +53,7 @@ pub(super) struct PoolSpec {
 #[derive(Debug)]
 pub(super) struct Pool {
     pub(super) id: PoolId,
-    /// Each endpoint with its number. It keeps that while it is in the pool, for its clients' sake.
+    /// Each endpoint with its number, which is stable because affinity entries refer to it.
     slots: Vec<(SocketAddr, u32)>,
     affinity: Option<u32>,
 }

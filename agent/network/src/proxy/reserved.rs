@@ -1,7 +1,7 @@
-//! The cluster's own ports on node addresses, which no Service may forward, refuse or guard. Pure.
+//! Protects the cluster's own ports on node addresses from Services.
 //!
-//! Anybody who may create a Service may name a node's address in `externalIPs`. The proxies of all
-//! nodes would then send connections to the API server or the store to that Service.
+//! Anyone who can create a Service can put a node's address in `externalIPs`, and would otherwise
+//! capture connections to the API server or the store.
 
 use std::net::IpAddr;
 

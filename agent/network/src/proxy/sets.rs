@@ -1,4 +1,4 @@
-//! The sets and maps that lead from an address to a pool of endpoints, and changes of elements. Pure.
+//! The sets and maps that lead from an address to a pool of endpoints, and changes of elements.
 //!
 //! A service is only elements. It has no chain or set, because `nft` loads all of those for each
 //! transaction, and no element that jumps, because the kernel then validates the whole table again.
@@ -28,7 +28,7 @@ pub(super) enum Group {
     NodePorts,
     /// Ports that only some sources may reach.
     Guarded,
-    /// Services' own addresses: their other ports are closed.
+    /// Cluster IPs, whose other ports are closed.
     ClusterIps,
     /// Addresses that a node has for load balancers only: their other ports are closed.
     Announced,
@@ -172,7 +172,7 @@ impl Group {
 pub(super) fn declare(family: Family, cluster: Option<IpNet>, text: &mut String) {
     let (ip, address) = (family.ip(), family.address_type());
     let (kind, key) = (format!("{address} . {PORT_TYPE}"), format!("{ip} daddr . {PORT}"));
-    // Pods and the node itself are no clients whose address could be lost.
+    // `externalTrafficPolicy` does not apply to pods or the node itself.
     let is_no_pod = cluster.map_or_else(String::new, |pods| format!("{ip} saddr != {pods} "));
     let is_outsider = format!("{is_no_pod}fib saddr type != local");
     Group::Services.declare(&kind, &key, None, text);

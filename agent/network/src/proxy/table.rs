@@ -1,8 +1,7 @@
-//! The table of all services, and what has to be told to `nft` when some of them change.
+//! Merges all Services into one table, resolves conflicting addresses and renders incremental
+//! transactions.
 //!
-//! Owns: who of several services has an address that they all claim. Pure. Must not know: what the
-//! rules of a service say. One command that the kernel refuses undoes the whole transaction, so nothing
-//! is added that is there and nothing removed that is not.
+//! One failed command aborts a whole transaction, so the diff must be exact.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,10 +20,10 @@ type Element = (Group, String);
 #[derive(Debug, Default)]
 pub(super) struct Table {
     services: BTreeMap<Key, Installed>,
-    /// Who claims an element, and with which entry: the first one has it.
+    /// The Services that claim each element. The first one wins.
     claims: BTreeMap<Element, BTreeMap<Key, Entry<PoolId>>>,
     allocator: Allocator,
-    /// Who claims a health check port, with the number of its local endpoints.
+    /// The Services that claim each health check port, with their numbers of local endpoints.
     health: BTreeMap<u16, BTreeMap<Key, usize>>,
 }
 
@@ -37,13 +36,12 @@ struct Installed {
     health_port: Option<u16>,
 }
 
-/// What is different now.
 #[derive(Debug, Default)]
 pub(super) struct TableDiff {
     elements: ElementDiff,
     /// The affinity timeouts before the first change.
     timeouts: Option<BTreeSet<u32>>,
-    /// Where UDP goes now, from fronts that changed.
+    /// The endpoints of the UDP frontends that changed.
     pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
     /// Health check ports that may have to answer differently.
     pub(super) health_ports: BTreeSet<u16>,
@@ -52,7 +50,7 @@ pub(super) struct TableDiff {
 // === impl Table ===
 
 impl Table {
-    /// Takes the rules of a service; empty ones if it is gone.
+    /// Replaces a Service's rules. Empty rules remove it.
     pub(super) fn set(&mut self, key: &Key, new: Rules, change: &mut TableDiff) {
         let old = self.services.remove(key).unwrap_or_default();
         let pools = self.set_pools(key, old.pools, &new.pools, change);
@@ -113,7 +111,7 @@ impl Table {
         new
     }
 
-    /// Whether the address is another service's own, which `key` can only claim in vain.
+    /// Whether the address is another Service's cluster IP, which takes precedence.
     fn is_of_another(&self, key: &Key, front: Front) -> bool {
         let Some(address) = front.0 else { return false };
         let owners = self.claims.get(&(Group::ClusterIps, address.to_string()));
@@ -142,7 +140,7 @@ impl Table {
         self.health.get(&port)?.iter().next().map(|(key, local)| (key.clone(), *local))
     }
 
-    /// Where UDP goes from all fronts.
+    /// The endpoints of all UDP frontends.
     pub(super) fn flows(&self) -> BTreeMap<Front, BTreeSet<SocketAddr>> {
         let all = self.services.iter().flat_map(|(key, installed)| {
             installed.flows.iter().filter(|(front, _)| !self.is_of_another(key, **front))
@@ -159,7 +157,7 @@ impl Table {
         text
     }
 
-    /// The transaction that makes the whole table, in place of one that may be there.
+    /// The transaction that creates or replaces the whole table.
     pub(super) fn whole(&self, frame: &Frame) -> String {
         let table = &frame.table;
         let mut text = format!("{}table {table} {{\n", table.deletion());

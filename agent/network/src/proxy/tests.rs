@@ -1,4 +1,4 @@
-//! Services, what becomes of them in the table, and what one change costs.
+//! Tests the table entries that Services produce, and the size of incremental updates.
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,8 @@
-//! The way to the pods of other nodes: VXLAN (RFC 7348), plain routes within a subnet, or WireGuard.
+//! Routes to the pods of other nodes: VXLAN (RFC 7348), direct routes within a subnet, or
+//! WireGuard.
 //!
-//! The tunnel device always exists, because the other side may choose it. Routes are recognized by
-//! their protocol number.
+//! The tunnel device always exists, because a peer may choose it. The agent's routes are recognized
+//! by their protocol number.
 
 mod plan;
 
@@ -23,15 +24,15 @@ use crate::{Backend, Error, Monitor, Names, PodNetwork, wireguard};
 /// The tunnel's network identifier and UDP port, IANA's.
 const VXLAN_ID: u32 = 75;
 pub(crate) const VXLAN_PORT: u16 = 4789;
-/// Nodes come and go in crowds; what comes within this time is done at once.
+/// Batches node events, which arrive in bursts.
 const SETTLE: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// How often all neighbour and forwarding entries are written; their loss alone is not noticed.
 const REWRITE_EVERY: Duration = Duration::from_secs(60);
 
 impl PodNetwork {
-    /// Keeps the routes of the Node `node` until dropped. They stay then: containers go on.
-    /// `dns_standbys` is told which other nodes can answer DNS queries in place of this one.
+    /// Maintains the routes of `node` until dropped, and leaves them in place. `dns_standbys`
+    /// receives the nodes that can answer DNS queries for this one.
     pub async fn keep_routes(
         self,
         node: String,

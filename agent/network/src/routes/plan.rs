@@ -1,4 +1,4 @@
-//! Which way leads to the pods of each other node, and the commands that make it so. Pure.
+//! Chooses the transport to each other node, and computes the link and route changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -85,7 +85,7 @@ fn remote(
     let addresses = node.internal_addresses()?;
     let address = addresses.of(local.address.family())?;
     let is_ready = !NOT_READY_TAINTS.iter().any(|key| node.has_taint(key));
-    // Simulated nodes are at loopback: nobody is there.
+    // Simulated nodes have loopback addresses.
     let is_host = !(address.is_loopback()
         || address.is_unspecified()
         || address.is_multicast()
@@ -117,9 +117,9 @@ pub(super) fn dns_standbys(own: IpNet, remotes: &[Remote]) -> Vec<IpAddr> {
     ready.map(|it| it.pods.network()).take(DNS_STANDBYS).collect()
 }
 
-/// The way to each node. Both sides choose the same, or reverse path filtering would drop replies:
-/// direct within a subnet if both want that, or if the other is of a release that knows no choice.
-/// There is none if only one of them uses WireGuard.
+/// The transport to each node. Both sides must agree, or reverse path filtering drops replies:
+/// direct within a subnet if both want that, or if the peer's release has no choice. There is none
+/// if only one side uses WireGuard.
 pub(super) fn peers(own: Backend, remotes: &[Remote], links: &Links) -> Vec<(Remote, Way)> {
     let foreign = links.routes.iter().filter(|it| !it.is_own);
     let routes: Vec<_> = foreign.map(|it| (it.destination, it.is_on_link())).collect();
@@ -148,8 +148,7 @@ pub(super) fn encrypted(peers: &[(Remote, Way)]) -> Vec<Peer> {
     all
 }
 
-/// The commands that keep what must be encrypted off the default route, whenever no better route
-/// exists.
+/// Unreachable routes that keep traffic which must be encrypted off the default route.
 pub(super) fn dead_ends(
     own: Backend,
     cluster: &[IpNet],
@@ -168,8 +167,8 @@ pub(super) fn dead_ends(
     added.chain(present.difference(&wanted).map(|it| Change::DeleteUnreachable(*it))).collect()
 }
 
-/// The tunnel's hardware address at a node: it follows from the node's address, so that nobody has
-/// to tell it. The second bit says that it was not given out by a manufacturer.
+/// The tunnel's locally administered MAC address. It is derived from the node's IP, so it need not
+/// be published.
 fn hardware_address(node: IpAddr) -> Mac {
     let bytes = match node {
         IpAddr::V4(node) => [&[0x4b][..], &node.octets()].concat(),

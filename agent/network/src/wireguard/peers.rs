@@ -1,8 +1,8 @@
-//! The peers of the WireGuard device, and the search for their endpoints. Pure.
+//! The peers of the WireGuard device, and the search for their endpoints.
 //!
-//! WireGuard takes a peer's endpoint from its authenticated packets, which is the only way to find one
-//! behind NAT. So the endpoint of a peer that is heard stays. A silent one is tried at each address that
-//! Nodes name for its key, in turn: a node may show another's key, but only its owner can answer.
+//! WireGuard learns a peer's endpoint from its authenticated packets, the only way to find one
+//! behind NAT, so an active peer's endpoint is left alone. A silent peer is tried at each address
+//! that Nodes list for its key: a node can publish another's key, but only the owner can answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -22,7 +22,7 @@ const TURN: Duration = Duration::from_millis(5_500);
 /// Another node: its key, an address that may be its end of the tunnel, and one of its pod ranges.
 pub(crate) type Peer = (PublicKey, IpAddr, IpNet);
 
-/// What is remembered between two looks at the device.
+/// The state of each peer's endpoint search.
 #[derive(Debug, Default)]
 pub(crate) struct Peers(BTreeMap<PublicKey, Search>);
 
