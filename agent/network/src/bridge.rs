@@ -15,7 +15,8 @@ use serde_json::json;
 use crate::attachments::{self, Attachment};
 pub use crate::compat::{Bridge, configure, configured_range};
 use crate::links::{Change, Links, Mac, Setting, address_changes, apply};
-use crate::nft::{self, KeptTable, Words as _};
+use crate::managed_table::KeptTable;
+use crate::nft::{self, Words as _};
 use crate::proxy::kernel;
 use crate::{Error, Monitor, Names, Options, PodNetwork};
 

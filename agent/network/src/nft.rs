@@ -6,7 +6,6 @@ use kijabi_common::ip::Family;
 
 use crate::Error;
 use crate::command::with_input;
-use crate::ruleset::Written;
 
 /// The `nft` syntax that differs between IP families.
 pub(crate) trait Words: Copy {
@@ -73,36 +72,6 @@ pub(crate) async fn nft(commands: &str) -> Result<(), Error> {
         return Ok(());
     }
     with_input("nft", &["-f", "-"], commands).await
-}
-
-/// A small table that is written whole, when it has to change or was lost.
-#[derive(Debug)]
-pub(crate) struct KeptTable {
-    id: TableId,
-    chain: &'static str,
-    written: Option<(String, Written)>,
-}
-
-impl KeptTable {
-    /// `chain` is one of its chains that always has rules.
-    pub(crate) fn new(family: Family, name: &str, chain: &'static str) -> Self {
-        Self { id: TableId::new(family, name), chain, written: None }
-    }
-
-    /// Makes sure that the kernel has the table with this content.
-    pub(crate) async fn ensure(&mut self, content: String) -> Result<(), Error> {
-        let Self { id, chain, written } = self;
-        if let Some((_, table)) = written.as_ref().filter(|it| it.0 == content) {
-            if !table.is_lost().await {
-                return Ok(());
-            }
-            tracing::warn!(table = %id, "a table was removed; restoring it");
-        }
-        *written = None;
-        nft(&format!("{}table {id} {{\n{content}}}\n", id.deletion())).await?;
-        *written = Some((content, Written::note(id, chain).await));
-        Ok(())
-    }
 }
 
 /// Applies transactions in a temporary network namespace and lists the resulting rules.

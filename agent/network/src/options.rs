@@ -11,6 +11,8 @@ use crate::Error;
 pub(crate) const CLUSTER_PORTS: [u16; 9] =
     [2379, 2380, 6443, 6444, 10_249, 10_250, 10_256, 10_257, 10_259];
 const SSH_PORT: u16 = 22;
+/// Assigned by IANA.
+pub(crate) const VXLAN_PORT: u16 = 4789;
 
 /// How packets reach the pods of other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ impl Backend {
 
     /// The UDP port of its tunnel.
     pub(crate) fn port(self) -> u16 {
-        if self == Self::Wireguard { crate::wireguard::PORT } else { crate::routes::VXLAN_PORT }
+        if self == Self::Wireguard { crate::wireguard::PORT } else { VXLAN_PORT }
     }
 }
 

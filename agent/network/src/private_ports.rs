@@ -3,9 +3,9 @@
 //! A listener at one address would not do: Linux takes packets for any of its addresses on any
 //! interface, and the ports are also needed at loopback, the tunnel and the floating address.
 
-use crate::nft::{self, KeptTable};
-use crate::options::CLUSTER_PORTS;
-use crate::routes::VXLAN_PORT;
+use crate::managed_table::KeptTable;
+use crate::nft;
+use crate::options::{CLUSTER_PORTS, VXLAN_PORT};
 use crate::{Error, Names};
 
 /// The tables that drop those packets. They outlive the process.

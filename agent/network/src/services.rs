@@ -17,7 +17,7 @@ use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::nodes::SeenNode;
+use crate::node_view::SeenNode;
 
 /// The index of slices by their service.
 const BY_SERVICE: &str = "service";

@@ -12,8 +12,8 @@ use kube::{Client, Resource};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::error::{Error, ignore_not_found};
 use crate::owner::{self, Claim};
-use crate::worker::{Error, ignore_not_found};
 
 /// A namespaced object: an owner or a dependent.
 pub(crate) trait Object:

@@ -13,9 +13,9 @@ use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, P
 use kube::core::SelectorExt as _;
 use serde_json::{Value, json};
 
+use crate::error::{Error, code_of, ignore_not_found};
 use crate::owner::{controller_of, reference_to};
 use crate::pod_owner::{PodOwner, matching, owner_of, selector_of};
-use crate::worker::{Error, code_of, ignore_not_found};
 use crate::{claims, template};
 
 /// The pod label that identifies its revision.

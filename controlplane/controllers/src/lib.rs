@@ -23,6 +23,7 @@ mod endpoints;
 mod endpointslice;
 mod endpointslicemirroring;
 mod ephemeral;
+mod error;
 mod frame;
 mod gc;
 mod history;

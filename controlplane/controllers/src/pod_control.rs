@@ -19,10 +19,10 @@ use kube::{Client, Resource};
 use parking_lot::Mutex;
 
 use crate::churn::Churn;
+use crate::error::{Error, code_of, is_namespace_going, message_of};
 use crate::frame::{OwnWrites, Visibility};
 use crate::limits;
 use crate::owner::reference_to;
-use crate::worker::{Error, code_of, message_of};
 
 /// The pods of one controller's objects.
 pub(crate) struct PodControl {
@@ -294,12 +294,6 @@ where
         batch = (batch * 2).min(left);
     }
     Ok(())
-}
-
-pub(crate) fn is_namespace_going(error: &kube::Error) -> bool {
-    let kube::Error::Api(status) = error else { return false };
-    let causes = status.details.iter().flat_map(|details| &details.causes);
-    causes.into_iter().any(|cause| cause.reason == "NamespaceTerminating")
 }
 
 #[cfg(test)]

@@ -13,9 +13,9 @@ use kube::core::{Selector, SelectorExt as _};
 use serde_json::Value;
 
 use crate::caches::{Inputs, Watched};
+use crate::error::Error;
 use crate::owner::controller_of;
 use crate::pods::is_over;
-use crate::worker::Error;
 use crate::{claims, owner};
 
 /// A kind whose objects own pods.

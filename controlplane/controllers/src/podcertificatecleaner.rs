@@ -12,7 +12,8 @@ use kube::api::{Api, DeleteParams, Preconditions};
 use kube::{Client, ResourceExt as _};
 
 use crate::caches::Watched;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const KEPT: SignedDuration = SignedDuration::from_mins(15);

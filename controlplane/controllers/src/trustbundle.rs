@@ -12,7 +12,8 @@ use kube::{Client, ResourceExt as _};
 use sha2::{Digest as _, Sha256};
 
 use crate::caches::Watched;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::error::{Error, code_of, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-serving";

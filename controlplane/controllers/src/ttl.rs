@@ -8,7 +8,8 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";

@@ -10,29 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-pub(crate) use kijabi_client::errors::{code_of, ignore_not_found};
-pub(crate) use kijabi_client::message_of;
 use kijabi_client::{WorkQueue, metrics};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::{panics, tasks};
 use parking_lot::Mutex;
 
 use crate::caches::Inputs;
+use crate::error::{Error, is_namespace_going};
 use crate::{Context, limits};
-
-/// Why a pass ended early.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    /// The API refused or could not be reached.
-    #[error("{}", message_of(.0))]
-    Api(#[from] kube::Error),
-    /// Any other failure, which is expected to be transient.
-    #[error("{0}")]
-    NotYet(String),
-    /// The pass would not see the writes of an earlier one. This is neither a failure nor a success.
-    #[error("the cache lacks an earlier write")]
-    CacheBehind,
-}
 
 /// One controller's work on one key.
 pub(crate) trait Reconcile: Send + Sync + 'static {
@@ -141,7 +126,7 @@ async fn work<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
             }
             Err(Error::CacheBehind) => queue.add_after(key, limits::CACHE_POLL),
             // The object is about to go, unless the server meant an earlier namespace of that name.
-            Err(Error::Api(error)) if crate::pod_control::is_namespace_going(&error) => {
+            Err(Error::Api(error)) if is_namespace_going(&error) => {
                 queue.forget(&key);
                 queue.add_after(key, limits::NAMESPACE_POLL);
             }

@@ -45,7 +45,7 @@ use self::plan::Around;
 use self::table::{Table, TableDiff};
 pub use crate::compat::{DnsServer, Proxy};
 use crate::nft::{self, TableId, nft};
-use crate::nodes::SeenNode;
+use crate::node_view::SeenNode;
 use crate::ruleset::Written;
 use crate::services::{Changes, Directory};
 use crate::{Error, Monitor, Names, ReservedPorts, metrics};

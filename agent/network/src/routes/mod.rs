@@ -17,13 +17,13 @@ use tokio::sync::{Notify, watch};
 use self::plan::{Local, Remote, Way};
 pub use crate::compat::Routes;
 use crate::links::{Change, Links, apply};
-use crate::nft::{self, KeptTable, TableId, nft};
+use crate::managed_table::KeptTable;
+use crate::nft::{self, TableId, nft};
 use crate::services::Directory;
 use crate::{Backend, Error, Monitor, Names, PodNetwork, wireguard};
 
-/// The tunnel's network identifier and UDP port, IANA's.
+/// The tunnel's network identifier.
 const VXLAN_ID: u32 = 75;
-pub(crate) const VXLAN_PORT: u16 = 4789;
 /// Batches node events, which arrive in bursts.
 const SETTLE: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(2);

@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use kijabi_common::ip::{self, IpNet, OfFamily as _};
 use sha2::{Digest as _, Sha256};
 
-use super::{VXLAN_ID, VXLAN_PORT};
+use super::VXLAN_ID;
 use crate::Backend;
 use crate::links::{Change, Hop, Links, Mac, Setting, Vxlan, address_changes};
 use crate::nft::Words as _;
-use crate::nodes::SeenNode;
+use crate::node_view::SeenNode;
+use crate::options::VXLAN_PORT;
 use crate::wireguard::{Peer, PublicKey};
 
 /// Nodes that answer DNS queries in place of one.

@@ -16,8 +16,9 @@ use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use kube::runtime::watcher;
 
 use self::plan::TokenSecretStep;
+use crate::error::{Error, code_of};
 use crate::gc::Census;
-use crate::worker::{Error, Reconcile, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const SECRET_TYPE: &str = "kubernetes.io/service-account-token";

@@ -20,9 +20,10 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Use;
+use crate::error::{Error, code_of, ignore_not_found};
 use crate::frame::{OwnWrites, Visibility};
 use crate::pods::{claims_of, is_over, node_of};
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 /// The poll interval while a volume is still in use.

@@ -14,7 +14,8 @@ use kube::api::{Api, PostParams};
 use kube::runtime::watcher;
 
 use crate::caches::Inputs;
-use crate::worker::{Error, Reconcile, code_of};
+use crate::error::{Error, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 pub(crate) const NAMESPACE: &str = "kube-public";

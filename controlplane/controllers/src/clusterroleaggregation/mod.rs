@@ -12,7 +12,8 @@ use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const MANAGER: &str = "clusterrole-aggregation-controller";

@@ -14,8 +14,9 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
 
 use super::plan::{Told, job_name, note_started, plan};
+use crate::error::{Error, code_of, ignore_not_found, message_of};
 use crate::owner::{controller_of, reference_to};
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
+use crate::worker::Reconcile;
 
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 const CLEANUP_RETRY: Duration = Duration::from_secs(60);

@@ -21,7 +21,8 @@ use kube::api::{Api, PostParams};
 use self::plan::{Cluster, Grant};
 use crate::bootstrapsigner;
 use crate::csr::{APPROVED, DENIED, certificate, has};
-use crate::worker::{Error, Reconcile, code_of};
+use crate::error::{Error, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 struct Approver {

@@ -11,7 +11,8 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, Preconditions};
 
-use crate::worker::{Error, Reconcile, code_of};
+use crate::error::{Error, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 struct Cleaner {

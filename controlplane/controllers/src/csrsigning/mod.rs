@@ -23,7 +23,8 @@ use kube::api::{Api, PostParams};
 
 use self::authority::{Authority, Terms};
 use crate::csr::{self, FAILED, usages};
-use crate::worker::{Error, Reconcile, code_of};
+use crate::error::{Error, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 /// The certificate authority that signs requests.

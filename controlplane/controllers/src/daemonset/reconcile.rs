@@ -16,11 +16,12 @@ use super::plan::{Steps, View, plan};
 use super::pod::new_pod;
 use super::retries::Retries;
 use super::status::status;
+use crate::error::{Error, ignore_not_found};
 use crate::history::{self, History, Outcome, POD_LABEL};
 use crate::pod_control::PodControl;
 use crate::pod_owner::{claim_pods, selector_of};
 use crate::pods::{next_available, phase_of};
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 
 pub(crate) struct DaemonSets {
     pub(crate) cache: Arc<Cache<DaemonSet>>,

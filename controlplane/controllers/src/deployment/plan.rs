@@ -14,14 +14,31 @@ use super::{cleanup, rolling, scaling, status};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RolloutStep {
     /// Create the ReplicaSet for the current template.
-    Create { replicas: i32, annotations: Annotations },
+    Create {
+        replicas: i32,
+        annotations: Annotations,
+    },
     /// Set a ReplicaSet's replicas and replica annotations.
-    Scale { set: String, version: String, from: i32, to: i32, annotations: Annotations },
+    Scale {
+        set: String,
+        version: String,
+        from: i32,
+        to: i32,
+        annotations: Annotations,
+    },
     /// Bring the newest set's annotations and `minReadySeconds` up to date.
-    Annotate { set: String, version: String, annotations: Annotations, min_ready_seconds: i32 },
+    Annotate {
+        set: String,
+        version: String,
+        annotations: Annotations,
+        min_ready_seconds: i32,
+    },
     SetRevision(i64),
     /// Delete an old ReplicaSet.
-    Delete { set: String, uid: String },
+    Delete {
+        set: String,
+        uid: String,
+    },
     WriteStatus(Box<DeploymentStatus>),
     LookAgain(Duration),
 }

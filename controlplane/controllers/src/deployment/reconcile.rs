@@ -22,8 +22,9 @@ use super::plan::{RolloutStep, plan};
 use super::revision::Annotations;
 use super::set::Set;
 use super::status;
+use crate::error::{Error, code_of, ignore_not_found, message_of};
 use crate::template::{HASH_LABEL, equal_ignoring_hash, hash};
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
+use crate::worker::Reconcile;
 use crate::{claims, owner};
 
 /// Collisions with a deployment's own sets that are resolved at once.

@@ -13,8 +13,9 @@ use kube::api::{Api, PostParams};
 use super::plan::{failed, needs_scale, plan};
 use super::scale::Scales;
 use super::{selector_of, selects};
+use crate::error::{Error, ignore_not_found};
 use crate::frame::OwnWrites;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 
 pub(crate) struct Budgets {
     pub(crate) cache: Arc<Cache<PodDisruptionBudget>>,

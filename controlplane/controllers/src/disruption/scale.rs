@@ -12,8 +12,8 @@ use kube::api::{Api, ApiResource, DynamicObject};
 use kube::core::GroupVersionKind;
 use kube::{Client, Resource};
 
+use crate::error::{Error, code_of};
 use crate::owner::controller_of;
-use crate::worker::{Error, code_of};
 
 pub(crate) struct Scales {
     pub(crate) client: Client,

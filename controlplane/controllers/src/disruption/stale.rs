@@ -11,8 +11,9 @@ use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
+use crate::error::{Error, ignore_not_found};
 use crate::pods::{condition, is_active};
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const TARGET: &str = "DisruptionTarget";

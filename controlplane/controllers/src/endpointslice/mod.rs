@@ -20,8 +20,9 @@ use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use parking_lot::Mutex;
 
 use self::plan::SliceWrite;
+use crate::error::{Error, ignore_not_found};
 use crate::frame::OwnWrites;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, service, suspects, worker};
 
 struct EndpointSlices {

@@ -12,8 +12,9 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
 use self::plan::MirrorWrite;
+use crate::error::{Error, ignore_not_found};
 use crate::frame::OwnWrites;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct Mirror {

@@ -14,7 +14,8 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use self::plan::{own_volumes, plan};
-use crate::worker::{Error, Reconcile, code_of, message_of};
+use crate::error::{Error, code_of, message_of};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct EphemeralVolumes {

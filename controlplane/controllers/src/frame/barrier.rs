@@ -14,7 +14,7 @@ use kube::api::{ApiResource, DynamicObject, ListParams, ObjectList, ObjectMeta};
 use kube::core::{PartialObjectMeta, Request};
 use kube::{Client, Resource};
 
-use crate::worker::{Error, ignore_not_found, message_of};
+use crate::error::{Error, ignore_not_found, message_of};
 
 /// How long a list, or the wait for a late watch, holds a worker.
 const WAIT_MAX: Duration = Duration::from_secs(10);

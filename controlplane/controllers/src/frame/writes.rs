@@ -16,7 +16,7 @@ use kube::api::{ApiResource, ObjectMeta};
 use kube::{Client, Resource};
 use parking_lot::Mutex;
 
-use crate::worker::{Error, code_of};
+use crate::error::{Error, code_of};
 
 /// A confirmed write that the cache still lacks after this time is compared with a live list.
 const VERIFY_AFTER: Duration = Duration::from_secs(30);

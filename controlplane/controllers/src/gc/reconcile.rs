@@ -17,8 +17,9 @@ use serde_json::json;
 use super::Shared;
 use super::graph::{Identity, Work};
 use super::plan::{Owner, Policy, Request, detach, orphaning, plan};
+use crate::error::{Error, code_of, ignore_not_found};
 use crate::limits;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::worker::Reconcile;
 
 pub(super) struct Collector {
     pub(super) shared: Arc<Shared>,

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 use super::graph::{Identity, Uid, Work};
 use super::{Shared, WORKERS};
+use crate::error::Error;
 use crate::frame::{barrier, live};
-use crate::worker::Error;
 
 /// Concurrent lists per scan.
 const LISTS_MAX: usize = 8;

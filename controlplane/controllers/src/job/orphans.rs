@@ -12,9 +12,10 @@ use kube::Client;
 use super::pod::has_finalizer;
 use super::reconcile::release;
 use super::{end_of, is_foreign};
+use crate::error::Error;
 use crate::owner::controller_of;
 use crate::pod_owner::owner_of;
-use crate::worker::{Error, Reconcile};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct Orphans {

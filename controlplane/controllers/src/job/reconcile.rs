@@ -19,10 +19,11 @@ use super::plan::{Action, Told, plan};
 use super::pod::{FINALIZER, new_pod};
 use super::retry::Backoff;
 use super::{end_of, is_foreign};
+use crate::error::{Error, ignore_not_found};
 use crate::limits;
 use crate::pod_control::PodControl;
 use crate::pod_owner::claim_pods;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 
 pub(crate) struct Jobs {
     pub(crate) cache: Arc<Cache<Job>>,
@@ -160,7 +161,7 @@ async fn release_each(
         }
         match api.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {
             // The pod was recreated or modified, which requeues the Job.
-            Err(error) if crate::worker::code_of(&error) == 409 => Ok(None),
+            Err(error) if crate::error::code_of(&error) == 409 => Ok(None),
             outcome => ignore_not_found(outcome).map(|()| Some(pod)),
         }
     };

@@ -32,8 +32,9 @@ use serde_json::{Value, json};
 use self::on_nodes::{BEFORE_INGRESS, CONDITION, has_condition};
 use self::plan::{FROM_POOL, Share, View, annotation, plan, shown};
 use self::pool::{IpAddressPool, L2Advertisement};
+use crate::error::{Error, code_of, ignore_not_found};
 use crate::frame::OwnWrites;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const GATHER: Duration = Duration::from_millis(50);

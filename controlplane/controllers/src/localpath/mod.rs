@@ -23,8 +23,9 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
+use crate::error::{Error, code_of, ignore_not_found};
 use crate::persistentvolume::policy_of;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct LocalPath {

@@ -19,8 +19,9 @@ use parking_lot::Mutex;
 
 use self::plan::{Deletion, Findings, NamespaceWrite, Remaining};
 use crate::discovery::{ServedKind, ServedKinds};
+use crate::error::{Error, code_of, ignore_not_found, message_of};
 use crate::gc::Census;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 /// The requeue delay while content remains.

@@ -18,7 +18,8 @@ use serde_json::json;
 
 use self::plan::Allocator;
 pub(crate) use self::plan::Range;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 /// How often a node without a range tries again. Each attempt is an event.

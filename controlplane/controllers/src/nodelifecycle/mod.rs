@@ -25,7 +25,8 @@ use serde_json::json;
 
 use self::plan::{Heard, NodeWrite};
 use self::zones::Zones;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 /// `--node-monitor-period`.

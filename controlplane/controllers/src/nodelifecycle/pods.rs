@@ -15,7 +15,8 @@ use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
 use super::plan::is_unhealthy;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct Readiness {

@@ -13,9 +13,10 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, PostParams};
 
+use crate::error::Error;
 use crate::frame::barrier;
 use crate::pods::{claims_of, node_of};
-use crate::worker::{Error, Reconcile};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";

@@ -19,7 +19,8 @@ use super::plan::{
     ClaimStep, ClaimView, Tell, VolumeStep, in_phase, plan_claim, plan_volume, reclaim,
     with_status, with_volume, without_claim,
 };
-use crate::worker::{Error, Reconcile};
+use crate::error::Error;
+use crate::worker::Reconcile;
 
 /// Keeps the events of a pending claim from expiring.
 const REMIND: Duration = Duration::from_secs(60);

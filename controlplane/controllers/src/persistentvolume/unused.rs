@@ -12,8 +12,9 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, PostParams};
 
+use crate::error::{Error, ignore_not_found};
 use crate::pods::{claims_of, is_over};
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const UNUSED: &str = "Unused";

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::metric::Measured;
 use super::replicas::{PodValue, PodValues};
-use crate::worker::code_of;
+use crate::error::code_of;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 /// The window of a custom metric that names none.

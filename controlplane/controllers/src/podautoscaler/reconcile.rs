@@ -23,7 +23,8 @@ use super::plan::{
     Plan, Unselected, View, needs_metrics, not_rescaled, plan, rescaled, set_scaled_to_zero,
     without_scale,
 };
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::error::{Error, code_of, ignore_not_found};
+use crate::worker::Reconcile;
 
 /// `--horizontal-pod-autoscaler-sync-period`.
 const PERIOD: Duration = Duration::from_secs(15);

@@ -22,7 +22,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::{Doomed, Why};
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 const PERIOD: Duration = Duration::from_secs(20);

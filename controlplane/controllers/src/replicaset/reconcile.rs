@@ -11,10 +11,11 @@ use kube::api::{Api, PostParams};
 
 use super::Replicated;
 use super::plan::{self, Failure, ScaleStep};
+use crate::error::{Error, ignore_not_found};
 use crate::owner;
 use crate::pod_control::{PodControl, pod_of};
 use crate::pod_owner::claim_pods;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 
 /// The controller of ReplicaSets, or of a kind like them.
 pub(crate) struct ReplicaSets<O> {

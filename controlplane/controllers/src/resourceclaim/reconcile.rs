@@ -17,9 +17,10 @@ use kube::{Client, ResourceExt as _};
 use serde_json::json;
 
 use super::{Work, plan};
+use crate::error::{Error, code_of, ignore_not_found};
 use crate::owner::controller_of;
 use crate::pods::node_of;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found};
+use crate::worker::Reconcile;
 
 pub(super) struct ResourceClaims {
     pub(super) client: Client,

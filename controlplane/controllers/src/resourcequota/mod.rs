@@ -25,9 +25,10 @@ use serde_json::{Value, json};
 
 use self::plan::Charges;
 use self::recent::Recent;
+use crate::error::{Error, code_of};
 use crate::frame::{barrier, live};
 use crate::gc::Census;
-use crate::worker::{Error, Reconcile, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 /// `--concurrent-resource-quota-syncs`.

@@ -12,7 +12,8 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use self::plan::RootCaWrite;
-use crate::worker::{Error, Reconcile, code_of};
+use crate::error::{Error, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 struct RootCa {

@@ -15,11 +15,12 @@ use super::identity::{lost_label, new_pod, ordinal_of, revision_of};
 use super::plan::{Steps, View, plan};
 use super::status::status;
 use super::storage::Storage;
+use crate::error::{Error, ignore_not_found};
 use crate::history::{self, History, Outcome, Remembered as _};
 use crate::pod_control::PodControl;
 use crate::pod_owner::claim_pods;
 use crate::pods::next_available;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 
 pub(crate) struct StatefulSets {
     pub(crate) cache: Arc<Cache<StatefulSet>>,

@@ -12,8 +12,8 @@ use kube::api::{Api, ObjectMeta, PostParams};
 
 use super::claims::{Owners, claims, obstacle, owners};
 use super::plan::{Steps, View};
+use crate::error::{Error, code_of, ignore_not_found, message_of};
 use crate::pods::phase_of;
-use crate::worker::{Error, code_of, ignore_not_found, message_of};
 
 pub(crate) struct Storage {
     pub(crate) client: Client,

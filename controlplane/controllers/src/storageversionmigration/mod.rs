@@ -23,8 +23,9 @@ use serde_json::json;
 use self::plan::Phase;
 use crate::caches::Watched;
 use crate::discovery::ServedKinds;
+use crate::error::{Error, code_of, ignore_not_found, message_of};
 use crate::frame::live;
-use crate::worker::{Error, Reconcile, code_of, ignore_not_found, message_of};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 /// How long a resource may be missing from discovery: its definition may be as new as the migration.

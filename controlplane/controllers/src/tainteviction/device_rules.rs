@@ -18,8 +18,9 @@ use serde_json::json;
 
 use super::plan::rule_stay;
 use crate::caches::Watched;
+use crate::error::{Error, ignore_not_found};
 use crate::pods::is_active;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const IN_PROGRESS: &str = "EvictionInProgress";

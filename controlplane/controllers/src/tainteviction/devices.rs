@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 use super::device_rules::{self, RuleStatuses};
 use super::plan::{device_stay, rule_stay};
 use crate::caches::Watched;
+use crate::error::Error;
 use crate::pods::is_active;
-use crate::worker::{Error, Reconcile};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct DeviceTaintEviction {

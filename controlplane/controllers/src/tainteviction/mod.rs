@@ -21,8 +21,9 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::{EvictionStep, Fate};
+use crate::error::{Error, ignore_not_found};
 use crate::pods::{is_active, node_of};
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct TaintEviction {

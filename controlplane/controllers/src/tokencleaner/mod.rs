@@ -15,7 +15,8 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, Preconditions};
 
 use self::plan::TokenExpiry;
-use crate::worker::{Error, Reconcile, code_of};
+use crate::error::{Error, code_of};
+use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 struct TokenCleaner {

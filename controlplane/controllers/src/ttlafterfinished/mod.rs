@@ -12,7 +12,8 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, Preconditions};
 
 use self::plan::left;
-use crate::worker::{Error, Reconcile, ignore_not_found};
+use crate::error::{Error, ignore_not_found};
+use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 struct TtlAfterFinished {
