@@ -17,6 +17,12 @@ pub(crate) enum Error {
     CacheBehind,
 }
 
+impl Error {
+    pub(crate) fn retry(cause: impl std::error::Error) -> Self {
+        Self::NotYet(cause.to_string())
+    }
+}
+
 pub(crate) fn is_namespace_going(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     let causes = status.details.iter().flat_map(|details| &details.causes);

@@ -10,6 +10,7 @@ mod caches;
 mod churn;
 mod claims;
 mod clusterroleaggregation;
+mod compat;
 mod cronjob;
 mod csr;
 mod csrapproving;
@@ -83,6 +84,7 @@ pub use self::cronjob::schedule::last_scheduled;
 pub use self::csrsigning::ClusterSigning;
 use self::frame::OwnWrites;
 use self::identity::Identities;
+pub use crate::compat::{run, run_paced};
 
 /// The default of `--node-monitor-grace-period`.
 pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
@@ -210,17 +212,7 @@ impl Context {
     }
 }
 
-/// Runs the controllers until `shutdown`: waits to be leader, works while it is.
-pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
-    run_paced(options, Pace::default(), shutdown).await
-}
-
-/// The same with other timing of the leader election.
-pub async fn run_paced(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
-    run_tuned(options, Tuning::default(), pace, shutdown).await
-}
-
-/// The same with further flags.
+/// Runs the controllers whenever this process is the leader, until `shutdown`.
 pub async fn run_tuned(
     options: Options,
     tuning: Tuning,

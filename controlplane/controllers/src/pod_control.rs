@@ -24,6 +24,15 @@ use crate::frame::{OwnWrites, Visibility};
 use crate::limits;
 use crate::owner::reference_to;
 
+/// Why a pod was not created or deleted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PodError {
+    #[error("{}", message_of(.0))]
+    Api(#[from] kube::Error),
+    #[error("the owner was deleted")]
+    OwnerDeleted,
+}
+
 /// The pods of one controller's objects.
 pub(crate) struct PodControl {
     pub(crate) client: Client,
@@ -140,7 +149,7 @@ impl PodControl {
         owner: &O,
         count: usize,
         pod: impl Fn(usize) -> Pod,
-    ) -> Result<(), String> {
+    ) -> Result<(), PodError> {
         self.create_while(owner, count, |number| Some(pod(number))).await
     }
 
@@ -150,7 +159,7 @@ impl PodControl {
         owner: &O,
         count: usize,
         pod: impl Fn(usize) -> Option<Pod>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PodError> {
         slow_start(count, |number| self.create_one(owner, pod(number))).await
     }
 
@@ -158,8 +167,8 @@ impl PodControl {
         &self,
         owner: &O,
         pod: Option<Pod>,
-    ) -> Result<(), String> {
-        let pod = pod.ok_or("the owner was deleted")?;
+    ) -> Result<(), PodError> {
+        let pod = pod.ok_or(PodError::OwnerDeleted)?;
         let owner_name = owner.meta().name.as_deref().unwrap_or_default();
         let answer = self.post(owner, &pod).await;
         self.writes.record(&Key::of(owner), answer.as_ref());
@@ -186,7 +195,7 @@ impl PodControl {
                     let message = self.wording.not_created(owner_name, name, &text);
                     self.events.note(owner, EventType::Warning, "FailedCreate", "", message);
                 }
-                Err(text)
+                Err(error.into())
             }
         }
     }
@@ -196,8 +205,8 @@ impl PodControl {
         &self,
         owner: &O,
         pods: Vec<Arc<PodView>>,
-    ) -> Result<(), String> {
-        let outcomes: Vec<Result<(), String>> = stream::iter(pods)
+    ) -> Result<(), PodError> {
+        let outcomes: Vec<Result<(), PodError>> = stream::iter(pods)
             .map(|pod| async move { self.delete_one(owner, &pod).await })
             .buffer_unordered(limits::REQUESTS_IN_FLIGHT)
             .collect()
@@ -209,7 +218,7 @@ impl PodControl {
         &self,
         owner: &O,
         pod: &PodView,
-    ) -> Result<(), String> {
+    ) -> Result<(), PodError> {
         let owner_name = owner.meta().name.as_deref().unwrap_or_default();
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -231,7 +240,7 @@ impl PodControl {
                 let text = message_of(&error);
                 let message = self.wording.not_deleted(owner_name, name, &text);
                 self.events.note(owner, EventType::Warning, "FailedDelete", "", message);
-                Err(text)
+                Err(error.into())
             }
         }
     }
@@ -275,22 +284,22 @@ pub(crate) fn pod_of<O: Resource<DynamicType = ()>>(owner: &O, template: PodTemp
 }
 
 /// Calls `act` `count` times, in batches that double until one fails.
-async fn slow_start<F, Fut>(count: usize, act: F) -> Result<(), String>
+async fn slow_start<F, Fut>(count: usize, act: F) -> Result<(), PodError>
 where
     F: Fn(usize) -> Fut,
-    Fut: Future<Output = Result<(), String>>,
+    Fut: Future<Output = Result<(), PodError>>,
 {
     let mut left = count;
     let mut batch = limits::SLOW_START.min(left);
     while batch > 0 {
         let first = count - left;
-        let outcomes: Vec<Result<(), String>> = stream::iter(first..first + batch)
+        let outcomes: Vec<Result<(), PodError>> = stream::iter(first..first + batch)
             .map(&act)
             .buffer_unordered(limits::REQUESTS_IN_FLIGHT)
             .collect()
             .await;
         left -= batch;
-        outcomes.into_iter().collect::<Result<(), String>>()?;
+        outcomes.into_iter().collect::<Result<(), PodError>>()?;
         batch = (batch * 2).min(left);
     }
     Ok(())
@@ -310,7 +319,7 @@ mod tests {
             let act = |_| {
                 calls.set(calls.get() + 1);
                 let works = calls.get() <= works_until;
-                async move { if works { Ok(()) } else { Err("quota".to_owned()) } }
+                async move { if works { Ok(()) } else { Err(PodError::OwnerDeleted) } }
             };
             let done = slow_start(500, act).await.is_ok();
             assert_eq!((calls.get(), done), (asked, outcome));

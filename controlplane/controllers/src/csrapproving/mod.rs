@@ -67,7 +67,7 @@ impl Reconcile for Approver {
         }
         if let Some(node) = plan::serving_node(&csr, &request) {
             // The node may not have reported its addresses yet, or another one may go.
-            self.check_serving(node, &request).map_err(Error::NotYet)?;
+            self.check_serving(node, &request).map_err(Error::retry)?;
             return self.approve(&csr, "The certificate is for the node that asks for it.").await;
         }
         Ok(None)
@@ -75,7 +75,11 @@ impl Reconcile for Approver {
 }
 
 impl Approver {
-    fn check_serving(&self, node: &str, request: &CertificateRequest) -> Result<(), String> {
+    fn check_serving(
+        &self,
+        node: &str,
+        request: &CertificateRequest,
+    ) -> Result<(), plan::ServingError> {
         let info = Key::new(bootstrapsigner::NAMESPACE, bootstrapsigner::NAME);
         let info = self.cluster_info.get(&info);
         let service = self.endpoints.get(&Key::new("default", "kubernetes"));

@@ -43,6 +43,17 @@ pub(super) fn grants(
     }
 }
 
+/// Why a serving certificate is not approved yet.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ServingError {
+    #[error("there is no node {0} yet")]
+    NoNode(String),
+    #[error("{0} is not a name of the node")]
+    ForeignName(String),
+    #[error("{0} is not an address of the node alone")]
+    ForeignAddress(IpAddr),
+}
+
 /// The names and addresses that a serving certificate must not impersonate.
 pub(super) struct Cluster<'a> {
     pub(super) nodes: &'a [Arc<Node>],
@@ -71,10 +82,10 @@ pub(super) fn check_serving(
     name: &str,
     request: &CertificateRequest,
     cluster: &Cluster<'_>,
-) -> Result<(), String> {
+) -> Result<(), ServingError> {
     let is_it = |node: &&Arc<Node>| node.metadata.name.as_deref() == Some(name);
     let Some(node) = cluster.nodes.iter().find(is_it) else {
-        return Err(format!("there is no node {name} yet"));
+        return Err(ServingError::NoNode(name.to_owned()));
     };
     let others: Vec<&Arc<Node>> = cluster.nodes.iter().filter(|one| !is_it(one)).collect();
     let labels = node.metadata.labels.as_ref();
@@ -85,7 +96,7 @@ pub(super) fn check_serving(
         let dns = canonical(asked);
         let is_taken = others.iter().any(|other| other.metadata.name.as_ref() == Some(&dns));
         if !is_own_name(name, &dns) || is_taken || is_api_server(&dns) {
-            return Err(format!("{asked} is not a name of the node"));
+            return Err(ServingError::ForeignName(asked.clone()));
         }
         // Some clients compare the address that they dial with the DNS names, too.
         addresses.extend(dns.parse::<IpAddr>());
@@ -97,7 +108,7 @@ pub(super) fn check_serving(
         let is_local = address.is_loopback() || address.is_unspecified();
         let is_own = has_address(node, address) && !is_local;
         if !is_own || is_taken || is_api_server(&address.to_string()) {
-            return Err(format!("{asked} is not an address of the node alone"));
+            return Err(ServingError::ForeignAddress(asked));
         }
     }
     Ok(())

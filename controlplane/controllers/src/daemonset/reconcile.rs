@@ -99,7 +99,7 @@ impl DaemonSets {
         let made = made.await;
         // Delete even if creation failed.
         let deleted = self.control.delete(set, steps.delete).await;
-        made.and(deleted).map_err(Error::NotYet)
+        made.and(deleted).map_err(Error::retry)
     }
 
     async fn drop_old(

@@ -115,7 +115,7 @@ impl Jobs {
             }
             Action::End(pods) => self.control.delete(job, pods).await,
         };
-        outcome.map_err(Error::NotYet)
+        outcome.map_err(Error::retry)
     }
 
     async fn write_status(&self, job: &Job, status: JobStatus, always: bool) -> Result<(), Error> {

@@ -82,11 +82,14 @@ impl<O: Replicated> ReplicaSets<O> {
                     is_alive.then(|| pod.clone())
                 };
                 let made = self.control.create_while(owner, count, next).await;
-                made.err().map(Failure::Create)
+                made.err().map(|error| Failure::Create(error.to_string()))
             }
-            ScaleStep::Delete(pods) => {
-                self.control.delete(owner, pods).await.err().map(Failure::Delete)
-            }
+            ScaleStep::Delete(pods) => self
+                .control
+                .delete(owner, pods)
+                .await
+                .err()
+                .map(|error| Failure::Delete(error.to_string())),
         }
     }
 

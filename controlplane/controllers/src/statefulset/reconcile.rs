@@ -116,7 +116,7 @@ impl StatefulSets {
         };
         let made = self.control.create(set, steps.create.len(), pod).await;
         let deleted = self.control.delete(set, steps.delete.clone()).await;
-        made.and(deleted).map_err(Error::NotYet)
+        made.and(deleted).map_err(Error::retry)
     }
 
     /// Keeps the replica counts of a terminating set up to date.
