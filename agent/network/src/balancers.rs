@@ -22,7 +22,7 @@ use crate::{Error, Monitor, neighbours};
 /// The minimum time between syncs.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The resync period.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 /// An address's lifetime in seconds, which spans several resyncs.
 const LIFETIME: u32 = 150;
 
@@ -52,7 +52,7 @@ impl Balancers {
             let _ = changes.take();
             let (wanted, now) = (self.wanted(), clock::now());
             let outcome = if known.as_ref() != Some(&wanted) || now >= look_at {
-                look_at = now + LOOK_EVERY;
+                look_at = now + RESYNC_PERIOD;
                 self.set(&wanted).await
             } else {
                 Ok(Vec::new())

@@ -15,8 +15,8 @@ use serde_json::json;
 use crate::attachments::{self, Attachment};
 pub use crate::compat::{Bridge, configure, configured_range};
 use crate::links::{Change, Links, Mac, Setting, address_changes, apply};
-use crate::managed_table::KeptTable;
-use crate::nft::{self, Words as _};
+use crate::managed_table::ManagedTable;
+use crate::nft::{self, Syntax as _};
 use crate::proxy::kernel;
 use crate::{Error, Monitor, Names, Options, PodNetwork};
 
@@ -183,15 +183,16 @@ impl PodNetwork {
         })
     }
 
-    fn tables(&self) -> Vec<(Family, KeptTable)> {
+    fn tables(&self) -> Vec<(Family, ManagedTable)> {
         let name = self.names.nft_table();
-        let table = |it: Family| (it, KeptTable::new(it, &name, it.pick("loopback", "link-local")));
+        let table =
+            |it: Family| (it, ManagedTable::new(it, &name, it.pick("loopback", "link-local")));
         nft::families().map(table).collect()
     }
 
     async fn write_tables(
         &self,
-        tables: &mut [(Family, KeptTable)],
+        tables: &mut [(Family, ManagedTable)],
         masquerades_ipv6: bool,
     ) -> Result<(), Error> {
         let bridge = self.names.bridge();
@@ -258,7 +259,7 @@ pub(crate) fn link_local_chain(bridge: &str, has_ipv6_pods: bool) -> String {
 /// Why the bridge must not get this range: it would cut the machine off its own network, or another
 /// device would get the packets for the pods.
 fn conflict(links: &Links, pods: IpNet) -> Option<String> {
-    let is_foreign = |name: &str| !Names::is_device_of_an_agent(name);
+    let is_foreign = |name: &str| !Names::is_agent_device(name);
     let devices = links.devices.iter().filter(|it| is_foreign(&it.name));
     let mut addresses =
         devices.flat_map(|it| it.addresses().map(move |own| (&it.name, own.addr())));

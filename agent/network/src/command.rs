@@ -12,14 +12,14 @@ use tokio::process::Command;
 use crate::Error;
 
 /// Searched after PATH.
-const MORE_FOLDERS: [&str; 4] = ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/bin"];
+const SYSTEM_DIRS: [&str; 4] = ["/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/bin"];
 /// Time for a program that only lists something or makes one change.
 const OUTPUT_WAIT_MAX: Duration = Duration::from_secs(30);
 
 fn path() -> OsString {
     let own = std::env::var_os("PATH").unwrap_or_default();
-    let folders = std::env::split_paths(&own).chain(MORE_FOLDERS.map(PathBuf::from));
-    std::env::join_paths(folders).unwrap_or(own)
+    let dirs = std::env::split_paths(&own).chain(SYSTEM_DIRS.map(PathBuf::from));
+    std::env::join_paths(dirs).unwrap_or(own)
 }
 
 /// Where a program is, if it is installed.

@@ -27,7 +27,7 @@ const LOOPBACK_INDEX: u32 = 1;
 const NEW_ADDRESS: u16 = 20;
 const CREATE_OR_REPLACE: u16 = 0x400 | 0x100;
 /// Flags of an address.
-const NO_DUPLICATE_SEARCH: u32 = 0x02;
+const NO_DAD: u32 = 0x02;
 const PERMANENT: u8 = 0x80;
 const NO_PREFIX_ROUTE: u32 = 0x200;
 const FLAGS: u16 = 8;
@@ -103,7 +103,7 @@ fn renew(address: IpAddr, device: u32, expiry: Instant) -> Result<(), Errno> {
     let family = address.family();
     // An IPv6 address that is not preferred is no source of this machine's own connections.
     let lifetimes = [family.pick(seconds, 0), seconds, 0, 0].map(u32::to_ne_bytes).concat();
-    let flags = family.pick(0, NO_DUPLICATE_SEARCH | NO_PREFIX_ROUTE);
+    let flags = family.pick(0, NO_DAD | NO_PREFIX_ROUTE);
     let rest = [
         device.to_ne_bytes().to_vec(),
         netlink::bytes_attribute(LOCAL, &ip::octets(address)),

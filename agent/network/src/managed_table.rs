@@ -4,16 +4,16 @@ use kijabi_common::ip::Family;
 
 use crate::Error;
 use crate::nft::{TableId, nft};
-use crate::ruleset::Written;
+use crate::ruleset::TableStamp;
 
 #[derive(Debug)]
-pub(crate) struct KeptTable {
+pub(crate) struct ManagedTable {
     id: TableId,
     chain: &'static str,
-    written: Option<(String, Written)>,
+    written: Option<(String, TableStamp)>,
 }
 
-impl KeptTable {
+impl ManagedTable {
     /// `chain` is one of its chains that always has rules.
     pub(crate) fn new(family: Family, name: &str, chain: &'static str) -> Self {
         Self { id: TableId::new(family, name), chain, written: None }
@@ -30,7 +30,7 @@ impl KeptTable {
         }
         *written = None;
         nft(&format!("{}table {id} {{\n{content}}}\n", id.deletion())).await?;
-        *written = Some((content, Written::note(id, chain).await));
+        *written = Some((content, TableStamp::note(id, chain).await));
         Ok(())
     }
 }

@@ -57,7 +57,7 @@ impl Monitor {
                 return std::future::pending().await;
             }
         };
-        let (mut generation, mut buffer) = (None, vec![0; netlink::PIECE_BYTES]);
+        let (mut generation, mut buffer) = (None, vec![0; netlink::BUFFER_BYTES]);
         loop {
             let now = ruleset::generation(&netfilter);
             if std::mem::replace(&mut generation, now) != now {

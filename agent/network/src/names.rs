@@ -38,7 +38,7 @@ impl Names {
     }
 
     /// Whether a device is named like those of this or another agent.
-    pub(crate) fn is_device_of_an_agent(name: &str) -> bool {
+    pub(crate) fn is_agent_device(name: &str) -> bool {
         let id = name.strip_prefix("kj").map(|it| it.trim_start_matches(['t', 'l']));
         id.is_some_and(|id| id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()))
     }

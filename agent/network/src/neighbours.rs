@@ -46,7 +46,7 @@ fn send(address: IpAddr) -> std::io::Result<()> {
     let holder = || {
         let mut all = pnet_datalink::interfaces()
             .into_iter()
-            .filter(|it| !crate::Names::is_device_of_an_agent(&it.name));
+            .filter(|it| !crate::Names::is_agent_device(&it.name));
         all.find(|it| address.is_ipv6() && it.ips.iter().any(|net| net.ip() == address))
     };
     // Any other address is routed here, and nobody asks for it.

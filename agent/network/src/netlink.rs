@@ -13,9 +13,9 @@ use rustix::net::{
 };
 
 /// The receive timeout.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The kernel's datagrams have at most 32 KiB.
-pub(crate) const PIECE_BYTES: usize = 64 << 10;
+pub(crate) const BUFFER_BYTES: usize = 64 << 10;
 
 pub(crate) const REQUEST: u16 = 1;
 pub(crate) const DUMP: u16 = 0x300;
@@ -45,7 +45,7 @@ pub(crate) fn netfilter() -> Result<OwnedFd, Errno> {
 pub(crate) fn open(protocol: Option<Protocol>) -> Result<OwnedFd, Errno> {
     let socket =
         socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
-    set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_MAX))?;
+    set_socket_timeout(&socket, Timeout::Recv, Some(REPLY_TIMEOUT))?;
     Ok(socket)
 }
 
@@ -57,10 +57,10 @@ pub(crate) fn dump(
     mut visit: impl FnMut(&[u8]),
 ) -> Result<(), Errno> {
     send(socket, &message(kind, REQUEST | DUMP, family, filter), SendFlags::empty())?;
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut piece = vec![0; BUFFER_BYTES];
     loop {
         let (length, _) = recv(socket, &mut piece[..], RecvFlags::empty())?;
-        for (kind, body) in messages(&piece[..length.min(PIECE_BYTES)]) {
+        for (kind, body) in messages(&piece[..length.min(BUFFER_BYTES)]) {
             match (kind, body.get(FAMILY_BYTES..)) {
                 (DONE, _) => return Ok(()),
                 (ERROR, _) | (_, None) => return Err(Errno::IO),
@@ -77,10 +77,10 @@ pub(crate) fn exchange(
     mut visit: impl FnMut(&[u8]),
 ) -> Result<(), Errno> {
     send(socket, request, SendFlags::empty())?;
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut piece = vec![0; BUFFER_BYTES];
     loop {
         let (length, _) = recv(socket, &mut piece[..], RecvFlags::empty())?;
-        for (kind, body) in messages(&piece[..length.min(PIECE_BYTES)]) {
+        for (kind, body) in messages(&piece[..length.min(BUFFER_BYTES)]) {
             if matches!(kind, DONE | ERROR) {
                 return match body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
                     0.. => Ok(()),

@@ -8,7 +8,7 @@ use crate::Error;
 use crate::command::with_input;
 
 /// The `nft` syntax that differs between IP families.
-pub(crate) trait Words: Copy {
+pub(crate) trait Syntax: Copy {
     /// The family of a table, and the header in a match.
     fn ip(self) -> &'static str;
     /// The type of an address.
@@ -17,7 +17,7 @@ pub(crate) trait Words: Copy {
     fn loopback(self) -> &'static str;
 }
 
-impl Words for Family {
+impl Syntax for Family {
     fn ip(self) -> &'static str {
         self.pick("ip", "ip6")
     }

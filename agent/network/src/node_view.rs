@@ -22,7 +22,7 @@ pub const EXTERNAL_SERVERS: &str = "kijabi.io/external-api-servers";
 
 /// A partial Node. Its images and conditions would take most of the memory.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub(crate) struct SeenNode {
+pub(crate) struct NodeView {
     pub(crate) metadata: ObjectMeta,
     #[serde(default)]
     spec: NodeSpec,
@@ -36,7 +36,7 @@ struct Status {
     addresses: Vec<NodeAddress>,
 }
 
-impl kube::Resource for SeenNode {
+impl kube::Resource for NodeView {
     type DynamicType = ();
     type Scope = ClusterResourceScope;
 
@@ -71,7 +71,7 @@ pub fn pod_ranges(spec: &NodeSpec) -> Option<Dual<IpNet>> {
     Dual::among(all.filter_map(|it| ip::range(it)))
 }
 
-impl SeenNode {
+impl NodeView {
     pub(crate) fn pod_range(&self, family: Family) -> Option<IpNet> {
         pod_ranges(&self.spec)?.of(family)
     }

@@ -21,7 +21,7 @@ use crate::command::command;
 const INPUT: &str = "nft-owner.in";
 const ERRORS: &str = "nft-owner.err";
 const TRANSACTION: &str = "nft-owner.nft";
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const EXIT_POLL: Duration = Duration::from_millis(10);
 
 /// The owner whose files are in one directory, whether or not it runs.
@@ -37,7 +37,7 @@ impl Owner {
 
     /// Applies all of `commands` or none, and starts the process first if it does not run.
     pub(crate) async fn apply(&self, commands: &str) -> Result<(), Error> {
-        let answer = tokio::time::timeout(ANSWER_MAX, self.ask(commands)).await;
+        let answer = tokio::time::timeout(REPLY_TIMEOUT, self.ask(commands)).await;
         let reason = match answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(None) => return Ok(()),
             Ok(Some(refusal)) => refusal,
@@ -56,7 +56,7 @@ impl Owner {
                 tokio::time::sleep(EXIT_POLL).await;
             }
         };
-        let stopped = tokio::time::timeout(ANSWER_MAX, stopping).await;
+        let stopped = tokio::time::timeout(REPLY_TIMEOUT, stopping).await;
         stopped
             .map_err(|_| Error::Config("the process `nft --interactive` does not end".to_owned()))
     }

@@ -43,7 +43,7 @@ fn conflicts_in(links: &Links, range: IpNet, own: &Names) -> Vec<Conflict> {
         let is_told =
             found.iter().any(|it| it.device.as_ref() == device && (!it.is_minor || is_larger));
         if ip::overlap(network, range) && !is_own && !is_told {
-            let is_minor = is_larger || device.is_some_and(|it| Names::is_device_of_an_agent(it));
+            let is_minor = is_larger || device.is_some_and(|it| Names::is_agent_device(it));
             found.push(Conflict { network, device: device.cloned(), is_minor });
         }
     }

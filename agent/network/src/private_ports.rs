@@ -3,7 +3,7 @@
 //! A listener at one address would not do: Linux takes packets for any of its addresses on any
 //! interface, and the ports are also needed at loopback, the tunnel and the floating address.
 
-use crate::managed_table::KeptTable;
+use crate::managed_table::ManagedTable;
 use crate::nft;
 use crate::options::{CLUSTER_PORTS, VXLAN_PORT};
 use crate::{Error, Names};
@@ -11,7 +11,7 @@ use crate::{Error, Names};
 /// The tables that drop those packets. They outlive the process.
 #[derive(Debug)]
 pub struct PrivatePorts {
-    tables: Vec<KeptTable>,
+    tables: Vec<ManagedTable>,
     ports: String,
 }
 
@@ -21,7 +21,7 @@ impl PrivatePorts {
         let ports: std::collections::BTreeSet<_> = CLUSTER_PORTS.into_iter().chain(own).collect();
         Self {
             tables: nft::families()
-                .map(|it| KeptTable::new(it, &table_name(names), "input"))
+                .map(|it| ManagedTable::new(it, &table_name(names), "input"))
                 .collect(),
             ports: ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", "),
         }

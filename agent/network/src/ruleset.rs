@@ -11,7 +11,7 @@ use crate::netlink::{
     self, ANY_FAMILY, FAMILY_BYTES, INET, IPV4, IPV6, attribute, attributes, dump, number, text,
     text_attribute,
 };
-use crate::nft::{TableId, Words as _};
+use crate::nft::{Syntax as _, TableId};
 
 const SUBSYSTEM: u16 = 10 << 8;
 const GET_TABLE: u16 = SUBSYSTEM | 1;
@@ -46,7 +46,7 @@ pub(crate) fn generation(socket: &OwnedFd) -> Option<u64> {
 
 /// A table that the agent has written, to notice when somebody removes, empties or replaces it.
 #[derive(Clone, Debug)]
-pub(crate) struct Written {
+pub(crate) struct TableStamp {
     family: u8,
     table: String,
     /// A chain whose rules never change.
@@ -55,7 +55,7 @@ pub(crate) struct Written {
     stamp: Option<(u64, usize)>,
 }
 
-impl Written {
+impl TableStamp {
     /// Records a table that was just created.
     pub(crate) async fn note(id: &TableId, chain: &'static str) -> Self {
         let (family, table) = (netlink::family(id.family), id.name.clone());

@@ -17,7 +17,7 @@ use kube::runtime::watcher;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::node_view::SeenNode;
+use crate::node_view::NodeView;
 
 /// The index of slices by their service.
 const BY_SERVICE: &str = "service";
@@ -32,7 +32,7 @@ pub struct Directory {
     /// The Services.
     pub services: Arc<Cache<Service>>,
     pub(crate) slices: Arc<Cache<EndpointSlice>>,
-    pub(crate) nodes: Arc<Cache<SeenNode>>,
+    pub(crate) nodes: Arc<Cache<NodeView>>,
 }
 
 /// The Services that changed, or whose endpoints did.
@@ -92,20 +92,20 @@ impl Directory {
     /// Subscribes to changes, including those of a later initial list.
     pub(crate) fn changes(&self) -> Arc<Changes> {
         let changes = Arc::new(Changes::default());
-        let told = changes.clone();
-        self.services.subscribe(move |change| told.add([Key::of(&**change.latest())]));
-        let told = changes.clone();
+        let sink = changes.clone();
+        self.services.subscribe(move |change| sink.add([Key::of(&**change.latest())]));
+        let sink = changes.clone();
         let since = kijabi_common::clock::wall_ms() as i64;
         self.slices.subscribe(move |change| {
             let [old, new] = [&change.old, &change.new].map(|it| trigger_time(it.as_ref()?));
             // What happened before this agent ran says nothing about its speed.
             if let Some(time) = new.filter(|time| *time >= since && new != old) {
                 let family = Family::named(&change.latest().address_type).unwrap_or_default();
-                told.triggers.lock().entry(Key::of(&**change.latest())).or_insert((family, time));
+                sink.triggers.lock().entry(Key::of(&**change.latest())).or_insert((family, time));
             }
             // A slice may pass from one service to another.
             let both = [&change.old, &change.new].into_iter().flatten();
-            told.add(both.filter_map(|slice| service_of(slice)));
+            sink.add(both.filter_map(|slice| service_of(slice)));
         });
         changes
     }

@@ -21,9 +21,9 @@ use crate::{Error, Names};
 /// The UDP port.
 pub const PORT: u16 = 51_820;
 /// How much longer its headers are than VXLAN's.
-const MORE_BYTES: u16 = 10;
-/// The time between two calls of [`tend`].
-pub(crate) const TEND_EVERY: Duration = Duration::from_secs(6);
+const EXTRA_OVERHEAD: u16 = 10;
+/// The time between two calls of [`probe_peers`].
+pub(crate) const PROBE_PERIOD: Duration = Duration::from_secs(6);
 const DISCARD_PORT: u16 = 9;
 const KEY_CHARACTERS: usize = 44;
 
@@ -52,7 +52,7 @@ pub fn require_tools() -> Result<(), Error> {
 
 /// The MTU for the pods of the node at `address`.
 pub async fn pod_mtu(address: IpAddr) -> Result<u16, Error> {
-    Ok(Links::read([address.family()]).await?.pod_mtu(address).saturating_sub(MORE_BYTES))
+    Ok(Links::read([address.family()]).await?.pod_mtu(address).saturating_sub(EXTRA_OVERHEAD))
 }
 
 fn key_file(names: &Names) -> PathBuf {
@@ -132,7 +132,11 @@ async fn create(name: &str) -> Result<(), Error> {
 
 /// Looks for silent peers, and sends each a datagram through the tunnel. Unanswered data begins a new
 /// handshake, and a keepalive does not: a peer that has rebooted cannot call a node behind NAT.
-pub(crate) async fn tend(names: &Names, peers: &[Peer], known: &mut Peers) -> Result<(), Error> {
+pub(crate) async fn probe_peers(
+    names: &Names,
+    peers: &[Peer],
+    known: &mut Peers,
+) -> Result<(), Error> {
     let dump = output("wg", &["show", &names.tunnel(), "dump"]).await?;
     apply(&names.tunnel(), known.changes(&dump, peers, clock::now())).await?;
     let ends: BTreeMap<_, _> =

@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::frame::resync;
+use crate::consistency::resync;
 use crate::owner::{controller_of, controller_uid};
 use crate::pods;
 
@@ -72,7 +72,7 @@ pub(crate) trait Watched:
 
 type StartWatch = Box<dyn FnOnce(&Client, &Shutdown) + Send>;
 
-struct Made {
+struct Entry {
     cache: Arc<dyn Any + Send + Sync>,
     /// Taken when the watch starts.
     start: Option<StartWatch>,
@@ -80,7 +80,7 @@ struct Made {
 
 /// The caches that were asked for.
 #[derive(Default)]
-pub(crate) struct Caches(Mutex<BTreeMap<&'static str, Made>>);
+pub(crate) struct Caches(Mutex<BTreeMap<&'static str, Entry>>);
 
 /// The caches of one controller.
 pub(crate) struct Inputs<'a> {
@@ -115,7 +115,7 @@ impl Caches {
                     spawn_watch_with(name, api, config, watched, term.clone(), K::decode);
                 }
             });
-            Made { cache, start: Some(start) }
+            Entry { cache, start: Some(start) }
         });
         made.cache.clone().downcast().expect("each name belongs to one kind")
     }

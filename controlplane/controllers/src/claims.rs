@@ -30,15 +30,15 @@ impl<K> Object for K where
 }
 
 /// Those of `candidates` that `owner` owns, after adopting and releasing. `selects` is the owner's
-/// selector; what is not `worth_adopting` stays an orphan.
+/// selector; what is not `is_adoptable` stays an orphan.
 pub(crate) async fn claim<O: Object, K: Object>(
     client: &Client,
     owner: &O,
     candidates: impl IntoIterator<Item = Arc<K>>,
     selects: impl Fn(&BTreeMap<String, String>) -> bool,
-    worth_adopting: impl Fn(&K) -> bool,
+    is_adoptable: impl Fn(&K) -> bool,
 ) -> Result<Vec<Arc<K>>, Error> {
-    claim_by(client, owner, candidates, selects, worth_adopting, owner::adoption).await
+    claim_by(client, owner, candidates, selects, is_adoptable, owner::adoption).await
 }
 
 /// The same; `adoption` makes the patch that adopts.
@@ -47,7 +47,7 @@ pub(crate) async fn claim_by<O: Object, K: Object>(
     owner: &O,
     candidates: impl IntoIterator<Item = Arc<K>>,
     selects: impl Fn(&BTreeMap<String, String>) -> bool,
-    worth_adopting: impl Fn(&K) -> bool,
+    is_adoptable: impl Fn(&K) -> bool,
     adoption: fn(&OwnerReference, &str) -> Value,
 ) -> Result<Vec<Arc<K>>, Error> {
     let namespace = owner.meta().namespace.as_deref().unwrap_or_default();
@@ -70,10 +70,10 @@ pub(crate) async fn claim_by<O: Object, K: Object>(
                 let patch = Patch::Strategic(owner::release(owner_uid, uid));
                 ignore_not_found(api.patch(name, &params, &patch).await)?;
             }
-            Claim::Adopt if worth_adopting(&object) => {
+            Claim::Adopt if is_adoptable(&object) => {
                 // The cache may not know yet that the owner is gone.
                 if may_adopt.is_none() {
-                    may_adopt = Some(is_still_there(client, owner).await?);
+                    may_adopt = Some(can_adopt(client, owner).await?);
                 }
                 if may_adopt == Some(true) {
                     let patch = adoption(&owner::reference_to(owner), uid);
@@ -87,7 +87,7 @@ pub(crate) async fn claim_by<O: Object, K: Object>(
     Ok(owned)
 }
 
-async fn is_still_there<O: Object>(client: &Client, owner: &O) -> Result<bool, Error> {
+async fn can_adopt<O: Object>(client: &Client, owner: &O) -> Result<bool, Error> {
     let meta = owner.meta();
     let namespace = meta.namespace.as_deref().unwrap_or_default();
     let api: Api<O> = Api::namespaced(client.clone(), namespace);

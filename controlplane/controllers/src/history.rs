@@ -22,7 +22,7 @@ use crate::{claims, template};
 pub(crate) const POD_LABEL: &str = "controller-revision-hash";
 
 /// An owner that keeps ControllerRevisions.
-pub(crate) trait Remembered: PodOwner {
+pub(crate) trait Revisioned: PodOwner {
     /// The label of a revision that holds its hash.
     const HASH_LABEL: &'static str;
 
@@ -49,7 +49,7 @@ pub(crate) enum Outcome {
 }
 
 /// Brings the revisions of `owner` in line with its template.
-pub(crate) async fn update<O: Remembered>(
+pub(crate) async fn update<O: Revisioned>(
     client: &Client,
     owner: &O,
     cache: &Cache<ControllerRevision>,
@@ -134,7 +134,7 @@ fn is_of(revision: &ControllerRevision, data: &Value) -> bool {
     has == data || bare(has) == bare(data)
 }
 
-fn new_revision<O: Remembered>(owner: &O, data: &Value, number: i64) -> ControllerRevision {
+fn new_revision<O: Revisioned>(owner: &O, data: &Value, number: i64) -> ControllerRevision {
     let template = owner.template();
     // The first status write turns no count into 0, which must not change the name.
     let hash = template::hash(&template, owner.collisions().filter(|count| *count != 0));
@@ -162,7 +162,7 @@ pub(crate) fn label<'a>(revision: &'a ControllerRevision, label: &str) -> &'a st
 }
 
 /// Deletes those of `old` that are beyond `limit`, the oldest first, but none that is in use.
-pub(crate) async fn drop_old(
+pub(crate) async fn truncate_history(
     client: &Client,
     old: &[Arc<ControllerRevision>],
     limit: Option<i32>,
@@ -191,7 +191,7 @@ fn surplus(
 }
 
 /// Queues the owners that a changed revision affects.
-pub(crate) fn on_revision<O: Remembered>(
+pub(crate) fn on_revision<O: Revisioned>(
     change: &ObjectChange<ControllerRevision>,
     owners: &Cache<O>,
     queue: &WorkQueue<Key>,

@@ -11,6 +11,7 @@ mod churn;
 mod claims;
 mod clusterroleaggregation;
 mod compat;
+mod consistency;
 mod cronjob;
 mod csr;
 mod csrapproving;
@@ -25,10 +26,10 @@ mod endpointslice;
 mod endpointslicemirroring;
 mod ephemeral;
 mod error;
-mod frame;
 mod gc;
 mod history;
 mod identity;
+mod int_or_percent;
 mod job;
 mod limits;
 mod loadbalancer;
@@ -45,7 +46,6 @@ mod podautoscaler;
 mod podcertificatecleaner;
 mod podgc;
 mod pods;
-mod portion;
 mod replicaset;
 mod resourceclaim;
 mod resourcequota;
@@ -80,9 +80,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::caches::{Caches, Inputs, Watched};
+use self::consistency::OwnWrites;
 pub use self::cronjob::schedule::last_scheduled;
 pub use self::csrsigning::ClusterSigning;
-use self::frame::OwnWrites;
 use self::identity::Identities;
 pub use crate::compat::{run, run_paced};
 
@@ -244,9 +244,9 @@ pub async fn run_tuned(
 /// `shutdown`. For an API server under test.
 pub async fn run_garbage_collection(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     let context = Context::new(&options, &shutdown);
-    let census = Arc::new(gc::Census::default());
-    namespace::start(&context.account("namespace-controller"), &census);
-    gc::start(&context.account("generic-garbage-collector"), census);
+    let object_counts = Arc::new(gc::ObjectCounts::default());
+    namespace::start(&context.account("namespace-controller"), &object_counts);
+    gc::start(&context.account("generic-garbage-collector"), object_counts);
     context.caches.watch(&context.client, &shutdown);
     shutdown.wait().await;
     Ok(())
@@ -260,8 +260,8 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, tuning: Tuning,
     // Subscribed before the watches start, so that no change is missed.
     serviceaccount::start(&context.account("service-account-controller"));
     rootca::start(&context.account("root-ca-cert-publisher"), &options.root_ca_pem);
-    let census = Arc::new(gc::Census::default());
-    accounttoken::start(&context, &options.root_ca_pem, &census);
+    let object_counts = Arc::new(gc::ObjectCounts::default());
+    accounttoken::start(&context, &options.root_ca_pem, &object_counts);
     nodeipam::start(&context.account("node-controller"), range);
     nodelifecycle::start(&context.account("node-controller"), options.node_monitor_grace_period);
     tainteviction::start(&context.account("node-controller"));
@@ -280,7 +280,7 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, tuning: Tuning,
     endpointslice::start(&context.account("endpointslice-controller"));
     endpointslicemirroring::start(&context.account("endpointslicemirroring-controller"));
     loadbalancer::start(&context.account("kijabi-load-balancer"));
-    namespace::start(&context.account("namespace-controller"), &census);
+    namespace::start(&context.account("namespace-controller"), &object_counts);
     podgc::start(&context.account("pod-garbage-collector"), tuning.terminated_pods_max);
     persistentvolume::start(&context.account("persistent-volume-binder"));
     localpath::start(&context.account("kijabi-local-path"));
@@ -300,8 +300,8 @@ async fn run_term(options: Arc<Options>, range: nodeipam::Range, tuning: Tuning,
         csrsigning::start(&context.account("certificate-controller"), signing);
     }
     clusterroleaggregation::start(&context.account("clusterrole-aggregation-controller"));
-    resourcequota::start(&context.account("resourcequota-controller"), &census);
-    gc::start(&context.account("generic-garbage-collector"), census);
+    resourcequota::start(&context.account("resourcequota-controller"), &object_counts);
+    gc::start(&context.account("generic-garbage-collector"), object_counts);
     context.caches.watch(&context.client, &term);
     tasks::spawn_until("controller-accounts", term.clone(), async move {
         if let Err(error) = identities.create_accounts().await {

@@ -41,13 +41,15 @@ pub(crate) enum Claim {
 
 /// Decides about one object. `matches`: whether the owner's selector matches its labels.
 pub(crate) fn claim(owner: &ObjectMeta, object: &ObjectMeta, matches: bool) -> Claim {
-    let owner_is_going = owner.deletion_timestamp.is_some();
+    let owner_is_terminating = owner.deletion_timestamp.is_some();
     match controller_of(object) {
         Some(other) if Some(&other.uid) != owner.uid.as_ref() => Claim::Ignore,
         Some(_) if matches => Claim::Keep,
-        Some(_) if owner_is_going => Claim::Ignore,
+        Some(_) if owner_is_terminating => Claim::Ignore,
         Some(_) => Claim::Release,
-        None if !matches || owner_is_going || object.deletion_timestamp.is_some() => Claim::Ignore,
+        None if !matches || owner_is_terminating || object.deletion_timestamp.is_some() => {
+            Claim::Ignore
+        }
         None => Claim::Adopt,
     }
 }

@@ -19,8 +19,8 @@ use kube::{Client, Resource};
 use parking_lot::Mutex;
 
 use crate::churn::Churn;
-use crate::error::{Error, code_of, is_namespace_going, message_of};
-use crate::frame::{OwnWrites, Visibility};
+use crate::consistency::{OwnWrites, Visibility};
+use crate::error::{Error, code_of, is_namespace_terminating, message_of};
 use crate::limits;
 use crate::owner::reference_to;
 
@@ -38,7 +38,7 @@ pub(crate) struct PodControl {
     pub(crate) client: Client,
     pub(crate) writes: OwnWrites<PodView>,
     pub(crate) events: Recorder,
-    pub(crate) wording: Wording,
+    pub(crate) event_format: EventFormat,
     pub(crate) owners: Mutex<BTreeMap<Key, Creations>>,
 }
 
@@ -53,14 +53,14 @@ pub(crate) struct Creations {
 
 /// The StatefulSet controller words its events differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wording {
+pub(crate) enum EventFormat {
     Common,
     OfStatefulSets,
 }
 
-// === impl Wording ===
+// === impl EventFormat ===
 
-impl Wording {
+impl EventFormat {
     fn created(self, owner: &str, pod: &str) -> String {
         match self {
             Self::Common => format!("Created pod: {pod}"),
@@ -179,7 +179,7 @@ impl PodControl {
                     known.churn.created();
                     known.in_doubt.remove(&name);
                 }
-                let message = self.wording.created(owner_name, &name);
+                let message = self.event_format.created(owner_name, &name);
                 self.events.note(owner, EventType::Normal, "SuccessfulCreate", "", message);
                 Ok(())
             }
@@ -190,9 +190,9 @@ impl PodControl {
                     known.in_doubt.extend(pod.metadata.name.clone());
                 }
                 let text = message_of(&error);
-                if !is_namespace_going(&error) {
+                if !is_namespace_terminating(&error) {
                     let name = pod.metadata.name.as_deref().unwrap_or_default();
-                    let message = self.wording.not_created(owner_name, name, &text);
+                    let message = self.event_format.not_created(owner_name, name, &text);
                     self.events.note(owner, EventType::Warning, "FailedCreate", "", message);
                 }
                 Err(error.into())
@@ -228,7 +228,7 @@ impl PodControl {
         self.writes.deleted(&Key::of(owner), name, &uid, answer.as_ref().err());
         match answer {
             Ok(_) => {
-                let message = self.wording.deleted(owner_name, name);
+                let message = self.event_format.deleted(owner_name, name);
                 self.events.note(owner, EventType::Normal, "SuccessfulDelete", "", message);
                 Ok(())
             }
@@ -238,7 +238,7 @@ impl PodControl {
                     return Ok(());
                 }
                 let text = message_of(&error);
-                let message = self.wording.not_deleted(owner_name, name, &text);
+                let message = self.event_format.not_deleted(owner_name, name, &text);
                 self.events.note(owner, EventType::Warning, "FailedDelete", "", message);
                 Err(error.into())
             }

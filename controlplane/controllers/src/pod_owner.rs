@@ -15,16 +15,16 @@ use serde_json::Value;
 use crate::caches::{Inputs, Watched};
 use crate::error::Error;
 use crate::owner::controller_of;
-use crate::pods::is_over;
+use crate::pods::is_finished;
 use crate::{claims, owner};
 
 /// A kind whose objects own pods.
 pub(crate) trait PodOwner: Watched + claims::Object {
     /// Pod events within this time cause a single sync.
-    const SETTLE: Duration = Duration::ZERO;
+    const POD_BATCH_PERIOD: Duration = Duration::ZERO;
 
     /// Whether pods that have ended are adopted, released and counted.
-    const CLAIMS_ENDED: bool = true;
+    const CLAIMS_FINISHED: bool = true;
 
     fn selector(&self) -> Option<LabelSelector>;
 
@@ -42,7 +42,7 @@ pub(crate) fn subscribe<O: PodOwner>(caches: &Inputs<'_>, queue: &Arc<WorkQueue<
 }
 
 fn on_pod<O: PodOwner>(change: &ObjectChange<PodView>, owners: &Cache<O>, queue: &WorkQueue<Key>) {
-    let wake = |owner: Key| queue.add_after(owner, O::SETTLE);
+    let wake = |owner: Key| queue.add_after(owner, O::POD_BATCH_PERIOD);
     let owner = |pod: &Option<Arc<PodView>>| {
         pod.as_ref().and_then(|pod| owner_of(&pod.metadata, owners)).map(|one| Key::of(&*one))
     };
@@ -79,7 +79,7 @@ pub(crate) fn matching<O: PodOwner>(object: &ObjectMeta, owners: &Cache<O>) -> V
 
 pub(crate) fn selector_of<O: PodOwner>(owner: &O) -> Result<Selector, Error> {
     Selector::try_from(owner.selector().unwrap_or_default())
-        .map_err(|error| Error::NotYet(format!("invalid label selector: {error}")))
+        .map_err(|error| Error::Retry(format!("invalid label selector: {error}")))
 }
 
 /// The pods of an owner, after adopting and releasing as its selector says.
@@ -87,7 +87,7 @@ pub(crate) async fn claim_pods<O: PodOwner>(
     client: &Client,
     owner: &O,
     pods: &Cache<PodView>,
-    worth_adopting: impl Fn(&PodView) -> bool,
+    is_adoptable: impl Fn(&PodView) -> bool,
 ) -> Result<Vec<Arc<PodView>>, Error> {
     let selector = selector_of(owner)?;
     let meta = owner.meta();
@@ -96,8 +96,9 @@ pub(crate) async fn claim_pods<O: PodOwner>(
     let selects =
         |labels: &BTreeMap<String, String>| !selector.selects_all() && selector.matches(labels);
     let candidates = owned.into_iter().chain(orphans);
-    let candidates = candidates.filter(|pod| O::CLAIMS_ENDED || !is_over(pod)).collect::<Vec<_>>();
-    claims::claim_by(client, owner, candidates, selects, worth_adopting, O::adoption).await
+    let candidates =
+        candidates.filter(|pod| O::CLAIMS_FINISHED || !is_finished(pod)).collect::<Vec<_>>();
+    claims::claim_by(client, owner, candidates, selects, is_adoptable, O::adoption).await
 }
 
 #[cfg(test)]

@@ -17,13 +17,13 @@ pub(crate) fn phase_of(pod: &PodView) -> &str {
 }
 
 /// Whether its phase is `Succeeded` or `Failed`.
-pub(crate) fn is_over(pod: &PodView) -> bool {
+pub(crate) fn is_finished(pod: &PodView) -> bool {
     is_terminal(Some(phase_of(pod)))
 }
 
 /// Whether it is neither finished nor terminating.
 pub(crate) fn is_active(pod: &PodView) -> bool {
-    !is_over(pod) && pod.metadata.deletion_timestamp.is_none()
+    !is_finished(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
 pub(crate) fn condition<'a>(pod: &'a PodView, type_: &str) -> Option<&'a PodCondition> {

@@ -10,7 +10,7 @@ use kijabi_client::pod_view::{Container, PodView};
 use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 use kijabi_common::ip::{Dual, Family};
 
-use crate::pods::{is_over, is_ready, node_of};
+use crate::pods::{is_finished, is_ready, node_of};
 
 /// The label that marks Endpoints and slices of headless Services.
 pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
@@ -56,7 +56,7 @@ pub(crate) fn families_of(service: &Service) -> Dual<Family> {
 /// The pod's IP of this family, unless the pod has finished.
 pub(crate) fn address_of(pod: &PodView, family: Family) -> Option<&str> {
     let mut all = addresses(pod).into_iter().flatten();
-    all.find(|it| !it.is_empty() && Family::of_text(it) == family).filter(|_| !is_over(pod))
+    all.find(|it| !it.is_empty() && Family::of_text(it) == family).filter(|_| !is_finished(pod))
 }
 
 fn addresses(pod: &PodView) -> [Option<&str>; 2] {
@@ -138,14 +138,15 @@ pub(crate) fn selecting(services: &Cache<Service>, pod: &PodView) -> Vec<Arc<Ser
 }
 
 /// Queues the Services that selected a changed pod before, or select it now.
-pub(crate) fn wake_on_pods(
+pub(crate) fn enqueue_on_pods(
     pods: &Cache<PodView>,
     services: &Arc<Cache<Service>>,
     queue: &Arc<WorkQueue<Key>>,
 ) {
     let (services, queue) = (services.clone(), queue.clone());
     pods.subscribe(move |change: &ObjectChange<PodView>| {
-        if change.old.as_deref().map(shown) == change.new.as_deref().map(shown) {
+        if change.old.as_deref().map(endpoint_fields) == change.new.as_deref().map(endpoint_fields)
+        {
             return;
         }
         for pod in [&change.old, &change.new].into_iter().flatten() {
@@ -157,13 +158,13 @@ pub(crate) fn wake_on_pods(
 }
 
 /// The fields of a pod that affect endpoints. Other changes are ignored.
-type Shown<'a> =
+type EndpointFields<'a> =
     ([Option<&'a str>; 2], bool, bool, bool, &'a str, Option<&'a BTreeMap<String, String>>);
 
-fn shown(pod: &PodView) -> Shown<'_> {
+fn endpoint_fields(pod: &PodView) -> EndpointFields<'_> {
     (
         addresses(pod),
-        is_over(pod),
+        is_finished(pod),
         is_ready(pod),
         pod.metadata.deletion_timestamp.is_some(),
         node_of(pod),

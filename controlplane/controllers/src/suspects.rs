@@ -38,7 +38,7 @@ pub(crate) fn wake(
 
 /// Shows a Service's pods on suspected nodes as not ready, where others can take their traffic. A deleted
 /// Node counts, too: its pods stay ready until they are collected.
-pub(crate) fn discount(service: &Service, pods: &mut [Arc<PodView>], nodes: &Cache<Node>) {
+pub(crate) fn mark_not_ready(service: &Service, pods: &mut [Arc<PodView>], nodes: &Cache<Node>) {
     let is_suspect = |pod: &PodView| {
         let node = node_of(pod);
         !node.is_empty() && nodes.get(&Key::new("", node)).is_none_or(|it| is_suspected(&it))

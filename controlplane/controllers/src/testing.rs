@@ -115,7 +115,7 @@ impl Extremes {
     }
 
     /// A number, or a percentage up to 100.
-    pub(crate) fn portion(&mut self) -> Value {
+    pub(crate) fn int_or_percent(&mut self) -> Value {
         let count = json!(self.count());
         self.of(&[count, json!("0%"), json!("1%"), json!("100%")])
     }

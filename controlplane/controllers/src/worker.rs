@@ -16,7 +16,7 @@ use kijabi_common::{panics, tasks};
 use parking_lot::Mutex;
 
 use crate::caches::Inputs;
-use crate::error::{Error, is_namespace_going};
+use crate::error::{Error, is_namespace_terminating};
 use crate::{Context, limits};
 
 /// One controller's work on one key.
@@ -39,7 +39,7 @@ trait Controller: Send + Sync {
 
     fn name(&self) -> &'static str;
 
-    fn pass<'a>(&'a self, key: &'a Self::Key) -> BoxFuture<'a, Result<Option<Duration>, Error>>;
+    fn sync<'a>(&'a self, key: &'a Self::Key) -> BoxFuture<'a, Result<Option<Duration>, Error>>;
 }
 
 impl<R: Reconcile> Controller for R {
@@ -49,15 +49,15 @@ impl<R: Reconcile> Controller for R {
         R::NAME
     }
 
-    fn pass<'a>(&'a self, key: &'a R::Key) -> BoxFuture<'a, Result<Option<Duration>, Error>> {
+    fn sync<'a>(&'a self, key: &'a R::Key) -> BoxFuture<'a, Result<Option<Duration>, Error>> {
         Box::pin(self.reconcile(key))
     }
 }
 
 /// Consecutive failures of a key before it is logged; they take more than a second.
-const FAILURES_TO_TELL: u32 = 8;
+const LOG_AFTER_FAILURES: u32 = 8;
 /// Many keys may fail for one reason, so a controller logs at most once in this time.
-const TELL_PERIOD: Duration = Duration::from_secs(10);
+const LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// Starts `count` workers on `queue`. They wait for the controller's caches to sync, or they would
 /// recreate objects that exist.
@@ -81,10 +81,10 @@ fn spawn_workers<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
     let name = controller.name();
     queue.measure(name);
     let listed = caches.start(name, &context.term);
-    let complaints = Arc::new(Complaints::default());
+    let log_limiter = Arc::new(LogLimiter::default());
     for _ in 0..count {
         let mut listed = listed.clone();
-        let work = work(controller.clone(), queue.clone(), complaints.clone());
+        let work = work(controller.clone(), queue.clone(), log_limiter.clone());
         let worker = tasks::spawn_until(name, context.term.clone(), async move {
             for one in &mut listed {
                 if one.wait_for(|listed| *listed).await.is_err() {
@@ -100,24 +100,24 @@ fn spawn_workers<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
 async fn work<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
     controller: Arc<dyn Controller<Key = K>>,
     queue: Arc<WorkQueue<K>>,
-    complaints: Arc<Complaints>,
+    log_limiter: Arc<LogLimiter>,
 ) {
     let name = controller.name();
     loop {
         let key = queue.next().await;
         let began = clock::now();
-        let pass = panics::catch_async(name, async { controller.pass(&key).await });
-        let (outcome, busy) = longest_poll(pass).await;
+        let sync = panics::catch_async(name, async { controller.sync(&key).await });
+        let (outcome, busy) = longest_poll(sync).await;
         let outcome = outcome.unwrap_or_else(|panic| {
             tracing::error!(controller = name, %key, "reconcile panicked");
-            Err(Error::NotYet(panic.to_string()))
+            Err(Error::Retry(panic.to_string()))
         });
         metrics::worked(name, began.elapsed());
         release(&queue, &key, busy);
         match outcome {
             Ok(again) => {
                 let failures = queue.forget(&key);
-                if failures >= FAILURES_TO_TELL {
+                if failures >= LOG_AFTER_FAILURES {
                     tracing::info!(controller = name, %key, failures, "reconcile succeeded again");
                 }
                 if let Some(wait) = again {
@@ -126,14 +126,14 @@ async fn work<K: Ord + Clone + Send + Sync + fmt::Display + 'static>(
             }
             Err(Error::CacheBehind) => queue.add_after(key, limits::CACHE_POLL),
             // The object is about to go, unless the server meant an earlier namespace of that name.
-            Err(Error::Api(error)) if is_namespace_going(&error) => {
+            Err(Error::Api(error)) if is_namespace_terminating(&error) => {
                 queue.forget(&key);
                 queue.add_after(key, limits::NAMESPACE_POLL);
             }
             Err(error) => {
                 metrics::retried(name);
                 let failures = queue.retry(key.clone());
-                match complaints.next(failures, clock::now()) {
+                match log_limiter.next(failures, clock::now()) {
                     Some(others) => tracing::warn!(
                         controller = name, %key, %error, failures, others, "reconcile failed, retrying"
                     ),
@@ -159,7 +159,7 @@ async fn longest_poll<T>(future: impl Future<Output = T>) -> (T, Duration) {
     (output, longest)
 }
 
-/// CPU time of this thread. By the wall clock, every pass is expensive on a busy machine.
+/// CPU time of this thread. By the wall clock, every sync is expensive on a busy machine.
 fn thread_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
@@ -172,28 +172,28 @@ fn release<K: Ord + Clone + Send + Sync + 'static>(
     key: &K,
     busy: Duration,
 ) {
-    if busy < limits::CHEAP_PASS {
+    if busy < limits::CHEAP_SYNC {
         return queue.done(key);
     }
     let (queue, key) = (queue.clone(), key.clone());
     tasks::spawn("rest", async move {
-        tokio::time::sleep((busy * limits::REST_FACTOR).min(limits::REST_MAX)).await;
+        tokio::time::sleep((busy * limits::COOLDOWN_FACTOR).min(limits::COOLDOWN_MAX)).await;
         queue.done(&key);
     });
 }
 
 /// When a controller last logged a failure, and how many it has suppressed since.
 #[derive(Debug, Default)]
-struct Complaints(Mutex<(Option<Instant>, usize)>);
+struct LogLimiter(Mutex<(Option<Instant>, usize)>);
 
-impl Complaints {
+impl LogLimiter {
     /// If this failure should be logged, the number suppressed before it.
     fn next(&self, failures: u32, now: Instant) -> Option<usize> {
-        if failures < FAILURES_TO_TELL || !failures.is_power_of_two() {
+        if failures < LOG_AFTER_FAILURES || !failures.is_power_of_two() {
             return None;
         }
         let mut state = self.0.lock();
-        if state.0.is_some_and(|last| now.duration_since(last) < TELL_PERIOD) {
+        if state.0.is_some_and(|last| now.duration_since(last) < LOG_PERIOD) {
             state.1 += 1;
             return None;
         }
@@ -211,15 +211,15 @@ mod tests {
 
     #[test]
     fn a_failure_that_stays_is_told_again_and_again_but_never_floods_the_log() {
-        let complaints = Complaints::default();
+        let log_limiter = LogLimiter::default();
         let start = clock::now();
-        let told: Vec<u32> =
-            (1..200).filter(|&n| complaints.next(n, start + TELL_PERIOD * n).is_some()).collect();
-        assert_eq!(told, [8, 16, 32, 64, 128]);
-        let later = start + TELL_PERIOD * 500;
-        let told: Vec<_> = (0..9).filter_map(|_| complaints.next(8, later)).collect();
-        assert_eq!(told, [0], "one line for nine keys");
-        assert_eq!(complaints.next(8, later + TELL_PERIOD), Some(8));
+        let logged: Vec<u32> =
+            (1..200).filter(|&n| log_limiter.next(n, start + LOG_PERIOD * n).is_some()).collect();
+        assert_eq!(logged, [8, 16, 32, 64, 128]);
+        let later = start + LOG_PERIOD * 500;
+        let logged: Vec<_> = (0..9).filter_map(|_| log_limiter.next(8, later)).collect();
+        assert_eq!(logged, [0], "one line for nine keys");
+        assert_eq!(log_limiter.next(8, later + LOG_PERIOD), Some(8));
     }
 
     struct Failing;
@@ -229,7 +229,7 @@ mod tests {
         const NAME: &'static str = "always-failing";
 
         async fn reconcile(&self, _: &Self::Key) -> Result<Option<Duration>, Error> {
-            Err(Error::NotYet("it never works".to_owned()))
+            Err(Error::Retry("it never works".to_owned()))
         }
     }
 
@@ -280,6 +280,6 @@ mod tests {
         queue.add("large");
         queue.add("small");
         assert_eq!((queue.next().await, start.elapsed()), ("small", Duration::ZERO));
-        assert_eq!((queue.next().await, start.elapsed()), ("large", limits::REST_MAX));
+        assert_eq!((queue.next().await, start.elapsed()), ("large", limits::COOLDOWN_MAX));
     }
 }

@@ -18,14 +18,14 @@ struct Entry {
 
 /// Responses by their encoded upstream query.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct ResponseCache {
     new: HashMap<Vec<u8>, Entry>,
     old: HashMap<Vec<u8>, Entry>,
 }
 
-// === impl Answers ===
+// === impl ResponseCache ===
 
-impl Answers {
+impl ResponseCache {
     /// An unexpired response, with its remaining TTL.
     pub(super) fn get(&self, question: &[u8], now: u64) -> Option<Message> {
         let entry = self.new.get(question).or_else(|| self.old.get(question))?;
@@ -58,18 +58,18 @@ mod tests {
     use super::super::message::{parse_name, tests::resolved};
     use super::*;
 
-    fn put(answers: &mut Answers, name: &str, ttl: u32) -> Vec<u8> {
+    fn put(answers: &mut ResponseCache, name: &str, ttl: u32) -> Vec<u8> {
         answers.put(name.into(), &resolved(&parse_name(name).unwrap(), ttl), 100);
         name.into()
     }
 
     #[test]
     fn answers_hold_as_long_as_they_say_and_never_fill_the_memory() {
-        let mut answers = Answers::default();
+        let mut answers = ResponseCache::default();
         let short = put(&mut answers, "a.example", 10);
         let long = put(&mut answers, "b.example", 3_600);
         let never = put(&mut answers, "c.example", 0);
-        let left = |answers: &Answers, question: &[u8], now| {
+        let left = |answers: &ResponseCache, question: &[u8], now| {
             answers.get(question, now).map(|answer| answer.answers[0].ttl)
         };
         assert_eq!(left(&answers, &short, 104), Some(6));

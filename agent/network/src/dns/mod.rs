@@ -49,7 +49,7 @@ pub const POD_CONTAINER: &str = "coredns";
 /// Their image, which is never pulled.
 pub const POD_IMAGE: &str = "kijabi:built-in";
 /// The largest accepted query.
-const QUESTION_BYTES: usize = 4_096;
+const QUERY_BYTES: usize = 4_096;
 /// Largest answer over TCP.
 const TCP_BYTES: u16 = u16::MAX;
 /// The idle timeout of a TCP connection.
@@ -217,7 +217,7 @@ impl Server {
     }
 
     async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>, shutdown: Shutdown) {
-        let mut buffer = [0; QUESTION_BYTES];
+        let mut buffer = [0; QUERY_BYTES];
         loop {
             // Errors are ICMP reports about earlier responses.
             let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
@@ -231,7 +231,7 @@ impl Server {
                     continue;
                 }
             };
-            if let Some(answer) = self.at_once(&request) {
+            if let Some(answer) = self.resolve_locally(&request) {
                 self.note(client, &request, &answer, began);
                 send(&socket, client, &request, &answer, began).await;
                 continue;
@@ -243,7 +243,7 @@ impl Server {
             let (server, socket) = (self.clone(), socket.clone());
             tasks::spawn_isolated("name", shutdown.clone(), async move {
                 let _place = place;
-                if let Some(answer) = server.later(&request, false).await {
+                if let Some(answer) = server.resolve(&request, false).await {
                     server.note(client, &request, &answer, began);
                     send(&socket, client, &request, &answer, began).await;
                 }
@@ -263,16 +263,16 @@ impl Server {
             let server = self.clone();
             tasks::spawn_isolated("dns-connection", shutdown.clone(), async move {
                 let _permit = permit;
-                let _ = server.converse(stream, client).await;
+                let _ = server.serve_connection(stream, client).await;
             });
         }
     }
 
-    async fn converse(&self, mut stream: TcpStream, client: SocketAddr) -> io::Result<()> {
+    async fn serve_connection(&self, mut stream: TcpStream, client: SocketAddr) -> io::Result<()> {
         loop {
             let read_one = async {
                 let length = usize::from(stream.read_u16().await?);
-                if length > QUESTION_BYTES {
+                if length > QUERY_BYTES {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
                 let mut bytes = vec![0; length];
@@ -283,8 +283,8 @@ impl Server {
             let answer = match Request::read(&bytes) {
                 Err(refused) => refused,
                 Ok(request) => {
-                    let answer = match self.at_once(&request) {
-                        None => self.later(&request, true).await,
+                    let answer = match self.resolve_locally(&request) {
+                        None => self.resolve(&request, true).await,
                         answer => answer,
                     };
                     let answer = answer.inspect(|answer| {
@@ -307,7 +307,7 @@ impl Server {
     }
 
     /// The response, if it needs no upstream query.
-    fn at_once(&self, request: &Request) -> Option<Message> {
+    fn resolve_locally(&self, request: &Request) -> Option<Message> {
         if !self.zone.is_ready() {
             return None;
         }
@@ -317,9 +317,9 @@ impl Server {
 
     /// Resolves a query that needs upstream servers or CNAME chasing. `None` drops it, so that the
     /// client retries.
-    async fn later(&self, request: &Request, is_tcp: bool) -> Option<Message> {
+    async fn resolve(&self, request: &Request, is_tcp: bool) -> Option<Message> {
         if !self.zone.has(&request.query.name) {
-            return Some(self.outside(request, is_tcp).await.unwrap_or_else(failure));
+            return Some(self.resolve_external(request, is_tcp).await.unwrap_or_else(failure));
         }
         if !self.zone.is_ready() {
             // Unsynced caches must not cause NXDOMAIN, and even SERVFAIL makes resolvers move on in
@@ -336,7 +336,7 @@ impl Server {
                 continue;
             }
             let asked = Request::new(target, request.query.query_type);
-            let answer = self.outside(&asked, is_tcp).await;
+            let answer = self.resolve_external(&asked, is_tcp).await;
             let Some(answer) = answer.filter(|it| !is_failure(it)) else {
                 return Some(failure());
             };
@@ -349,7 +349,7 @@ impl Server {
     }
 
     /// Resolves a name outside the cluster domain: custom hosts, node names, then upstream.
-    async fn outside(&self, request: &Request, is_tcp: bool) -> Option<Message> {
+    async fn resolve_external(&self, request: &Request, is_tcp: bool) -> Option<Message> {
         let (name, asked) = (&request.query.name, request.query.query_type);
         let custom = self.upstream.custom.lock().hosts.get(name).cloned();
         let known = custom.or_else(|| Some(self.zone.node(name)?.iter().collect()));

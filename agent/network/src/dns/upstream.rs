@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, timeout};
 
-use super::cache::Answers;
+use super::cache::ResponseCache;
 use super::custom::Custom;
 use super::decode::decode;
 use super::forwarders::Forwarders;
@@ -32,13 +32,13 @@ const UNSUPPORTED: &str = "the built-in DNS server knows only `hosts` with inlin
 /// The bits QR and TC in the third byte of a message.
 const TRUNCATED_RESPONSE: u8 = 0x82;
 /// The timeout per server.
-const SERVER_MAX: Duration = Duration::from_secs(2);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The UDP receive buffer, larger than the size that queries advertise.
 const ANSWER_BYTES: usize = 4_096;
 /// The overall timeout. Clients retry after five seconds.
-const ALL_MAX: Duration = Duration::from_millis(4_500);
+const TOTAL_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// How long the servers from resolv.conf are cached.
-const SERVERS_LAST: Duration = Duration::from_secs(5);
+const SERVERS_TTL: Duration = Duration::from_secs(5);
 /// The least time between two health checks of a server.
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
@@ -52,7 +52,7 @@ struct Health {
 /// The upstream servers and the cache of their responses.
 #[derive(Debug)]
 pub(super) struct Upstream {
-    answers: Mutex<Answers>,
+    answers: Mutex<ResponseCache>,
     forwarders: Mutex<Forwarders>,
     pub(super) custom: Mutex<Custom>,
     servers: Mutex<Option<(Instant, Vec<SocketAddr>)>>,
@@ -108,7 +108,7 @@ impl Upstream {
                 events.note(&**change.latest(), EventType::Warning, "Unsupported", "", message);
             }
             *self.custom.lock() = custom;
-            *self.answers.lock() = Answers::default();
+            *self.answers.lock() = ResponseCache::default();
         });
         let config = watcher::Config::default().fields(super::CUSTOM);
         spawn_watch(
@@ -125,7 +125,7 @@ impl Upstream {
         match Forwarders::parse(data, self.own) {
             Ok(forwarders) => {
                 *self.forwarders.lock() = forwarders;
-                *self.answers.lock() = Answers::default();
+                *self.answers.lock() = ResponseCache::default();
             }
             Err(error) => tracing::error!(error, "ignoring the ConfigMap kube-system/kube-dns"),
         }
@@ -150,7 +150,7 @@ impl Upstream {
         let servers = [up, down].concat();
         let twice = servers.iter().chain(&servers);
         let mut refused = None;
-        let found = timeout(ALL_MAX, async {
+        let found = timeout(TOTAL_TIMEOUT, async {
             for server in twice {
                 question.metadata.id = rng::below(1 << 16) as u16;
                 let asked = async {
@@ -160,7 +160,7 @@ impl Upstream {
                         by_udp(*server, &question).await
                     }
                 };
-                match timeout(SERVER_MAX, asked).await {
+                match timeout(SERVER_TIMEOUT, asked).await {
                     Ok(Ok(answer)) if is_failure(&answer) => refused = Some(answer),
                     Ok(Ok(answer)) => return Some(answer),
                     Ok(Err(error)) => {
@@ -192,7 +192,7 @@ impl Upstream {
             (query.name, query.query_type) = (Name::root(), RecordType::NS);
         }
         tasks::detach("dns-health-check", async move {
-            if matches!(timeout(SERVER_MAX, by_udp(server, &question)).await, Ok(Ok(_))) {
+            if matches!(timeout(SERVER_TIMEOUT, by_udp(server, &question)).await, Ok(Ok(_))) {
                 health.lock().down.remove(&server);
             } else if health.lock().down.insert(server) {
                 tracing::warn!(%server, "a DNS server is down, and is asked last until it answers");
@@ -206,7 +206,7 @@ impl Upstream {
         let mut known = self.servers.lock();
         let now = clock::now();
         if let Some((read, servers)) = &*known
-            && now.duration_since(*read) < SERVERS_LAST
+            && now.duration_since(*read) < SERVERS_TTL
         {
             return servers.clone();
         }

@@ -26,7 +26,7 @@ const VERSION: &str = "1.1.0";
 pub(super) struct Zone {
     domain: Name,
     /// The labels of the domain in lower case.
-    words: Vec<String>,
+    labels: Vec<String>,
     directory: Directory,
 }
 
@@ -52,7 +52,7 @@ struct Port {
 // === impl Found ===
 
 impl Found {
-    fn nothing() -> Self {
+    fn no_data() -> Self {
         Self { exists: true, ..Self::default() }
     }
 
@@ -67,7 +67,7 @@ impl Zone {
     /// `None` if the domain is invalid.
     pub(super) fn new(domain: &str, directory: Directory) -> Option<Self> {
         let domain = parse_name(domain)?;
-        Some(Self { words: words(&domain), domain, directory })
+        Some(Self { labels: labels(&domain), domain, directory })
     }
 
     /// Whether a name is in the cluster's domain.
@@ -81,19 +81,21 @@ impl Zone {
     }
 
     /// `None` if the query must be forwarded.
-    pub(super) fn find(&self, name: &Name, asked: RecordType) -> Option<Found> {
-        let words = words(name);
-        let Some(inside) = words.strip_suffix(self.words.as_slice()) else {
-            return (asked == RecordType::PTR).then(|| self.name_of(name, &words)).flatten();
+    pub(super) fn find(&self, name: &Name, query_type: RecordType) -> Option<Found> {
+        let labels = labels(name);
+        let Some(inside) = labels.strip_suffix(self.labels.as_slice()) else {
+            return (query_type == RecordType::PTR)
+                .then(|| self.reverse_lookup(name, &labels))
+                .flatten();
         };
         let inside: Vec<&str> = inside.iter().map(String::as_str).collect();
         Some(match *inside.as_slice() {
-            [] if asked == RecordType::SOA => Found::with(vec![self.authority()]),
-            ["dns-version"] if asked == RecordType::TXT => {
+            [] if query_type == RecordType::SOA => Found::with(vec![self.authority()]),
+            ["dns-version"] if query_type == RecordType::TXT => {
                 let version = rdata::TXT::try_new([VERSION.as_bytes()].into_iter()).ok()?;
                 Found::with(vec![record(name, RData::TXT(version))])
             }
-            [] | ["dns-version" | "svc" | "pod"] | [_, "pod"] => Found::nothing(),
+            [] | ["dns-version" | "svc" | "pod"] | [_, "pod"] => Found::no_data(),
             // NODATA for any label would make musl stop searching before it reaches the right
             // domain.
             [namespace, "svc"] => {
@@ -101,12 +103,14 @@ impl Zone {
             }
             [address, _, "pod"] => {
                 let found = [".", ":"].iter().find_map(|it| address.replace('-', it).parse().ok());
-                found.map(|address| addresses(name, asked, [address])).unwrap_or_default()
+                found.map(|address| addresses(name, query_type, [address])).unwrap_or_default()
             }
             [ref more @ .., service, namespace, "svc"] => {
                 let key = Key::new(namespace, service);
                 let service = self.directory.services.get(&key);
-                service.map(|it| self.service(name, asked, &key, &it, more)).unwrap_or_default()
+                service
+                    .map(|it| self.service(name, query_type, &key, &it, more))
+                    .unwrap_or_default()
             }
             _ => Found::default(),
         })
@@ -114,7 +118,7 @@ impl Zone {
 
     /// The addresses of the Node of this name.
     pub(super) fn node(&self, name: &Name) -> Option<Dual<IpAddr>> {
-        self.directory.nodes.get(&Key::new("", words(name).join(".")))?.internal_addresses()
+        self.directory.nodes.get(&Key::new("", labels(name).join(".")))?.internal_addresses()
     }
 
     /// The SOA record, which sets the negative caching TTL.
@@ -129,16 +133,16 @@ impl Zone {
     fn service(
         &self,
         name: &Name,
-        asked: RecordType,
+        query_type: RecordType,
         key: &Key,
         service: &Service,
         more: &[&str],
     ) -> Found {
-        let Some(spec) = &service.spec else { return Found::nothing() };
+        let Some(spec) = &service.spec else { return Found::no_data() };
         if spec.type_.as_deref() == Some("ExternalName") {
             let target = spec.external_name.as_deref().and_then(parse_name);
             let Some(target) = target.filter(|_| more.is_empty()) else { return Found::default() };
-            let alias = Some(target.clone()).filter(|_| asked != RecordType::CNAME);
+            let alias = Some(target.clone()).filter(|_| query_type != RecordType::CNAME);
             return Found {
                 alias,
                 ..Found::with(vec![record(name, RData::CNAME(rdata::CNAME(target)))])
@@ -146,28 +150,30 @@ impl Zone {
         }
         let address = cluster_ips(service);
         match (more, address) {
-            ([], _) if asked == RecordType::SRV => self.ports(name, key, service, address, None),
+            ([], _) if query_type == RecordType::SRV => {
+                self.ports(name, key, service, address, None)
+            }
             ([port, protocol], _) if port.starts_with('_') && protocol.starts_with('_') => {
                 let wanted = Some((&port[1..], &protocol[1..]));
                 let mut found = self.ports(name, key, service, address, wanted);
                 found.exists = !found.answers.is_empty();
-                if asked != RecordType::SRV {
+                if query_type != RecordType::SRV {
                     (found.answers, found.additionals) = (Vec::new(), Vec::new());
                 }
                 found
             }
-            ([], Some(all)) => addresses(name, asked, all.iter()),
+            ([], Some(all)) => addresses(name, query_type, all.iter()),
             ([], None) => {
                 let slices = self.directory.slices_of(key);
                 let all = ready(&slices, |_, address, _| Some(address));
-                if all.is_empty() { Found::default() } else { addresses(name, asked, all) }
+                if all.is_empty() { Found::default() } else { addresses(name, query_type, all) }
             }
             ([host], _) => {
                 let slices = self.directory.slices_of(key);
                 let those = ready(&slices, |_, address, it| {
                     (host_of(it, address) == *host).then_some(address)
                 });
-                if those.is_empty() { Found::default() } else { addresses(name, asked, those) }
+                if those.is_empty() { Found::default() } else { addresses(name, query_type, those) }
             }
             _ => Found::default(),
         }
@@ -182,7 +188,7 @@ impl Zone {
         address: Option<Dual<IpAddr>>,
         wanted: Option<(&str, &str)>,
     ) -> Found {
-        let mut found = Found::nothing();
+        let mut found = Found::no_data();
         let is_wanted = |port: &Port| {
             wanted.is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol)
         };
@@ -230,8 +236,8 @@ impl Zone {
     }
 
     /// The PTR records of a cluster IP or a ready endpoint.
-    fn name_of(&self, name: &Name, words: &[String]) -> Option<Found> {
-        let ip = reversed(words)?;
+    fn reverse_lookup(&self, name: &Name, labels: &[String]) -> Option<Found> {
+        let ip = reversed(labels)?;
         let address = ip.to_string();
         let services = self.directory.services_at(&address);
         let services = services.iter().filter_map(|it| self.name_of_service(&Key::of(&**it)));
@@ -303,9 +309,9 @@ fn dashed(address: IpAddr) -> String {
 }
 
 /// The address of a name in `in-addr.arpa` or `ip6.arpa`.
-fn reversed(words: &[String]) -> Option<IpAddr> {
-    let words: Vec<&str> = words.iter().rev().map(String::as_str).collect();
-    let text = match &words[..] {
+fn reversed(labels: &[String]) -> Option<IpAddr> {
+    let labels: Vec<&str> = labels.iter().rev().map(String::as_str).collect();
+    let text = match &labels[..] {
         ["arpa", "in-addr", bytes @ ..] if bytes.len() == 4 => bytes.join("."),
         ["arpa", "ip6", digits @ ..]
             if digits.len() == 32 && digits.iter().all(|it| it.len() == 1) =>
@@ -317,10 +323,12 @@ fn reversed(words: &[String]) -> Option<IpAddr> {
     text.parse().ok()
 }
 
-fn addresses(name: &Name, asked: RecordType, all: impl IntoIterator<Item = IpAddr>) -> Found {
+fn addresses(name: &Name, query_type: RecordType, all: impl IntoIterator<Item = IpAddr>) -> Found {
     let records = all.into_iter().map(|address| address_record(name, address));
     Found::with(
-        records.filter(|it| asked == RecordType::ANY || it.record_type() == asked).collect(),
+        records
+            .filter(|it| query_type == RecordType::ANY || it.record_type() == query_type)
+            .collect(),
     )
 }
 
@@ -338,7 +346,7 @@ fn child(parent: &Name, label: &str) -> Option<Name> {
 }
 
 /// The labels of a name in lower case.
-fn words(name: &Name) -> Vec<String> {
+fn labels(name: &Name) -> Vec<String> {
     name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect()
 }
 
@@ -371,8 +379,8 @@ mod tests {
     }
 
     /// The answers as short lines; `-` is NXDOMAIN, and `?` means forwarded.
-    fn ask(zone: &Zone, name: &str, asked: RecordType) -> Vec<String> {
-        let Some(found) = zone.find(&parse_name(name).unwrap(), asked) else {
+    fn ask(zone: &Zone, name: &str, query_type: RecordType) -> Vec<String> {
+        let Some(found) = zone.find(&parse_name(name).unwrap(), query_type) else {
             return vec!["?".to_owned()];
         };
         assert!(found.exists || found.answers.is_empty());

@@ -6,7 +6,7 @@ use kijabi_common::ip::{IpNet, OfFamily as _};
 use sha2::{Digest as _, Sha256};
 
 use crate::Names;
-use crate::nft::Words as _;
+use crate::nft::Syntax as _;
 use crate::ruleset::{Chain, Hook, Table};
 
 /// A rule's match, as `iptables` and as `nft` write it.

@@ -8,8 +8,8 @@
 
 mod copy;
 mod plan;
+mod pod_view;
 mod rule_set;
-mod seen;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -32,15 +32,15 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use self::copy::OwnedCopy;
-use self::plan::{Rules, World, plan};
+use self::plan::{Inputs, Rules, plan};
+use self::pod_view::{Member, PodView};
 use self::rule_set::{RuleSet, removal};
-use self::seen::{Member, SeenPod};
 use self::table::Leftovers;
 use crate::limits::NAMESPACE_POLICY_RULES_MAX;
 use crate::links::{self, Change, Setting};
 use crate::nft::{TableId, nft};
 use crate::proxy::kernel::filter_bridges;
-use crate::ruleset::Written;
+use crate::ruleset::TableStamp;
 use crate::services::Directory;
 use crate::{Error, Monitor, Names};
 
@@ -52,7 +52,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Planning may use at most one part in this many of the time, whatever the cluster's size.
 const SHARE: u32 = 10;
 /// The period of full rewrites, which undo edits by others.
-const ANEW_EVERY: Duration = Duration::from_secs(300);
+const REWRITE_PERIOD: Duration = Duration::from_secs(300);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the API may take to show the address of a pod that has started.
 const STARTING_MAX: Duration = Duration::from_secs(60);
@@ -67,12 +67,12 @@ pub struct Isolation {
     /// The service address of the cluster DNS.
     dns: Option<IpAddr>,
     policies: Arc<Cache<NetworkPolicy>>,
-    pods: Arc<Cache<SeenPod>>,
+    pods: Arc<Cache<PodView>>,
     namespaces: Arc<Cache<Namespace>>,
     /// Pods that have an address which the API does not show yet, by uid and family.
     starting: Mutex<BTreeMap<(String, Family), (Instant, Member)>>,
     /// Numbers the requests of starting pods; `written` is the last one whose rules are in force.
-    asked: AtomicU64,
+    requested: AtomicU64,
     written: watch::Sender<u64>,
     wake: Notify,
     /// Where the built-in ingress connects from, by node.
@@ -84,7 +84,7 @@ pub struct Isolation {
 /// What the kernel has besides the rules.
 struct Tables {
     /// The first table of each family that has one.
-    written: Vec<Written>,
+    written: Vec<TableStamp>,
     leftovers: [Leftovers; 2],
     copy: OwnedCopy,
 }
@@ -102,7 +102,7 @@ impl Isolation {
             pods: Cache::new(&[]),
             namespaces: Cache::new(&[]),
             starting: Mutex::default(),
-            asked: AtomicU64::new(0),
+            requested: AtomicU64::new(0),
             written: watch::Sender::new(0),
             wake: Notify::new(),
             ingress: Mutex::default(),
@@ -153,7 +153,7 @@ impl Isolation {
             // An earlier container has waited.
             return Ok(());
         }
-        let number = self.asked.fetch_add(1, Ordering::SeqCst) + 1;
+        let number = self.requested.fetch_add(1, Ordering::SeqCst) + 1;
         self.wake.notify_one();
         let mut written = self.written.subscribe();
         let written = written.wait_for(|written| *written >= number);
@@ -200,19 +200,19 @@ impl Isolation {
         let (mut is_following, mut changes) = (false, monitor.rules());
         let (mut rules, copy) = (None, OwnedCopy::new(&self.names));
         let mut tables = Tables { written: Vec::new(), leftovers: Default::default(), copy };
-        let mut anew = clock::now() + ANEW_EVERY;
+        let mut anew = clock::now() + REWRITE_PERIOD;
         loop {
             // One list for both steps: rules must not be planned for policies whose pods are unknown.
-            let asked = self.asked.load(Ordering::SeqCst);
+            let requested = self.requested.load(Ordering::SeqCst);
             let policies = self.policies.all();
             if !is_following && !policies.is_empty() {
                 is_following = true;
-                self.follow_pods(client, shutdown).await;
+                self.watch_pods(client, shutdown).await;
                 continue;
             }
             let began = clock::now();
             if began >= anew {
-                (rules, anew) = (None, began + ANEW_EVERY);
+                (rules, anew) = (None, began + REWRITE_PERIOD);
             }
             let this = self.clone();
             let planning = move || RuleSet(Family::ALL.map(|it| this.rules(&policies, it)));
@@ -224,7 +224,7 @@ impl Isolation {
                     let pods = wanted.0.iter().flat_map(|it| it.pods.keys());
                     *self.isolated.lock() = pods.map(|(_, pod)| *pod).collect();
                     rules = Some(wanted);
-                    self.written.send_replace(asked);
+                    self.written.send_replace(requested);
                 }
                 Err(error) => {
                     tracing::error!(%error, "network policies are not in force as they should be");
@@ -232,7 +232,7 @@ impl Isolation {
                 }
             }
             let pause = PAUSE.max((clock::now() - began) * SHARE);
-            let woken = self.next_turn(began, pause, asked);
+            let woken = self.wait_for_change(began, pause, requested);
             tokio::select! {
                 () = tokio::time::sleep_until(due) => {}
                 () = woken => {}
@@ -246,10 +246,10 @@ impl Isolation {
 
     /// Waits for a change and for the end of the pause. A pod that starts cuts the pause short, or
     /// one namespace's large policies would keep the pods of all others waiting.
-    async fn next_turn(&self, began: Instant, pause: Duration, asked: u64) {
+    async fn wait_for_change(&self, began: Instant, pause: Duration, requested: u64) {
         self.wake.notified().await;
         tokio::time::sleep_until(began + PAUSE).await;
-        while clock::now() < began + pause && self.asked.load(Ordering::SeqCst) == asked {
+        while clock::now() < began + pause && self.requested.load(Ordering::SeqCst) == requested {
             tokio::time::sleep_until((clock::now() + PAUSE).min(began + pause)).await;
         }
     }
@@ -271,7 +271,7 @@ impl Isolation {
     }
 
     /// Starts to watch all pods and namespaces, and returns once they are listed.
-    async fn follow_pods(self: &Arc<Self>, client: &kube::Client, shutdown: &Shutdown) {
+    async fn watch_pods(self: &Arc<Self>, client: &kube::Client, shutdown: &Shutdown) {
         let (config, this) = (watcher::Config::default, self.clone());
         self.pods.subscribe(move |_| this.wake.notify_one());
         let (api, with_address) =
@@ -313,7 +313,7 @@ impl Isolation {
         let is_of_it = |address: &IpAddr| address.family() == family;
         let ingress = self.ingress.lock().values().flatten().copied().filter(is_of_it).collect();
         let (policies, dns) = (policies.to_vec(), self.dns.filter(is_of_it));
-        plan(&World { family, policies, ingress, namespaces: self.namespaces.all(), pods, dns })
+        plan(&Inputs { family, policies, ingress, namespaces: self.namespaces.all(), pods, dns })
     }
 
     /// Writes the rules. `old` is what the kernel has, if known.
@@ -332,7 +332,7 @@ impl Isolation {
                 written.clear();
                 nft(&new.whole(&name)).await?;
                 for family in new.families() {
-                    written.push(Written::note(&TableId::new(family, &name), "to-pods").await);
+                    written.push(TableStamp::note(&TableId::new(family, &name), "to-pods").await);
                 }
                 if !new.is_empty() {
                     self.filter_own_bridge().await;
@@ -367,7 +367,7 @@ impl Isolation {
 }
 
 /// Resolves when one of the tables has been removed or replaced.
-async fn lost(tables: &[Written], changes: &mut watch::Receiver<()>) {
+async fn lost(tables: &[TableStamp], changes: &mut watch::Receiver<()>) {
     // It checks first: an earlier call may have been cancelled after it had seen a change.
     while !tables.is_empty() {
         for table in tables {

@@ -17,14 +17,14 @@ use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use kube::core::{Selector, SelectorExt as _};
 use sha2::{Digest as _, Sha256};
 
-use super::seen::{Member, protocol};
+use super::pod_view::{Member, protocol};
 use crate::dns::STANDBY_PORT;
 use crate::limits::NAMESPACE_POLICY_RULES_MAX;
-use crate::nft::Words as _;
+use crate::nft::Syntax as _;
 
 /// Relative to the pod that a policy selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Way {
+pub(super) enum Direction {
     Ingress,
     Egress,
 }
@@ -36,14 +36,14 @@ pub(super) struct Rules {
     pub(super) sets: BTreeMap<String, (bool, BTreeSet<String>)>,
     pub(super) chains: BTreeMap<String, Vec<String>>,
     /// The chains of this node's isolated pods.
-    pub(super) pods: BTreeMap<(Way, IpAddr), String>,
+    pub(super) pods: BTreeMap<(Direction, IpAddr), String>,
     /// Policies of which something was left out.
     pub(super) over_budget: BTreeSet<Key>,
 }
 
 /// The inputs for one IP family.
 #[derive(Debug)]
-pub(super) struct World {
+pub(super) struct Inputs {
     pub(super) family: Family,
     pub(super) policies: Vec<std::sync::Arc<NetworkPolicy>>,
     pub(super) namespaces: Vec<std::sync::Arc<Namespace>>,
@@ -59,7 +59,7 @@ struct Policy<'a> {
     name: &'a str,
     namespace: &'a str,
     selector: Selector,
-    ways: BTreeMap<Way, Vec<Allowed<'a>>>,
+    directions: BTreeMap<Direction, Vec<Allowed<'a>>>,
 }
 
 /// One rule of a policy. An empty list means everything.
@@ -70,16 +70,16 @@ struct Allowed<'a> {
 
 /// Accumulates the rules.
 struct Writer<'a> {
-    world: &'a World,
+    inputs: &'a Inputs,
     labels: BTreeMap<&'a str, &'a BTreeMap<String, String>>,
     rules: Rules,
     /// What each namespace has taken of its budget.
     spent: BTreeMap<String, usize>,
 }
 
-// === impl Way ===
+// === impl Transport ===
 
-impl Way {
+impl Direction {
     pub(super) const BOTH: [Self; 2] = [Self::Egress, Self::Ingress];
 
     /// Its name in the table.
@@ -108,38 +108,39 @@ impl Way {
 }
 
 /// The rules for the pods of this node.
-pub(super) fn plan(world: &World) -> Rules {
+pub(super) fn plan(inputs: &Inputs) -> Rules {
     static NONE: BTreeMap<String, String> = BTreeMap::new();
-    let policies: Vec<Policy<'_>> = world.policies.iter().filter_map(|it| read(it)).collect();
-    let labels = world.namespaces.iter().filter_map(|it| {
+    let policies: Vec<Policy<'_>> = inputs.policies.iter().filter_map(|it| read(it)).collect();
+    let labels = inputs.namespaces.iter().filter_map(|it| {
         Some((it.metadata.name.as_deref()?, it.metadata.labels.as_ref().unwrap_or(&NONE)))
     });
-    let ((rules, spent), ip) = (Default::default(), world.family.ip());
-    let mut writer = Writer { world, labels: labels.collect(), rules, spent };
-    for pod in world.pods.iter().filter(|pod| pod.is_here) {
+    let ((rules, spent), ip) = (Default::default(), inputs.family.ip());
+    let mut writer = Writer { inputs, labels: labels.collect(), rules, spent };
+    for pod in inputs.pods.iter().filter(|pod| pod.is_local) {
         let Some(address) = pod.address else { continue };
         let selects = |policy: &&Policy<'_>| {
             policy.namespace == pod.namespace && policy.selector.matches(&pod.labels)
         };
         let those: Vec<&Policy<'_>> = policies.iter().filter(selects).collect();
-        for way in Way::BOTH {
-            let mut allowed = those.iter().filter_map(|it| Some((*it, it.ways.get(&way)?)));
+        for direction in Direction::BOTH {
+            let mut allowed =
+                those.iter().filter_map(|it| Some((*it, it.directions.get(&direction)?)));
             let Some(first) = allowed.next() else { continue };
             // A pod may always reach itself, for example through a Service.
-            let mut chain = vec![format!("{ip} {} {address} accept", way.other())];
+            let mut chain = vec![format!("{ip} {} {address} accept", direction.other())];
             for (policy, rules) in std::iter::once(first).chain(allowed) {
                 let mut is_whole = true;
                 for rule in rules {
-                    is_whole &= writer.allow(way, policy.namespace, rule, pod, &mut chain);
+                    is_whole &= writer.allow(direction, policy.namespace, rule, pod, &mut chain);
                 }
                 if !is_whole {
                     writer.rules.over_budget.insert(Key::new(policy.namespace, policy.name));
                 }
             }
             chain.push("drop".to_owned());
-            let name = format!("{}/{address}", way.name()).replace(':', "-");
+            let name = format!("{}/{address}", direction.name()).replace(':', "-");
             writer.rules.chains.insert(name.clone(), chain);
-            writer.rules.pods.insert((way, address), name);
+            writer.rules.pods.insert((direction, address), name);
         }
     }
     writer.rules
@@ -148,24 +149,24 @@ pub(super) fn plan(world: &World) -> Rules {
 fn read(policy: &NetworkPolicy) -> Option<Policy<'_>> {
     let spec = policy.spec.as_ref()?;
     let types: Vec<&str> = spec.policy_types.iter().flatten().map(String::as_str).collect();
-    let mut ways = BTreeMap::new();
+    let mut directions = BTreeMap::new();
     if types.contains(&"Ingress") {
         let rules = spec.ingress.iter().flatten().map(|rule| Allowed {
             peers: rule.from.as_deref().unwrap_or_default(),
             ports: rule.ports.as_deref().unwrap_or_default(),
         });
-        ways.insert(Way::Ingress, rules.collect());
+        directions.insert(Direction::Ingress, rules.collect());
     }
     if types.contains(&"Egress") {
         let rules = spec.egress.iter().flatten().map(|rule| Allowed {
             peers: rule.to.as_deref().unwrap_or_default(),
             ports: rule.ports.as_deref().unwrap_or_default(),
         });
-        ways.insert(Way::Egress, rules.collect());
+        directions.insert(Direction::Egress, rules.collect());
     }
     let selector = selector(spec.pod_selector.as_ref())?;
     let name = policy.metadata.name.as_deref().unwrap_or_default();
-    Some(Policy { name, namespace: policy.metadata.namespace.as_deref()?, selector, ways })
+    Some(Policy { name, namespace: policy.metadata.namespace.as_deref()?, selector, directions })
 }
 
 /// A missing selector matches everything. `None` if it is invalid.
@@ -192,7 +193,7 @@ impl Writer<'_> {
         has_ports: bool,
         elements: BTreeSet<String>,
     ) {
-        let cost = self.world.pods.len() / 1_000 + elements.len() / 10;
+        let cost = self.inputs.pods.len() / 1_000 + elements.len() / 10;
         *self.spent.entry(namespace.to_owned()).or_default() += cost;
         self.rules.sets.insert(name.to_owned(), (has_ports, elements));
     }
@@ -200,7 +201,7 @@ impl Writer<'_> {
     /// Adds what a rule allows to a pod's chain. False: not all of it fitted into the budget.
     fn allow(
         &mut self,
-        way: Way,
+        direction: Direction,
         namespace: &str,
         rule: &Allowed<'_>,
         pod: &Member,
@@ -211,23 +212,25 @@ impl Writer<'_> {
         if !self.spend(namespace, pairs.saturating_add(exceptions.map(Vec::len).sum())) {
             return false;
         }
-        if way == Way::Egress {
+        if direction == Direction::Egress {
             chain.extend(self.accept_dns(namespace, rule, pod));
         } else {
             chain.extend(self.accept_ingress(namespace, rule, pod));
         }
         if rule.peers.is_empty() {
-            chain.extend(self.accept(way, namespace, None, rule.ports, pod));
+            chain.extend(self.accept(direction, namespace, None, rule.ports, pod));
         }
         for peer in rule.peers {
             if !self.spend(namespace, 0) {
                 return false;
             }
-            let accept = self.accept(way, namespace, Some(peer), rule.ports, pod);
+            let accept = self.accept(direction, namespace, Some(peer), rule.ports, pod);
             if accept.is_empty() {
                 continue;
             }
-            let Some((source, exceptions)) = self.source(way, namespace, peer) else { continue };
+            let Some((source, exceptions)) = self.source(direction, namespace, peer) else {
+                continue;
+            };
             match accept.as_slice() {
                 [one] if exceptions.is_empty() => chain.push(format!("{source}{one}")),
                 _ => {
@@ -253,17 +256,17 @@ impl Writer<'_> {
         let labels = [("app.kubernetes.io/name".to_owned(), "kijabi-ingress".to_owned())].into();
         let ingress = [Member { namespace: "kube-system".to_owned(), labels, ..Member::default() }];
         let mut peers = rule.peers.iter().filter(|peer| peer.ip_block.is_none());
-        if self.world.ingress.is_empty()
+        if self.inputs.ingress.is_empty()
             || !peers.any(|peer| {
                 self.members(&ingress, namespace, peer).is_some_and(|it| !it.is_empty())
             })
         {
             return None;
         }
-        let sources: Vec<_> = self.world.ingress.iter().map(IpAddr::to_string).collect();
-        let accept = self.accept(Way::Ingress, namespace, None, rule.ports, pod);
+        let sources: Vec<_> = self.inputs.ingress.iter().map(IpAddr::to_string).collect();
+        let accept = self.accept(Direction::Ingress, namespace, None, rule.ports, pod);
         let chain = self.shared_chain(accept);
-        let (ip, ttl) = (self.world.family.ip(), self.world.family.pick("ttl", "hoplimit"));
+        let (ip, ttl) = (self.inputs.family.ip(), self.inputs.family.pick("ttl", "hoplimit"));
         Some(format!(
             "meta l4proto tcp {ip} {ttl} 254 {ip} saddr {{ {} }} jump {chain}",
             sources.join(", ")
@@ -272,7 +275,7 @@ impl Writer<'_> {
 
     /// The rules that accept queries to the agent's DNS server, if `rule` would allow them to CoreDNS.
     fn accept_dns(&self, namespace: &str, rule: &Allowed<'_>, pod: &Member) -> Vec<String> {
-        let Some(service) = self.world.dns else { return Vec::new() };
+        let Some(service) = self.inputs.dns else { return Vec::new() };
         let labels = [("k8s-app".to_owned(), "kube-dns".to_owned())].into();
         let server = [Member { namespace: "kube-system".to_owned(), labels, ..Member::default() }];
         let is_server = |peer: &NetworkPolicyPeer| match &peer.ip_block {
@@ -299,7 +302,7 @@ impl Writer<'_> {
     /// The rules that accept what goes to these ports.
     fn accept(
         &mut self,
-        way: Way,
+        direction: Direction,
         namespace: &str,
         peer: Option<&NetworkPolicyPeer>,
         ports: &[NetworkPolicyPort],
@@ -308,7 +311,7 @@ impl Writer<'_> {
         if ports.is_empty() {
             return vec!["accept".to_owned()];
         }
-        let (mut all, ip) = (Vec::new(), self.world.family.ip());
+        let (mut all, ip) = (Vec::new(), self.inputs.family.ip());
         for port in ports {
             let Some(protocol) = protocol(port.protocol.as_deref()) else { continue };
             match &port.port {
@@ -322,7 +325,7 @@ impl Writer<'_> {
                         if first == last { first.to_string() } else { format!("{first}-{last}") };
                     all.push(format!("meta l4proto {protocol} th dport {range} accept"));
                 }
-                Some(IntOrString::String(name)) if way == Way::Ingress => {
+                Some(IntOrString::String(name)) if direction == Direction::Ingress => {
                     let is_it = |it: &&(String, &str, u16)| it.0 == *name && it.1 == protocol;
                     all.extend(pod.ports.iter().filter(is_it).map(|(_, _, number)| {
                         format!("meta l4proto {protocol} th dport {number} accept")
@@ -343,19 +346,19 @@ impl Writer<'_> {
     /// The match for a peer's packets, and the rules for its `except` ranges.
     fn source(
         &mut self,
-        way: Way,
+        direction: Direction,
         namespace: &str,
         peer: &NetworkPolicyPeer,
     ) -> Option<(String, Vec<String>)> {
-        let (other, ip) = (way.other(), self.world.family.ip());
+        let (other, ip) = (direction.other(), self.inputs.family.ip());
         if let Some(block) = &peer.ip_block {
-            let (range, except) = ranges(block, self.world.family)?;
+            let (range, except) = ranges(block, self.inputs.family)?;
             let except = except.iter().map(|it| format!("{ip} {other} {it} return"));
             return Some((format!("{ip} {other} {range} "), except.collect()));
         }
         let set = format!("peers/{}", digest(&peer_id(namespace, peer)));
         if !self.rules.sets.contains_key(&set) {
-            let members = self.members(&self.world.pods, namespace, peer)?;
+            let members = self.members(&self.inputs.pods, namespace, peer)?;
             let elements = members.iter().filter_map(|it| it.address).map(|it| it.to_string());
             let elements = elements.collect();
             self.add_set(namespace, &set, false, elements);
@@ -378,9 +381,9 @@ impl Writer<'_> {
         }
         let members = match peer {
             Some(peer) if peer.ip_block.is_none() => {
-                self.members(&self.world.pods, namespace, peer)
+                self.members(&self.inputs.pods, namespace, peer)
             }
-            _ => Some(self.world.pods.iter().collect()),
+            _ => Some(self.inputs.pods.iter().collect()),
         };
         let elements = members.into_iter().flatten().flat_map(|pod| {
             let ports = pod.ports.iter().filter(|port| port.0 == name && port.1 == protocol);

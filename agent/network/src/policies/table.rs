@@ -8,9 +8,9 @@ use std::fmt::Write as _;
 
 use kijabi_common::ip::Family;
 
-use super::plan::{Rules, Way};
+use super::plan::{Direction, Rules};
 use crate::bridge::NEIGHBOUR_DISCOVERY;
-use crate::nft::{TableId, Words as _};
+use crate::nft::{Syntax as _, TableId};
 
 /// Unreferenced chains and sets. The kernel may take a moment to release them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,16 +32,17 @@ pub(super) fn whole(table: &TableId, rules: &Rules) -> String {
 /// The commands that fill an empty table.
 pub(super) fn contents(table: &TableId, rules: &Rules) -> String {
     let (mut text, ip, address) = (String::new(), table.family.ip(), table.family.address_type());
-    for way in Way::BOTH {
-        let _ = writeln!(text, "add map {table} {} {{ type {address} : verdict; }}", way.name());
+    for direction in Direction::BOTH {
+        let _ =
+            writeln!(text, "add map {table} {} {{ type {address} : verdict; }}", direction.name());
     }
     // Before the node's own rules, which need not be asked then.
-    for (chain, hook, way) in [
-        ("from-pods", "forward priority -20", Way::Egress),
-        ("to-pods", "forward priority -10", Way::Ingress),
-        ("to-node", "input priority -20", Way::Egress),
+    for (chain, hook, direction) in [
+        ("from-pods", "forward priority -20", Direction::Egress),
+        ("to-pods", "forward priority -10", Direction::Ingress),
+        ("to-node", "input priority -20", Direction::Egress),
     ] {
-        let (map, own) = (way.name(), way.own());
+        let (map, own) = (direction.name(), direction.own());
         let _ = write!(
             text,
             "add chain {table} {chain} {{ type filter hook {hook}; policy accept; }}\n\
@@ -90,11 +91,14 @@ pub(super) fn change(table: &TableId, old: &Rules, new: &Rules) -> String {
             let _ = writeln!(text, "add rule {table} {name} {rule}");
         }
     }
-    for ((way, address), _) in old.pods.iter().filter(|(pod, _)| !new.pods.contains_key(*pod)) {
-        let _ = writeln!(text, "delete element {table} {} {{ {address} }}", way.name());
+    for ((direction, address), _) in old.pods.iter().filter(|(pod, _)| !new.pods.contains_key(*pod))
+    {
+        let _ = writeln!(text, "delete element {table} {} {{ {address} }}", direction.name());
     }
-    for ((way, address), chain) in new.pods.iter().filter(|(pod, _)| !old.pods.contains_key(*pod)) {
-        let map = way.name();
+    for ((direction, address), chain) in
+        new.pods.iter().filter(|(pod, _)| !old.pods.contains_key(*pod))
+    {
+        let map = direction.name();
         let _ = writeln!(text, "add element {table} {map} {{ {address} : goto {chain} }}");
     }
     text

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use kijabi_common::ip::Family;
 use serde_json::{Value, json};
 
-use super::plan::{Rules, World, plan};
-use super::seen::{Member, SeenPod};
+use super::plan::{Inputs, Rules, plan};
+use super::pod_view::{Member, PodView};
 use super::table::{Leftovers, change, whole};
 use crate::nft::TableId;
 
@@ -22,10 +22,10 @@ fn pod(namespace: &str, last: u8, app: &str, port: u16) -> Member {
         "spec": {"nodeName": node, "containers": [{"name": "c", "ports": [
             {"name": "http", "containerPort": port}, {"containerPort": 9}]}]},
         "status": {"phase": "Running", "podIP": format!("172.16.0.{last}")}});
-    serde_json::from_value::<SeenPod>(pod).unwrap().member("here", Family::V4).unwrap()
+    serde_json::from_value::<PodView>(pod).unwrap().member("here", Family::V4).unwrap()
 }
 
-fn world(policies: &[Value]) -> World {
+fn inputs(policies: &[Value]) -> Inputs {
     let policy = |spec: &Value| {
         let policy = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec});
         Arc::new(serde_json::from_value(policy).unwrap())
@@ -35,7 +35,7 @@ fn world(policies: &[Value]) -> World {
         let namespace = json!({"metadata": {"name": name, "labels": labels}});
         Arc::new(serde_json::from_value(namespace).unwrap())
     };
-    World {
+    Inputs {
         family: Family::V4,
         policies: policies.iter().map(policy).collect(),
         dns: None,
@@ -52,8 +52,10 @@ fn world(policies: &[Value]) -> World {
 }
 
 /// The chain of the pod with this last byte; sets are written out.
-fn chain(rules: &Rules, way: &str, last: u8) -> Vec<String> {
-    let Some(chain) = rules.chains.get(&format!("{way}/172.16.0.{last}")) else { return vec![] };
+fn chain(rules: &Rules, direction: &str, last: u8) -> Vec<String> {
+    let Some(chain) = rules.chains.get(&format!("{direction}/172.16.0.{last}")) else {
+        return vec![];
+    };
     let written_out = |rule: &String| {
         let mut rule = rule.clone();
         for (name, (_, elements)) in &rules.sets {
@@ -71,10 +73,10 @@ fn chain(rules: &Rules, way: &str, last: u8) -> Vec<String> {
 #[test]
 fn only_selected_pods_are_isolated_and_only_in_the_ways_that_are_named() {
     let deny = json!({"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Ingress"]});
-    let rules = plan(&world(&[deny]));
+    let rules = plan(&inputs(&[deny]));
     assert_eq!(chain(&rules, "to-pods", 2), ["ip saddr .2 accept", "drop"]);
     assert_eq!(rules.pods.len(), 1, "{rules:?}");
-    assert_eq!(plan(&world(&[])), Rules::default());
+    assert_eq!(plan(&inputs(&[])), Rules::default());
 }
 
 #[test]
@@ -131,12 +133,14 @@ fn what_each_rule_allows() {
         };
         let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "ingress": [of("from")],
             "egress": [of("to")], "policyTypes": ["Ingress", "Egress"]});
-        let rules = plan(&world(&[spec]));
-        for (way, own, wanted) in [("to-pods", "saddr", ingress), ("from-pods", "daddr", egress)] {
+        let rules = plan(&inputs(&[spec]));
+        for (direction, own, wanted) in
+            [("to-pods", "saddr", ingress), ("from-pods", "daddr", egress)]
+        {
             let first = format!("ip {own} .3 accept");
             let mut all = vec![first.as_str(), wanted, "drop"];
             all.retain(|rule| !rule.is_empty());
-            assert_eq!(chain(&rules, way, 3), all, "{rule}");
+            assert_eq!(chain(&rules, direction, 3), all, "{rule}");
         }
     }
 }
@@ -145,10 +149,10 @@ fn what_each_rule_allows() {
 fn a_pod_that_joins_a_set_costs_one_element() {
     let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "policyTypes": ["Ingress"],
         "ingress": [{"from": [{"podSelector": {}}]}]});
-    let mut world = world(&[spec]);
-    let old = plan(&world);
-    world.pods.push(pod("a", 110, "more", 1));
-    let new = plan(&world);
+    let mut inputs = inputs(&[spec]);
+    let old = plan(&inputs);
+    inputs.pods.push(pod("a", 110, "more", 1));
+    let new = plan(&inputs);
     let set = new.sets.keys().next().unwrap();
     let added = format!("add element ip t {set} {{ 172.16.0.110 }}\n");
     assert_eq!(change(&table(), &old, &new), added);
@@ -173,9 +177,9 @@ fn rules_written_for_coredns_open_the_built_in_dns() {
         (json!({"to": [{"ipBlock": {"cidr": "172.16.0.0/16"}}]}), "udp tcp"),
         (json!({"to": [{"ipBlock": internet}]}), ""),
     ] {
-        let mut world = world(&[json!({"policyTypes": ["Egress"], "egress": [rule]})]);
-        world.dns = Some([10, 96, 0, 10].into());
-        let chain = chain(&plan(&world), "from-pods", 2);
+        let mut inputs = inputs(&[json!({"policyTypes": ["Egress"], "egress": [rule]})]);
+        inputs.dns = Some([10, 96, 0, 10].into());
+        let chain = chain(&plan(&inputs), "from-pods", 2);
         let for_dns = chain.iter().filter(|it| it.contains("ct original ip daddr 10.96.0.10"));
         let mut protocols: Vec<_> = for_dns.filter_map(|it| it.split(' ').nth(2)).collect();
         protocols.dedup();
@@ -197,7 +201,7 @@ fn the_kernel_takes_every_transaction() {
         vec![all("db", json!(7))],
         vec![all("web", json!("http"))],
     ];
-    let steps: Vec<Rules> = steps.iter().map(|policies| plan(&world(policies))).collect();
+    let steps: Vec<Rules> = steps.iter().map(|policies| plan(&inputs(policies))).collect();
     let mut transactions = vec![whole(&table(), &steps[0]), whole(&table(), &steps[0])];
     let mut leftovers = Leftovers::default();
     for pair in steps.windows(2) {
@@ -221,7 +225,7 @@ fn a_rule_beyond_the_budget_allows_nothing_and_leaves_the_others_in_force() {
     let peers = vec![json!({"ipBlock": {"cidr": "192.0.2.0/24"}}); 3_000];
     let large = json!({"from": peers, "ports": vec![json!({"port": 81}); 3_000]});
     let rules = json!([large, {"ports": [{"port": 80}]}]);
-    let rules = plan(&world(&[json!({"policyTypes": ["Ingress"], "ingress": rules})]));
+    let rules = plan(&inputs(&[json!({"policyTypes": ["Ingress"], "ingress": rules})]));
     let allowed = ["ip saddr .2 accept", "meta l4proto tcp th dport 80 accept", "drop"];
     assert_eq!(chain(&rules, "to-pods", 2), allowed);
     assert_eq!(rules.over_budget, [kijabi_client::Key::new("a", "p")].into());
@@ -231,7 +235,7 @@ fn a_rule_beyond_the_budget_allows_nothing_and_leaves_the_others_in_force() {
 fn a_pods_second_address_has_the_same_rules_and_only_blocks_of_its_family() {
     let pod = json!({"metadata": {"namespace": "a"}, "spec": {"nodeName": "here"},
         "status": {"podIP": "172.16.0.2", "podIPs": [{"ip": "172.16.0.2"}, {"ip": "fd00:16::2"}]}});
-    let pod = serde_json::from_value::<SeenPod>(pod).unwrap().member("here", Family::V6).unwrap();
+    let pod = serde_json::from_value::<PodView>(pod).unwrap().member("here", Family::V6).unwrap();
     let blocks =
         [json!({"cidr": "0.0.0.0/0"}), json!({"cidr": "fd00::/8", "except": ["fd01::/16"]})];
     let [any, private] = blocks.map(|it| json!({"ipBlock": it}));
@@ -240,7 +244,7 @@ fn a_pods_second_address_has_the_same_rules_and_only_blocks_of_its_family() {
         "egress": [{"ports": [{"port": "http"}, {"port": 53}]}]});
     let (dns, ingress) = ("fd00:96::a".parse().ok(), ["fd00::1".parse().unwrap()].into());
     let rules =
-        plan(&World { family: Family::V6, pods: vec![pod], dns, ingress, ..world(&[spec]) });
+        plan(&Inputs { family: Family::V6, pods: vec![pod], dns, ingress, ..inputs(&[spec]) });
     let listed = crate::nft::ruleset_after(&[whole(&TableId::new(Family::V6, "t"), &rules)]);
     for part in
         ["fd00:16::2 : goto to-pods/", "ip6 saddr fd01::/16 return", "hoplimit 254", "fd00:96::a"]

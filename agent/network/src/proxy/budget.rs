@@ -20,7 +20,7 @@ pub(super) struct Budget {
     admitted: BTreeMap<Key, usize>,
     refused: BTreeMap<Key, usize>,
     /// Refused Services whose event is still to be recorded, with the reason.
-    pub(super) untold: Vec<(Arc<Service>, String)>,
+    pub(super) unreported: Vec<(Arc<Service>, String)>,
 }
 
 impl Budget {
@@ -51,7 +51,7 @@ impl Budget {
                  and its namespace has {} of {NAMESPACE_SERVICE_ENTRIES_MAX} left",
                 NAMESPACE_SERVICE_ENTRIES_MAX - others
             );
-            self.untold.push((service, why));
+            self.unreported.push((service, why));
         }
         None
     }
@@ -114,7 +114,7 @@ mod tests {
             assert!(budget.admit(&second, Some(service(500, 500)), &[]).is_none());
             assert!(budget.admit(&other, Some(service(500, 500)), &[]).is_some());
         }
-        assert_eq!((budget.untold.len(), budget.retries()), (1, vec![]));
+        assert_eq!((budget.unreported.len(), budget.retries()), (1, vec![]));
         budget.admit(&first, None, &[]);
         assert_eq!(budget.retries(), std::slice::from_ref(&second));
         assert!(budget.admit(&second, Some(service(500, 500)), &[]).is_some());

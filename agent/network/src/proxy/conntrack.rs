@@ -12,7 +12,7 @@ use kijabi_common::ip::{self, Family, OfFamily as _};
 use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
 
-use super::plan::Front;
+use super::plan::Frontend;
 use crate::netlink::{self, REQUEST, attribute, attributes, message};
 
 const SUBSYSTEM: u16 = 1 << 8;
@@ -29,22 +29,22 @@ const ASSURED: u32 = 1 << 2;
 struct Flow {
     /// The original tuple, which identifies it.
     tuple: Vec<u8>,
-    asked: SocketAddr,
+    destination: SocketAddr,
     /// The source of the reply direction: the endpoint.
-    answers: SocketAddr,
+    reply_source: SocketAddr,
 }
 
-/// Deletes the flows to `fronts` that lead to none of their endpoints. An endpoint with the
+/// Deletes the flows to `frontends` that lead to none of their endpoints. An endpoint with the
 /// unspecified address matches its port at any address.
 pub(super) fn forget(
     family: Family,
-    fronts: &BTreeMap<Front, BTreeSet<SocketAddr>>,
+    frontends: &BTreeMap<Frontend, BTreeSet<SocketAddr>>,
 ) -> Result<usize, Errno> {
     let own = LazyCell::new(crate::interfaces::global_addresses);
     let is_own = |ip: IpAddr| ip.is_loopback() || own.iter().any(|it| it.net.addr() == ip);
     let mut gone = Vec::new();
     let socket = dump(netlink::family(family), |entry| {
-        gone.extend(flow(entry).filter(|flow| is_stale(flow, fronts, is_own)));
+        gone.extend(flow(entry).filter(|flow| is_stale(flow, frontends, is_own)));
     })?;
     for flow in &gone {
         // No acknowledgement is needed: a flow that has already ended is fine.
@@ -89,17 +89,18 @@ fn dump(family: u8, visit: impl FnMut(&[u8])) -> Result<OwnedFd, Errno> {
 
 fn is_stale(
     flow: &Flow,
-    fronts: &BTreeMap<Front, BTreeSet<SocketAddr>>,
+    frontends: &BTreeMap<Frontend, BTreeSet<SocketAddr>>,
     is_own: impl Fn(IpAddr) -> bool,
 ) -> bool {
-    let port = flow.asked.port();
-    let anywhere = SocketAddr::new(flow.answers.ip().family().unspecified(), flow.answers.port());
-    let has = |ends: &BTreeSet<_>| ends.contains(&flow.answers) || ends.contains(&anywhere);
-    match fronts.get(&(Some(flow.asked.ip()), port)) {
+    let port = flow.destination.port();
+    let anywhere =
+        SocketAddr::new(flow.reply_source.ip().family().unspecified(), flow.reply_source.port());
+    let has = |ends: &BTreeSet<_>| ends.contains(&flow.reply_source) || ends.contains(&anywhere);
+    match frontends.get(&(Some(flow.destination.ip()), port)) {
         Some(endpoints) => !has(endpoints),
         // A node port. An untranslated flow is older than the rule, unless it is for another host.
-        None => fronts.get(&(None, port)).is_some_and(|ends| {
-            !has(ends) && (flow.asked != flow.answers || is_own(flow.asked.ip()))
+        None => frontends.get(&(None, port)).is_some_and(|ends| {
+            !has(ends) && (flow.destination != flow.reply_source || is_own(flow.destination.ip()))
         }),
     }
 }
@@ -108,8 +109,8 @@ fn is_stale(
 fn flow(bytes: &[u8]) -> Option<Flow> {
     let (_, original, tuple) = attributes(bytes).find(|(kind, _, _)| *kind == ORIGINAL)?;
     let reply = attribute(bytes, REPLY)?;
-    let asked = end(original, false)?;
-    Some(Flow { tuple: tuple.to_vec(), asked, answers: end(reply, true)? })
+    let destination = end(original, false)?;
+    Some(Flow { tuple: tuple.to_vec(), destination, reply_source: end(reply, true)? })
 }
 
 /// The source or the destination of one direction of a UDP flow.
@@ -153,7 +154,7 @@ mod tests {
     fn flows_to_endpoints_that_are_gone_are_found() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
         let (client, service) = (at("172.16.0.2:4000"), at("10.96.0.7:53"));
-        let fronts: BTreeMap<Front, BTreeSet<SocketAddr>> = [
+        let frontends: BTreeMap<Frontend, BTreeSet<SocketAddr>> = [
             ((Some(service.ip()), 53), [at("172.16.0.3:5353")].into()),
             ((None, 30053), [at("172.16.0.3:5353")].into()),
             ((Some([10, 96, 0, 10].into()), 53), [at("0.0.0.0:20053")].into()),
@@ -172,18 +173,18 @@ mod tests {
             (UDP, at("10.96.0.10:53"), at("192.0.2.1:20053"), Some(false)),
             (UDP, at("10.96.0.10:53"), at("172.16.0.4:53"), Some(true)),
         ];
-        for (protocol, asked, answers, stale) in cases {
-            let original = tuple(1, protocol, client, asked);
-            let body = [original.clone(), tuple(2, protocol, answers, client)].concat();
+        for (protocol, destination, reply_source, stale) in cases {
+            let original = tuple(1, protocol, client, destination);
+            let body = [original.clone(), tuple(2, protocol, reply_source, client)].concat();
             let sent = [message(GET, 0, IPV4, &body), message(DONE, 0, IPV4, &[])].concat();
             let kinds: Vec<u16> = messages(&sent).map(|(kind, _)| kind).collect();
             assert_eq!(kinds, [GET, DONE]);
             let (_, body) = messages(&sent).next().unwrap();
             let flow = flow(&body[FAMILY_BYTES..]);
             assert_eq!(
-                flow.as_ref().map(|it| is_stale(it, &fronts, is_own)),
+                flow.as_ref().map(|it| is_stale(it, &frontends, is_own)),
                 stale,
-                "{asked} {answers}"
+                "{destination} {reply_source}"
             );
             assert!(flow.is_none_or(|it| it.tuple == original[..it.tuple.len()]));
         }

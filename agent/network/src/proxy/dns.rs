@@ -15,7 +15,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kijabi_common::ip::{self, IpNet, OfFamily as _};
 
 use crate::dns::{HEARTBEAT_EVERY, STANDBY_PORT};
-use crate::nft::{TableId, Words as _};
+use crate::nft::{Syntax as _, TableId};
 
 /// Heartbeats that may be missing before the standbys take over.
 const HEARTBEATS_MISSED_MAX: u32 = 3;

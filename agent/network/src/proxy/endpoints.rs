@@ -10,7 +10,7 @@ use kijabi_common::ip::{Family, OfFamily as _};
 
 /// The node for which endpoints are selected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Topology {
     pub(super) node: String,
     /// Endpoints of the other family do not count.
     pub(super) family: Family,
@@ -41,28 +41,31 @@ struct Candidate<'a> {
 pub(super) fn targets<'a>(
     slices: impl IntoIterator<Item = &'a EndpointSlice>,
     port: &ServicePort,
-    place: &Place,
+    topology: &Topology,
 ) -> Targets {
     let mut found: BTreeMap<SocketAddr, Candidate<'a>> = BTreeMap::new();
-    for slice in slices.into_iter().filter(|slice| slice.address_type == place.family.name()) {
+    for slice in slices.into_iter().filter(|slice| slice.address_type == topology.family.name()) {
         let Some(number) = port_number(slice, port) else { continue };
         for endpoint in slice.endpoints.iter().flatten() {
             let address = endpoint.addresses.first().and_then(|it| it.parse::<IpAddr>().ok());
-            let Some(address) = address.filter(|it| it.family() == place.family) else { continue };
-            let (key, candidate) = (SocketAddr::new(address, number), candidate(endpoint, place));
+            let Some(address) = address.filter(|it| it.family() == topology.family) else {
+                continue;
+            };
+            let (key, candidate) =
+                (SocketAddr::new(address, number), candidate(endpoint, topology));
             // An endpoint may briefly be in two slices. The ready copy wins.
             if found.get(&key).is_none_or(|known| candidate.is_ready && !known.is_ready) {
                 found.insert(key, candidate);
             }
         }
     }
-    let near = nearness(found.values(), place);
-    let all = usable(&found, |it| near.is_none_or(|near| near(it.endpoint, place)));
+    let near = hint_filter(found.values(), topology);
+    let all = usable(&found, |it| near.is_none_or(|near| near(it.endpoint, topology)));
     let local_ready = found.values().filter(|it| it.is_local && it.is_ready).count();
     Targets { all, local: usable(&found, |it| it.is_local), local_ready }
 }
 
-fn candidate<'a>(endpoint: &'a Endpoint, place: &Place) -> Candidate<'a> {
+fn candidate<'a>(endpoint: &'a Endpoint, topology: &Topology) -> Candidate<'a> {
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let is_ready = conditions.ready.unwrap_or(true);
     Candidate {
@@ -70,7 +73,7 @@ fn candidate<'a>(endpoint: &'a Endpoint, place: &Place) -> Candidate<'a> {
         is_ready,
         is_draining: conditions.terminating.unwrap_or(false)
             && conditions.serving.unwrap_or(is_ready),
-        is_local: endpoint.node_name.as_ref().is_some_and(|node| *node == place.node),
+        is_local: endpoint.node_name.as_ref().is_some_and(|node| *node == topology.node),
     }
 }
 
@@ -99,31 +102,31 @@ fn usable(
     if ready.is_empty() { those(|it| it.is_draining) } else { ready }
 }
 
-type Near = fn(&Endpoint, &Place) -> bool;
+type HintFilter = fn(&Endpoint, &Topology) -> bool;
 
 /// The hint to filter by, if every ready endpoint has one and at least one matches this node.
-fn nearness<'a>(
+fn hint_filter<'a>(
     found: impl Iterator<Item = &'a Candidate<'a>> + Clone,
-    place: &Place,
-) -> Option<Near> {
-    let for_node: (Near, Near) = (
+    topology: &Topology,
+) -> Option<HintFilter> {
+    let for_node: (HintFilter, HintFilter) = (
         |it, _| it.hints.as_ref().is_some_and(|hints| hints.for_nodes.iter().flatten().count() > 0),
-        |it, place| {
+        |it, topology| {
             let mut nodes = it.hints.iter().flat_map(|hints| hints.for_nodes.iter().flatten());
-            nodes.any(|node| node.name == place.node)
+            nodes.any(|node| node.name == topology.node)
         },
     );
-    let for_zone: (Near, Near) = (
+    let for_zone: (HintFilter, HintFilter) = (
         |it, _| it.hints.as_ref().is_some_and(|hints| hints.for_zones.iter().flatten().count() > 0),
-        |it, place| {
+        |it, topology| {
             let mut zones = it.hints.iter().flat_map(|hints| hints.for_zones.iter().flatten());
-            zones.any(|zone| Some(&zone.name) == place.zone.as_ref())
+            zones.any(|zone| Some(&zone.name) == topology.zone.as_ref())
         },
     );
     let ready = found.filter(|it| it.is_ready);
     [for_node, for_zone].into_iter().find_map(|(has_hint, is_near)| {
-        let usable = ready.clone().all(|it| has_hint(it.endpoint, place))
-            && ready.clone().any(|it| is_near(it.endpoint, place));
+        let usable = ready.clone().all(|it| has_hint(it.endpoint, topology))
+            && ready.clone().any(|it| is_near(it.endpoint, topology));
         usable.then_some(is_near)
     })
 }
@@ -155,9 +158,9 @@ mod tests {
     fn chosen(endpoints: Value, zone: Option<&str>) -> (Vec<u8>, Vec<u8>) {
         let port: ServicePort =
             serde_json::from_value(json!({"name": "http", "port": 80})).unwrap();
-        let place =
-            Place { node: "here".into(), family: Family::V4, zone: zone.map(str::to_owned) };
-        let targets = targets([&slice(endpoints)], &port, &place);
+        let topology =
+            Topology { node: "here".into(), family: Family::V4, zone: zone.map(str::to_owned) };
+        let targets = targets([&slice(endpoints)], &port, &topology);
         let last = |all: Vec<SocketAddr>| {
             assert!(all.iter().all(|it| it.port() == 8080));
             all.iter().map(|it| kijabi_common::ip::octets(it.ip())[3]).collect()

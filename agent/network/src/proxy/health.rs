@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use crate::limits::{HEADER_MAX, HEALTH_CONNECTIONS_MAX};
 
 /// A Service and its number of local endpoints.
-type Asked = (Key, usize);
+type LocalEndpoints = (Key, usize);
 
 /// The proxy is unhealthy once a change has waited this long (kube-proxy's value).
 const SYNC_DELAY_MAX: Duration = Duration::from_secs(60);
@@ -75,9 +75,9 @@ impl Health {
 #[derive(Debug)]
 pub(super) struct Servers {
     pub(super) health: Arc<Mutex<Health>>,
-    running: BTreeMap<u16, (watch::Sender<Asked>, Shutdown)>,
+    running: BTreeMap<u16, (watch::Sender<LocalEndpoints>, Shutdown)>,
     /// Ports that could not be opened yet.
-    pending: BTreeMap<u16, Asked>,
+    pending: BTreeMap<u16, LocalEndpoints>,
     /// Those of the services' ports.
     connections: Arc<Shares<IpAddr>>,
     /// Where they listen.
@@ -122,10 +122,10 @@ impl Servers {
     }
 
     /// Changes what these ports answer, and closes those without a service.
-    pub(super) async fn update(&mut self, changes: Vec<(u16, Option<Asked>)>) {
+    pub(super) async fn update(&mut self, changes: Vec<(u16, Option<LocalEndpoints>)>) {
         for (port, asked) in changes {
             match (asked, self.running.get(&port)) {
-                (Some(asked), Some((told, _))) => drop(told.send_replace(asked)),
+                (Some(asked), Some((sink, _))) => drop(sink.send_replace(asked)),
                 (Some(asked), None) => drop(self.pending.insert(port, asked)),
                 (None, Some((_, stop))) => {
                     stop.trigger();
@@ -143,12 +143,12 @@ impl Servers {
                     continue;
                 }
             };
-            let ((told, state), stop) = (watch::channel(asked), self.shutdown.child());
+            let ((sink, state), stop) = (watch::channel(asked), self.shutdown.child());
             let health = self.health.clone();
             let answer = move |_: &str| answer(&state.borrow(), health.lock().is_healthy());
             let serving = serve(listener, answer, self.connections.clone(), stop.clone());
             tasks::spawn_until("health-port", stop.clone(), serving);
-            self.running.insert(port, (told, stop));
+            self.running.insert(port, (sink, stop));
         }
     }
 }
@@ -181,7 +181,7 @@ async fn serve(
     }
 }
 
-fn answer((service, local): &Asked, is_healthy: bool) -> Response<Full<Bytes>> {
+fn answer((service, local): &LocalEndpoints, is_healthy: bool) -> Response<Full<Bytes>> {
     let body = serde_json::json!({
         "service": {"namespace": service.namespace, "name": service.name},
         "localEndpoints": local,

@@ -84,20 +84,20 @@ fn forward(family: Family) -> std::io::Result<()> {
         return Ok(());
     }
     if family == Family::V6 {
-        keep_listening_to_routers()?;
+        keep_accepting_ra()?;
     }
     std::fs::write(setting, "1")
 }
 
 /// With forwarding on, a device drops the default route that a router has advertised, and hears no
 /// more of it, unless its `accept_ra` is 2. Devices that lead to containers must not get that.
-fn keep_listening_to_routers() -> std::io::Result<()> {
+fn keep_accepting_ra() -> std::io::Result<()> {
     for device in std::fs::read_dir(IPV6_DEVICES)?.flatten() {
         let (name, setting) = (device.file_name(), device.path().join("accept_ra"));
         let name = name.to_string_lossy();
         let is_inner = ["all", "default", "lo"].contains(&&*name)
             || ["veth", "docker", "cni", "cali"].iter().any(|it| name.starts_with(it))
-            || Names::is_device_of_an_agent(&name);
+            || Names::is_agent_device(&name);
         if !is_inner && is_on(&setting) && !is_on(device.path().join("forwarding")) {
             // If this fails, the device is gone.
             let _ = std::fs::write(setting, "2");

@@ -8,12 +8,12 @@
 
 use kijabi_common::backoff::Backoff;
 
+mod base;
 mod budget;
 mod conntrack;
 mod dns;
 mod endpoints;
 mod flood;
-mod frame;
 mod health;
 pub(crate) mod kernel;
 mod plan;
@@ -36,17 +36,17 @@ use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 use kijabi_common::tasks::{self, Shutdown};
 use tokio::sync::{Notify, oneshot, watch};
 
+use self::base::BaseChains;
 use self::budget::Budget;
 pub use self::dns::LocalDns;
-use self::endpoints::Place;
-use self::frame::Frame;
+use self::endpoints::Topology;
 use self::health::Servers;
-use self::plan::Around;
+use self::plan::NodeContext;
 use self::table::{Table, TableDiff};
 pub use crate::compat::{DnsServer, Proxy};
 use crate::nft::{self, TableId, nft};
-use crate::node_view::SeenNode;
-use crate::ruleset::Written;
+use crate::node_view::NodeView;
+use crate::ruleset::TableStamp;
 use crate::services::{Changes, Directory};
 use crate::{Error, Monitor, Names, ReservedPorts, metrics};
 
@@ -98,11 +98,11 @@ pub struct Control {
 struct State {
     table: Table,
     budget: Budget,
-    around: Around,
-    frame: Frame,
+    context: NodeContext,
+    base: BaseChains,
     dns_aliases: std::collections::BTreeMap<Key, IpAddr>,
     /// Without it, the next transaction writes the whole table.
-    written: Option<Written>,
+    written: Option<TableStamp>,
 }
 
 // === impl ServiceProxy ===
@@ -152,8 +152,8 @@ impl ServiceProxy {
         shutdown: &Shutdown,
     ) {
         let (changes, mut rules) = (self.directory.changes(), self.monitor.rules());
-        let told = changes.clone();
-        self.directory.on_node_change(move || told.add([api_key()]));
+        let sink = changes.clone();
+        self.directory.on_node_change(move || sink.add([api_key()]));
         self.directory.wait_synced().await;
         self.directory.nodes.wait_synced().await;
         changes.add(self.all_services().into_iter().chain([reserved_key()]));
@@ -161,8 +161,8 @@ impl ServiceProxy {
         let mut states = Vec::new();
         for family in families.iter() {
             let state = self.initial_state(family, is_only_for_dns).await;
-            if let Some(pods) = state.frame.cluster {
-                let limiting = flood::run(state.frame.table.clone(), pods);
+            if let Some(pods) = state.base.cluster {
+                let limiting = flood::run(state.base.table.clone(), pods);
                 tasks::spawn_until("conntrack-limit", shutdown.clone(), limiting);
             }
             states.push(state);
@@ -196,7 +196,7 @@ impl ServiceProxy {
             tokio::select! {
                 _ = rules.changed() => {
                     for state in &mut states {
-                        state.notice_loss().await;
+                        state.detect_loss().await;
                     }
                 }
                 () = changes.wait() => tokio::time::sleep_until(began + PAUSE).await,
@@ -214,8 +214,8 @@ impl ServiceProxy {
     async fn sync(&self, changes: &Changes, states: &mut [State], servers: &mut Servers) -> bool {
         let own = self.directory.nodes.get(&Key::new("", self.node.clone()));
         let (zone, is_draining) = zone_and_draining(own.as_deref());
-        for state in states.iter_mut().filter(|it| it.around.place.zone != zone) {
-            state.around.place.zone.clone_from(&zone);
+        for state in states.iter_mut().filter(|it| it.context.topology.zone != zone) {
+            state.context.topology.zone.clone_from(&zone);
             changes.add(self.all_services());
         }
         servers.health.lock().is_draining = is_draining;
@@ -223,9 +223,9 @@ impl ServiceProxy {
         let (triggers, changed) = (changes.take_triggers(), changes.take());
         let (mut written, mut ports) = (Ok(()), BTreeSet::new());
         for state in &mut *states {
-            let (began, family) = (clock::now(), state.frame.table.family);
+            let (began, family) = (clock::now(), state.base.table.family);
             let mut change = self.plan(&changed, state);
-            for (service, why) in state.budget.untold.drain(..) {
+            for (service, why) in state.budget.unreported.drain(..) {
                 self.events.note(&*service, EventType::Warning, "TooManyRules", "Forward", why);
             }
             for key in state.budget.retries() {
@@ -261,8 +261,8 @@ impl ServiceProxy {
     /// Brings the table up to date with these services and the DNS standbys.
     fn plan(&self, changed: &BTreeSet<Key>, state: &mut State) -> TableDiff {
         let mut change = TableDiff::default();
-        let (api, family) = (api_key(), state.frame.table.family);
-        let Frame { dns, own, .. } = state.frame;
+        let (api, family) = (api_key(), state.base.table.family);
+        let BaseChains { dns, own, .. } = state.base;
         let aliases = state.dns_aliases.keys().filter(|_| changed.contains(&kube_dns())).cloned();
         for key in changed.union(&aliases.collect()) {
             if *key == api || *key == reserved_key() {
@@ -284,7 +284,7 @@ impl ServiceProxy {
             let was_alias = state.dns_aliases.remove(key).is_some();
             state.dns_aliases.extend(alias.map(|it| (key.clone(), it)));
             let is_dns = alias.is_some() || (dns.is_some() && *key == kube_dns());
-            let is_ours = !state.frame.is_only_for_dns || is_dns;
+            let is_ours = !state.base.is_only_for_dns || is_dns;
             if *key == reserved_key() || !(is_ours || was_alias) {
                 continue;
             }
@@ -302,7 +302,7 @@ impl ServiceProxy {
             let service = service.filter(|_| is_ours);
             let service = state.budget.admit(key, service, &slices);
             let slices = slices.iter().map(AsRef::as_ref);
-            let rules = service.map(|it| plan::rules(&it, slices, &state.around));
+            let rules = service.map(|it| plan::rules(&it, slices, &state.context));
             state.table.set(key, rules.unwrap_or_default(), &mut change);
         }
         if let Some(dns) = dns {
@@ -337,9 +337,9 @@ impl ServiceProxy {
     }
 
     async fn initial_state(&self, family: Family, is_only_for_dns: bool) -> State {
-        let place = Place { node: self.node.clone(), family, zone: None };
+        let topology = Topology { node: self.node.clone(), family, zone: None };
         let [cluster, own] = [self.cluster, self.own].map(|it| it?.of(family));
-        let frame = Frame {
+        let base = BaseChains {
             table: table(&self.names, family),
             bridge: self.names.bridge(),
             tunnel: self.names.tunnel(),
@@ -353,8 +353,8 @@ impl ServiceProxy {
         State {
             table,
             budget,
-            around: Around { place, cluster },
-            frame,
+            context: NodeContext { topology, cluster },
+            base,
             dns_aliases: [].into(),
             written: None,
         }
@@ -362,7 +362,7 @@ impl ServiceProxy {
 }
 
 /// The node's zone, and whether it is about to be removed.
-fn zone_and_draining(node: Option<&SeenNode>) -> (Option<String>, bool) {
+fn zone_and_draining(node: Option<&NodeView>) -> (Option<String>, bool) {
     let Some(node) = node else { return (None, false) };
     let zone = node.metadata.labels.as_ref().and_then(|it| it.get("topology.kubernetes.io/zone"));
     let is_draining = node.metadata.deletion_timestamp.is_some()
@@ -386,7 +386,7 @@ fn reserved_key() -> Key {
 // === impl State ===
 
 impl State {
-    async fn notice_loss(&mut self) {
+    async fn detect_loss(&mut self) {
         if let Some(written) = &self.written
             && written.is_lost().await
         {
@@ -396,19 +396,19 @@ impl State {
     }
 
     async fn write(&mut self, change: TableDiff) -> Result<(), Error> {
-        let family = self.frame.table.family;
+        let family = self.base.table.family;
         // If the transaction fails, the kernel's state is unknown.
         let mut flows = if let Some(written) = self.written.take() {
-            nft(&self.table.commands(&self.frame.table, &change)).await?;
+            nft(&self.table.commands(&self.base.table, &change)).await?;
             self.written = Some(written);
             change.flows
         } else {
-            nft(&self.table.whole(&self.frame)).await?;
-            self.written = Some(Written::note(&self.frame.table, "forward-services").await);
-            tracing::info!(table = %self.frame.table, "wrote the rules of all Services");
+            nft(&self.table.whole(&self.base)).await?;
+            self.written = Some(TableStamp::note(&self.base.table, "forward-services").await);
+            tracing::info!(table = %self.base.table, "wrote the rules of all Services");
             self.table.flows()
         };
-        if let Some(LocalDns { service, port, .. }) = self.frame.dns
+        if let Some(LocalDns { service, port, .. }) = self.base.dns
             && let Some(endpoints) = flows.get_mut(&(Some(service), 53))
             && endpoints.is_empty()
         {
@@ -449,7 +449,7 @@ fn table(names: &Names, family: Family) -> TableId {
 pub(crate) fn sample_table(family: Family) -> String {
     let pods = family.pick("192.0.2.0/24", "2001:db8::/64").parse::<IpNet>().ok();
     let address = pods.unwrap_or_default().network();
-    Table::default().whole(&Frame {
+    Table::default().whole(&BaseChains {
         table: TableId::new(family, "kijabi-preflight"),
         bridge: "kj0".to_owned(),
         tunnel: "kjt0".to_owned(),

@@ -11,7 +11,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::{ANNOUNCED_BY, Key};
 use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 
-use super::endpoints::{Place, Targets, targets};
+use super::endpoints::{Targets, Topology, targets};
 use super::pools::{DEFAULT_TIMEOUT, PoolSpec};
 use super::sets::{Entry, Group};
 use crate::dns::STANDBY_PORT;
@@ -24,7 +24,7 @@ pub(super) struct Rules {
     /// Entries in the sets and maps, by key.
     pub(super) elements: BTreeMap<(Group, String), Entry<PoolName>>,
     /// The endpoints of each UDP frontend, for conntrack cleanup.
-    pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
+    pub(super) flows: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
     /// The `healthCheckNodePort` and the number of local endpoints.
     pub(super) health: Option<(u16, usize)>,
 }
@@ -45,12 +45,12 @@ enum Scope {
 }
 
 /// A Service's address and port, or without an address a node port.
-pub(super) type Front = (Option<IpAddr>, u16);
+pub(super) type Frontend = (Option<IpAddr>, u16);
 
 /// The properties of the node that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Around {
-    pub(super) place: Place,
+pub(super) struct NodeContext {
+    pub(super) topology: Topology,
     /// The cluster CIDR.
     pub(super) cluster: Option<IpNet>,
 }
@@ -62,18 +62,18 @@ struct Port<'a> {
     targets: Targets,
     /// The session affinity timeout, in seconds.
     affinity: Option<u32>,
-    around: &'a Around,
+    context: &'a NodeContext,
 }
 
 /// The rules of a service in one family; none if it has no address there.
 pub(super) fn rules<'a>(
     service: &Service,
     slices: impl IntoIterator<Item = &'a EndpointSlice> + Clone,
-    around: &Around,
+    context: &NodeContext,
 ) -> Rules {
     let mut rules = Rules::default();
     let Some(spec) = service.spec.as_ref().filter(|_| is_ours(service)) else { return rules };
-    let family = around.place.family;
+    let family = context.topology.family;
     let Some(address) = cluster_ips(service).and_then(|it| it.of(family)) else { return rules };
     let named = Entry::Named(Key::of(service).to_string());
     rules.elements.insert((Group::ClusterIps, address.to_string()), named);
@@ -84,22 +84,22 @@ pub(super) fn rules<'a>(
         rules.elements.extend(own);
     }
     for one in spec.ports.iter().flatten() {
-        let Some(port) = port(spec, one, slices.clone(), around) else { continue };
+        let Some(port) = port(spec, one, slices.clone(), context) else { continue };
         port.endpoints(&mut rules);
-        let inside = port.inside(spec, &mut rules);
-        rules.open(Group::Services, (Some(address), port.number), &port, &inside);
+        let internal_route = port.internal_route(spec, &mut rules);
+        rules.open(Group::Services, (Some(address), port.number), &port, &internal_route);
         let mut external: BTreeSet<IpAddr> = balancers.clone();
         external.extend(spec.external_ips.iter().flatten().filter_map(|it| address_in(family, it)));
         let node_port = one.node_port.and_then(|it| u16::try_from(it).ok()).filter(|it| *it > 0);
         if external.is_empty() && node_port.is_none() {
             continue;
         }
-        let outside = port.outside(spec, &mut rules);
+        let external_route = port.external_route(spec, &mut rules);
         for address in external {
-            rules.open(Group::External, (Some(address), port.number), &port, &outside);
+            rules.open(Group::External, (Some(address), port.number), &port, &external_route);
         }
         if let Some(number) = node_port {
-            rules.open(Group::NodePorts, (None, number), &port, &outside);
+            rules.open(Group::NodePorts, (None, number), &port, &external_route);
         }
         port.guard(spec, &balancers, &mut rules);
         if spec.external_traffic_policy.as_deref() == Some("Local") {
@@ -154,7 +154,7 @@ fn port<'a, 'b>(
     spec: &ServiceSpec,
     one: &ServicePort,
     slices: impl IntoIterator<Item = &'b EndpointSlice>,
-    around: &'a Around,
+    context: &'a NodeContext,
 ) -> Option<Port<'a>> {
     let protocol = match one.protocol.as_deref() {
         None | Some("TCP") => "tcp",
@@ -169,14 +169,14 @@ fn port<'a, 'b>(
     Some(Port {
         protocol,
         number,
-        targets: targets(slices, one, &around.place),
+        targets: targets(slices, one, &context.topology),
         affinity: sticky.then(|| seconds.unwrap_or(DEFAULT_TIMEOUT)),
-        around,
+        context,
     })
 }
 
 /// Where a connection goes.
-struct Way {
+struct Route {
     entry: Entry<PoolName>,
     endpoints: BTreeSet<SocketAddr>,
 }
@@ -187,7 +187,7 @@ impl Port<'_> {
     /// Adds the endpoints to the sets that control masquerading.
     fn endpoints(&self, rules: &mut Rules) {
         for target in self.targets.all.iter().chain(&self.targets.local) {
-            let is_pod = self.around.cluster.is_some_and(|pods| pods.contains(&target.ip()));
+            let is_pod = self.context.cluster.is_some_and(|pods| pods.contains(&target.ip()));
             if !is_pod {
                 let key = self.key(Some(target.ip()), target.port());
                 rules.elements.insert((Group::Outside, key), Entry::Member);
@@ -199,31 +199,31 @@ impl Port<'_> {
     }
 
     /// For the cluster IP.
-    fn inside(&self, spec: &ServiceSpec, rules: &mut Rules) -> Way {
+    fn internal_route(&self, spec: &ServiceSpec, rules: &mut Rules) -> Route {
         let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-        self.way(if is_local { Scope::Node } else { Scope::Cluster }, rules)
+        self.route(if is_local { Scope::Node } else { Scope::Cluster }, rules)
     }
 
     /// For node ports, external IPs and load balancer IPs.
-    fn outside(&self, spec: &ServiceSpec, rules: &mut Rules) -> Way {
-        let mut way = self.way(Scope::Cluster, rules);
-        if let Entry::Forward(all) = way.entry
+    fn external_route(&self, spec: &ServiceSpec, rules: &mut Rules) -> Route {
+        let mut route = self.route(Scope::Cluster, rules);
+        if let Entry::Forward(all) = route.entry
             && spec.external_traffic_policy.as_deref() == Some("Local")
         {
-            way.entry = Entry::ForwardLocally { all, local: self.pool(Scope::Node, rules) };
-            way.endpoints.extend(&self.targets.local);
+            route.entry = Entry::ForwardLocally { all, local: self.pool(Scope::Node, rules) };
+            route.endpoints.extend(&self.targets.local);
         }
-        way
+        route
     }
 
-    fn way(&self, scope: Scope, rules: &mut Rules) -> Way {
+    fn route(&self, scope: Scope, rules: &mut Rules) -> Route {
         let entry = match self.pool(scope, rules) {
             Some(pool) => Entry::Forward(pool),
             None if self.targets.all.is_empty() => Entry::Refuse,
             // Other nodes have endpoints, and a load balancer tries those after a timeout.
             None => Entry::Drop,
         };
-        Way { entry, endpoints: self.targets_in(scope).iter().copied().collect() }
+        Route { entry, endpoints: self.targets_in(scope).iter().copied().collect() }
     }
 
     /// Adds the pool of these endpoints, if there are any.
@@ -247,8 +247,9 @@ impl Port<'_> {
         let Some(ranges) = ranges else { return };
         // Differs from Kubernetes: kube-proxy leaves a family open to all if no range is of it.
         let ranges = ranges.iter().filter_map(|it| ip::range(it.trim()));
-        let sources =
-            Entry::Sources(ranges.filter(|it| it.family() == self.around.place.family).collect());
+        let sources = Entry::Sources(
+            ranges.filter(|it| it.family() == self.context.topology.family).collect(),
+        );
         for address in balancers {
             let key = self.key(Some(*address), self.number);
             rules.elements.insert((Group::Guarded, key), sources.clone());
@@ -267,10 +268,10 @@ impl Port<'_> {
 
 impl Rules {
     /// Adds the entry for one frontend of a port.
-    fn open(&mut self, group: Group, front: Front, port: &Port<'_>, way: &Way) {
-        self.elements.insert((group, port.key(front.0, front.1)), way.entry.clone());
+    fn open(&mut self, group: Group, frontend: Frontend, port: &Port<'_>, route: &Route) {
+        self.elements.insert((group, port.key(frontend.0, frontend.1)), route.entry.clone());
         if port.protocol == "udp" {
-            self.flows.insert(front, way.endpoints.clone());
+            self.flows.insert(frontend, route.endpoints.clone());
         }
     }
 }

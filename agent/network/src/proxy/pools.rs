@@ -21,7 +21,7 @@ use kijabi_common::ip::Family;
 
 use super::sets::Elements;
 use crate::limits::{AFFINITY_CLIENTS_MAX, AFFINITY_TIMEOUTS_MAX};
-use crate::nft::{TableId, Words as _};
+use crate::nft::{Syntax as _, TableId};
 
 const ENDPOINT_BITS: u32 = 14;
 /// Endpoints of one pool; further ones get no connections.

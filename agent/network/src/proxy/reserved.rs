@@ -11,7 +11,7 @@ use kijabi_common::ip::{Family, OfFamily as _};
 use super::plan::Rules;
 use super::sets::{Entry, Group};
 use crate::ReservedPorts;
-use crate::nft::Words as _;
+use crate::nft::Syntax as _;
 
 /// The sets, inside a table's block.
 pub(super) fn sets(family: Family) -> String {

@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 use kijabi_common::ip::{Family, IpNet};
 
 use super::pools::PoolId;
-use crate::nft::{TableId, Words as _};
+use crate::nft::{Syntax as _, TableId};
 
 const PORT: &str = "meta l4proto . th dport";
 const PORT_TYPE: &str = "inet_proto . inet_service";

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 
 use kijabi_client::Key;
 
-use super::frame::Frame;
-use super::plan::{Front, PoolName, Rules};
+use super::base::BaseChains;
+use super::plan::{Frontend, PoolName, Rules};
 use super::pools::{self, Allocator, Pool, PoolId, PoolSpec};
 use super::sets::{self, ElementDiff, Elements, Entry, Group};
 use crate::nft::TableId;
@@ -32,7 +32,7 @@ pub(super) struct Table {
 struct Installed {
     elements: Vec<Element>,
     pools: Vec<(PoolName, Pool)>,
-    flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
+    flows: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
     health_port: Option<u16>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct TableDiff {
     /// The affinity timeouts before the first change.
     timeouts: Option<BTreeSet<u32>>,
     /// The endpoints of the UDP frontends that changed.
-    pub(super) flows: BTreeMap<Front, BTreeSet<SocketAddr>>,
+    pub(super) flows: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
     /// Health check ports that may have to answer differently.
     pub(super) health_ports: BTreeSet<u16>,
 }
@@ -63,14 +63,14 @@ impl Table {
             self.claim(&element, key, Some(entry), change);
             elements.push(element);
         }
-        for front in old.flows.keys().filter(|front| !new.flows.contains_key(*front)) {
-            if !self.is_of_another(key, *front) {
-                change.flows.insert(*front, BTreeSet::new());
+        for frontend in old.flows.keys().filter(|frontend| !new.flows.contains_key(*frontend)) {
+            if !self.is_of_another(key, *frontend) {
+                change.flows.insert(*frontend, BTreeSet::new());
             }
         }
-        for (front, endpoints) in &new.flows {
-            if old.flows.get(front) != Some(endpoints) && !self.is_of_another(key, *front) {
-                change.flows.insert(*front, endpoints.clone());
+        for (frontend, endpoints) in &new.flows {
+            if old.flows.get(frontend) != Some(endpoints) && !self.is_of_another(key, *frontend) {
+                change.flows.insert(*frontend, endpoints.clone());
             }
         }
         let health = old.health_port.map(|port| (port, None)).into_iter();
@@ -112,8 +112,8 @@ impl Table {
     }
 
     /// Whether the address is another Service's cluster IP, which takes precedence.
-    fn is_of_another(&self, key: &Key, front: Front) -> bool {
-        let Some(address) = front.0 else { return false };
+    fn is_of_another(&self, key: &Key, frontend: Frontend) -> bool {
+        let Some(address) = frontend.0 else { return false };
         let owners = self.claims.get(&(Group::ClusterIps, address.to_string()));
         owners.is_some_and(|owners| !owners.contains_key(key))
     }
@@ -141,11 +141,11 @@ impl Table {
     }
 
     /// The endpoints of all UDP frontends.
-    pub(super) fn flows(&self) -> BTreeMap<Front, BTreeSet<SocketAddr>> {
+    pub(super) fn flows(&self) -> BTreeMap<Frontend, BTreeSet<SocketAddr>> {
         let all = self.services.iter().flat_map(|(key, installed)| {
-            installed.flows.iter().filter(|(front, _)| !self.is_of_another(key, **front))
+            installed.flows.iter().filter(|(frontend, _)| !self.is_of_another(key, **frontend))
         });
-        all.map(|(front, endpoints)| (*front, endpoints.clone())).collect()
+        all.map(|(frontend, endpoints)| (*frontend, endpoints.clone())).collect()
     }
 
     /// The transaction that carries out a change.
@@ -158,12 +158,12 @@ impl Table {
     }
 
     /// The transaction that creates or replaces the whole table.
-    pub(super) fn whole(&self, frame: &Frame) -> String {
-        let table = &frame.table;
+    pub(super) fn whole(&self, base: &BaseChains) -> String {
+        let table = &base.table;
         let mut text = format!("{}table {table} {{\n", table.deletion());
-        sets::declare(table.family, frame.cluster, &mut text);
+        sets::declare(table.family, base.cluster, &mut text);
         pools::declare(table.family, &mut text);
-        frame.chains(&mut text);
+        base.chains(&mut text);
         text.push_str("}\n");
         let of_pools = self.services.iter().flat_map(|(key, installed)| {
             installed.pools.iter().map(move |(_, pool)| pool.elements(key))

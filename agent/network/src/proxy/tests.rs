@@ -9,10 +9,10 @@ use kijabi_common::ip::Family;
 use serde_json::{Value, json};
 
 use super::LocalDns;
+use super::base::BaseChains;
 use super::dns::handover;
-use super::endpoints::Place;
-use super::frame::Frame;
-use super::plan::{Around, Rules, dns_standbys, rules};
+use super::endpoints::Topology;
+use super::plan::{NodeContext, Rules, dns_standbys, rules};
 use super::table::{Table, TableDiff};
 use crate::nft::{TableId, ruleset_after};
 
@@ -39,17 +39,17 @@ fn slice(endpoints: &[(u8, &str)]) -> EndpointSlice {
     serde_json::from_value(slice).unwrap()
 }
 
-fn around() -> Around {
-    let place = Place { node: "here".into(), family: Family::V4, zone: None };
-    Around { place, cluster: Some("172.16.0.0/16".parse().unwrap()) }
+fn context() -> NodeContext {
+    let topology = Topology { node: "here".into(), family: Family::V4, zone: None };
+    NodeContext { topology, cluster: Some("172.16.0.0/16".parse().unwrap()) }
 }
 
 fn planned(more: Value, endpoints: &[(u8, &str)]) -> Rules {
-    rules(&service("web", "10.96.0.7", more), [&slice(endpoints)], &around())
+    rules(&service("web", "10.96.0.7", more), [&slice(endpoints)], &context())
 }
 
-fn frame() -> Frame {
-    Frame {
+fn base() -> BaseChains {
+    BaseChains {
         is_only_for_dns: false,
         table: TableId::new(Family::V4, "t"),
         bridge: "kj1".into(),
@@ -76,7 +76,7 @@ fn shown(rules: Rules) -> Vec<String> {
 /// Changes these services, and returns the transaction.
 fn apply(table: &mut Table, services: Vec<(Key, Rules)>) -> String {
     let change = change(table, services);
-    table.commands(&frame().table, &change)
+    table.commands(&base().table, &change)
 }
 
 fn change(table: &mut Table, services: Vec<(Key, Rules)>) -> TableDiff {
@@ -90,7 +90,7 @@ fn change(table: &mut Table, services: Vec<(Key, Rules)>) -> TableDiff {
 /// A service of this name with these endpoints, and where it stands.
 fn named(name: &str, address: &str, endpoints: &[(u8, &str)]) -> (Key, Rules) {
     let service = service(name, address, json!({}));
-    (Key::new("a", name), rules(&service, [&slice(endpoints)], &around()))
+    (Key::new("a", name), rules(&service, [&slice(endpoints)], &context()))
 }
 
 fn gone(name: &str) -> (Key, Rules) {
@@ -189,8 +189,8 @@ fn the_longest_names_fit_into_comments() {
     let mut long = service(&"n".repeat(63), "10.96.0.7", json!({}));
     long.metadata.namespace = Some("s".repeat(63));
     let mut table = Table::default();
-    change(&mut table, vec![(Key::of(&long), rules(&long, [&slice(&[(2, "here")])], &around()))]);
-    assert!(ruleset_after(&[table.whole(&frame())]).contains(&Key::of(&long).to_string()));
+    change(&mut table, vec![(Key::of(&long), rules(&long, [&slice(&[(2, "here")])], &context()))]);
+    assert!(ruleset_after(&[table.whole(&base())]).contains(&Key::of(&long).to_string()));
 }
 
 #[test]
@@ -198,12 +198,12 @@ fn udp_flows_are_known_by_their_fronts() {
     let ports = json!({"ports": [{"port": 53, "protocol": "UDP", "nodePort": 30053}]});
     let mut slice = slice(&[(2, "here")]);
     slice.ports.as_mut().unwrap()[0].protocol = Some("UDP".into());
-    let rules = rules(&service("web", "10.96.0.7", ports), [&slice], &around());
+    let rules = rules(&service("web", "10.96.0.7", ports), [&slice], &context());
     let endpoint: SocketAddr = "172.16.0.2:8080".parse().unwrap();
-    let front = (Some([10, 96, 0, 7].into()), 53);
+    let frontend = (Some([10, 96, 0, 7].into()), 53);
     assert_eq!(
         rules.flows,
-        [((None, 30053), [endpoint].into()), (front, [endpoint].into())].into()
+        [((None, 30053), [endpoint].into()), (frontend, [endpoint].into())].into()
     );
 }
 
@@ -247,12 +247,12 @@ fn the_kernel_takes_every_transaction_and_keeps_nothing_of_a_removed_service() {
     let mut table = Table::default();
     // Without the element that expires by itself.
     let at_rest = |transactions: &[String]| {
-        ruleset_after(&[transactions, &[handover(&frame().table)]].concat())
+        ruleset_after(&[transactions, &[handover(&base().table)]].concat())
     };
-    let empty = at_rest(&[table.whole(&frame())]);
+    let empty = at_rest(&[table.whole(&base())]);
     let other = |endpoints| named("other", "10.96.0.8", endpoints);
     change(&mut table, vec![sticky(60, &[(2, "here"), (3, "there")]), other(&many)]);
-    let mut transactions = vec![table.whole(&frame()), table.whole(&frame())];
+    let mut transactions = vec![table.whole(&base()), table.whole(&base())];
     let standbys = dns_standbys([10, 96, 0, 10].into(), &[[172, 16, 1, 0].into()]);
     for step in [
         vec![sticky(61, &[(3, "there")]), named("new", "10.96.0.9", &[(5, "here")])],
@@ -273,7 +273,7 @@ fn the_kernel_takes_every_transaction_and_keeps_nothing_of_a_removed_service() {
 fn an_address_that_two_claim_passes_to_the_second() {
     let with = |name: &str, address: &str| {
         let service = service(name, address, json!({"externalIPs": ["192.0.2.9"]}));
-        (Key::new("a", name), rules(&service, [&slice(&[(2, "there")])], &around()))
+        (Key::new("a", name), rules(&service, [&slice(&[(2, "there")])], &context()))
     };
     let mut table = Table::default();
     let both = apply(&mut table, vec![with("two", "10.96.0.2"), with("one", "10.96.0.1")]);
@@ -294,18 +294,18 @@ fn nobody_takes_over_another_services_own_address() {
         let mut slice = slice(&[(2, "there")]);
         let ports = json!([{"name": "", "port": 53, "protocol": "UDP"}, {"name": "", "port": 80, "protocol": "TCP"}]);
         slice.ports = serde_json::from_value(ports).unwrap();
-        let rules = rules(&service(name, address, more), [&slice], &around());
+        let rules = rules(&service(name, address, more), [&slice], &context());
         (Key::new("a", name), rules)
     };
     let taker = json!({"externalIPs": ["10.96.0.1", "192.0.2.9"], "ports": udp});
     let mut table = Table::default();
     let own = of("web", "10.96.0.1", json!({"ports": udp}));
     let first = change(&mut table, vec![own, of("a-taker", "10.96.0.7", taker)]);
-    let fronts: Vec<_> =
+    let frontends: Vec<_> =
         first.flows.keys().map(|(address, _)| address.unwrap().to_string()).collect();
-    assert_eq!(fronts, ["10.96.0.1", "10.96.0.7", "192.0.2.9"]);
+    assert_eq!(frontends, ["10.96.0.1", "10.96.0.7", "192.0.2.9"]);
     assert_eq!(table.flows().len(), 3);
-    let whole = table.whole(&frame());
+    let whole = table.whole(&base());
     assert!(whole.contains("services { 10.96.0.1 . tcp . 80 : "), "{whole}");
     // The kernel asks for own addresses first, and goes no further for those.
     let at = |text: &str| whole.find(text).unwrap_or_else(|| panic!("{text}: {whole}"));
@@ -325,20 +325,21 @@ fn each_family_has_its_own_addresses_and_the_kernel_takes_them() {
     let (service, ipv4) = (service("web", "10.96.0.7", fields), slice(&[(2, "here")]));
     let mut ipv6 = EndpointSlice { address_type: "IPv6".into(), ..ipv4.clone() };
     ipv6.endpoints.as_mut().unwrap()[0].addresses = vec!["fd00:16::2".into()];
-    let listed = |around: &Around, frame: &Frame| {
+    let listed = |context: &NodeContext, base: &BaseChains| {
         let mut table = Table::default();
-        change(&mut table, vec![(Key::of(&service), rules(&service, [&ipv4, &ipv6], around))]);
-        ruleset_after(&[ruleset_after(&[table.whole(frame)])])
+        change(&mut table, vec![(Key::of(&service), rules(&service, [&ipv4, &ipv6], context))]);
+        ruleset_after(&[ruleset_after(&[table.whole(base)])])
     };
-    let four = listed(&around(), &frame());
+    let four = listed(&context(), &base());
     assert!(four.contains("172.16.0.2 . 8080") && !four.contains("fd00") && !four.contains("db8"));
     let (cluster, own) = ("fd00:16::/56".parse().ok(), "fd00:16::/64".parse().ok());
-    let around = Around { place: Place { family: Family::V6, ..around().place }, cluster };
+    let context =
+        NodeContext { topology: Topology { family: Family::V6, ..context().topology }, cluster };
     for (address, standby) in [(None, "fd00:16::".parse().ok()), ("fd00::1".parse().ok(), None)] {
         let dns =
             Some(LocalDns { service: "fd00:96::a".parse().unwrap(), port: 5353, address, standby });
         let table = TableId::new(Family::V6, "t");
-        let six = listed(&around, &Frame { table, cluster, own, dns, ..frame() });
+        let six = listed(&context, &BaseChains { table, cluster, own, dns, ..base() });
         for part in
             ["fd00:96::7 . tcp . 80", "fd00:16::2 . 8080", "2001:db8::9 . tcp", ". 2001:db8:1:: ."]
         {

@@ -14,10 +14,10 @@ use kijabi_common::clock;
 use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 use tokio::sync::{Notify, watch};
 
-use self::plan::{Local, Remote, Way};
+use self::plan::{Local, Remote, Transport};
 pub use crate::compat::Routes;
 use crate::links::{Change, Links, apply};
-use crate::managed_table::KeptTable;
+use crate::managed_table::ManagedTable;
 use crate::nft::{self, TableId, nft};
 use crate::services::Directory;
 use crate::{Backend, Error, Monitor, Names, PodNetwork, wireguard};
@@ -25,7 +25,7 @@ use crate::{Backend, Error, Monitor, Names, PodNetwork, wireguard};
 /// The tunnel's network identifier.
 const VXLAN_ID: u32 = 75;
 /// Batches node events, which arrive in bursts.
-const SETTLE: Duration = Duration::from_millis(100);
+const BATCH_PERIOD: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// How often all neighbour and forwarding entries are written; their loss alone is not noticed.
 const REWRITE_EVERY: Duration = Duration::from_secs(60);
@@ -61,8 +61,12 @@ impl Router {
         self.directory.on_node_change(move || waking.notify_one());
         if self.network.backend == Backend::Wireguard {
             // Pods may run before the Nodes are known. A failure is retried below.
-            let closed =
-                plan::dead_ends(Backend::Wireguard, &self.cluster(), &[], &Links::default());
+            let closed = plan::unreachable_routes(
+                Backend::Wireguard,
+                &self.cluster(),
+                &[],
+                &Links::default(),
+            );
             let _ = apply(closed).await;
         }
         self.directory.nodes.wait_synced().await;
@@ -70,7 +74,7 @@ impl Router {
         let (mut remotes, mut written) = (self.remotes(), Vec::new());
         let (mut are_set, mut rewrite_at) = (false, clock::now() + REWRITE_EVERY);
         let (mut known, mut tending) =
-            (wireguard::Peers::default(), clock::every(wireguard::TEND_EVERY));
+            (wireguard::Peers::default(), clock::every(wireguard::PROBE_PERIOD));
         loop {
             // The table comes first: the tunnel would accept packets from anybody.
             let mut outcome = self.guard(&mut guards, &remotes).await;
@@ -87,12 +91,12 @@ impl Router {
                 _ = tending.tick(), if are_set && self.network.backend == Backend::Wireguard => {
                     let peers = plan::peers(Backend::Wireguard, &remotes, &Links::default());
                     let (names, peers) = (&self.network.names, plan::encrypted(&peers));
-                    are_set = wireguard::tend(names, &peers, &mut known).await.is_ok();
+                    are_set = wireguard::probe_peers(names, &peers, &mut known).await.is_ok();
                 }
                 _ = rules.changed() => {}
                 _ = links.changed() => are_set = false,
                 () = nodes.notified() => {
-                    tokio::time::sleep(SETTLE).await;
+                    tokio::time::sleep(BATCH_PERIOD).await;
                     let before = std::mem::replace(&mut remotes, self.remotes());
                     are_set &= before == remotes;
                 }
@@ -101,7 +105,7 @@ impl Router {
     }
 
     /// The tables that this backend needs. That of another backend is removed.
-    async fn guards(&self) -> Vec<(Family, KeptTable)> {
+    async fn guards(&self) -> Vec<(Family, ManagedTable)> {
         let (network, name) = (&self.network, table_name(&self.network.names));
         let families = match network.backend {
             Backend::Wireguard => network.pods.families(),
@@ -110,12 +114,12 @@ impl Router {
         for unused in nft::families().filter(|it| !families.has(*it)) {
             let _ = nft(&TableId::new(unused, &name).deletion()).await;
         }
-        families.iter().map(|it| (it, KeptTable::new(it, &name, "input"))).collect()
+        families.iter().map(|it| (it, ManagedTable::new(it, &name, "input"))).collect()
     }
 
     async fn guard(
         &self,
-        tables: &mut [(Family, KeptTable)],
+        tables: &mut [(Family, ManagedTable)],
         remotes: &[Remote],
     ) -> Result<(), Error> {
         for (family, table) in tables {
@@ -166,7 +170,7 @@ impl Router {
         let (address, read) = (self.network.underlay(), || Links::read(pods.families().iter()));
         let (links, device) = (read().await?, names.tunnel());
         let mtu = mtu.unwrap_or_else(|| links.pod_mtu(address));
-        apply(plan::dead_ends(*backend, &self.cluster(), remotes, &links)).await?;
+        apply(plan::unreachable_routes(*backend, &self.cluster(), remotes, &links)).await?;
         let peers = plan::peers(*backend, remotes, &links);
         let own: Vec<IpNet> = pods.iter().map(|it| it.network().into()).collect();
         if *backend == Backend::Wireguard {
@@ -182,7 +186,9 @@ impl Router {
         let commands = plan::commands(&peers, written, &links, &device);
         let routed = apply(commands).await;
         match (tunnel, routed) {
-            (Err(error), _) if peers.iter().any(|(_, way)| *way == Way::Tunnel) => {
+            (Err(error), _)
+                if peers.iter().any(|(_, transport)| *transport == Transport::Tunnel) =>
+            {
                 Err(Error::Config(format!("no VXLAN device (is the module vxlan there?): {error}")))
             }
             // One node with an unusable address must not make the others unready.

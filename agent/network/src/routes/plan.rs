@@ -9,8 +9,8 @@ use sha2::{Digest as _, Sha256};
 use super::VXLAN_ID;
 use crate::Backend;
 use crate::links::{Change, Hop, Links, Mac, Setting, Vxlan, address_changes};
-use crate::nft::Words as _;
-use crate::node_view::SeenNode;
+use crate::nft::Syntax as _;
+use crate::node_view::NodeView;
 use crate::options::VXLAN_PORT;
 use crate::wireguard::{Peer, PublicKey};
 
@@ -21,7 +21,7 @@ const NOT_READY_TAINTS: [&str; 2] =
 
 /// How packets reach another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Transport {
     Direct,
     Tunnel,
     Encrypted(PublicKey),
@@ -58,9 +58,9 @@ pub(super) struct Remote {
 /// overlaps neither this node's nor an older node's.
 pub(super) fn remotes<'a>(
     local: Local<'_>,
-    nodes: impl IntoIterator<Item = &'a SeenNode>,
+    nodes: impl IntoIterator<Item = &'a NodeView>,
 ) -> Vec<Remote> {
-    let mut nodes: Vec<&SeenNode> = nodes.into_iter().collect();
+    let mut nodes: Vec<&NodeView> = nodes.into_iter().collect();
     nodes.sort_by_key(|node| (node.metadata.creation_timestamp.as_ref(), &node.metadata.name));
     let own = nodes.iter().copied().find(|it| it.metadata.name.as_deref() == Some(local.name));
     // The ranges are disjoint, so only the last one that starts before a range's end can overlap it.
@@ -79,9 +79,9 @@ pub(super) fn remotes<'a>(
 
 fn remote(
     local: Local<'_>,
-    own: Option<&SeenNode>,
+    own: Option<&NodeView>,
     pods: IpNet,
-    node: &SeenNode,
+    node: &NodeView,
 ) -> Option<Remote> {
     let addresses = node.internal_addresses()?;
     let address = addresses.of(local.address.family())?;
@@ -121,12 +121,12 @@ pub(super) fn dns_standbys(own: IpNet, remotes: &[Remote]) -> Vec<IpAddr> {
 /// The transport to each node. Both sides must agree, or reverse path filtering drops replies:
 /// direct within a subnet if both want that, or if the peer's release has no choice. There is none
 /// if only one side uses WireGuard.
-pub(super) fn peers(own: Backend, remotes: &[Remote], links: &Links) -> Vec<(Remote, Way)> {
+pub(super) fn peers(own: Backend, remotes: &[Remote], links: &Links) -> Vec<(Remote, Transport)> {
     let foreign = links.routes.iter().filter(|it| !it.is_own);
     let routes: Vec<_> = foreign.map(|it| (it.destination, it.is_on_link())).collect();
-    let way = |remote: &Remote| {
+    let transport = |remote: &Remote| {
         match (own == Backend::Wireguard, remote.backend == Some(Backend::Wireguard)) {
-            (true, true) => return remote.key.map(Way::Encrypted),
+            (true, true) => return remote.key.map(Transport::Encrypted),
             (false, false) => {}
             _ => return None,
         }
@@ -134,15 +134,15 @@ pub(super) fn peers(own: Backend, remotes: &[Remote], links: &Links) -> Vec<(Rem
             routes.iter().filter(|it| remote.direct.is_some_and(|to| it.0.contains(&to)));
         let is_on_link = matching.max_by_key(|it| it.0.prefix_len()).is_some_and(|it| it.1);
         let may = remote.backend.is_none_or(|it| it == Backend::HostGw && own == Backend::HostGw);
-        Some(if is_on_link && may { Way::Direct } else { Way::Tunnel })
+        Some(if is_on_link && may { Transport::Direct } else { Transport::Tunnel })
     };
-    remotes.iter().filter_map(|it| Some((*it, way(it)?))).collect()
+    remotes.iter().filter_map(|it| Some((*it, transport(it)?))).collect()
 }
 
-pub(super) fn encrypted(peers: &[(Remote, Way)]) -> Vec<Peer> {
+pub(super) fn encrypted(peers: &[(Remote, Transport)]) -> Vec<Peer> {
     let mut all = Vec::new();
-    for (Remote { pods, address, other, .. }, way) in peers {
-        if let Way::Encrypted(key) = way {
+    for (Remote { pods, address, other, .. }, transport) in peers {
+        if let Transport::Encrypted(key) = transport {
             all.extend(std::iter::once(address).chain(other).map(|it| (*key, *it, *pods)));
         }
     }
@@ -150,7 +150,7 @@ pub(super) fn encrypted(peers: &[(Remote, Way)]) -> Vec<Peer> {
 }
 
 /// Unreachable routes that keep traffic which must be encrypted off the default route.
-pub(super) fn dead_ends(
+pub(super) fn unreachable_routes(
     own: Backend,
     cluster: &[IpNet],
     remotes: &[Remote],
@@ -235,7 +235,7 @@ pub(super) fn clear_text_guard(pods: IpNet) -> String {
 
 /// The commands that leave routes to exactly these peers. `written` is sorted, as [`remotes`] are.
 pub(super) fn commands(
-    peers: &[(Remote, Way)],
+    peers: &[(Remote, Transport)],
     written: &[Remote],
     links: &Links,
     tunnel: &str,
@@ -243,18 +243,18 @@ pub(super) fn commands(
     let own = links.routes.iter().filter(|it| it.is_own && !it.is_unreachable());
     let mut present: BTreeMap<_, _> = own.map(|it| (it.destination, it.gateway)).collect();
     let mut commands = Vec::new();
-    for (Remote { pods, address, direct, .. }, way) in peers {
-        if let Way::Encrypted(_) = way {
+    for (Remote { pods, address, direct, .. }, transport) in peers {
+        if let Transport::Encrypted(_) = transport {
             if present.remove(pods) != Some(None) {
                 commands.push(Change::Route(*pods, Hop::Device(tunnel.into())));
             }
             continue;
         }
-        let gateway = direct.filter(|_| *way == Way::Direct).unwrap_or(pods.network());
+        let gateway = direct.filter(|_| *transport == Transport::Direct).unwrap_or(pods.network());
         let is_routed = present.remove(pods) == Some(Some(gateway));
         let before = written.binary_search_by_key(pods, |it| it.pods).map(|at| written[at].address);
         let mut hop = Hop::Gateway(gateway);
-        if *way == Way::Tunnel && !(is_routed && before == Ok(*address)) {
+        if *transport == Transport::Tunnel && !(is_routed && before == Ok(*address)) {
             let hardware = hardware_address(*address);
             commands.push(Change::Forward(tunnel.into(), *address, hardware));
             commands.push(Change::Neighbour(tunnel.into(), gateway, hardware));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     fn seen_from(name: &str, pods: &str, nodes: &[Value]) -> Vec<Remote> {
-        let nodes: Vec<SeenNode> = serde_json::from_value(json!(nodes)).unwrap();
+        let nodes: Vec<NodeView> = serde_json::from_value(json!(nodes)).unwrap();
         remotes(local(name, pods), &nodes)
     }
 
@@ -379,7 +379,7 @@ mod tests {
         ] {
             let (remotes, links) = ([Remote { key, ..peer("192.0.2.2", other) }], Links::default());
             assert_eq!(peers(own, &remotes, &links).len(), ways, "{own:?} {other:?}");
-            let commands = dead_ends(own, cluster, &remotes, &links);
+            let commands = unreachable_routes(own, cluster, &remotes, &links);
             let commands: String = commands.iter().map(Change::to_string).collect();
             assert_eq!(commands.split(' ').nth(3).unwrap_or_default(), closed);
         }
@@ -393,13 +393,13 @@ mod tests {
             {"dst": "192.0.2.3", "gateway": "192.0.2.254", "dev": "eth0"}]);
         let links = links(&[], routes);
         for (own, other, address, expected) in [
-            (Vxlan, Some(Vxlan), "192.0.2.2", Way::Tunnel),
-            (Vxlan, Some(HostGw), "192.0.2.2", Way::Tunnel),
-            (HostGw, Some(Vxlan), "192.0.2.2", Way::Tunnel),
-            (HostGw, Some(HostGw), "192.0.2.2", Way::Direct),
-            (HostGw, Some(HostGw), "192.0.2.3", Way::Tunnel),
-            (Vxlan, None, "192.0.2.2", Way::Direct),
-            (Vxlan, None, "198.51.100.2", Way::Tunnel),
+            (Vxlan, Some(Vxlan), "192.0.2.2", Transport::Tunnel),
+            (Vxlan, Some(HostGw), "192.0.2.2", Transport::Tunnel),
+            (HostGw, Some(Vxlan), "192.0.2.2", Transport::Tunnel),
+            (HostGw, Some(HostGw), "192.0.2.2", Transport::Direct),
+            (HostGw, Some(HostGw), "192.0.2.3", Transport::Tunnel),
+            (Vxlan, None, "192.0.2.2", Transport::Direct),
+            (Vxlan, None, "198.51.100.2", Transport::Tunnel),
         ] {
             let found = peers(own, &[peer(address, other)], &links);
             assert_eq!(found[0].1, expected, "{own:?} to {other:?} at {address}");
@@ -410,10 +410,10 @@ mod tests {
     fn only_what_differs_is_written() {
         let remote = peer("192.0.2.2", None);
         let route = |to: &str| json!({"dst": to, "gateway": "172.16.1.0", "protocol": "75"});
-        let of = |way, written: &[Remote], routes| {
-            commands(&[(remote, way)], written, &links(&[], routes), "t")
+        let of = |transport, written: &[Remote], routes| {
+            commands(&[(remote, transport)], written, &links(&[], routes), "t")
         };
-        let new = of(Way::Tunnel, &[remote], json!([route("172.16.9.7")]));
+        let new = of(Transport::Tunnel, &[remote], json!([route("172.16.9.7")]));
         assert_eq!(
             new,
             [
@@ -424,9 +424,9 @@ mod tests {
             ]
         );
         let routed = || json!([route("172.16.1.0/24")]);
-        assert!(of(Way::Tunnel, &[remote], routed()).is_empty());
-        assert_eq!(of(Way::Tunnel, &[peer("192.0.2.8", None)], routed()), new[..2]);
-        let direct = of(Way::Direct, &[remote], routed());
+        assert!(of(Transport::Tunnel, &[remote], routed()).is_empty());
+        assert_eq!(of(Transport::Tunnel, &[peer("192.0.2.8", None)], routed()), new[..2]);
+        let direct = of(Transport::Direct, &[remote], routed());
         assert_eq!(direct, ["route replace 172.16.1.0/24 via 192.0.2.2 proto 75"]);
     }
 

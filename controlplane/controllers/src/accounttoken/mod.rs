@@ -17,15 +17,15 @@ use kube::runtime::watcher;
 
 use self::plan::TokenSecretStep;
 use crate::error::{Error, code_of};
-use crate::gc::Census;
+use crate::gc::ObjectCounts;
 use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
 /// The maximum that a TokenRequest accepts: 136 years.
-const LIFE_SECONDS: i64 = 1 << 32;
+const EXPIRATION_SECONDS: i64 = 1 << 32;
 /// Catches a ServiceAccount deletion that the watch missed.
-const LOOK_AGAIN: Duration = Duration::from_secs(300);
+const REQUEUE_AFTER: Duration = Duration::from_secs(300);
 
 struct AccountToken {
     client: Client,
@@ -33,7 +33,7 @@ struct AccountToken {
     secrets: Arc<Cache<Secret>>,
 }
 
-pub(crate) fn start(context: &Context, ca_pem: &str, census: &Census) {
+pub(crate) fn start(context: &Context, ca_pem: &str, object_counts: &ObjectCounts) {
     let queue = Arc::new(WorkQueue::<Key>::new());
     let caches = context.inputs();
     let secrets = caches.selected::<Secret>("controllers-accounttokens", |client| {
@@ -41,7 +41,7 @@ pub(crate) fn start(context: &Context, ca_pem: &str, census: &Census) {
     });
     secrets.feed(&queue);
     let (to, known) = (queue.clone(), secrets.clone());
-    census.on_removal("ServiceAccount", move |namespace, name| {
+    object_counts.on_removal("ServiceAccount", move |namespace, name| {
         for secret in known.in_namespace(namespace) {
             if plan::account_of(&secret) == name {
                 to.add(Key::of(&*secret));
@@ -63,7 +63,7 @@ impl Reconcile for AccountToken {
         let account = accounts.get_opt(plan::account_of(&secret)).await?;
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &key.namespace);
         let done = match plan::plan(&secret, account.as_ref(), &self.ca_pem) {
-            TokenSecretStep::Keep => return Ok(Some(LOOK_AGAIN)),
+            TokenSecretStep::Keep => return Ok(Some(REQUEUE_AFTER)),
             TokenSecretStep::Delete => {
                 let same =
                     Preconditions { uid: secret.metadata.uid.clone(), resource_version: None };
@@ -83,7 +83,7 @@ impl Reconcile for AccountToken {
         match done {
             // Deleted or modified: the watch requeues it.
             Err(error) if !matches!(code_of(&error), 404 | 409) => Err(error.into()),
-            _ => Ok(Some(LOOK_AGAIN)),
+            _ => Ok(Some(REQUEUE_AFTER)),
         }
     }
 }
@@ -93,7 +93,7 @@ fn request(secret: &Secret) -> TokenRequest {
         spec: Some(TokenRequestSpec {
             attestations: None,
             audiences: None,
-            expiration_seconds: Some(LIFE_SECONDS),
+            expiration_seconds: Some(EXPIRATION_SECONDS),
             bound_object_ref: Some(BoundObjectReference {
                 api_version: Some("v1".into()),
                 kind: Some("Secret".into()),

@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Use;
+use crate::consistency::{OwnWrites, Visibility};
 use crate::error::{Error, code_of, ignore_not_found};
-use crate::frame::{OwnWrites, Visibility};
-use crate::pods::{claims_of, is_over, node_of};
+use crate::pods::{claims_of, is_finished, node_of};
 use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 /// The poll interval while a volume is still in use.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const REQUEUE_AFTER: Duration = Duration::from_secs(5);
 
 struct AttachDetach {
     client: Client,
@@ -134,7 +134,7 @@ impl Reconcile for AttachDetach {
         } else if !detach.is_empty()
             && Api::<Node>::all(self.client.clone()).get_opt(&key.name).await?.is_some()
         {
-            return Err(Error::NotYet("the node is not in the cache yet".to_owned()));
+            return Err(Error::Retry("the node is not in the cache yet".to_owned()));
         }
         for attachment in steps.detach.iter().filter(|it| detach.contains(&it.name_any())) {
             outcome = outcome.and(self.detach(attachment).await);
@@ -153,8 +153,8 @@ impl Reconcile for AttachDetach {
         }
         let is_open = detach.len() < steps.detach.len()
             || !steps.blocked.is_empty()
-            || self.has_open_claims(&key.name);
-        Ok(is_open.then_some(LOOK_AGAIN))
+            || self.has_unbound_claims(&key.name);
+        Ok(is_open.then_some(REQUEUE_AFTER))
     }
 }
 
@@ -245,7 +245,7 @@ impl AttachDetach {
     fn uses(&self, node: &str) -> Vec<Use> {
         let mut uses = Vec::new();
         for pod in self.pods.indexed("node", node) {
-            if is_over(&pod) {
+            if is_finished(&pod) {
                 continue;
             }
             for claim in claims_of(&pod) {
@@ -255,7 +255,7 @@ impl AttachDetach {
                 let volume = volume.and_then(|name| self.volumes.get(&Key::new("", name)));
                 let needs = |volume: &Arc<PersistentVolume>| {
                     let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
-                    csi.is_some_and(|csi| self.is_attached_by(&csi.driver))
+                    csi.is_some_and(|csi| self.requires_attach(&csi.driver))
                 };
                 uses.extend(volume.filter(needs).map(|volume| Use { volume, pod: pod.clone() }));
             }
@@ -264,9 +264,9 @@ impl AttachDetach {
     }
 
     /// Whether pods of a node have claims whose volumes are not known yet.
-    fn has_open_claims(&self, node: &str) -> bool {
+    fn has_unbound_claims(&self, node: &str) -> bool {
         let pods = self.pods.indexed("node", node);
-        let mut claims = pods.iter().filter(|pod| !is_over(pod)).flat_map(|pod| claims_of(pod));
+        let mut claims = pods.iter().filter(|pod| !is_finished(pod)).flat_map(|pod| claims_of(pod));
         claims.any(|claim| {
             let (namespace, name) = claim.split_once('/').unwrap_or_default();
             let claim = self.claims.get(&Key::new(namespace, name));
@@ -275,7 +275,7 @@ impl AttachDetach {
         })
     }
 
-    fn is_attached_by(&self, driver: &str) -> bool {
+    fn requires_attach(&self, driver: &str) -> bool {
         let driver = self.drivers.get(&Key::new("", driver));
         driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
     }

@@ -11,7 +11,7 @@ pub(super) fn plan(all: &[Arc<ClusterRole>]) -> Vec<(String, Vec<PolicyRule>)> {
     let mut all: Vec<&ClusterRole> = all.iter().map(Arc::as_ref).collect();
     all.sort_by(|one, other| one.metadata.name.cmp(&other.metadata.name));
     let differing = all.iter().filter_map(|role| {
-        let rules = gathered(role, &all)?;
+        let rules = aggregated_rules(role, &all)?;
         let name = role.metadata.name.clone()?;
         (role.rules.as_deref().unwrap_or_default() != rules).then_some((name, rules))
     });
@@ -20,7 +20,7 @@ pub(super) fn plan(all: &[Arc<ClusterRole>]) -> Vec<(String, Vec<PolicyRule>)> {
 
 /// The distinct rules of the roles that `role` selects; `None` without a valid `aggregationRule`.
 /// Aggregated roles are expanded rather than copied, so that cycles converge.
-fn gathered(role: &ClusterRole, all: &[&ClusterRole]) -> Option<Vec<PolicyRule>> {
+fn aggregated_rules(role: &ClusterRole, all: &[&ClusterRole]) -> Option<Vec<PolicyRule>> {
     role.aggregation_rule.as_ref()?;
     let (mut rules, mut seen, mut stack) = (Vec::new(), BTreeSet::new(), vec![role]);
     let none = BTreeMap::new();

@@ -27,6 +27,6 @@ fn nothing_starts_before_its_time() {
         .unwrap();
         let steps = plan(&cron, &[], |_| false, now);
         assert!(steps.start.is_none_or(|due| due <= now), "seed {seed}");
-        assert!(steps.look_again.is_some() || !steps.told.is_empty(), "seed {seed}");
+        assert!(steps.requeue_after.is_some() || !steps.events.is_empty(), "seed {seed}");
     }
 }

@@ -61,7 +61,7 @@ fn on_cron_job(change: &ObjectChange<CronJob>, queue: &WorkQueue<Key>) {
         .zip(change.new.as_ref())
         .is_some_and(|(old, new)| times(old) != times(new));
     let next = if is_rescheduled { plan::schedule_of(latest).ok() } else { None };
-    match next.and_then(|schedule| plan::next_look(&schedule, now(), now())) {
+    match next.and_then(|schedule| plan::until_next_schedule(&schedule, now(), now())) {
         Some(wait) => queue.add_after(Key::of(&**latest), wait),
         None => queue.add(Key::of(&**latest)),
     }

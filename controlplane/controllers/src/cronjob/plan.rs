@@ -12,18 +12,18 @@ use kijabi_client::events::{EventType, reference_to};
 use kijabi_client::time::{millis_between, whole_seconds};
 
 use super::schedule::Schedule;
-use crate::job::{COMPLETE, end_of};
+use crate::job::{COMPLETE, finished_condition};
 
 /// Added to each delay, so that the requeue is never early.
 const SLACK: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Told(pub(crate) EventType, pub(crate) &'static str, pub(crate) String);
+pub(crate) struct PlannedEvent(pub(crate) EventType, pub(crate) &'static str, pub(crate) String);
 
 /// The steps to take now, in this order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Steps {
-    pub(crate) told: Vec<Told>,
+    pub(crate) events: Vec<PlannedEvent>,
     /// Jobs beyond the history's limits.
     pub(crate) drop: Vec<Arc<Job>>,
     /// Active Jobs to delete under the `Replace` policy.
@@ -32,7 +32,7 @@ pub(crate) struct Steps {
     pub(crate) start: Option<Timestamp>,
     /// Does not include the new Job.
     pub(crate) status: CronJobStatus,
-    pub(crate) look_again: Option<Duration>,
+    pub(crate) requeue_after: Option<Duration>,
 }
 
 /// `jobs` are those that it owns. `is_gone` confirms that an active Job missing from them was
@@ -45,7 +45,7 @@ pub(crate) fn plan(
 ) -> Steps {
     let status = cron.status.clone().unwrap_or_default();
     let mut steps = Steps { status, ..Steps::default() };
-    note_ended(jobs, is_gone, &mut steps);
+    remove_finished(jobs, is_gone, &mut steps);
     if cron.metadata.deletion_timestamp.is_none() {
         steps.drop = beyond_limits(cron, jobs);
         start(cron, &mut steps, now);
@@ -54,7 +54,11 @@ pub(crate) fn plan(
 }
 
 /// Removes finished and deleted Jobs from `status.active`.
-fn note_ended(jobs: &[Arc<Job>], is_gone: impl Fn(&ObjectReference) -> bool, steps: &mut Steps) {
+fn remove_finished(
+    jobs: &[Arc<Job>],
+    is_gone: impl Fn(&ObjectReference) -> bool,
+    steps: &mut Steps,
+) {
     let mut active = steps.status.active.take().unwrap_or_default();
     active.retain(|one| {
         let name = one.name.as_deref().unwrap_or_default();
@@ -62,13 +66,13 @@ fn note_ended(jobs: &[Arc<Job>], is_gone: impl Fn(&ObjectReference) -> bool, ste
             let gone = is_gone(one);
             if gone {
                 let message = format!("Active job went missing: {name}");
-                steps.told.push(Told(EventType::Normal, "MissingJob", message));
+                steps.events.push(PlannedEvent(EventType::Normal, "MissingJob", message));
             }
             return !gone;
         };
-        let Some(end) = end_of(job) else { return true };
+        let Some(end) = finished_condition(job) else { return true };
         let message = format!("Saw completed job: {name}, condition: {}", end.type_);
-        steps.told.push(Told(EventType::Normal, "SawCompletedJob", message));
+        steps.events.push(PlannedEvent(EventType::Normal, "SawCompletedJob", message));
         false
     });
     steps.status.active = Some(active).filter(|active| !active.is_empty());
@@ -83,12 +87,12 @@ fn beyond_limits(cron: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
         (true, cron.spec.successful_jobs_history_limit),
         (false, cron.spec.failed_jobs_history_limit),
     ];
-    let mut doomed = Vec::new();
+    let mut to_delete = Vec::new();
     for (is_success, limit) in limits {
         let Some(limit) = limit else { continue };
         let is_of = |job: &&Arc<Job>| {
             job.metadata.deletion_timestamp.is_none()
-                && end_of(job).is_some_and(|end| (end.type_ == COMPLETE) == is_success)
+                && finished_condition(job).is_some_and(|end| (end.type_ == COMPLETE) == is_success)
         };
         let mut over: Vec<_> = jobs.iter().filter(is_of).cloned().collect();
         over.sort_by_key(|job| {
@@ -96,31 +100,35 @@ fn beyond_limits(cron: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
             (started.map(|at| at.0), job.metadata.name.clone())
         });
         let excess = over.len().saturating_sub(limit.max(0) as usize);
-        doomed.extend(over.into_iter().take(excess));
+        to_delete.extend(over.into_iter().take(excess));
     }
-    doomed
+    to_delete
 }
 
 /// The schedule in its zone, or the event that says what is wrong with it.
 ///
 /// Differs from Kubernetes: time zones are those that the machine knows.
-pub(crate) fn schedule_of(cron: &CronJob) -> Result<Schedule, Told> {
+pub(crate) fn schedule_of(cron: &CronJob) -> Result<Schedule, PlannedEvent> {
     let spec = &cron.spec;
     let zone = match &spec.time_zone {
         None => TimeZone::system(),
         Some(name) => TimeZone::get(name).map_err(|error| {
             let message = format!("invalid timeZone: {name:?}: {error}");
-            Told(EventType::Warning, "UnknownTimeZone", message)
+            PlannedEvent(EventType::Warning, "UnknownTimeZone", message)
         })?,
     };
     Schedule::parse(&spec.schedule, zone).ok_or_else(|| {
         let message = format!("unparseable schedule: {:?}", spec.schedule);
-        Told(EventType::Warning, "UnparseableSchedule", message)
+        PlannedEvent(EventType::Warning, "UnparseableSchedule", message)
     })
 }
 
 /// The delay until the next scheduled time.
-pub(crate) fn next_look(schedule: &Schedule, from: Timestamp, now: Timestamp) -> Option<Duration> {
+pub(crate) fn until_next_schedule(
+    schedule: &Schedule,
+    from: Timestamp,
+    now: Timestamp,
+) -> Option<Duration> {
     let next = schedule.next(from).filter(|next| *next > now).or_else(|| schedule.next(now))?;
     Some(Duration::from_millis(millis_between(now, next).max(0) as u64) + SLACK)
 }
@@ -133,11 +141,11 @@ fn start(cron: &CronJob, steps: &mut Steps, now: Timestamp) {
     }
     let schedule = match schedule_of(cron) {
         Ok(schedule) => schedule,
-        Err(told) => return steps.told.push(told),
+        Err(event) => return steps.events.push(event),
     };
     if schedule.next(now).is_none() {
         let message = format!("invalid schedule: {} : no date matches it", spec.schedule);
-        return steps.told.push(Told(EventType::Warning, "InvalidSchedule", message));
+        return steps.events.push(PlannedEvent(EventType::Warning, "InvalidSchedule", message));
     }
     let last = steps.status.last_schedule_time.as_ref().map(|at| at.0);
     let created = cron.metadata.creation_timestamp.as_ref().map(|at| at.0);
@@ -148,12 +156,16 @@ fn start(cron: &CronJob, steps: &mut Steps, now: Timestamp) {
         .and_then(|seconds| Timestamp::from_second(now.as_second().checked_sub(seconds)?).ok());
     let from = earliest.map_or(since, |earliest| earliest.max(since));
     let due = schedule.latest(from, now);
-    steps.look_again = next_look(&schedule, due.map_or(since, |(due, _)| due), now);
+    steps.requeue_after = until_next_schedule(&schedule, due.map_or(since, |(due, _)| due), now);
     let Some((due, missed_many)) = due else { return };
     if missed_many {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds \
             or check clock skew";
-        steps.told.push(Told(EventType::Warning, "TooManyMissedTimes", message.to_owned()));
+        steps.events.push(PlannedEvent(
+            EventType::Warning,
+            "TooManyMissedTimes",
+            message.to_owned(),
+        ));
     }
     let active = steps.status.active.clone().unwrap_or_default();
     let name = job_name(cron, due);
@@ -164,7 +176,11 @@ fn start(cron: &CronJob, steps: &mut Steps, now: Timestamp) {
         Some("Forbid") if !active.is_empty() => {
             let message = "Not starting job because prior execution is running and concurrency \
                 policy is Forbid";
-            steps.told.push(Told(EventType::Normal, "JobAlreadyActive", message.to_owned()));
+            steps.events.push(PlannedEvent(
+                EventType::Normal,
+                "JobAlreadyActive",
+                message.to_owned(),
+            ));
             return;
         }
         Some("Replace") => {
@@ -183,7 +199,7 @@ pub(crate) fn job_name(cron: &CronJob, due: Timestamp) -> String {
 }
 
 /// Records in the status that `job` was started for `due`.
-pub(crate) fn note_started(status: &mut CronJobStatus, job: &Job, due: Timestamp) {
+pub(crate) fn record_started(status: &mut CronJobStatus, job: &Job, due: Timestamp) {
     let reference = reference_to(job);
     let active = status.active.get_or_insert_default();
     if active.iter().all(|one| one.uid != reference.uid) {
@@ -235,7 +251,7 @@ mod tests {
         {
             let cron = cron(json!({"schedule": schedule}), None);
             let steps = plan(&cron, &[], |_| false, at("01:00:00"));
-            assert_eq!(steps.told.iter().map(|told| told.1).collect::<Vec<_>>(), reasons);
+            assert_eq!(steps.events.iter().map(|event| event.1).collect::<Vec<_>>(), reasons);
             assert_eq!(steps.start, None);
         }
     }
@@ -262,7 +278,7 @@ mod tests {
             let cron = cron(spec.clone(), last);
             let steps = plan(&cron, &[], |_| false, at(now));
             assert_eq!(steps.start, due.map(at), "{spec} {last:?} {now}");
-            let waits = steps.look_again.is_some_and(|wait| wait <= Duration::from_secs(3_601));
+            let waits = steps.requeue_after.is_some_and(|wait| wait <= Duration::from_secs(3_601));
             assert_eq!(waits, spec != json!({"suspend": true}));
         }
     }
@@ -280,7 +296,7 @@ mod tests {
             let jobs = [job(&cron, "01:00:00", None)];
             assert_eq!(plan(&cron, &jobs, |_| false, at("01:00:01")).start, Some(due));
             let mut status = steps.status;
-            note_started(&mut status, &jobs[0], due);
+            record_started(&mut status, &jobs[0], due);
             cron.status = Some(status);
             assert_eq!(plan(&cron, &jobs, |_| false, at("01:00:01")).start, None);
             let steps = plan(&cron, &jobs, |_| false, at("02:00:00"));
@@ -292,10 +308,10 @@ mod tests {
             let over = job(&cron, "01:00:00", Some("Complete"));
             let steps = plan(&cron, &[over], |_| false, at("02:00:00"));
             assert!(steps.start.is_some() && steps.replace.is_empty());
-            assert_eq!((steps.status.active, steps.told[0].1), (None, "SawCompletedJob"));
+            assert_eq!((steps.status.active, steps.events[0].1), (None, "SawCompletedJob"));
             assert!(steps.status.last_successful_time.is_some());
             let steps = plan(&cron, &[], |_| true, at("01:10:00"));
-            assert_eq!((steps.status.active, steps.told[0].1), (None, "MissingJob"));
+            assert_eq!((steps.status.active, steps.events[0].1), (None, "MissingJob"));
         }
     }
 
@@ -322,7 +338,7 @@ mod tests {
             (json!({"schedule": "* * * * *"}), "TooManyMissedTimes"),
         ] {
             let steps = plan(&cron(spec, None), &[], |_| false, at("09:00:00"));
-            assert_eq!(steps.told[0].1, reason);
+            assert_eq!(steps.events[0].1, reason);
         }
     }
 }

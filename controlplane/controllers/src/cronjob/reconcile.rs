@@ -13,7 +13,7 @@ use kijabi_client::{Cache, Key};
 use kube::Client;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams, Preconditions};
 
-use super::plan::{Told, job_name, note_started, plan};
+use super::plan::{PlannedEvent, job_name, plan, record_started};
 use crate::error::{Error, code_of, ignore_not_found, message_of};
 use crate::owner::{controller_of, reference_to};
 use crate::worker::Reconcile;
@@ -41,7 +41,7 @@ impl Reconcile for CronJobs {
             one.uid.as_ref().is_some_and(|uid| gone.contains(uid))
         };
         let steps = plan(&cron, &jobs, is_gone, now());
-        for Told(kind, reason, message) in steps.told {
+        for PlannedEvent(kind, reason, message) in steps.events {
             self.events.note(&*cron, kind, reason, "", message);
         }
         for running in &steps.replace {
@@ -49,7 +49,7 @@ impl Reconcile for CronJobs {
             self.delete(&cron, &api, name, running.uid.clone()).await?;
         }
         // An old Job that cannot be deleted neither stops nor delays the schedule.
-        let mut again = steps.look_again;
+        let mut again = steps.requeue_after;
         for old in &steps.drop {
             let name = old.metadata.name.as_deref().unwrap_or_default();
             if self.delete(&cron, &api, name, old.metadata.uid.clone()).await.is_err() {
@@ -60,7 +60,7 @@ impl Reconcile for CronJobs {
         if let Some(due) = steps.start
             && let Some(job) = self.create(&cron, &api, due).await?
         {
-            note_started(&mut status, &job, due);
+            record_started(&mut status, &job, due);
         }
         self.write_status(&cron, status).await?;
         Ok(again)

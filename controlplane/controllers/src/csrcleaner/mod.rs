@@ -35,7 +35,7 @@ impl Reconcile for Cleaner {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(csr) = self.requests.get(key) else { return Ok(None) };
-        let Some(end) = plan::ends(&csr) else { return Ok(None) };
+        let Some(end) = plan::expires_at(&csr) else { return Ok(None) };
         let left = end.duration_since(now());
         if left.is_positive() {
             return Ok(Some(left.unsigned_abs()));

@@ -14,7 +14,7 @@ const PENDING: Duration = Duration::from_secs(24 * 3_600);
 const ANSWERED: Duration = Duration::from_secs(3_600);
 
 /// The earliest time at which a request can be deleted.
-pub(super) fn ends(csr: &CertificateSigningRequest) -> Option<Timestamp> {
+pub(super) fn expires_at(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let after = |time: Timestamp, kept: Duration| time.checked_add(kept).unwrap_or(Timestamp::MAX);
     let issued = certificate(csr);
     if conditions(csr).is_empty() {
@@ -56,7 +56,7 @@ mod tests {
             (issued, Some(10 + hour)),
         ] {
             let csr = signing_request(CLIENT, "alice", "", status.clone());
-            assert_eq!(ends(&csr), end.map(at), "{status}");
+            assert_eq!(expires_at(&csr), end.map(at), "{status}");
         }
     }
 }

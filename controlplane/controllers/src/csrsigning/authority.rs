@@ -12,9 +12,9 @@ const SHORT: SignedDuration = SignedDuration::from_hours(8);
 
 /// The parts of a certificate that do not come from the PKCS #10 request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Terms<'a> {
+pub(crate) struct SigningPolicy<'a> {
     pub(crate) usages: &'a [String],
-    pub(crate) lasts: SignedDuration,
+    pub(crate) lifetime: SignedDuration,
     pub(crate) now: Timestamp,
 }
 
@@ -31,15 +31,16 @@ impl Authority {
     pub(crate) fn sign(
         &self,
         request: &CertificateRequest,
-        terms: &Terms<'_>,
+        policy: &SigningPolicy<'_>,
     ) -> Result<String, String> {
         let own_end = Timestamp::from_second(self.0.not_after()).unwrap_or(Timestamp::MAX);
-        if terms.now >= own_end {
+        if policy.now >= own_end {
             return Err(format!("the certificate authority has expired at {own_end}"));
         }
-        let lasts = if terms.lasts < SHORT { terms.lasts } else { terms.lasts - BACKDATED };
-        let start = terms.now.checked_sub(BACKDATED).unwrap_or(Timestamp::MIN);
-        let end = terms.now.checked_add(lasts).unwrap_or(Timestamp::MAX).min(own_end);
+        let lifetime =
+            if policy.lifetime < SHORT { policy.lifetime } else { policy.lifetime - BACKDATED };
+        let start = policy.now.checked_sub(BACKDATED).unwrap_or(Timestamp::MIN);
+        let end = policy.now.checked_add(lifetime).unwrap_or(Timestamp::MAX).min(own_end);
         self.0.issue(&Leaf {
             subject: &request.subject,
             public_key: &request.public_key,
@@ -47,7 +48,7 @@ impl Authority {
             emails: &request.emails,
             ip_addresses: &request.ip_addresses,
             uris: &request.uris,
-            usages: terms.usages,
+            usages: policy.usages,
             not_before: start.as_second(),
             not_after: end.as_second(),
         })

@@ -6,7 +6,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::Pem;
 
-use super::authority::{Authority, Terms};
+use super::authority::{Authority, SigningPolicy};
 use crate::testing::{at, certificate_request};
 
 const NOW: i64 = 1_800_000_000;
@@ -22,9 +22,9 @@ fn ca(key: &KeyPair) -> String {
 fn sign(authority: &Authority, request: &str, usages: &[&str], hours: i64) -> Pem {
     let request = CertificateRequest::parse(request.as_bytes()).unwrap();
     let usages: Vec<String> = usages.iter().map(|usage| (*usage).to_owned()).collect();
-    let lasts = SignedDuration::from_hours(hours);
-    let terms = Terms { usages: &usages, lasts, now: at(NOW) };
-    let pem = authority.sign(&request, &terms).unwrap();
+    let lifetime = SignedDuration::from_hours(hours);
+    let policy = SigningPolicy { usages: &usages, lifetime, now: at(NOW) };
+    let pem = authority.sign(&request, &policy).unwrap();
     Pem::iter_from_buffer(pem.as_bytes()).next().unwrap().unwrap()
 }
 

@@ -21,7 +21,7 @@ use kijabi_credentials::CertificateRequest;
 use kube::Client;
 use kube::api::{Api, PostParams};
 
-use self::authority::{Authority, Terms};
+use self::authority::{Authority, SigningPolicy};
 use crate::csr::{self, FAILED, usages};
 use crate::error::{Error, code_of};
 use crate::worker::Reconcile;
@@ -87,7 +87,7 @@ impl Reconcile for Signer {
         let status = answered.status.get_or_insert_default();
         match csr::check(&csr.spec.signer_name, &request, usages(&csr)) {
             Ok(()) => {
-                let pem = self.sign(&csr, &request).await.map_err(Error::NotYet)?;
+                let pem = self.sign(&csr, &request).await.map_err(Error::Retry)?;
                 status.certificate = Some(ByteString(pem.into_bytes()));
             }
             Err(why) => {
@@ -118,7 +118,7 @@ impl Signer {
     ) -> Result<String, String> {
         let authority = self.signing.authority().await?;
         let most = SignedDuration::try_from(self.signing.duration).unwrap_or(SignedDuration::MAX);
-        let lasts = plan::lasts(csr, most);
-        authority.sign(request, &Terms { usages: usages(csr), lasts, now: now() })
+        let lifetime = plan::lifetime(csr, most);
+        authority.sign(request, &SigningPolicy { usages: usages(csr), lifetime, now: now() })
     }
 }

@@ -6,7 +6,7 @@ use k8s_openapi::jiff::SignedDuration;
 use crate::csr::{APPROVED, CLIENT, FAILED, NODE_CLIENT, NODE_SERVING, certificate, has};
 
 /// Twice the backdating.
-const LASTS_MIN: SignedDuration = SignedDuration::from_mins(10);
+const LIFETIME_MIN: SignedDuration = SignedDuration::from_mins(10);
 
 /// Whether a request is approved, unsigned and for one of our signers.
 pub(super) fn is_due(csr: &CertificateSigningRequest) -> bool {
@@ -17,9 +17,9 @@ pub(super) fn is_due(csr: &CertificateSigningRequest) -> bool {
 }
 
 /// The requested lifetime, capped at `most`.
-pub(super) fn lasts(csr: &CertificateSigningRequest, most: SignedDuration) -> SignedDuration {
+pub(super) fn lifetime(csr: &CertificateSigningRequest, most: SignedDuration) -> SignedDuration {
     let asked = csr.spec.expiration_seconds.map(|one| SignedDuration::from_secs(i64::from(one)));
-    asked.map_or(most, |asked| asked.max(LASTS_MIN).min(most))
+    asked.map_or(most, |asked| asked.max(LIFETIME_MIN).min(most))
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
         ] {
             let mut csr = (*signing_request(CLIENT, "alice", "", json!({}))).clone();
             csr.spec.expiration_seconds = asked;
-            assert_eq!(lasts(&csr, year).as_secs(), seconds, "{asked:?}");
+            assert_eq!(lifetime(&csr, year).as_secs(), seconds, "{asked:?}");
         }
     }
 }

@@ -18,9 +18,9 @@ use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::DaemonSets;
-use self::retries::Retries;
-use crate::history::{self, Remembered};
-use crate::pod_control::{PodControl, Wording};
+use self::retries::FailedPodsBackoff;
+use crate::history::{self, Revisioned};
+use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, worker};
 
@@ -34,10 +34,11 @@ pub(crate) fn start(context: &Context) {
     });
     let (to, sets) = (queue.clone(), caches.of::<DaemonSet>());
     caches.of::<Node>().subscribe(move |change| {
-        let of = |node: &Option<Arc<Node>>| node.as_ref().map(|node| placement::matters(node));
+        let of =
+            |node: &Option<Arc<Node>>| node.as_ref().map(|node| placement::labels_and_taints(node));
         if of(&change.old) != of(&change.new) {
             for set in sets.all() {
-                to.add_after(Key::of(&*set), limits::NODES_SETTLE);
+                to.add_after(Key::of(&*set), limits::NODES_BATCH_PERIOD);
             }
         }
     });
@@ -46,13 +47,13 @@ pub(crate) fn start(context: &Context) {
         revisions: caches.of::<ControllerRevision>(),
         nodes: caches.of::<Node>(),
         pods: caches.of::<PodView>(),
-        retries: Retries::default(),
+        retries: FailedPodsBackoff::default(),
         control: PodControl {
             client: context.client.clone(),
             writes: context.own_writes(),
             events: context.recorder("daemonset-controller"),
             owners: Default::default(),
-            wording: Wording::Common,
+            event_format: EventFormat::Common,
         },
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
@@ -64,7 +65,7 @@ impl PodOwner for DaemonSet {
     }
 }
 
-impl Remembered for DaemonSet {
+impl Revisioned for DaemonSet {
     const HASH_LABEL: &'static str = history::POD_LABEL;
 
     fn template(&self) -> PodTemplateSpec {

@@ -12,10 +12,10 @@ use crate::taints::tolerates;
 /// The result of Kubernetes' `NodeShouldRunDaemonPod`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
-    Runs,
+    ShouldRun,
     /// An untolerated `NoSchedule` taint: an existing pod stays, but none is created.
-    Stays,
-    Leaves,
+    MayContinue,
+    MustStop,
 }
 
 /// The template's scheduling constraints.
@@ -49,14 +49,14 @@ impl Placement {
             && self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && self.affinity.as_ref().is_none_or(|affinity| affinity.matches(name, labels));
         if !is_meant {
-            return Fit::Leaves;
+            return Fit::MustStop;
         }
         let bears = |taint: &Taint| self.tolerations.iter().any(|one| tolerates(one, taint));
-        let mut fit = Fit::Runs;
+        let mut fit = Fit::ShouldRun;
         for taint in taints(node).iter().filter(|taint| !bears(taint)) {
             match taint.effect.as_str() {
-                "NoExecute" => return Fit::Leaves,
-                "NoSchedule" => fit = Fit::Stays,
+                "NoExecute" => return Fit::MustStop,
+                "NoSchedule" => fit = Fit::MayContinue,
                 _ => {}
             }
         }
@@ -69,7 +69,7 @@ fn taints(node: &Node) -> &[Taint] {
 }
 
 /// The parts of a Node that affect placement.
-pub(crate) fn matters(node: &Node) -> (BTreeMap<String, String>, Vec<Taint>) {
+pub(crate) fn labels_and_taints(node: &Node) -> (BTreeMap<String, String>, Vec<Taint>) {
     (node.metadata.labels.clone().unwrap_or_default(), taints(node).to_vec())
 }
 
@@ -89,21 +89,21 @@ mod tests {
         let lost = taint("node.kubernetes.io/unreachable", "NoExecute");
         let network = taint("node.kubernetes.io/network-unavailable", "NoSchedule");
         for (pod, node, expected) in [
-            (json!({}), json!({}), Fit::Runs),
-            (json!({"nodeName": "n"}), json!({}), Fit::Runs),
-            (json!({"nodeName": "other"}), json!({}), Fit::Leaves),
-            (json!({"nodeSelector": {"disk": "ssd"}}), json!({}), Fit::Runs),
-            (json!({"nodeSelector": {"disk": "hdd"}}), json!({}), Fit::Leaves),
-            (affinity("n"), json!({}), Fit::Runs),
-            (affinity("other"), json!({}), Fit::Leaves),
-            (json!({}), taint("mine", "NoSchedule"), Fit::Stays),
-            (json!({}), taint("mine", "NoExecute"), Fit::Leaves),
-            (json!({}), taint("mine", "PreferNoSchedule"), Fit::Runs),
-            (json!({"tolerations": [{"key": "mine"}]}), taint("mine", "NoExecute"), Fit::Runs),
-            (json!({}), cordon, Fit::Runs),
-            (json!({}), lost, Fit::Runs),
-            (json!({}), network.clone(), Fit::Stays),
-            (json!({"hostNetwork": true}), network, Fit::Runs),
+            (json!({}), json!({}), Fit::ShouldRun),
+            (json!({"nodeName": "n"}), json!({}), Fit::ShouldRun),
+            (json!({"nodeName": "other"}), json!({}), Fit::MustStop),
+            (json!({"nodeSelector": {"disk": "ssd"}}), json!({}), Fit::ShouldRun),
+            (json!({"nodeSelector": {"disk": "hdd"}}), json!({}), Fit::MustStop),
+            (affinity("n"), json!({}), Fit::ShouldRun),
+            (affinity("other"), json!({}), Fit::MustStop),
+            (json!({}), taint("mine", "NoSchedule"), Fit::MayContinue),
+            (json!({}), taint("mine", "NoExecute"), Fit::MustStop),
+            (json!({}), taint("mine", "PreferNoSchedule"), Fit::ShouldRun),
+            (json!({"tolerations": [{"key": "mine"}]}), taint("mine", "NoExecute"), Fit::ShouldRun),
+            (json!({}), cordon, Fit::ShouldRun),
+            (json!({}), lost, Fit::ShouldRun),
+            (json!({}), network.clone(), Fit::MayContinue),
+            (json!({"hostNetwork": true}), network, Fit::ShouldRun),
         ] {
             let shown = format!("{pod} {node}");
             let mut spec: Value = pod;

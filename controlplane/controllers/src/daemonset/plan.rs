@@ -12,15 +12,15 @@ use k8s_openapi::jiff::Timestamp;
 use kijabi_client::pod_view::PodView;
 
 use super::placement::{Fit, Placement};
-use super::pod::{is_updated, target_of};
+use super::pod::{is_updated, target_node};
 use super::rolling;
-use crate::history::Remembered as _;
+use crate::history::Revisioned as _;
 use crate::limits;
-use crate::pods::{created, is_available, is_over, is_ready, node_of, phase_of};
+use crate::pods::{created, is_available, is_finished, is_ready, node_of, phase_of};
 
 /// A node with the daemon pods that are bound to it or target it, oldest first.
 #[derive(Clone, Debug)]
-pub(crate) struct Spot {
+pub(crate) struct NodePods {
     pub(crate) node: String,
     pub(crate) fit: Fit,
     pub(crate) pods: Vec<Arc<PodView>>,
@@ -32,7 +32,7 @@ pub(crate) struct View<'a> {
     pub(crate) set: &'a DaemonSet,
     /// The hash of the current template.
     pub(crate) hash: &'a str,
-    pub(crate) spots: Vec<Spot>,
+    pub(crate) node_pods: Vec<NodePods>,
     /// Unscheduled pods whose target node is gone. Nothing else would delete them.
     pub(crate) strays: Vec<Arc<PodView>>,
     pub(crate) now: Timestamp,
@@ -45,7 +45,7 @@ pub(crate) struct Steps {
     pub(crate) delete: Vec<Arc<PodView>>,
     /// The finished pods among `delete`, with their nodes.
     pub(crate) ended: Vec<(String, Arc<PodView>)>,
-    pub(crate) look_again: Option<Duration>,
+    pub(crate) requeue_after: Option<Duration>,
 }
 
 // === impl View ===
@@ -60,25 +60,25 @@ impl<'a> View<'a> {
     ) -> Self {
         let mut by_node: BTreeMap<&str, Vec<Arc<PodView>>> = BTreeMap::new();
         // A finished, terminating pod only waits for its finalizers.
-        let is_done = |pod: &PodView| is_over(pod) && pod.metadata.deletion_timestamp.is_some();
+        let is_done = |pod: &PodView| is_finished(pod) && pod.metadata.deletion_timestamp.is_some();
         for pod in pods.iter().filter(|pod| !is_done(pod)) {
-            by_node.entry(target_of(pod)).or_default().push(pod.clone());
+            by_node.entry(target_node(pod)).or_default().push(pod.clone());
         }
         let placement = Placement::of(&set.template().spec.unwrap_or_default());
-        let spot = |node: &Arc<Node>| {
+        let on_node = |node: &Arc<Node>| {
             let name = node.metadata.name.clone().unwrap_or_default();
             let mut pods = by_node.remove(name.as_str()).unwrap_or_default();
             pods.sort_by_key(|pod| {
                 (node_of(pod).is_empty(), created(pod), pod.metadata.name.clone())
             });
-            Spot { fit: placement.fit(node), node: name, pods }
+            NodePods { fit: placement.fit(node), node: name, pods }
         };
-        let spots = nodes.iter().map(spot).collect();
+        let node_pods = nodes.iter().map(on_node).collect();
         // Ignore adopted pods without a target node.
         by_node.remove("");
         let strays = by_node.into_values().flatten().filter(|pod| node_of(pod).is_empty());
         let strays = strays.collect();
-        Self { set, hash, spots, strays, now }
+        Self { set, hash, node_pods, strays, now }
     }
 
     pub(crate) fn min_ready_seconds(&self) -> i32 {
@@ -99,11 +99,13 @@ pub(crate) fn plan(view: &View<'_>, wait: impl Fn(&str) -> Option<Duration>) -> 
     let strays = view.strays.iter().filter(|pod| stays(pod)).cloned();
     let mut steps = Steps { delete: strays.collect(), ..Steps::default() };
     let surges = rolling::surges(view.set);
-    for spot in &view.spots {
-        match spot.fit {
-            Fit::Runs if spot.pods.is_empty() => steps.create.push(spot.node.clone()),
-            Fit::Leaves => steps.delete.extend(spot.pods.iter().filter(|pod| stays(pod)).cloned()),
-            Fit::Runs | Fit::Stays => keep_one(view, spot, surges, &wait, &mut steps),
+    for on_node in &view.node_pods {
+        match on_node.fit {
+            Fit::ShouldRun if on_node.pods.is_empty() => steps.create.push(on_node.node.clone()),
+            Fit::MustStop => {
+                steps.delete.extend(on_node.pods.iter().filter(|pod| stays(pod)).cloned());
+            }
+            Fit::ShouldRun | Fit::MayContinue => keep_one(view, on_node, surges, &wait, &mut steps),
         }
     }
     // A rollout proceeds only when nothing else is pending.
@@ -122,20 +124,20 @@ fn stays(pod: &PodView) -> bool {
 /// Deletes a node's finished and surplus pods.
 fn keep_one(
     view: &View<'_>,
-    spot: &Spot,
+    on_node: &NodePods,
     surges: bool,
     wait: &impl Fn(&str) -> Option<Duration>,
     steps: &mut Steps,
 ) {
     let (mut running, mut must_wait) = (Vec::new(), false);
-    for pod in spot.pods.iter().filter(|pod| stays(pod)) {
-        let left = (phase_of(pod) == "Failed").then(|| wait(&spot.node)).flatten();
+    for pod in on_node.pods.iter().filter(|pod| stays(pod)) {
+        let left = (phase_of(pod) == "Failed").then(|| wait(&on_node.node)).flatten();
         if let Some(left) = left {
             must_wait = true;
-            steps.look_again = Some(steps.look_again.map_or(left, |other| other.min(left)));
-        } else if is_over(pod) {
+            steps.requeue_after = Some(steps.requeue_after.map_or(left, |other| other.min(left)));
+        } else if is_finished(pod) {
             steps.delete.push(pod.clone());
-            steps.ended.push((spot.node.clone(), pod.clone()));
+            steps.ended.push((on_node.node.clone(), pod.clone()));
         } else {
             running.push(pod.clone());
         }
@@ -144,8 +146,8 @@ fn keep_one(
         steps.delete.extend(running.into_iter().skip(1));
         return;
     }
-    if running.is_empty() && spot.fit == Fit::Runs && !must_wait {
-        steps.create.push(spot.node.clone());
+    if running.is_empty() && on_node.fit == Fit::ShouldRun && !must_wait {
+        steps.create.push(on_node.node.clone());
     }
     if running.len() < 2 {
         return;

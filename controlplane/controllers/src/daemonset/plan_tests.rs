@@ -90,7 +90,7 @@ fn a_node_that_fails_pods_gets_them_ever_more_slowly() {
         let view = View::new(&set, "new", &nodes(1), &failed, at(100));
         let steps = plan(&view, |_| Some(Duration::from_secs(4)));
         assert!(steps.create.is_empty() && steps.delete.is_empty());
-        assert_eq!(steps.look_again, Some(Duration::from_secs(4)));
+        assert_eq!(steps.requeue_after, Some(Duration::from_secs(4)));
         let steps = plan(&view, |_| None);
         assert_eq!((names(&steps.delete), steps.ended.len()), (vec!["a".to_owned()], 1));
     }
@@ -127,7 +127,7 @@ fn a_rollout_ends_whatever_the_last_request_was_and_never_takes_too_many() {
         loop {
             let view = View::new(&set, "new", &nodes, &pods, at(100));
             let steps = plan(&view, |_| None);
-            let served: BTreeSet<_> = pods.iter().map(|pod| target_of(pod).to_owned()).collect();
+            let served: BTreeSet<_> = pods.iter().map(|pod| target_node(pod).to_owned()).collect();
             assert!(7 - served.len() <= down, "{} nodes without", 7 - served.len());
             assert!(pods.len() - served.len() <= extra, "{} too many", pods.len() - 7);
             if let Some(node) = steps.create.first() {

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
 };
 use kijabi_client::pod_view::PodView;
 
-use crate::history::{POD_LABEL, Remembered as _};
+use crate::history::{POD_LABEL, Revisioned as _};
 use crate::pod_control::pod_of;
 use crate::pods::node_of;
 
@@ -17,7 +17,7 @@ const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 const NODE_NAME: &str = "metadata.name";
 
 /// Taints that every daemon pod tolerates, so that it also runs on unhealthy nodes.
-const BORNE: &[(&str, &str)] = &[
+const TOLERATED: &[(&str, &str)] = &[
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
     ("node.kubernetes.io/disk-pressure", "NoSchedule"),
@@ -26,14 +26,14 @@ const BORNE: &[(&str, &str)] = &[
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
 /// Also tolerated with `hostNetwork`.
-const BORNE_ON_HOST_NETWORK: (&str, &str) =
+const TOLERATED_ON_HOST_NETWORK: (&str, &str) =
     ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
 /// The template's tolerations, and those of all daemons.
 pub(crate) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     let mut all = spec.tolerations.clone().unwrap_or_default();
-    let network = (spec.host_network == Some(true)).then_some(&BORNE_ON_HOST_NETWORK);
-    for (key, effect) in BORNE.iter().chain(network) {
+    let network = (spec.host_network == Some(true)).then_some(&TOLERATED_ON_HOST_NETWORK);
+    for (key, effect) in TOLERATED.iter().chain(network) {
         let wanted = Toleration {
             key: Some((*key).to_owned()),
             operator: Some("Exists".to_owned()),
@@ -81,7 +81,7 @@ pub(crate) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
 }
 
 /// The node that a pod is bound to or targets; empty if none.
-pub(crate) fn target_of(pod: &PodView) -> &str {
+pub(crate) fn target_node(pod: &PodView) -> &str {
     let bound = node_of(pod);
     if !bound.is_empty() {
         return bound;
@@ -121,9 +121,9 @@ mod tests {
                         "effect": "NoExecute", "tolerationSeconds": 5}]}}}}))
         .unwrap();
         let pod = crate::testing::view(&new_pod(&set, "h", "w1"));
-        assert_eq!((target_of(&pod), node_of(&pod)), ("w1", ""));
+        assert_eq!((target_node(&pod), node_of(&pod)), ("w1", ""));
         let borne = pod.spec.as_ref().unwrap().tolerations.as_ref().unwrap();
-        assert_eq!(borne.len(), 1 + BORNE.len());
+        assert_eq!(borne.len(), 1 + TOLERATED.len());
         assert!(borne.iter().all(|one| one.toleration_seconds.is_none()));
         assert!(is_updated(&pod, &set, "h"));
         assert!(is_updated(&pod, &set, "other"), "by the generation");

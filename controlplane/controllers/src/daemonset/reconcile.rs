@@ -14,7 +14,7 @@ use kube::api::{Api, PostParams};
 
 use super::plan::{Steps, View, plan};
 use super::pod::new_pod;
-use super::retries::Retries;
+use super::retries::FailedPodsBackoff;
 use super::status::status;
 use crate::error::{Error, ignore_not_found};
 use crate::history::{self, History, Outcome, POD_LABEL};
@@ -28,7 +28,7 @@ pub(crate) struct DaemonSets {
     pub(crate) revisions: Arc<Cache<ControllerRevision>>,
     pub(crate) nodes: Arc<Cache<Node>>,
     pub(crate) pods: Arc<Cache<PodView>>,
-    pub(crate) retries: Retries,
+    pub(crate) retries: FailedPodsBackoff,
     pub(crate) control: PodControl,
 }
 
@@ -72,16 +72,16 @@ impl Reconcile for DaemonSets {
                 (uid, meta.generation.unwrap_or(0), node.to_owned())
             };
             let steps = plan(&view, |node| self.retries.wait(&place(node), clock::now()));
-            again = again.into_iter().chain(steps.look_again).min();
+            again = again.into_iter().chain(steps.requeue_after).min();
             for (node, pod) in &steps.ended {
                 if phase_of(pod) == "Failed" {
                     self.retries.replaced(place(node), clock::now());
                 }
-                self.note_ended(&set, node, pod);
+                self.record_finished(&set, node, pod);
             }
-            outcome = self.carry_out(&set, hash, steps).await;
+            outcome = self.execute(&set, hash, steps).await;
             if outcome.is_ok() {
-                outcome = self.drop_old(&set, &history, &pods).await;
+                outcome = self.truncate_history(&set, &history, &pods).await;
             }
         }
         self.write_status(&set, status(&view, is_caught_up)).await?;
@@ -92,7 +92,7 @@ impl Reconcile for DaemonSets {
 // === impl DaemonSets ===
 
 impl DaemonSets {
-    async fn carry_out(&self, set: &DaemonSet, hash: &str, steps: Steps) -> Result<(), Error> {
+    async fn execute(&self, set: &DaemonSet, hash: &str, steps: Steps) -> Result<(), Error> {
         let nodes = steps.create;
         let made =
             self.control.create(set, nodes.len(), |number| new_pod(set, hash, &nodes[number]));
@@ -102,7 +102,7 @@ impl DaemonSets {
         made.and(deleted).map_err(Error::retry)
     }
 
-    async fn drop_old(
+    async fn truncate_history(
         &self,
         set: &DaemonSet,
         history: &History,
@@ -114,10 +114,10 @@ impl DaemonSets {
             let of = |pod: &Arc<PodView>| pod.metadata.labels.as_ref()?.get(POD_LABEL).cloned();
             pods.iter().any(|pod| of(pod).is_some_and(|label| label == hash))
         };
-        history::drop_old(&self.control.client, &history.old, limit, is_used).await
+        history::truncate_history(&self.control.client, &history.old, limit, is_used).await
     }
 
-    fn note_ended(&self, set: &DaemonSet, node: &str, pod: &PodView) {
+    fn record_finished(&self, set: &DaemonSet, node: &str, pod: &PodView) {
         let key = Key::of(pod);
         let (kind, reason, message) = if phase_of(pod) == "Failed" {
             let message =
@@ -136,7 +136,7 @@ impl DaemonSets {
         let mut status = set.status.clone().unwrap_or_default();
         status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
         self.write_status(set, status).await?;
-        Err(Error::NotYet("the name of a revision is taken by another one".to_owned()))
+        Err(Error::Retry("the name of a revision is taken by another one".to_owned()))
     }
 
     async fn write_status(&self, set: &DaemonSet, status: DaemonSetStatus) -> Result<(), Error> {

@@ -12,23 +12,23 @@ const FIRST: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(15 * 60);
 
 /// The set's uid and generation, and the node.
-type Place = (String, i64, String);
+type BackoffKey = (String, i64, String);
 
 /// The current delay and the time of the last failure.
 #[derive(Debug, Default)]
-pub(crate) struct Retries(Mutex<BTreeMap<Place, (Duration, Instant)>>);
+pub(crate) struct FailedPodsBackoff(Mutex<BTreeMap<BackoffKey, (Duration, Instant)>>);
 
-// === impl Retries ===
+// === impl FailedPodsBackoff ===
 
-impl Retries {
+impl FailedPodsBackoff {
     /// The time left before the failed pod may be replaced.
-    pub(crate) fn wait(&self, place: &Place, now: Instant) -> Option<Duration> {
+    pub(crate) fn wait(&self, place: &BackoffKey, now: Instant) -> Option<Duration> {
         let (wait, since) = *self.0.lock().get(place)?;
         wait.checked_sub(now.saturating_duration_since(since)).filter(|left| !left.is_zero())
     }
 
     /// Records the replacement of a failed pod.
-    pub(crate) fn replaced(&self, place: Place, now: Instant) {
+    pub(crate) fn replaced(&self, place: BackoffKey, now: Instant) {
         let mut all = self.0.lock();
         // The backoff resets after a long time without failures.
         all.retain(|_, (_, since)| now.saturating_duration_since(*since) < LONGEST * 2);
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn each_failure_doubles_the_wait() {
-        let retries = Retries::default();
+        let retries = FailedPodsBackoff::default();
         let place = |node: &str| ("uid".to_owned(), 1, node.to_owned());
         let mut now = kijabi_common::clock::now();
         assert_eq!(retries.wait(&place("a"), now), None);

@@ -11,9 +11,9 @@ pub(crate) fn status(view: &View<'_>, has_acted: bool) -> DaemonSetStatus {
     let before = view.set.status.clone().unwrap_or_default();
     let (mut desired, mut current, mut misscheduled) = (0, 0, 0);
     let (mut ready, mut available, mut updated) = (0, 0, 0);
-    for spot in &view.spots {
-        let oldest = spot.pods.first();
-        if spot.fit != Fit::Runs {
+    for on_node in &view.node_pods {
+        let oldest = on_node.pods.first();
+        if on_node.fit != Fit::ShouldRun {
             misscheduled += i32::from(oldest.is_some());
             continue;
         }

@@ -9,10 +9,10 @@ use super::set::Set;
 use crate::testing::{Extremes, at};
 
 fn deployment(draw: &mut Extremes) -> Deployment {
-    let portion = draw.portion();
-    let surge = draw.of(&[portion, json!("2147483647%"), json!("9223372036854775807%")]);
+    let int_or_percent = draw.int_or_percent();
+    let surge = draw.of(&[int_or_percent, json!("2147483647%"), json!("9223372036854775807%")]);
     let rolling = json!({"type": "RollingUpdate",
-        "rollingUpdate": {"maxSurge": surge, "maxUnavailable": draw.portion()}});
+        "rollingUpdate": {"maxSurge": surge, "maxUnavailable": draw.int_or_percent()}});
     let strategy = draw.of(&[rolling.clone(), rolling, json!({"type": "Recreate"})]);
     let deleted = draw.time();
     let deleted = draw.of(&[None, None, None, Some(deleted)]);

@@ -45,7 +45,7 @@ pub(crate) fn start(context: &Context) {
     let to = queue.clone();
     let deployments = caches.of::<Deployment>();
     caches.of::<ReplicaSet>().subscribe(move |change| {
-        for key in woken_by_set(change, || {
+        for key in deployments_for_set(change, || {
             deployments.in_namespace(&Key::of(change.latest().as_ref()).namespace)
         }) {
             to.add(key);
@@ -56,7 +56,7 @@ pub(crate) fn start(context: &Context) {
     caches.of::<PodView>().subscribe(move |change| {
         // Only pod termination matters: a Recreate rollout waits for it.
         let gone = change.new.is_none()
-            || change.new.as_ref().is_some_and(|pod| crate::pods::is_over(pod));
+            || change.new.as_ref().is_some_and(|pod| crate::pods::is_finished(pod));
         if !gone {
             return;
         }
@@ -87,7 +87,7 @@ fn owner_key(set: &ReplicaSet) -> Option<Key> {
 
 /// The Deployments to queue for a changed set: its old and new owners or, for an orphan, all whose
 /// selector matches.
-fn woken_by_set(
+fn deployments_for_set(
     change: &ObjectChange<ReplicaSet>,
     deployments: impl Fn() -> Vec<Arc<Deployment>>,
 ) -> Vec<Key> {
@@ -139,7 +139,7 @@ mod tests {
         ] {
             let change = ObjectChange { old, new };
             let all = || vec![deployment("web", "web"), deployment("db", "db")];
-            let keys = woken_by_set(&change, all);
+            let keys = deployments_for_set(&change, all);
             let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
             assert_eq!(names, woken, "{change:?}");
         }

@@ -40,7 +40,7 @@ pub(crate) enum RolloutStep {
         uid: String,
     },
     WriteStatus(Box<DeploymentStatus>),
-    LookAgain(Duration),
+    RequeueAfter(Duration),
 }
 
 /// The ReplicaSet of the current template, and the old ones.
@@ -53,7 +53,7 @@ pub(crate) struct Sets {
 
 /// The inputs of one sync and the steps planned so far.
 #[derive(Debug)]
-pub(crate) struct Pass {
+pub(crate) struct SyncContext {
     /// The deployment; its conditions may run ahead of what is written.
     pub(crate) deployment: Deployment,
     pub(crate) sets: Sets,
@@ -65,7 +65,7 @@ pub(crate) struct Pass {
 
 /// The steps to take now, in order. `sets` are those the deployment owns, in any order.
 pub(crate) fn plan(deployment: &Deployment, sets: &[Set], now: Timestamp) -> Vec<RolloutStep> {
-    let mut pass = Pass {
+    let mut ctx = SyncContext {
         deployment: deployment.clone(),
         sets: Sets::divide(sets),
         now,
@@ -74,18 +74,18 @@ pub(crate) fn plan(deployment: &Deployment, sets: &[Set], now: Timestamp) -> Vec
     };
     let is_paused = deployment.spec.paused.unwrap_or(false);
     if deployment.metadata.deletion_timestamp.is_some() {
-        pass.finish_quietly();
-        return pass.steps;
+        ctx.sync_status_only();
+        return ctx.steps;
     }
-    pass.mark_pause(is_paused);
-    if is_paused || scaling::is_needed(&pass) {
-        pass.sync(is_paused);
+    ctx.mark_pause(is_paused);
+    if is_paused || scaling::is_scaling_event(&ctx) {
+        ctx.sync(is_paused);
     } else if is_rolling(deployment) {
-        rolling::roll(&mut pass);
+        rolling::roll(&mut ctx);
     } else {
-        pass.recreate();
+        ctx.recreate();
     }
-    pass.steps
+    ctx.steps
 }
 
 // === impl Sets ===
@@ -104,9 +104,9 @@ impl Sets {
     }
 }
 
-// === impl Pass ===
+// === impl SyncContext ===
 
-impl Pass {
+impl SyncContext {
     pub(crate) fn replicas(&self) -> i32 {
         replicas_of(&self.deployment)
     }
@@ -138,9 +138,9 @@ impl Pass {
         self.adjust_newest();
         scaling::scale(self);
         if is_paused {
-            cleanup::drop_old(self);
+            cleanup::truncate_history(self);
         }
-        self.finish_quietly();
+        self.sync_status_only();
     }
 
     /// The Recreate strategy: new pods start only after all old ones have terminated.
@@ -185,16 +185,16 @@ impl Pass {
         self.set_revision(revision::revision_of(&annotations));
         if let Some(newest) = &mut self.sets.newest {
             newest.annotations = annotations;
-            // The version is no longer known; a scaling in the same pass goes without one.
+            // The version is no longer known; a scaling in the same sync goes without one.
             if matches!(self.steps.first(), Some(RolloutStep::Annotate { .. })) {
                 newest.resource_version.clear();
             }
         }
-        self.note_found();
+        self.mark_found();
     }
 
     /// Sets `Progressing` for a ReplicaSet that already existed.
-    fn note_found(&mut self) {
+    fn mark_found(&mut self) {
         let Some(newest) = &self.sets.newest else { return };
         if status::progress_deadline(&self.deployment).is_none() {
             return;
@@ -238,7 +238,7 @@ impl Pass {
             let made = status::condition(status::PROGRESSING, true, reason, message, self.now);
             status::set(self.deployment.status.get_or_insert_default(), made);
         }
-        self.finish_quietly();
+        self.sync_status_only();
     }
 
     /// Scales a set and updates its replica annotations.
@@ -260,7 +260,7 @@ impl Pass {
     /// Drops old sets once the rollout is complete.
     pub(crate) fn clean_if_complete(&mut self) {
         if status::is_complete(&self.deployment, &self.written) {
-            cleanup::drop_old(self);
+            cleanup::truncate_history(self);
         }
     }
 
@@ -273,7 +273,7 @@ impl Pass {
     }
 
     /// Writes the status without evaluating progress.
-    fn finish_quietly(&mut self) {
+    fn sync_status_only(&mut self) {
         let all = self.sets.all();
         let newest = self.sets.newest.as_ref();
         let status = status::calculate(&self.deployment, &all, newest, self.now);
@@ -281,10 +281,10 @@ impl Pass {
     }
 
     fn write(&mut self, status: DeploymentStatus) {
-        let look_again = status::look_again(&self.deployment, &status, self.now);
+        let requeue_after = status::requeue_after(&self.deployment, &status, self.now);
         if self.written != status {
             self.steps.push(RolloutStep::WriteStatus(Box::new(status)));
         }
-        self.steps.extend(look_again.map(RolloutStep::LookAgain));
+        self.steps.extend(requeue_after.map(RolloutStep::RequeueAfter));
     }
 }

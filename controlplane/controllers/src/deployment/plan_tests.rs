@@ -139,7 +139,7 @@ impl World {
                 self.sets.retain(|(_, one)| one.name != set);
             }
             RolloutStep::WriteStatus(status) => self.deployment.status = Some(*status),
-            RolloutStep::LookAgain(_) => {}
+            RolloutStep::RequeueAfter(_) => {}
         }
         let total: i32 = self.sets.iter().map(|(_, set)| set.replicas).sum();
         self.most = self.most.max(total);
@@ -169,7 +169,7 @@ impl World {
             let steps: Vec<RolloutStep> = self
                 .plan()
                 .into_iter()
-                .filter(|step| !matches!(step, RolloutStep::LookAgain(_)))
+                .filter(|step| !matches!(step, RolloutStep::RequeueAfter(_)))
                 .collect();
             let idle = steps.is_empty();
             let count = if crashes { 1 } else { usize::MAX };

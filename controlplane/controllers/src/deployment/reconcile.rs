@@ -47,7 +47,7 @@ impl Reconcile for Deployments {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(deployment) = self.cache.get(key) else { return Ok(None) };
         let selector = Selector::try_from(deployment.spec.selector.clone())
-            .map_err(|error| Error::NotYet(format!("invalid label selector: {error}")))?;
+            .map_err(|error| Error::Retry(format!("invalid label selector: {error}")))?;
         if selector.selects_all() {
             let message =
                 "This deployment is selecting all pods. A non-empty selector is required.";
@@ -77,10 +77,10 @@ impl Reconcile for Deployments {
         let mut again = None;
         for step in steps {
             match step {
-                RolloutStep::LookAgain(wait) => again = Some(wait),
+                RolloutStep::RequeueAfter(wait) => again = Some(wait),
                 step => {
                     let latest = latest.get_or_insert_with(|| (*deployment).clone());
-                    self.carry_out(step, latest).await?;
+                    self.execute(step, latest).await?;
                 }
             }
         }
@@ -98,10 +98,10 @@ impl Deployments {
 
     fn running_pods(&self, set: &ReplicaSet) -> usize {
         let uid = set.metadata.uid.as_deref().unwrap_or_default();
-        self.pods.indexed("owner", uid).iter().filter(|pod| !crate::pods::is_over(pod)).count()
+        self.pods.indexed("owner", uid).iter().filter(|pod| !crate::pods::is_finished(pod)).count()
     }
 
-    async fn carry_out(&self, step: RolloutStep, latest: &mut Deployment) -> Result<(), Error> {
+    async fn execute(&self, step: RolloutStep, latest: &mut Deployment) -> Result<(), Error> {
         let namespace = latest.metadata.namespace.clone().unwrap_or_default();
         let deployment_name = latest.metadata.name.clone().unwrap_or_default();
         let (deployments, sets) = self.api(&namespace);
@@ -117,7 +117,7 @@ impl Deployments {
                     patch["metadata"]["resourceVersion"] = json!(version);
                 }
                 sets.patch(&set, &params, &Patch::Merge(patch)).await?;
-                self.note_scaled(latest, &set, from, to);
+                self.record_scaled(latest, &set, from, to);
             }
             RolloutStep::Annotate { set, version, annotations, min_ready_seconds } => {
                 let patch = json!({
@@ -138,7 +138,7 @@ impl Deployments {
                 ignore_not_found(sets.delete(&set, &params).await)?;
             }
             RolloutStep::WriteStatus(status) => write_status(&deployments, latest, *status).await?,
-            RolloutStep::LookAgain(_) => {}
+            RolloutStep::RequeueAfter(_) => {}
         }
         Ok(())
     }
@@ -155,7 +155,7 @@ impl Deployments {
         match sets.create(&PostParams::default(), &set).await {
             Ok(_) => {
                 if replicas > 0 {
-                    self.note_scaled(latest, &name, 0, replicas);
+                    self.record_scaled(latest, &name, 0, replicas);
                 }
                 Ok(())
             }
@@ -208,15 +208,15 @@ impl Deployments {
                 "The pod template of replica set {name} was changed, perhaps by a mutating webhook"
             );
             self.events.note(latest, EventType::Warning, "ReplicaSetChanged", "", message.clone());
-            return Err(Error::NotYet(message));
+            return Err(Error::Retry(message));
         }
         status.collision_count = Some(status.collision_count.unwrap_or(0).saturating_add(1));
         let namespace = latest.metadata.namespace.clone().unwrap_or_default();
         write_status(&self.api(&namespace).0, latest, status).await?;
-        Err(Error::NotYet(format!("the name {name} is taken by another ReplicaSet")))
+        Err(Error::Retry(format!("the name {name} is taken by another ReplicaSet")))
     }
 
-    fn note_scaled(&self, deployment: &Deployment, set: &str, from: i32, to: i32) {
+    fn record_scaled(&self, deployment: &Deployment, set: &str, from: i32, to: i32) {
         if from == to {
             return;
         }

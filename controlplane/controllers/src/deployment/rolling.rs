@@ -1,58 +1,58 @@
 //! The RollingUpdate strategy, within `maxSurge` and `maxUnavailable`. Unavailable old pods are
 //! removed first, since that costs no availability.
 
-use super::plan::Pass;
+use super::plan::SyncContext;
 use super::rounding::{max_surge, max_unavailable};
 use super::set::{Set, sum};
 
-/// One pass of a rolling update.
-pub(crate) fn roll(pass: &mut Pass) {
-    let Some(newest) = pass.sets.newest.clone() else {
-        let replicas = room_for_new(pass, 0);
-        return pass.create(replicas);
+/// One sync of a rolling update.
+pub(crate) fn roll(ctx: &mut SyncContext) {
+    let Some(newest) = ctx.sets.newest.clone() else {
+        let replicas = new_set_replicas(ctx, 0);
+        return ctx.create(replicas);
     };
-    pass.adjust_newest();
-    let newest = pass.sets.newest.clone().unwrap_or(newest);
-    if grow_newest(pass, &newest) || shrink_old(pass, &newest) {
-        return pass.finish();
+    ctx.adjust_newest();
+    let newest = ctx.sets.newest.clone().unwrap_or(newest);
+    if reconcile_newest(ctx, &newest) || reconcile_old(ctx, &newest) {
+        return ctx.finish();
     }
-    pass.clean_if_complete();
-    pass.finish();
+    ctx.clean_if_complete();
+    ctx.finish();
 }
 
 /// The replicas that the new set may have, given its `present` ones.
-fn room_for_new(pass: &Pass, present: i32) -> i32 {
-    let replicas = pass.replicas();
-    let total = sum(&pass.sets.all(), |set| set.replicas);
-    let most = replicas.saturating_add(max_surge(&pass.deployment));
+fn new_set_replicas(ctx: &SyncContext, present: i32) -> i32 {
+    let replicas = ctx.replicas();
+    let total = sum(&ctx.sets.all(), |set| set.replicas);
+    let most = replicas.saturating_add(max_surge(&ctx.deployment));
     if total >= most {
         return present;
     }
     present + (most - total).min(replicas - present)
 }
 
-fn grow_newest(pass: &mut Pass, newest: &Set) -> bool {
-    let replicas = pass.replicas();
+fn reconcile_newest(ctx: &mut SyncContext, newest: &Set) -> bool {
+    let replicas = ctx.replicas();
     let to = match newest.replicas.cmp(&replicas) {
         std::cmp::Ordering::Equal => return false,
         std::cmp::Ordering::Greater => replicas,
-        std::cmp::Ordering::Less => room_for_new(pass, newest.replicas),
+        std::cmp::Ordering::Less => new_set_replicas(ctx, newest.replicas),
     };
     if to == newest.replicas {
         return false;
     }
-    pass.scale(newest, to);
+    ctx.scale(newest, to);
     true
 }
 
-fn shrink_old(pass: &mut Pass, newest: &Set) -> bool {
-    let mut old = pass.sets.old.clone();
+fn reconcile_old(ctx: &mut SyncContext, newest: &Set) -> bool {
+    let mut old = ctx.sets.old.clone();
     if sum(&old, |set| set.replicas) == 0 {
         return false;
     }
     let before: Vec<i32> = old.iter().map(|set| set.replicas).collect();
-    let minimum = pass.replicas() - max_unavailable(&pass.deployment);
-    let total = sum(&pass.sets.all(), |set| set.replicas);
+    let minimum = ctx.replicas() - max_unavailable(&ctx.deployment);
+    let total = sum(&ctx.sets.all(), |set| set.replicas);
     let new_unavailable = newest.replicas - newest.available;
     let spare = (total - minimum).saturating_sub(new_unavailable);
     if spare <= 0 {
@@ -60,14 +60,14 @@ fn shrink_old(pass: &mut Pass, newest: &Set) -> bool {
     }
     drop_unavailable(&mut old, spare);
     // A set that was just scaled down still counts the pods that it is about to delete.
-    let available = sum(&pass.sets.all(), |set| set.available.min(set.replicas));
+    let available = sum(&ctx.sets.all(), |set| set.available.min(set.replicas));
     drop_available(&mut old, available - minimum);
     let mut shrunk = false;
     for (set, was) in old.iter().zip(before) {
         if set.replicas != was {
             shrunk = true;
             let original = Set { replicas: was, ..set.clone() };
-            pass.scale(&original, set.replicas);
+            ctx.scale(&original, set.replicas);
         }
     }
     shrunk

@@ -6,7 +6,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::set::Set;
-use crate::portion::portion;
+use crate::int_or_percent::int_or_percent;
 
 /// `spec.replicas`, defaulted.
 pub(crate) fn replicas_of(deployment: &Deployment) -> i32 {
@@ -22,8 +22,8 @@ pub(crate) fn is_rolling(deployment: &Deployment) -> bool {
 /// Resolves a count or a percentage of `of`. The default is 25%.
 fn resolve(value: Option<&IntOrString>, of: i32, up: bool) -> i32 {
     match value {
-        None => portion(&IntOrString::String("25%".to_owned()), of, up),
-        Some(value) => portion(value, of, up),
+        None => int_or_percent(&IntOrString::String("25%".to_owned()), of, up),
+        Some(value) => int_or_percent(value, of, up),
     }
 }
 

@@ -1,57 +1,57 @@
 //! Scales a Deployment without advancing its rollout. In mid-rollout the sets scale proportionally,
 //! so that a bad new version does not get all the added pods.
 
-use super::plan::Pass;
+use super::plan::SyncContext;
 use super::revision::{DESIRED_REPLICAS, MAX_REPLICAS, written};
 use super::rounding::{is_rolling, max_surge, proportion};
 use super::set::{Set, sum};
 
 /// Whether the number of replicas changed since the sets were last scaled.
-pub(crate) fn is_needed(pass: &Pass) -> bool {
-    let replicas = pass.replicas();
-    let all = pass.sets.all();
+pub(crate) fn is_scaling_event(ctx: &SyncContext) -> bool {
+    let replicas = ctx.replicas();
+    let all = ctx.sets.all();
     all.iter()
         .filter(|set| set.replicas > 0)
         .any(|set| written(&set.annotations, DESIRED_REPLICAS).is_some_and(|was| was != replicas))
 }
 
 /// Brings the sets' sizes in line with the number of replicas.
-pub(crate) fn scale(pass: &mut Pass) {
-    let replicas = pass.replicas();
-    if let Some(set) = active_or_latest(pass) {
+pub(crate) fn scale(ctx: &mut SyncContext) {
+    let replicas = ctx.replicas();
+    if let Some(set) = active_or_latest(ctx) {
         if set.replicas != replicas {
-            pass.scale(&set, replicas);
+            ctx.scale(&set, replicas);
         }
         return;
     }
-    if is_saturated(pass) {
+    if is_saturated(ctx) {
         let active: Vec<Set> =
-            pass.sets.old.iter().filter(|set| set.replicas > 0).cloned().collect();
+            ctx.sets.old.iter().filter(|set| set.replicas > 0).cloned().collect();
         for set in active {
-            pass.scale(&set, 0);
+            ctx.scale(&set, 0);
         }
         return;
     }
-    if is_rolling(&pass.deployment) {
-        share_out(pass);
+    if is_rolling(&ctx.deployment) {
+        distribute(ctx);
     }
 }
 
 /// The only set with pods; if none has any, the newest or else the youngest.
-fn active_or_latest(pass: &Pass) -> Option<Set> {
-    let all = pass.sets.all();
+fn active_or_latest(ctx: &SyncContext) -> Option<Set> {
+    let all = ctx.sets.all();
     let mut active = all.iter().filter(|set| set.replicas > 0);
     match (active.next(), active.next()) {
-        (None, _) => pass.sets.newest.as_ref().or(pass.sets.old.last()).cloned(),
+        (None, _) => ctx.sets.newest.as_ref().or(ctx.sets.old.last()).cloned(),
         (only, None) => only.cloned(),
         _ => None,
     }
 }
 
 /// Whether the newest set has all the pods wanted, and they are available.
-fn is_saturated(pass: &Pass) -> bool {
-    let replicas = pass.replicas();
-    pass.sets.newest.as_ref().is_some_and(|newest| {
+fn is_saturated(ctx: &SyncContext) -> bool {
+    let replicas = ctx.replicas();
+    ctx.sets.newest.as_ref().is_some_and(|newest| {
         newest.replicas == replicas
             && written(&newest.annotations, DESIRED_REPLICAS) == Some(replicas)
             && newest.available == replicas
@@ -59,12 +59,12 @@ fn is_saturated(pass: &Pass) -> bool {
 }
 
 /// Distributes the difference in proportion to size. The largest set gets the remainder.
-fn share_out(pass: &mut Pass) {
-    let replicas = pass.replicas();
-    let mut sets: Vec<Set> = pass.sets.all().into_iter().filter(|set| set.replicas > 0).collect();
+fn distribute(ctx: &mut SyncContext) {
+    let replicas = ctx.replicas();
+    let mut sets: Vec<Set> = ctx.sets.all().into_iter().filter(|set| set.replicas > 0).collect();
     let total = sum(&sets, |set| set.replicas);
     let allowed =
-        if replicas > 0 { replicas.saturating_add(max_surge(&pass.deployment)) } else { 0 };
+        if replicas > 0 { replicas.saturating_add(max_surge(&ctx.deployment)) } else { 0 };
     let to_add = allowed - total;
     // The largest first; between equals the younger one grows and the older one shrinks.
     sets.sort_by(|one, other| {
@@ -72,14 +72,14 @@ fn share_out(pass: &mut Pass) {
         other.replicas.cmp(&one.replicas).then(if to_add > 0 { age.reverse() } else { age })
     });
     let status_replicas =
-        pass.deployment.status.as_ref().and_then(|status| status.replicas).unwrap_or(0);
+        ctx.deployment.status.as_ref().and_then(|status| status.replicas).unwrap_or(0);
     let mut added = 0_i32;
     let mut sizes = Vec::with_capacity(sets.len());
     for set in &sets {
         let before = written(&set.annotations, MAX_REPLICAS)
             .filter(|max| *max > 0)
             .unwrap_or(status_replicas);
-        let share = proportion(set, &pass.deployment, before, to_add, added);
+        let share = proportion(set, &ctx.deployment, before, to_add, added);
         added = added.saturating_add(share);
         sizes.push(set.replicas.saturating_add(share).max(0));
     }
@@ -87,6 +87,6 @@ fn share_out(pass: &mut Pass) {
         *first = first.saturating_add(to_add.saturating_sub(added)).max(0);
     }
     for (set, size) in sets.iter().zip(sizes) {
-        pass.scale(set, size);
+        ctx.scale(set, size);
     }
 }

@@ -163,7 +163,7 @@ pub(crate) fn after_rollout(
         let was_complete = status.replicas == status.updated_replicas
             && before.as_ref().and_then(|one| one.reason.as_deref()) == Some(NEW_SET_AVAILABLE);
         if !was_complete {
-            judge_progress(deployment, &present, &mut status, newest, now);
+            set_progressing(deployment, &present, &mut status, newest, now);
         }
     }
     match replica_failure(sets, newest) {
@@ -173,7 +173,7 @@ pub(crate) fn after_rollout(
     status
 }
 
-fn judge_progress(
+fn set_progressing(
     deployment: &Deployment,
     present: &DeploymentStatus,
     status: &mut DeploymentStatus,
@@ -214,16 +214,16 @@ fn replica_failure(sets: &[Set], newest: Option<&Set>) -> Option<DeploymentCondi
 }
 
 /// The delay until the progress deadline.
-pub(crate) fn look_again(
+pub(crate) fn requeue_after(
     deployment: &Deployment,
     status: &DeploymentStatus,
     now: Timestamp,
 ) -> Option<Duration> {
     let deadline = progress_deadline(deployment)?;
     let progressing = find(status, PROGRESSING)?;
-    let is_over =
+    let is_finished =
         matches!(progressing.reason.as_deref(), Some(NEW_SET_AVAILABLE | TIMED_OUT | PAUSED));
-    if is_over || is_complete(deployment, status) {
+    if is_finished || is_complete(deployment, status) {
         return None;
     }
     let since = progressing.last_update_time.as_ref()?.0;

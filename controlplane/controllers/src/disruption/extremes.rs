@@ -13,7 +13,7 @@ fn no_more_disruptions_are_allowed_than_pods_are_healthy() {
         let mut draw = Extremes(seed);
         let field = draw.of(&["minAvailable", "maxUnavailable"]);
         let budget: PodDisruptionBudget = serde_json::from_value(json!({
-            "spec": {field: draw.portion()}, "status": {"disruptedPods": {"a": draw.time()}}}))
+            "spec": {field: draw.int_or_percent()}, "status": {"disruptedPods": {"a": draw.time()}}}))
         .unwrap();
         let pods = ["a", "b", "c"].map(|name| draw.pod(&PodView::default(), name));
         let (status, _) = plan(&budget, &pods, draw.count(), at(1_000));

@@ -13,8 +13,8 @@ use k8s_openapi::jiff::Timestamp;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::time::{millis_between, whole_seconds};
 
+use crate::int_or_percent::int_or_percent;
 use crate::pods::is_ready;
-use crate::portion::portion;
 
 const ALLOWED: &str = "DisruptionAllowed";
 /// An eviction that has not become a deletion by then never will.
@@ -37,9 +37,9 @@ pub(crate) fn plan(
 ) -> (PodDisruptionBudgetStatus, Option<Duration>) {
     let spec = budget.spec.clone().unwrap_or_default();
     let (expected, desired) = match (spec.max_unavailable, spec.min_available) {
-        (Some(most), _) => (scale, scale.saturating_sub(portion(&most, scale, true)).max(0)),
+        (Some(most), _) => (scale, scale.saturating_sub(int_or_percent(&most, scale, true)).max(0)),
         (None, Some(IntOrString::Int(least))) => (pods.len() as i32, least),
-        (None, Some(least)) => (scale, portion(&least, scale, true)),
+        (None, Some(least)) => (scale, int_or_percent(&least, scale, true)),
         (None, None) => (0, 0),
     };
     let mut status = budget.status.clone().unwrap_or_default();

@@ -13,8 +13,8 @@ use kube::api::{Api, PostParams};
 use super::plan::{failed, needs_scale, plan};
 use super::scale::Scales;
 use super::{selector_of, selects};
+use crate::consistency::OwnWrites;
 use crate::error::{Error, ignore_not_found};
-use crate::frame::OwnWrites;
 use crate::worker::Reconcile;
 
 pub(crate) struct Budgets {
@@ -40,7 +40,7 @@ impl Reconcile for Budgets {
             match self.scales.of(&pods).await {
                 Ok((sum, unmanaged)) => {
                     scale = sum;
-                    self.note_unmanaged(&budget, &unmanaged);
+                    self.warn_unmanaged(&budget, &unmanaged);
                 }
                 Err(error) => {
                     let message =
@@ -62,7 +62,7 @@ impl Reconcile for Budgets {
 // === impl Budgets ===
 
 impl Budgets {
-    fn note_unmanaged(&self, budget: &PodDisruptionBudget, unmanaged: &[String]) {
+    fn warn_unmanaged(&self, budget: &PodDisruptionBudget, unmanaged: &[String]) {
         if unmanaged.is_empty() {
             return;
         }

@@ -45,7 +45,7 @@ impl Scales {
             }
             let scale = self.of_controller(owner, &Key::of(&**pod).namespace).await?;
             let scale = scale
-                .ok_or_else(|| Error::NotYet(format!("found no controllers for pod {name:?}")))?;
+                .ok_or_else(|| Error::Retry(format!("found no controllers for pod {name:?}")))?;
             seen.insert(owner.uid.clone(), scale);
         }
         let by_controller: BTreeMap<String, i32> = seen.into_values().collect();
@@ -108,7 +108,7 @@ impl Scales {
             Ok((resource, _)) => {
                 let name = format!("{}.{group}", resource.plural);
                 let name = name.trim_end_matches('.');
-                return Err(Error::NotYet(format!(
+                return Err(Error::Retry(format!(
                     "{name} does not implement the scale subresource"
                 )));
             }

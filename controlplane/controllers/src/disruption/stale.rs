@@ -41,9 +41,9 @@ pub(crate) fn start(context: &Context) {
 /// Milliseconds until the condition is stale. One set by the kubelet never is.
 fn left(pod: &PodView, now: Timestamp) -> Option<i64> {
     let target = condition(pod, TARGET).filter(|target| target.status == "True")?;
-    let is_over = !is_active(pod) || target.reason.as_deref() == Some("TerminationByKubelet");
+    let is_finished = !is_active(pod) || target.reason.as_deref() == Some("TerminationByKubelet");
     let since = target.last_transition_time.as_ref()?.0;
-    (!is_over).then(|| WAIT_MS - millis_between(since, now))
+    (!is_finished).then(|| WAIT_MS - millis_between(since, now))
 }
 
 impl Reconcile for Stale {

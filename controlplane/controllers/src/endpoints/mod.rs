@@ -12,8 +12,8 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
 
 use self::plan::EndpointsWrite;
+use crate::consistency::OwnWrites;
 use crate::error::{Error, ignore_not_found};
-use crate::frame::OwnWrites;
 use crate::worker::Reconcile;
 use crate::{Context, limits, service, suspects, worker};
 
@@ -31,7 +31,7 @@ pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     caches.feed::<Service>(&queue);
     caches.feed::<Endpoints>(&queue);
-    service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
+    service::enqueue_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
     suspects::wake(&caches.of(), caches.of(), caches.of(), queue.clone());
     let controller = Arc::new(EndpointsController {
         client: context.client.clone(),
@@ -56,7 +56,7 @@ impl Reconcile for EndpointsController {
         if let Some(service) = &service {
             pods = self.pods.in_namespace(&key.namespace);
             pods.retain(|pod| service::selects(service, pod));
-            suspects::discount(service, &mut pods, &self.nodes);
+            suspects::mark_not_ready(service, &mut pods, &self.nodes);
         }
         let api: Api<Endpoints> = Api::namespaced(self.client.clone(), &key.namespace);
         match plan::plan(service.as_deref(), &pods, present.as_deref()) {

@@ -75,9 +75,9 @@ fn subsets(service: &Service, pods: &[Arc<PodView>]) -> Vec<EndpointSubset> {
     let mut count = 0;
     for pod in pods {
         // Pods being deleted are left out, unless the Service publishes them whatever their state.
-        let is_going = pod.metadata.deletion_timestamp.is_some();
+        let is_terminating = pod.metadata.deletion_timestamp.is_some();
         let Some(address) = service::address_of(pod, service::families_of(service).first())
-            .filter(|_| publishes || !is_going)
+            .filter(|_| publishes || !is_terminating)
         else {
             continue;
         };

@@ -20,8 +20,8 @@ use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use parking_lot::Mutex;
 
 use self::plan::SliceWrite;
+use crate::consistency::OwnWrites;
 use crate::error::{Error, ignore_not_found};
-use crate::frame::OwnWrites;
 use crate::worker::Reconcile;
 use crate::{Context, limits, service, suspects, worker};
 
@@ -47,9 +47,9 @@ pub(crate) fn start(context: &Context) {
         let key = Key::new(Key::of(change.latest().as_ref()).namespace, service);
         to.add(key);
     });
-    service::wake_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
+    service::enqueue_on_pods(&caches.of::<PodView>(), &caches.of::<Service>(), &queue);
     suspects::wake(&caches.of(), caches.of(), caches.of(), queue.clone());
-    wake_on_nodes(&caches.of::<Node>(), caches.of::<Service>(), queue.clone());
+    enqueue_on_nodes(&caches.of::<Node>(), caches.of::<Service>(), queue.clone());
     let controller = Arc::new(EndpointSlices {
         client: context.client.clone(),
         services: caches.of::<Service>(),
@@ -63,7 +63,11 @@ pub(crate) fn start(context: &Context) {
 }
 
 /// Queues the Services whose zones or hints a node's change may affect.
-fn wake_on_nodes(nodes: &Cache<Node>, services: Arc<Cache<Service>>, queue: Arc<WorkQueue<Key>>) {
+fn enqueue_on_nodes(
+    nodes: &Cache<Node>,
+    services: Arc<Cache<Service>>,
+    queue: Arc<WorkQueue<Key>>,
+) {
     nodes.subscribe(move |change| {
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
         let has_moved =
@@ -91,7 +95,7 @@ impl Reconcile for EndpointSlices {
         let present = self.slices.indexed("service", &key.to_string());
         let mut pods = self.pods.in_namespace(&key.namespace);
         pods.retain(|pod| service::selects(&service, pod));
-        suspects::discount(&service, &mut pods, &self.nodes);
+        suspects::mark_not_ready(&service, &mut pods, &self.nodes);
         let zone_of = |node: &str| hints::zone_of(&*self.nodes.get(&Key::new("", node))?);
         let nodes = if hints::is_auto(&service) { self.nodes.all() } else { Vec::new() };
         let altered = self.altered.lock().remove(key).unwrap_or_default();
@@ -105,7 +109,7 @@ impl Reconcile for EndpointSlices {
             if let SliceWrite::Create(slice) | SliceWrite::Replace(slice) = &mut step {
                 trigger::annotate(slice, &service, &pods, &present);
             }
-            self.carry_out(step, key).await?;
+            self.execute(step, key).await?;
         }
         Ok(None)
     }
@@ -119,7 +123,7 @@ fn is_same_update(one: &EndpointSlice, other: &EndpointSlice) -> bool {
 }
 
 impl EndpointSlices {
-    async fn carry_out(&self, step: SliceWrite, key: &Key) -> Result<(), Error> {
+    async fn execute(&self, step: SliceWrite, key: &Key) -> Result<(), Error> {
         let api: Api<EndpointSlice> = Api::namespaced(self.client.clone(), &key.namespace);
         match step {
             SliceWrite::Create(slice) => {

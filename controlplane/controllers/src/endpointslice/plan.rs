@@ -87,7 +87,7 @@ fn plan_family(
         let (same, others): (Vec<_>, Vec<_>) =
             unused.into_iter().partition(|slice| ports_of(slice) == ports);
         unused = others;
-        share_out((service, family), &ports, endpoints, &same, steps);
+        distribute((service, family), &ports, endpoints, &same, steps);
     }
     steps.extend(unused.into_iter().map(|slice| delete(slice)));
 }
@@ -210,7 +210,7 @@ fn pod_uid(endpoint: &Endpoint) -> Option<&String> {
 }
 
 /// Keeps endpoints in the slices they are in, fills those with room, and makes as many more as needed.
-fn share_out(
+fn distribute(
     of: (&Service, Family),
     ports: &Ports,
     mut endpoints: Endpoints,

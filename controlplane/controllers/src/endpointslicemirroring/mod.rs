@@ -12,8 +12,8 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
 use self::plan::MirrorWrite;
+use crate::consistency::OwnWrites;
 use crate::error::{Error, ignore_not_found};
-use crate::frame::OwnWrites;
 use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 

@@ -13,7 +13,7 @@ use kube::api::ObjectMeta;
 use crate::owner;
 
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-const US: &str = crate::caches::MIRRORING_CONTROLLER;
+const MANAGER: &str = crate::caches::MIRRORING_CONTROLLER;
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Marks Endpoints that are used as a leader election lock.
 const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
@@ -33,12 +33,12 @@ pub(crate) enum MirrorWrite {
 /// The name of the Endpoints that a slice of ours copies.
 pub(crate) fn mirrored(slice: &EndpointSlice) -> Option<&str> {
     let labels = slice.metadata.labels.as_ref()?;
-    let is_ours = labels.get(MANAGED_BY).is_some_and(|manager| manager == US);
+    let is_ours = labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER);
     labels.get(SERVICE_LABEL).filter(|_| is_ours).map(String::as_str)
 }
 
 /// A slice's address type and ports.
-type Place = (String, Vec<(String, i32, String, Option<String>)>);
+type SliceKey = (String, Vec<(String, i32, String, Option<String>)>);
 
 /// The steps that make `present` a copy of `endpoints`.
 pub(crate) fn plan(
@@ -47,7 +47,7 @@ pub(crate) fn plan(
     present: &[Arc<EndpointSlice>],
 ) -> Vec<MirrorWrite> {
     let endpoints = endpoints.filter(|endpoints| is_mirrored(service, endpoints));
-    let mut wanted: BTreeMap<Place, Vec<Endpoint>> = BTreeMap::new();
+    let mut wanted: BTreeMap<SliceKey, Vec<Endpoint>> = BTreeMap::new();
     for subset in endpoints.iter().flat_map(|one| one.subsets.iter().flatten()) {
         for (family, endpoint) in addresses(subset) {
             let place = (family.to_owned(), ports_of(subset));
@@ -146,14 +146,14 @@ fn ports_in(slice: &EndpointSlice) -> Vec<(String, i32, String, Option<String>)>
 
 fn slice_of(
     endpoints: &Endpoints,
-    (address_type, ports): Place,
+    (address_type, ports): SliceKey,
     addresses: Vec<Endpoint>,
     mut metadata: ObjectMeta,
 ) -> EndpointSlice {
     let name = endpoints.metadata.name.clone().unwrap_or_default();
     let mut labels = endpoints.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_LABEL.to_owned(), name);
-    labels.insert(MANAGED_BY.to_owned(), US.to_owned());
+    labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
     metadata.labels = Some(labels);
     let mut annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
     annotations.retain(|key, _| !OWN_ANNOTATIONS.contains(&key.as_str()));

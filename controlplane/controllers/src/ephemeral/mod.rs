@@ -56,11 +56,11 @@ impl Reconcile for EphemeralVolumes {
         let Some(pod) = self.pods.get(key) else { return Ok(None) };
         let mut outcome = Ok(());
         for volume in own_volumes(&pod) {
-            if let Err(why) = self.make(&pod, volume).await {
+            if let Err(why) = self.create_claim(&pod, volume).await {
                 let message = format!("ephemeral volume {}: {why}", volume.name);
                 let kind = EventType::Warning;
                 self.events.note(&*pod, kind, "FailedBinding", "", message.clone());
-                outcome = Err(Error::NotYet(message));
+                outcome = Err(Error::Retry(message));
             }
         }
         outcome.map(|()| None)
@@ -68,7 +68,7 @@ impl Reconcile for EphemeralVolumes {
 }
 
 impl EphemeralVolumes {
-    async fn make(&self, pod: &PodView, volume: &Volume) -> Result<(), String> {
+    async fn create_claim(&self, pod: &PodView, volume: &Volume) -> Result<(), String> {
         let Some(claim) = plan(pod, volume, |key| self.claims.get(key))? else { return Ok(()) };
         let Key { namespace, name } = Key::of(&claim);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &namespace);

@@ -43,16 +43,16 @@ impl Identity {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Work {
     /// Check whether the object should be deleted.
-    Look(Uid),
+    AttemptToDelete(Uid),
     /// Remove the object from its dependents' owner references.
-    Free(Uid),
+    AttemptToOrphan(Uid),
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Look(uid) => write!(f, "look at {uid}"),
-            Self::Free(uid) => write!(f, "free the dependents of {uid}"),
+            Self::AttemptToDelete(uid) => write!(f, "look at {uid}"),
+            Self::AttemptToOrphan(uid) => write!(f, "free the dependents of {uid}"),
         }
     }
 }
@@ -174,7 +174,9 @@ impl Graph {
         }
         work.extend(self.work_for(&node));
         if node.deleting && node.foreground && self.waiting(&uid).is_none() {
-            work.extend(self.dependents(&uid).map(|one| Work::Look(one.identity.uid.clone())));
+            work.extend(
+                self.dependents(&uid).map(|one| Work::AttemptToDelete(one.identity.uid.clone())),
+            );
         }
         self.deleted.remove(&uid);
         if node.deleting && node.orphan {
@@ -199,7 +201,9 @@ impl Graph {
         if self.dependents.contains_key(uid) {
             self.deleted.insert(uid.to_owned());
         }
-        work.extend(self.dependents(uid).map(|one| Work::Look(one.identity.uid.clone())));
+        work.extend(
+            self.dependents(uid).map(|one| Work::AttemptToDelete(one.identity.uid.clone())),
+        );
         work
     }
 
@@ -212,14 +216,18 @@ impl Graph {
     /// What the state of an object and of its owners calls for.
     fn work_for(&self, node: &Node) -> impl Iterator<Item = Work> {
         let is_doubtful = |owner: &OwnerReference| {
-            (self.is_complete && !self.is_where_it_says(owner, &node.identity))
+            (self.is_complete && !self.matches_reference(owner, &node.identity))
                 || self.waiting(&owner.uid).is_some()
         };
-        let look =
+        let attempt_to_delete =
             if node.deleting { node.foreground } else { node.owners.iter().any(is_doubtful) };
         let uid = &node.identity.uid;
-        let free = (node.deleting && node.orphan).then(|| Work::Free(uid.clone()));
-        look.then(|| Work::Look(uid.clone())).into_iter().chain(free)
+        let attempt_to_orphan =
+            (node.deleting && node.orphan).then(|| Work::AttemptToOrphan(uid.clone()));
+        attempt_to_delete
+            .then(|| Work::AttemptToDelete(uid.clone()))
+            .into_iter()
+            .chain(attempt_to_orphan)
     }
 
     /// Handles a kind that listed after startup. An owner that was created and deleted before its
@@ -235,12 +243,12 @@ impl Graph {
         unknown
             .flat_map(|owner| self.dependents(owner))
             .filter(|node| node.owners.iter().any(|owner| owner.kind == kind))
-            .map(|node| Work::Look(node.identity.uid.clone()))
+            .map(|node| Work::AttemptToDelete(node.identity.uid.clone()))
             .collect()
     }
 
     /// Whether the owner is known, under the name and in the namespace the reference means.
-    fn is_where_it_says(&self, owner: &OwnerReference, dependent: &Identity) -> bool {
+    fn matches_reference(&self, owner: &OwnerReference, dependent: &Identity) -> bool {
         self.nodes.get(&owner.uid).is_some_and(|node| {
             let known = &node.identity;
             known.name == owner.name
@@ -252,7 +260,7 @@ impl Graph {
     /// Work for the owner, if it is in foreground deletion.
     fn waiting(&self, uid: &str) -> Option<Work> {
         let node = self.nodes.get(uid)?;
-        (node.deleting && node.foreground).then(|| Work::Look(uid.to_owned()))
+        (node.deleting && node.foreground).then(|| Work::AttemptToDelete(uid.to_owned()))
     }
 
     fn unlink(&mut self, owner: &str, dependent: &str) {

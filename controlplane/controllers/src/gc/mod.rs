@@ -4,8 +4,8 @@
 //! It never trusts its graph for a deletion: it reads the object and its owners live, and sends a
 //! UID precondition.
 
-mod census;
 mod graph;
+mod object_counts;
 mod plan;
 #[cfg(test)]
 mod plan_tests;
@@ -21,8 +21,8 @@ use kijabi_client::metrics::Held;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-pub(crate) use self::census::Census;
 use self::graph::Graph;
+pub(crate) use self::object_counts::ObjectCounts;
 use self::reconcile::Collector;
 use crate::discovery::ServedKinds;
 use crate::{Context, worker};
@@ -41,11 +41,11 @@ struct Shared {
     undefined: Mutex<BTreeSet<String>>,
     queue: Arc<WorkQueue<graph::Work>>,
     held: Held,
-    census: Arc<Census>,
+    object_counts: Arc<ObjectCounts>,
 }
 
-/// Starts the controller, which also keeps `census` up to date.
-pub(crate) fn start(context: &Context, census: Arc<Census>) {
+/// Starts the controller, which also keeps `object_counts` up to date.
+pub(crate) fn start(context: &Context, object_counts: Arc<ObjectCounts>) {
     let queue = Arc::new(WorkQueue::new());
     let shared = Arc::new(Shared {
         client: context.client.clone(),
@@ -55,7 +55,7 @@ pub(crate) fn start(context: &Context, census: Arc<Census>) {
         undefined: Mutex::default(),
         queue: queue.clone(),
         held: Held::by("garbage-collector"),
-        census,
+        object_counts,
     });
     watch::start(shared.clone(), context.caches.of(), context.term.clone());
     let controller =

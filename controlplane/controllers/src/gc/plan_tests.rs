@@ -67,14 +67,14 @@ impl World {
 
     fn request_for(&self, work: Work, graph: &Graph) -> Option<(String, Request)> {
         match work {
-            Work::Look(uid) => {
+            Work::AttemptToDelete(uid) => {
                 let meta = &self.objects[&uid];
                 let owners = meta.owner_references.iter().flatten();
                 let owners: Vec<_> =
                     owners.map(|one| Owner::of(self.objects.get(&one.uid))).collect();
                 Some((uid, plan(meta, &owners, graph)?))
             }
-            Work::Free(uid) => {
+            Work::AttemptToOrphan(uid) => {
                 let (dependents, release) = orphaning(&self.objects[&uid], graph)?;
                 Some(match dependents.first() {
                     Some(one) => (one.uid.clone(), detach(&self.objects[&one.uid], &uid)),

@@ -57,8 +57,8 @@ impl Reconcile for Collector {
 
     async fn reconcile(&self, work: &Work) -> Result<Option<Duration>, Error> {
         match work {
-            Work::Look(uid) => self.look(uid).await?,
-            Work::Free(uid) => self.free(uid).await?,
+            Work::AttemptToDelete(uid) => self.attempt_to_delete(uid).await?,
+            Work::AttemptToOrphan(uid) => self.attempt_to_orphan(uid).await?,
         }
         Ok(None)
     }
@@ -76,7 +76,7 @@ impl Collector {
     fn api(&self, identity: &Identity) -> Result<Api<DynamicObject>, Error> {
         let kinds = self.shared.kinds.read();
         let kind = kinds.find(&identity.api_version, &identity.kind).ok_or_else(|| {
-            Error::NotYet(format!("{} {} is not served", identity.api_version, identity.kind))
+            Error::Retry(format!("{} {} is not served", identity.api_version, identity.kind))
         })?;
         let client = self.shared.client.clone();
         Ok(match &identity.namespace {
@@ -100,7 +100,7 @@ impl Collector {
         self.shared.graph.lock().was_deleted(uid)
     }
 
-    async fn look(&self, uid: &str) -> Result<(), Error> {
+    async fn attempt_to_delete(&self, uid: &str) -> Result<(), Error> {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(node) = found else { return Ok(()) };
         if node.deleting && (!node.foreground || self.shared.graph.lock().is_blocked(uid)) {
@@ -152,7 +152,7 @@ impl Collector {
     }
 
     /// Orphans an object's dependents, then removes its finalizer.
-    async fn free(&self, uid: &str) -> Result<(), Error> {
+    async fn attempt_to_orphan(&self, uid: &str) -> Result<(), Error> {
         let found = self.shared.graph.lock().get(uid).cloned();
         let Some(owner) = found else { return Ok(()) };
         let Some(meta) = self.read(&owner.identity).await? else { return Ok(()) };

@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 
 use super::graph::{Identity, Uid, Work};
 use super::{Shared, WORKERS};
+use crate::consistency::{barrier, live};
 use crate::error::Error;
-use crate::frame::{barrier, live};
 
 /// Concurrent lists per scan.
 const LISTS_MAX: usize = 8;
 /// For so long after its first failed scan, an owner waits for a kind that cannot be listed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const UNLISTABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Dependents by owner.
 type Found = Mutex<BTreeMap<Uid, Vec<Identity>>>;
@@ -34,9 +34,9 @@ pub(super) struct Scans {
     deadlines: Mutex<BTreeMap<Uid, Instant>>,
 }
 
-struct Turn<'a>(&'a Scans, &'a str);
+struct Permit<'a>(&'a Scans, &'a str);
 
-impl Drop for Turn<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.0.running.lock().remove(self.1);
     }
@@ -79,18 +79,19 @@ impl Scans {
     /// Whether the owner's deadline has passed. If not, queues it for then.
     fn has_waited(&self, shared: &Shared, owner: &str) -> bool {
         let now = clock::now();
-        let deadline = *self.deadlines.lock().entry(owner.to_owned()).or_insert(now + PATIENCE);
+        let deadline =
+            *self.deadlines.lock().entry(owner.to_owned()).or_insert(now + UNLISTABLE_TIMEOUT);
         if now < deadline {
-            shared.queue.add_after(Work::Free(owner.to_owned()), deadline - now);
+            shared.queue.add_after(Work::AttemptToOrphan(owner.to_owned()), deadline - now);
         }
         now >= deadline
     }
 
     /// Half of the workers stay free for deletions.
-    fn turn<'a>(&'a self, namespace: &'a str) -> Option<Turn<'a>> {
+    fn turn<'a>(&'a self, namespace: &'a str) -> Option<Permit<'a>> {
         let mut running = self.running.lock();
         (running.len() < WORKERS / 2 && running.insert(namespace.to_owned()))
-            .then(|| Turn(self, namespace))
+            .then(|| Permit(self, namespace))
     }
 }
 
@@ -107,7 +108,7 @@ async fn list(
             }
         }
     };
-    let version = shared.census.version(&resource);
+    let version = shared.object_counts.version(&resource);
     barrier::each_unseen(&shared.client, &resource, namespace, version, &mut note).await
 }
 

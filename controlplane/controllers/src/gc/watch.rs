@@ -42,7 +42,7 @@ const COMPLETE_MAX: Duration = Duration::from_secs(30);
 /// Concurrent initial lists. Hundreds would fill the API server's queues and delay users' requests.
 const FIRST_LISTS_MAX: usize = 4;
 /// How long an initial list may hold its permit.
-const FIRST_LIST_TURN: Duration = Duration::from_millis(250);
+const FIRST_LIST_HOLD: Duration = Duration::from_millis(250);
 
 struct Watch {
     stop: Shutdown,
@@ -52,7 +52,7 @@ struct Watch {
 /// Starts watching; ends with `term`. To be called before the watch of `pods` starts.
 pub(super) fn start(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdown) {
     let (to, resource) = (shared.clone(), ApiResource::erase::<PodView>(&()));
-    let (progress, cache) = (shared.census.progress(&resource), Arc::downgrade(&pods));
+    let (progress, cache) = (shared.object_counts.progress(&resource), Arc::downgrade(&pods));
     pods.subscribe(move |change| match &change.new {
         Some(pod) => {
             to.upsert(&resource, &pod.metadata);
@@ -67,7 +67,7 @@ pub(super) fn start(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdo
 async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shutdown) {
     let mut watches: BTreeMap<String, Watch> = BTreeMap::new();
     let mut follows_change = false;
-    let turns = Arc::new(Semaphore::new(FIRST_LISTS_MAX));
+    let permits = Arc::new(Semaphore::new(FIRST_LISTS_MAX));
     loop {
         let began = clock::now();
         let discovered = ServedKinds::discover(&shared.client).await;
@@ -75,7 +75,7 @@ async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shut
         let wait = match discovered {
             Ok(kinds) => {
                 *shared.kinds.write() = kinds;
-                adjust(&shared, &pods, &turns, &term, &shared.kinds.read(), &mut watches);
+                adjust(&shared, &pods, &permits, &term, &shared.kinds.read(), &mut watches);
                 forget_undefined(&shared).await;
                 complete(&shared, &mut watches).await;
                 if follows_change { DISCOVERY_RETRY } else { DISCOVERY_PERIOD }
@@ -96,7 +96,7 @@ async fn follow_kinds(shared: Arc<Shared>, pods: Arc<Cache<PodView>>, term: Shut
 fn adjust(
     shared: &Arc<Shared>,
     pods: &Arc<Cache<PodView>>,
-    turns: &Arc<Semaphore>,
+    permits: &Arc<Semaphore>,
     term: &Shutdown,
     kinds: &ServedKinds,
     watches: &mut BTreeMap<String, Watch>,
@@ -115,13 +115,13 @@ fn adjust(
             let (listed, receiver) = watch::channel(false);
             let stop = term.child();
             let (shared, kind, pods) = (shared.clone(), kind.clone(), pods.clone());
-            let (turns, first) = (turns.clone(), receiver.clone());
+            let (permits, first) = (permits.clone(), receiver.clone());
             tasks::spawn_until("gc-watch", stop.clone(), async move {
                 if id(&kind) == "v1/pods" {
                     pods.wait_synced().await;
                     shared.listed(&kind, &listed);
                 } else {
-                    in_turn(&turns, first, follow(shared, kind, listed)).await;
+                    with_permit(&permits, first, follow(shared, kind, listed)).await;
                 }
             });
             Watch { stop, listed: receiver }
@@ -136,7 +136,7 @@ async fn forget_undefined(shared: &Shared) {
     let names = std::mem::take(&mut *shared.undefined.lock());
     for name in names {
         let (plural, group) = name.split_once('.').unwrap_or_default();
-        let Some(resource) = shared.census.resource(group, plural) else { continue };
+        let Some(resource) = shared.object_counts.resource(group, plural) else { continue };
         // Before the read: what comes later is of a new definition.
         let left = shared.graph.lock().of_kind(&resource);
         let is_served = shared.kinds.read().find(&resource.api_version, &resource.kind).is_some();
@@ -149,14 +149,14 @@ async fn forget_undefined(shared: &Shared) {
 }
 
 /// Runs `following` once a permit is free, and releases that when `listed` or after a timeout.
-async fn in_turn(
-    turns: &Semaphore,
+async fn with_permit(
+    permits: &Semaphore,
     mut listed: watch::Receiver<bool>,
     following: impl Future<Output = ()>,
 ) {
-    let turn = turns.acquire().await;
+    let turn = permits.acquire().await;
     let holding = async {
-        let _ = tokio::time::timeout(FIRST_LIST_TURN, listed.wait_for(|listed| *listed)).await;
+        let _ = tokio::time::timeout(FIRST_LIST_HOLD, listed.wait_for(|listed| *listed)).await;
         drop(turn);
     };
     tokio::join!(following, holding);
@@ -193,7 +193,7 @@ impl Shared {
     }
 
     fn listed(&self, kind: &ServedKind, listed: &watch::Sender<bool>) {
-        self.census.listed(kind);
+        self.object_counts.listed(kind);
         let work = self.graph.lock().listed(&kind.resource.kind);
         self.add(work);
         listed.send_replace(true);
@@ -215,7 +215,7 @@ impl Shared {
             (work, new)
         };
         if let Some(new) = new {
-            self.census.add(&new);
+            self.object_counts.add(&new);
         }
         self.add(work);
         Some(uid)
@@ -239,7 +239,7 @@ impl Shared {
             (work, gone)
         };
         if let Some(gone) = gone {
-            self.census.remove(&gone);
+            self.object_counts.remove(&gone);
         }
         self.add(work);
     }
@@ -250,12 +250,12 @@ async fn follow(shared: Arc<Shared>, kind: ServedKind, listed: watch::Sender<boo
         Api::all_with(shared.client.clone(), &kind.resource);
     let mut events = kijabi_client::watch::events("gc", api, watcher::Config::default());
     // An earlier watch of the kind may have left objects that are gone by now.
-    let earlier = shared.census.resource(&kind.resource.group, &kind.resource.plural);
+    let earlier = shared.object_counts.resource(&kind.resource.group, &kind.resource.plural);
     let mut known = earlier.map(|it| shared.graph.lock().of_kind(&it)).unwrap_or_default();
     let mut seen: BTreeSet<String> = BTreeSet::new();
     let is_defining = DEFINING.contains(&kind.resource.plural.as_str());
     let is_definition = kind.resource == ApiResource::erase::<CustomResourceDefinition>(&());
-    let (progress, mut newest) = (shared.census.progress(&kind.resource), 0);
+    let (progress, mut newest) = (shared.object_counts.progress(&kind.resource), 0);
     while let Some(event) = events.next().await {
         if is_defining && matches!(event, Event::InitDone | Event::Apply(_) | Event::Delete(_)) {
             shared.kinds_changed.notify_one();
@@ -304,7 +304,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_kind_waits_for_the_list_before_it_but_not_for_one_that_hangs() {
-        let (turns, began, short) = (Semaphore::new(1), clock::now(), FIRST_LIST_TURN / 5);
+        let (permits, began, short) = (Semaphore::new(1), clock::now(), FIRST_LIST_HOLD / 5);
         let kind = async |takes: Duration| {
             let ((listed, receiver), mut started) = (watch::channel(false), None);
             let following = async {
@@ -312,10 +312,10 @@ mod tests {
                 tokio::time::sleep(takes).await;
                 listed.send_replace(true);
             };
-            in_turn(&turns, receiver, following).await;
+            with_permit(&permits, receiver, following).await;
             started.unwrap()
         };
         let starts = tokio::join!(kind(short), kind(COMPLETE_MAX), kind(short));
-        assert_eq!(starts, (Duration::ZERO, short, short + FIRST_LIST_TURN));
+        assert_eq!(starts, (Duration::ZERO, short, short + FIRST_LIST_HOLD));
     }
 }

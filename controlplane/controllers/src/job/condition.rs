@@ -21,7 +21,7 @@ pub(crate) fn holds(status: &JobStatus, type_: &str) -> bool {
 }
 
 /// The `Complete` or `Failed` condition, if the Job has finished.
-pub(crate) fn end_of(job: &Job) -> Option<&JobCondition> {
+pub(crate) fn finished_condition(job: &Job) -> Option<&JobCondition> {
     let status = job.status.as_ref()?;
     find(status, COMPLETE).or_else(|| find(status, FAILED))
 }

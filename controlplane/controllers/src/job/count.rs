@@ -9,11 +9,11 @@ use std::sync::Arc;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use kijabi_client::pod_view::PodView;
 
-use super::failure::{Failure, judge};
+use super::failure::{Failure, match_policy};
 use super::indexes::Indexes;
 use super::pod::{has_finalizer, index_of};
 use super::replace::is_failed;
-use crate::pods::{is_active, is_over, is_ready, phase_of};
+use crate::pods::{is_active, is_finished, is_ready, phase_of};
 
 #[derive(Debug, Default)]
 pub(crate) struct Count {
@@ -36,7 +36,7 @@ pub(crate) struct Count {
 impl Count {
     /// Counts `pods`, and moves those in `status` that have lost their finalizer to its counters.
     pub(crate) fn take(spec: &JobSpec, status: &mut JobStatus, pods: &[Arc<PodView>]) -> Self {
-        settle(status, pods);
+        flush_uncounted(status, pods);
         let mut count = Self::default();
         let completions = spec.completions.unwrap_or(i32::MAX);
         let is_indexed = spec.completion_mode.as_deref() == Some("Indexed");
@@ -46,8 +46,8 @@ impl Count {
                 count.ready += i32::from(is_ready(pod));
                 count.active.push(pod.clone());
             }
-            let is_going = pod.metadata.deletion_timestamp.is_some();
-            count.terminating += i32::from(is_going && !is_over(pod));
+            let is_terminating = pod.metadata.deletion_timestamp.is_some();
+            count.terminating += i32::from(is_terminating && !is_finished(pod));
             let is_valid = !is_indexed || index_of(pod).is_some_and(|index| index < completions);
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             if !is_valid || !has_finalizer(pod) || written.contains(uid) {
@@ -61,8 +61,9 @@ impl Count {
         }
         let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
         let length = |list: &Option<Vec<String>>| list.as_ref().map_or(0, Vec::len) as i32;
-        let counts =
-            |pod: &&Arc<PodView>| judge(spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored;
+        let counts = |pod: &&Arc<PodView>| {
+            match_policy(spec.pod_failure_policy.as_ref(), pod) != Failure::Ignore
+        };
         let failed = count.new_failed.iter().filter(counts).count() as i32;
         count.failed =
             status.failed.unwrap_or(0).saturating_add(length(&uncounted.failed) + failed);
@@ -86,7 +87,7 @@ fn written(status: &JobStatus) -> BTreeSet<String> {
 }
 
 /// Moves the pods without a finalizer from the list of uids to the counters.
-fn settle(status: &mut JobStatus, pods: &[Arc<PodView>]) {
+fn flush_uncounted(status: &mut JobStatus, pods: &[Arc<PodView>]) {
     let with_finalizer: BTreeSet<&str> = pods
         .iter()
         .filter(|pod| has_finalizer(pod))

@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::Job;
 use serde_json::json;
 
 use super::plan::{Action, plan};
-use super::pod::{Place, new_pod};
+use super::pod::{IndexedPod, new_pod};
 use super::retry::Backoff;
 use crate::limits::BURST_REPLICAS;
 use crate::testing::{Extremes, at};
@@ -38,16 +38,17 @@ fn a_pass_creates_no_more_than_its_parallelism_and_a_burst() {
         let mut job = job(&mut draw);
         let mut pods = Vec::new();
         for number in 0..draw.of(&[0, 1, 4]) {
-            let place = Place { index: draw.count(), failures: Some((draw.count(), draw.count())) };
-            let pod = crate::testing::view(&new_pod(&job, Some(place)));
+            let indexed =
+                IndexedPod { index: draw.count(), failures: Some((draw.count(), draw.count())) };
+            let pod = crate::testing::view(&new_pod(&job, Some(indexed)));
             pods.push(draw.pod(&pod, &number.to_string()));
         }
         let parallelism = job.spec.as_ref().unwrap().parallelism.unwrap() as usize;
         let mut backoff = Backoff::default();
         for second in [1_000, 2_000] {
             let steps = plan(&job, &pods, &mut backoff, true, at(second));
-            if let Action::Create(places) = &steps.action {
-                assert!(places.len() <= parallelism.min(BURST_REPLICAS), "seed {seed}");
+            if let Action::Create(next_indexes) = &steps.action {
+                assert!(next_indexes.len() <= parallelism.min(BURST_REPLICAS), "seed {seed}");
             }
             assert!(steps.status.failed.unwrap_or(0) >= 0, "seed {seed}");
             job.status = Some(steps.status);

@@ -8,13 +8,13 @@ use kijabi_client::pod_view::{ContainerStatus, PodView};
 pub(crate) enum Failure {
     /// Count it towards `backoffLimit`.
     Counts,
-    Ignored,
-    EndsIndex,
+    Ignore,
+    FailIndex,
     /// With the message for the Job's condition.
-    EndsJob(String),
+    FailJob(String),
 }
 
-pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &PodView) -> Failure {
+pub(crate) fn match_policy(policy: Option<&PodFailurePolicy>, pod: &PodView) -> Failure {
     let rules = policy.map(|policy| policy.rules.as_slice()).unwrap_or_default();
     for (at, rule) in rules.iter().enumerate() {
         let why = match (&rule.on_exit_codes, &rule.on_pod_conditions) {
@@ -34,11 +34,11 @@ pub(crate) fn judge(policy: Option<&PodFailurePolicy>, pod: &PodView) -> Failure
         };
         let Some(why) = why else { continue };
         match rule.action.as_str() {
-            "Ignore" => return Failure::Ignored,
-            "FailIndex" => return Failure::EndsIndex,
+            "Ignore" => return Failure::Ignore,
+            "FailIndex" => return Failure::FailIndex,
             "Count" => return Failure::Counts,
             "FailJob" => {
-                return Failure::EndsJob(format!("{why} matching FailJob rule at index {at}"));
+                return Failure::FailJob(format!("{why} matching FailJob rule at index {at}"));
             }
             _ => {}
         }
@@ -89,11 +89,11 @@ mod tests {
         .unwrap();
         let message = "Container main for pod default/p failed with exit code 42 matching FailJob rule at index 1";
         for (container, code, disrupted, expected) in [
-            ("main", 42, false, Failure::EndsJob(message.to_owned())),
-            ("main", 42, true, Failure::Ignored),
+            ("main", 42, false, Failure::FailJob(message.to_owned())),
+            ("main", 42, true, Failure::Ignore),
             ("side", 42, false, Failure::Counts),
-            ("side", 43, false, Failure::EndsIndex),
-            ("main", 1, false, Failure::Ignored),
+            ("side", 43, false, Failure::FailIndex),
+            ("main", 1, false, Failure::Ignore),
             ("main", 0, false, Failure::Counts),
         ] {
             let pod: PodView = serde_json::from_value(json!({
@@ -103,8 +103,8 @@ mod tests {
                     "containerStatuses": [{"name": container, "image": "", "imageID": "", "ready": false,
                         "restartCount": 0, "state": {"terminated": {"exitCode": code}}}]}}))
             .unwrap();
-            assert_eq!(judge(Some(&policy), &pod), expected, "{container} {code}");
-            assert_eq!(judge(None, &pod), Failure::Counts);
+            assert_eq!(match_policy(Some(&policy), &pod), expected, "{container} {code}");
+            assert_eq!(match_policy(None, &pod), Failure::Counts);
         }
     }
 }

@@ -26,9 +26,9 @@ use kijabi_client::pod_view::PodView;
 use kijabi_client::{Key, WorkQueue};
 use serde_json::{Value, json};
 
-pub(crate) use self::condition::{COMPLETE, end_of};
+pub(crate) use self::condition::{COMPLETE, finished_condition};
 use self::reconcile::Jobs;
-use crate::pod_control::{PodControl, Wording};
+use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, owner, worker};
 
@@ -45,7 +45,7 @@ pub(crate) fn start(context: &Context) {
             writes: context.own_writes(),
             events: context.recorder("job-controller"),
             owners: Default::default(),
-            wording: Wording::Common,
+            event_format: EventFormat::Common,
         },
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
@@ -53,7 +53,7 @@ pub(crate) fn start(context: &Context) {
 }
 
 impl PodOwner for Job {
-    const SETTLE: Duration = limits::JOB_PODS_SETTLE;
+    const POD_BATCH_PERIOD: Duration = limits::JOB_BATCH_PERIOD;
 
     fn selector(&self) -> Option<LabelSelector> {
         self.spec.as_ref().and_then(|spec| spec.selector.clone())
@@ -67,7 +67,7 @@ impl PodOwner for Job {
 }
 
 /// Whether `managedBy` names another controller.
-fn is_foreign(job: &Job) -> bool {
+fn is_managed_externally(job: &Job) -> bool {
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     manager.is_some_and(|manager| manager != "kubernetes.io/job-controller")
 }

@@ -11,7 +11,7 @@ use kube::Client;
 
 use super::pod::has_finalizer;
 use super::reconcile::release;
-use super::{end_of, is_foreign};
+use super::{finished_condition, is_managed_externally};
 use crate::error::Error;
 use crate::owner::controller_of;
 use crate::pod_owner::owner_of;
@@ -30,7 +30,7 @@ pub(crate) fn start(context: &Context) {
     let (to, pods) = (queue.clone(), caches.of::<PodView>());
     caches.of::<Job>().subscribe(move |change| {
         let job = change.latest();
-        if change.new.is_none() || end_of(job).is_some() {
+        if change.new.is_none() || finished_condition(job).is_some() {
             let owned = pods.indexed("owner", job.metadata.uid.as_deref().unwrap_or_default());
             let held = owned.iter().filter(|pod| has_finalizer(pod));
             held.for_each(|pod| to.add(Key::of(&**pod)));
@@ -38,7 +38,7 @@ pub(crate) fn start(context: &Context) {
     });
     let (to, jobs) = (queue.clone(), caches.of::<Job>());
     caches.of::<PodView>().subscribe(move |change| {
-        if let Some(pod) = change.new.as_ref().filter(|pod| is_forgotten(pod, &jobs)) {
+        if let Some(pod) = change.new.as_ref().filter(|pod| is_orphaned(pod, &jobs)) {
             to.add(Key::of(&**pod));
         }
     });
@@ -51,8 +51,9 @@ pub(crate) fn start(context: &Context) {
 }
 
 /// Whether a pod has the finalizer, but no Job that will remove it.
-fn is_forgotten(pod: &PodView, jobs: &Cache<Job>) -> bool {
-    let is_counted = |job: Arc<Job>| end_of(&job).is_none() || is_foreign(&job);
+fn is_orphaned(pod: &PodView, jobs: &Cache<Job>) -> bool {
+    let is_counted =
+        |job: Arc<Job>| finished_condition(&job).is_none() || is_managed_externally(&job);
     let is_others = controller_of(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
     has_finalizer(pod) && !is_others && !owner_of(&pod.metadata, jobs).is_some_and(is_counted)
 }
@@ -62,7 +63,7 @@ impl Reconcile for Orphans {
     const NAME: &'static str = "job-orphans";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        if let Some(pod) = self.pods.get(key).filter(|pod| is_forgotten(pod, &self.jobs)) {
+        if let Some(pod) = self.pods.get(key).filter(|pod| is_orphaned(pod, &self.jobs)) {
             // A Job may be adopting it just now.
             release(&self.client, &[pod], true).await?;
         }
@@ -100,8 +101,8 @@ mod tests {
                 "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": owner,
                     "uid": uid, "controller": true}]}}))
             .unwrap();
-            assert_eq!(is_forgotten(&pod, &jobs), expected, "{owner} {uid}");
+            assert_eq!(is_orphaned(&pod, &jobs), expected, "{owner} {uid}");
         }
-        assert!(!is_forgotten(&PodView::default(), &jobs));
+        assert!(!is_orphaned(&PodView::default(), &jobs));
     }
 }

@@ -15,9 +15,9 @@ use kijabi_client::time::{millis_between, whole_seconds};
 
 use super::condition::{self, COMPLETE, FAILED, FAILURE_TARGET, SUCCESS, SUSPENDED};
 use super::count::Count;
-use super::failure::{Failure, judge};
+use super::failure::{Failure, match_policy};
 use super::indexes::Indexes;
-use super::pod::{Place, has_finalizer};
+use super::pod::{IndexedPod, has_finalizer};
 use super::retry::Backoff;
 use super::verdict::{self, Verdict};
 use super::{replace, track};
@@ -28,7 +28,7 @@ use crate::limits;
 pub(crate) enum Action {
     #[default]
     Nothing,
-    Create(Vec<Option<Place>>),
+    Create(Vec<Option<IndexedPod>>),
     /// Delete surplus pods, which do not count as failed.
     Remove(Vec<Arc<PodView>>),
     /// Delete the pods of a finishing Job, which are already counted.
@@ -36,7 +36,7 @@ pub(crate) enum Action {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Told(pub(crate) EventType, pub(crate) &'static str, pub(crate) String);
+pub(crate) struct PlannedEvent(pub(crate) EventType, pub(crate) &'static str, pub(crate) String);
 
 /// The steps to take now: first the status, then the rest.
 #[derive(Clone, Debug, Default)]
@@ -45,13 +45,13 @@ pub(crate) struct Steps {
     /// Pods that the status records, so that their finalizer can be removed.
     pub(crate) release: Vec<Arc<PodView>>,
     pub(crate) action: Action,
-    pub(crate) look_again: Option<Duration>,
-    pub(crate) told: Vec<Told>,
+    pub(crate) requeue_after: Option<Duration>,
+    pub(crate) events: Vec<PlannedEvent>,
 }
 
 /// The inputs of one sync and the steps planned so far.
 #[derive(Debug)]
-pub(crate) struct Pass<'a> {
+pub(crate) struct SyncContext<'a> {
     pub(crate) job: &'a Job,
     pub(crate) spec: JobSpec,
     pub(crate) pods: &'a [Arc<PodView>],
@@ -61,12 +61,12 @@ pub(crate) struct Pass<'a> {
     pub(crate) steps: Steps,
 }
 
-/// `has_seen_all` says whether `pods` reflects the controller's earlier writes.
+/// `is_cache_current` says whether `pods` reflects the controller's earlier writes.
 pub(crate) fn plan(
     job: &Job,
     pods: &[Arc<PodView>],
     backoff: &mut Backoff,
-    has_seen_all: bool,
+    is_cache_current: bool,
     now: Timestamp,
 ) -> Steps {
     let status = job.status.clone().unwrap_or_default();
@@ -74,43 +74,43 @@ pub(crate) fn plan(
     let mut steps = Steps { status, ..Steps::default() };
     let count = Count::take(&spec, &mut steps.status, pods);
     backoff.observe(pods, &spec);
-    let mut pass = Pass { job, spec, pods, now, count, backoff, steps };
-    if pass.steps.status.start_time.is_none() && !pass.is_suspended() {
-        pass.steps.status.start_time = Some(whole_seconds(now));
+    let mut ctx = SyncContext { job, spec, pods, now, count, backoff, steps };
+    if ctx.steps.status.start_time.is_none() && !ctx.is_suspended() {
+        ctx.steps.status.start_time = Some(whole_seconds(now));
     }
-    let mut verdict = verdict::verdict(&mut pass);
-    if verdict.is_none() && has_seen_all && job.metadata.deletion_timestamp.is_none() {
-        verdict = pass.manage();
+    let mut verdict = verdict::verdict(&mut ctx);
+    if verdict.is_none() && is_cache_current && job.metadata.deletion_timestamp.is_none() {
+        verdict = ctx.manage();
     }
     if let Some(verdict) = &verdict {
-        pass.note_verdict(verdict);
-        if !pass.count.active.is_empty() {
+        ctx.set_interim_condition(verdict);
+        if !ctx.count.active.is_empty() {
             // Counted before they are deleted: a pod that exits with 0 on SIGTERM has not succeeded.
-            track::count_ended(&mut pass, Some(verdict));
-            let released: BTreeSet<_> = pass.steps.release.iter().map(Arc::as_ptr).collect();
+            track::track_finished(&mut ctx, Some(verdict));
+            let released: BTreeSet<_> = ctx.steps.release.iter().map(Arc::as_ptr).collect();
             let is_counted =
                 |pod: &&Arc<PodView>| !has_finalizer(pod) || released.contains(&Arc::as_ptr(pod));
-            let counted = pass.count.active.iter().filter(is_counted).take(limits::BURST_REPLICAS);
-            if has_seen_all {
-                pass.steps.action = Action::End(counted.cloned().collect());
+            let counted = ctx.count.active.iter().filter(is_counted).take(limits::BURST_REPLICAS);
+            if is_cache_current {
+                ctx.steps.action = Action::End(counted.cloned().collect());
             }
-            return pass.finish();
+            return ctx.finish();
         }
     }
-    let is_settled = track::count_ended(&mut pass, verdict.as_ref());
+    let is_settled = track::track_finished(&mut ctx, verdict.as_ref());
     if let Some(verdict) = &verdict
         && is_settled
-        && has_seen_all
-        && pass.count.terminating == 0
+        && is_cache_current
+        && ctx.count.terminating == 0
     {
-        pass.close(verdict);
+        ctx.set_final_condition(verdict);
     }
-    pass.finish()
+    ctx.finish()
 }
 
-// === impl Pass ===
+// === impl SyncContext ===
 
-impl Pass<'_> {
+impl SyncContext<'_> {
     pub(crate) fn is_suspended(&self) -> bool {
         self.spec.suspend == Some(true)
     }
@@ -123,10 +123,10 @@ impl Pass<'_> {
         self.spec.completions.unwrap_or(i32::MAX)
     }
 
-    pub(crate) fn look_again_in(&mut self, millis: i64) {
+    pub(crate) fn requeue_in(&mut self, millis: i64) {
         let wait = Duration::from_millis(millis.max(1) as u64);
-        let other = self.steps.look_again;
-        self.steps.look_again = Some(other.map_or(wait, |other| other.min(wait)));
+        let other = self.steps.requeue_after;
+        self.steps.requeue_after = Some(other.map_or(wait, |other| other.min(wait)));
     }
 
     fn finish(mut self) -> Steps {
@@ -139,25 +139,29 @@ impl Pass<'_> {
     }
 
     /// Sets `SuccessCriteriaMet` or `FailureTarget`, before any pod is terminated.
-    fn note_verdict(&mut self, verdict: &Verdict) {
+    fn set_interim_condition(&mut self, verdict: &Verdict) {
         let type_ = if verdict.is_success { SUCCESS } else { FAILURE_TARGET };
         let (reason, message) = (&verdict.reason, &verdict.message);
         condition::set(&mut self.steps.status, type_, true, reason, message, self.now);
     }
 
     /// Sets `Complete` or `Failed`, once all pods have finished and are counted.
-    fn close(&mut self, verdict: &Verdict) {
+    fn set_final_condition(&mut self, verdict: &Verdict) {
         let type_ = if verdict.is_success { COMPLETE } else { FAILED };
         let status = &mut self.steps.status;
         condition::set(status, type_, true, &verdict.reason, &verdict.message, self.now);
-        let told = if verdict.is_success {
+        let event = if verdict.is_success {
             // Not before the start, even if the clock was set back.
             status.completion_time = Some(whole_seconds(self.now)).max(status.start_time.clone());
-            Told(EventType::Normal, "Completed", "Job completed".to_owned())
+            PlannedEvent(EventType::Normal, "Completed", "Job completed".to_owned())
         } else {
-            Told(EventType::Warning, verdict::known(&verdict.reason), verdict.message.clone())
+            PlannedEvent(
+                EventType::Warning,
+                verdict::known(&verdict.reason),
+                verdict.message.clone(),
+            )
         };
-        self.steps.told.push(told);
+        self.steps.events.push(event);
     }
 
     /// Plans creations and deletions. Returns a verdict if the Job is complete.
@@ -173,11 +177,11 @@ impl Pass<'_> {
         if is_done && !has_more {
             return Some(Verdict::completions_reached());
         }
-        self.note_suspension();
+        self.sync_suspension();
         None
     }
 
-    fn note_suspension(&mut self) {
+    fn sync_suspension(&mut self) {
         let status = &mut self.steps.status;
         let was = condition::holds(status, SUSPENDED);
         let (is, reason, message, event) = if self.spec.suspend == Some(true) {
@@ -191,7 +195,7 @@ impl Pass<'_> {
         condition::set(status, SUSPENDED, is, reason, message, self.now);
         // The deadline counts the time that the job is active, from when it is resumed.
         status.start_time = (!is).then(|| whole_seconds(self.now));
-        self.steps.told.push(Told(EventType::Normal, event, message.to_owned()));
+        self.steps.events.push(PlannedEvent(EventType::Normal, event, message.to_owned()));
     }
 
     fn next_action(&mut self) -> Action {
@@ -218,15 +222,15 @@ impl Pass<'_> {
         if self.spec.backoff_limit_per_index.is_none() {
             let wait = self.backoff.wait(self.now);
             if wait > 0 {
-                self.look_again_in(wait);
+                self.requeue_in(wait);
                 return Action::Nothing;
             }
         }
         if !self.is_indexed() {
             return Action::Create(vec![None; missing]);
         }
-        let places = replace::places(self, missing);
-        if places.is_empty() { Action::Nothing } else { Action::Create(places) }
+        let next_indexes = replace::next_indexes(self, missing);
+        if next_indexes.is_empty() { Action::Nothing } else { Action::Create(next_indexes) }
     }
 
     /// Milliseconds left of `activeDeadlineSeconds`.
@@ -240,10 +244,10 @@ impl Pass<'_> {
         let before = self.steps.status.failed_indexes.as_deref().unwrap_or_default();
         let limit = self.spec.backoff_limit_per_index.unwrap_or(i32::MAX);
         let ended = self.count.new_failed.iter().filter_map(|pod| {
-            let is_last = match judge(self.spec.pod_failure_policy.as_ref(), pod) {
-                Failure::EndsIndex => true,
-                Failure::Ignored => false,
-                Failure::Counts | Failure::EndsJob(_) => {
+            let is_last = match match_policy(self.spec.pod_failure_policy.as_ref(), pod) {
+                Failure::FailIndex => true,
+                Failure::Ignore => false,
+                Failure::Counts | Failure::FailJob(_) => {
                     super::pod::failures_before(pod).0 >= limit
                 }
             };

@@ -12,7 +12,7 @@ struct World {
     pods: Vec<Arc<PodView>>,
     second: i64,
     made: usize,
-    told: Vec<&'static str>,
+    events: Vec<&'static str>,
     ends: fn(usize, Option<i32>) -> &'static str,
 }
 
@@ -25,7 +25,7 @@ impl World {
         }
         let metadata = json!({"name": "pi", "namespace": "default", "uid": "j"});
         let job = serde_json::from_value(json!({"metadata": metadata, "spec": full})).unwrap();
-        Self { job, pods: Vec::new(), second: 100, made: 0, told: Vec::new(), ends }
+        Self { job, pods: Vec::new(), second: 100, made: 0, events: Vec::new(), ends }
     }
 
     fn change(&mut self, name: &str, change: impl Fn(&mut PodView)) {
@@ -47,8 +47,8 @@ impl World {
         self.change(pod.metadata.name.as_deref().unwrap(), |pod| pod.metadata.finalizers = None);
     }
 
-    fn create(&mut self, place: Option<Place>) {
-        let mut pod = crate::testing::view(&new_pod(&self.job, place));
+    fn create(&mut self, indexed: Option<IndexedPod>) {
+        let mut pod = crate::testing::view(&new_pod(&self.job, indexed));
         self.made += 1;
         pod.metadata.name = Some(format!("pod-{}", self.made));
         pod.metadata.uid = pod.metadata.name.clone();
@@ -61,11 +61,11 @@ impl World {
         self.pods.push(Arc::new(pod));
     }
 
-    /// One pass that ends after its first request. Whether there was one.
-    fn pass(&mut self) -> bool {
+    /// One sync that ends after its first request. Whether there was one.
+    fn ctx(&mut self) -> bool {
         let steps = plan(&self.job, &self.pods, &mut Backoff::default(), true, at(self.second));
         if self.job.status.as_ref() != Some(&steps.status) {
-            self.told.extend(steps.told.iter().map(|told| told.1));
+            self.events.extend(steps.events.iter().map(|event| event.1));
             self.job.status = Some(steps.status);
             return true;
         }
@@ -74,14 +74,14 @@ impl World {
             return true;
         }
         match steps.action {
-            Action::Create(places) => self.create(places[0]),
+            Action::Create(next_indexes) => self.create(next_indexes[0]),
             Action::Remove(pods) => {
                 self.release(&pods[0]);
                 self.delete(&pods[0]);
             }
             Action::End(pods) => self.delete(&pods[0]),
             Action::Nothing => {
-                let Some(wait) = steps.look_again else { return false };
+                let Some(wait) = steps.requeue_after else { return false };
                 self.second += wait.as_secs() as i64 + 1;
             }
         }
@@ -91,7 +91,7 @@ impl World {
     /// Runs until the Job is over or nothing is left to do.
     fn run(mut self) -> Self {
         for _ in 0..400 {
-            if condition::end_of(&self.job).is_some() || !self.pass() {
+            if condition::finished_condition(&self.job).is_some() || !self.ctx() {
                 return self;
             }
         }
@@ -122,7 +122,7 @@ fn each_success_counts_once() {
         assert_eq!(world.made, completions as usize);
         let both = ["SuccessCriteriaMet:CompletionsReached", "Complete:CompletionsReached"];
         assert_eq!(world.conditions(), both);
-        assert_eq!(world.told, ["Completed"]);
+        assert_eq!(world.events, ["Completed"]);
         assert!(world.pods.iter().all(|pod| !has_finalizer(pod)), "finished pods stay, released");
     }
 }
@@ -167,7 +167,7 @@ fn a_deadline_and_a_failure_policy_end_a_job() {
         World::new(json!({"completions": 1, "activeDeadlineSeconds": 30}), |_, _| "Running");
     let world = world.run();
     assert_eq!(world.conditions(), ["FailureTarget:DeadlineExceeded", "Failed:DeadlineExceeded"]);
-    assert_eq!(world.told, ["DeadlineExceeded"]);
+    assert_eq!(world.events, ["DeadlineExceeded"]);
     let rule = json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [1]}});
     let spec = json!({"completions": 9, "podFailurePolicy": {"rules": [rule]}});
     let world = World::new(spec, |_, _| "Failed").run();
@@ -189,7 +189,7 @@ fn a_suspended_job_has_no_pods_and_none_of_them_failed() {
     world.ends = |_, _| "Succeeded";
     let world = world.run();
     assert_eq!((world.status().succeeded, world.status().failed), (Some(2), None));
-    assert_eq!(world.told, ["Suspended", "Resumed", "Completed"]);
+    assert_eq!(world.events, ["Suspended", "Resumed", "Completed"]);
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn the_deadline_begins_anew_when_a_job_is_resumed() {
     for suspend in [false, true] {
         world.job.spec.as_mut().unwrap().suspend = Some(suspend);
         for _ in 0..4 {
-            world.pass();
+            world.ctx();
         }
         assert_eq!(world.status().start_time.is_none(), suspend);
     }
@@ -222,15 +222,16 @@ fn a_huge_job_is_done_in_parts() {
     let spec = json!({"completions": 100_000, "parallelism": 100_000, "completionMode": "Indexed"});
     let mut world = World::new(spec, |_, _| "Succeeded");
     let steps = plan(&world.job, &[], &mut Backoff::default(), true, at(100));
-    let Action::Create(places) = steps.action else { panic!("{:?}", steps.action) };
-    assert_eq!(places.len(), limits::BURST_REPLICAS);
-    for place in
-        places.into_iter().chain((500..700).map(|index| Some(Place { index, failures: None })))
+    let Action::Create(next_indexes) = steps.action else { panic!("{:?}", steps.action) };
+    assert_eq!(next_indexes.len(), limits::BURST_REPLICAS);
+    for indexed in next_indexes
+        .into_iter()
+        .chain((500..700).map(|index| Some(IndexedPod { index, failures: None })))
     {
-        world.create(place);
+        world.create(indexed);
     }
     let steps = plan(&world.job, &world.pods, &mut Backoff::default(), true, at(100));
-    assert_eq!(steps.release.len(), limits::JOB_PODS_COUNTED);
+    assert_eq!(steps.release.len(), limits::UNCOUNTED_PODS_MAX);
 }
 
 #[test]
@@ -244,7 +245,7 @@ fn deleted_pods_delay_their_replacement_but_suspended_ones_do_not() {
         }
         for pods in [std::mem::take(&mut world.pods), Vec::new()] {
             let steps = plan(&world.job, &pods, &mut backoff, true, at(world.second));
-            assert_eq!(steps.look_again, wait.map(Duration::from_secs));
+            assert_eq!(steps.requeue_after, wait.map(Duration::from_secs));
         }
     }
 }
@@ -252,7 +253,7 @@ fn deleted_pods_delay_their_replacement_but_suspended_ones_do_not() {
 #[test]
 fn a_pod_that_a_deadline_ends_has_failed_even_if_it_exits_with_zero() {
     let mut world = World::new(json!({"activeDeadlineSeconds": 30}), |_, _| "Running");
-    while world.pass() && world.conditions().is_empty() {}
+    while world.ctx() && world.conditions().is_empty() {}
     world.change("pod-1", |pod| pod.status.as_mut().unwrap().phase = Some("Succeeded".into()));
     let status = world.run().status();
     assert_eq!((status.succeeded, status.failed), (None, Some(1)));

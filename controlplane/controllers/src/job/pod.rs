@@ -21,13 +21,13 @@ pub(super) const PREFIX_MAX: usize = 58;
 
 /// What distinguishes a pod of an Indexed Job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct IndexedPod {
     pub(crate) index: i32,
     /// The index's earlier (counted, ignored) failures, with `backoffLimitPerIndex`.
     pub(crate) failures: Option<(i32, i32)>,
 }
 
-pub(crate) fn new_pod(job: &Job, place: Option<Place>) -> Pod {
+pub(crate) fn new_pod(job: &Job, indexed: Option<IndexedPod>) -> Pod {
     let mut template: PodTemplateSpec =
         job.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
     let finalizers = template.metadata.get_or_insert_default().finalizers.get_or_insert_default();
@@ -35,7 +35,7 @@ pub(crate) fn new_pod(job: &Job, place: Option<Place>) -> Pod {
         finalizers.push(FINALIZER.to_owned());
     }
     let mut pod = pod_of(job, template);
-    let Some(Place { index, failures }) = place else { return pod };
+    let Some(IndexedPod { index, failures }) = indexed else { return pod };
     let notes = pod.metadata.annotations.get_or_insert_default();
     notes.insert(INDEX.to_owned(), index.to_string());
     if let Some((counted, ignored)) = failures {
@@ -71,18 +71,19 @@ fn add_index_variable(container: &mut Container) {
     });
 }
 
-fn note<'a>(pod: &'a PodView, key: &str) -> Option<&'a str> {
+fn annotation<'a>(pod: &'a PodView, key: &str) -> Option<&'a str> {
     pod.metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
 /// The pod's index, if it has a valid one.
 pub(crate) fn index_of(pod: &PodView) -> Option<i32> {
-    note(pod, INDEX)?.parse().ok().filter(|index| *index >= 0)
+    annotation(pod, INDEX)?.parse().ok().filter(|index| *index >= 0)
 }
 
 /// How often the pod's index had failed before it: (counted, ignored).
 pub(crate) fn failures_before(pod: &PodView) -> (i32, i32) {
-    let number = |key: &str| note(pod, key).and_then(|text| text.parse().ok()).unwrap_or(0).max(0);
+    let number =
+        |key: &str| annotation(pod, key).and_then(|text| text.parse().ok()).unwrap_or(0).max(0);
     (number(FAILURES), number(IGNORED_FAILURES))
 }
 
@@ -124,8 +125,8 @@ mod tests {
             "metadata": {"name": name, "namespace": "default", "uid": "j"},
             "spec": {"template": {"spec": {"containers": [{"name": "c"}]}}}}))
         .unwrap();
-        let place = Place { index: 12, failures: Some((2, 0)) };
-        let pod = new_pod(&job, Some(place));
+        let indexed = IndexedPod { index: 12, failures: Some((2, 0)) };
+        let pod = new_pod(&job, Some(indexed));
         let seen = crate::testing::view(&pod);
         assert_eq!((index_of(&seen), failures_before(&seen)), (Some(12), (2, 0)));
         assert!(has_finalizer(&seen));

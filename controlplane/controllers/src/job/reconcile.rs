@@ -15,10 +15,10 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use super::plan::{Action, Told, plan};
+use super::plan::{Action, PlannedEvent, plan};
 use super::pod::{FINALIZER, new_pod};
 use super::retry::Backoff;
-use super::{end_of, is_foreign};
+use super::{finished_condition, is_managed_externally};
 use crate::error::{Error, ignore_not_found};
 use crate::limits;
 use crate::pod_control::PodControl;
@@ -43,7 +43,7 @@ impl Reconcile for Jobs {
             self.backoffs.lock().remove(key);
             return Ok(None);
         };
-        if is_foreign(&job) || end_of(&job).is_some() {
+        if is_managed_externally(&job) || finished_condition(&job).is_some() {
             return Ok(None);
         }
         // A Job runs through many pods by design, and has a backoff of its own.
@@ -59,16 +59,16 @@ impl Reconcile for Jobs {
         // A stale status may lack pods that were counted since. The write fails then, and none is run twice.
         let creates = matches!(steps.action, Action::Create(_));
         self.write_status(&job, steps.status, creates).await?;
-        for Told(kind, reason, message) in steps.told {
+        for PlannedEvent(kind, reason, message) in steps.events {
             self.control.events.note(&*job, kind, reason, "", message);
         }
         let released = release(client, &steps.release, false).await;
         // Only the deletions at a Job's end rely on it.
         if released.is_ok() || !matches!(steps.action, Action::End(_)) {
-            self.carry_out(&job, steps.action, in_doubt).await?;
+            self.execute(&job, steps.action, in_doubt).await?;
         }
         released?;
-        Ok(steps.look_again.into_iter().chain(pause).min())
+        Ok(steps.requeue_after.into_iter().chain(pause).min())
     }
 }
 
@@ -79,7 +79,7 @@ impl Jobs {
         self.pods.get(&Key::new(Key::of(job).namespace, name)).is_some()
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
         job: &Job,
         action: Action,
@@ -87,7 +87,7 @@ impl Jobs {
     ) -> Result<(), Error> {
         let outcome = match action {
             Action::Nothing => Ok(()),
-            Action::Create(places) => {
+            Action::Create(next_indexes) => {
                 let is_wanted = |latest: &Arc<Job>| {
                     latest.metadata.uid == job.metadata.uid
                         && latest.metadata.deletion_timestamp.is_none()
@@ -95,7 +95,7 @@ impl Jobs {
                 let in_doubt = Mutex::new(in_doubt);
                 let pod = |number: usize| {
                     self.cache.get(&Key::of(job)).filter(is_wanted)?;
-                    let mut pod = new_pod(job, places[number]);
+                    let mut pod = new_pod(job, next_indexes[number]);
                     let (prefix, is_taken) =
                         (pod.metadata.generate_name.as_deref()?, |name: &str| {
                             self.has_pod(job, name)
@@ -104,7 +104,7 @@ impl Jobs {
                         Some(super::names::next(prefix, &mut in_doubt.lock(), is_taken));
                     Some(pod)
                 };
-                self.control.create_while(job, places.len(), pod).await
+                self.control.create_while(job, next_indexes.len(), pod).await
             }
             Action::Remove(pods) => {
                 // A pod that has changed may have succeeded, and must be counted then.
@@ -136,27 +136,27 @@ impl Jobs {
     }
 }
 
-/// Removes the tracking finalizer; with `only_as_seen`, only from unchanged pods.
+/// Removes the tracking finalizer; with `if_unchanged`, only from unchanged pods.
 pub(crate) async fn release(
     client: &Client,
     pods: &[Arc<PodView>],
-    only_as_seen: bool,
+    if_unchanged: bool,
 ) -> Result<(), Error> {
-    Ok(release_each(client, pods, only_as_seen).await.1?)
+    Ok(release_each(client, pods, if_unchanged).await.1?)
 }
 
 /// The same; returns the pods that were released, and the first failure.
 async fn release_each(
     client: &Client,
     pods: &[Arc<PodView>],
-    only_as_seen: bool,
+    if_unchanged: bool,
 ) -> (Vec<Arc<PodView>>, kube::Result<()>) {
     let one = |pod: Arc<PodView>| async move {
         let Key { namespace, name } = Key::of(&*pod);
         let api: Api<PodView> = Api::namespaced(client.clone(), &namespace);
         let mut patch = json!({"metadata": {
             "uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [FINALIZER]}});
-        if only_as_seen {
+        if if_unchanged {
             patch["metadata"]["resourceVersion"] = json!(pod.metadata.resource_version);
         }
         match api.patch(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use k8s_openapi::api::batch::v1::JobSpec;
 use kijabi_client::pod_view::PodView;
 
-use super::failure::{Failure, judge};
+use super::failure::{Failure, match_policy};
 use super::indexes::Indexes;
-use super::plan::{Action, Pass};
-use super::pod::{Place, ended_at, failures_before, index_of};
+use super::plan::{Action, SyncContext};
+use super::pod::{IndexedPod, ended_at, failures_before, index_of};
 use super::retry;
 use crate::limits;
-use crate::pods::{is_over, phase_of};
+use crate::pods::{is_finished, phase_of};
 use crate::replicaset::rank;
 
 /// Whether a terminating pod is replaced only once it has failed.
@@ -25,38 +25,39 @@ pub(crate) fn only_failed(spec: &JobSpec) -> bool {
 
 /// A terminating pod can count as failed, since it may never reach that phase.
 pub(crate) fn is_failed(pod: &PodView, spec: &JobSpec) -> bool {
-    let is_going = pod.metadata.deletion_timestamp.is_some();
-    phase_of(pod) == "Failed" || (!only_failed(spec) && is_going && phase_of(pod) != "Succeeded")
+    let is_terminating = pod.metadata.deletion_timestamp.is_some();
+    phase_of(pod) == "Failed"
+        || (!only_failed(spec) && is_terminating && phase_of(pod) != "Succeeded")
 }
 
 /// Deletes `at_least` active pods, including all with a duplicate or invalid index.
-pub(crate) fn remove(pass: &Pass<'_>, at_least: i32) -> Action {
-    let active = &pass.count.active;
+pub(crate) fn remove(ctx: &SyncContext<'_>, at_least: i32) -> Action {
+    let active = &ctx.count.active;
     let are_distinct = || {
         let valid =
-            active.iter().filter_map(|pod| index_of(pod)).filter(|at| *at < pass.completions());
+            active.iter().filter_map(|pod| index_of(pod)).filter(|at| *at < ctx.completions());
         Indexes::of(valid).count() as usize == active.len()
     };
-    // Ranking is expensive, and most passes remove nothing.
-    if at_least == 0 && (!pass.is_indexed() || are_distinct()) {
+    // Ranking is expensive, and most syncs remove nothing.
+    if at_least == 0 && (!ctx.is_indexed() || are_distinct()) {
         return Action::Nothing;
     }
-    let mut left = pass.count.active.clone();
-    rank::sort(&mut left, &BTreeMap::new(), pass.now);
-    let mut doomed = Vec::new();
-    if pass.is_indexed() {
+    let mut left = ctx.count.active.clone();
+    rank::sort(&mut left, &BTreeMap::new(), ctx.now);
+    let mut to_delete = Vec::new();
+    if ctx.is_indexed() {
         // The best pod of an index sorts last and is kept.
         let mut taken = BTreeSet::new();
         let (keep, excess): (Vec<_>, Vec<_>) = left.into_iter().rev().partition(|pod| {
-            index_of(pod).is_some_and(|index| index < pass.completions() && taken.insert(index))
+            index_of(pod).is_some_and(|index| index < ctx.completions() && taken.insert(index))
         });
         left = keep.into_iter().rev().collect();
-        doomed = excess;
+        to_delete = excess;
     }
-    let more = usize::try_from(at_least).unwrap_or(0).saturating_sub(doomed.len());
-    doomed.extend(left.into_iter().take(more));
-    doomed.truncate(limits::BURST_REPLICAS);
-    if doomed.is_empty() { Action::Nothing } else { Action::Remove(doomed) }
+    let more = usize::try_from(at_least).unwrap_or(0).saturating_sub(to_delete.len());
+    to_delete.extend(left.into_iter().take(more));
+    to_delete.truncate(limits::BURST_REPLICAS);
+    if to_delete.is_empty() { Action::Nothing } else { Action::Remove(to_delete) }
 }
 
 fn indexes<'a>(pods: impl Iterator<Item = &'a Arc<PodView>>) -> Indexes {
@@ -64,49 +65,48 @@ fn indexes<'a>(pods: impl Iterator<Item = &'a Arc<PodView>>) -> Indexes {
 }
 
 /// The lowest `count` indexes that need a pod.
-pub(crate) fn places(pass: &mut Pass<'_>, count: usize) -> Vec<Option<Place>> {
-    let mut taken = pass.count.done.with(&indexes(pass.count.active.iter()));
-    if only_failed(&pass.spec) {
-        let is_going =
-            |pod: &&Arc<PodView>| pod.metadata.deletion_timestamp.is_some() && !is_over(pod);
-        taken = taken.with(&indexes(pass.pods.iter().filter(is_going)));
+pub(crate) fn next_indexes(ctx: &mut SyncContext<'_>, count: usize) -> Vec<Option<IndexedPod>> {
+    let mut taken = ctx.count.done.with(&indexes(ctx.count.active.iter()));
+    if only_failed(&ctx.spec) {
+        let is_terminating =
+            |pod: &&Arc<PodView>| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod);
+        taken = taken.with(&indexes(ctx.pods.iter().filter(is_terminating)));
     }
-    if pass.spec.backoff_limit_per_index.is_none() {
-        let free = taken.first_missing(count, pass.completions());
-        return free.into_iter().map(|index| Some(Place { index, failures: None })).collect();
+    if ctx.spec.backoff_limit_per_index.is_none() {
+        let free = taken.first_missing(count, ctx.completions());
+        return free.into_iter().map(|index| Some(IndexedPod { index, failures: None })).collect();
     }
-    let free = taken.with(&pass.failed_indexes()).first_missing(count, pass.completions());
-    let before = delayed(pass);
-    let mut places = Vec::new();
+    let free = taken.with(&ctx.failed_indexes()).first_missing(count, ctx.completions());
+    let before = delayed(ctx);
+    let mut next_indexes = Vec::new();
     for index in free {
         let mut failures = (0, 0);
         if let Some(pod) = before.get(&index) {
             failures = failures_before(pod);
             let in_a_row = failures.0.saturating_add(failures.1).saturating_add(1);
-            let wait = retry::left(in_a_row as usize, ended_at(pod), pass.now);
+            let wait = retry::left(in_a_row as usize, ended_at(pod), ctx.now);
             if wait > 0 {
-                pass.look_again_in(wait);
+                ctx.requeue_in(wait);
                 continue;
             }
-            match judge(pass.spec.pod_failure_policy.as_ref(), pod) {
-                Failure::Ignored => failures.1 = failures.1.saturating_add(1),
+            match match_policy(ctx.spec.pod_failure_policy.as_ref(), pod) {
+                Failure::Ignore => failures.1 = failures.1.saturating_add(1),
                 _ => failures.0 = failures.0.saturating_add(1),
             }
         }
-        places.push(Some(Place { index, failures: Some(failures) }));
+        next_indexes.push(Some(IndexedPod { index, failures: Some(failures) }));
     }
-    places
+    next_indexes
 }
 
 /// The failed pods that await a replacement, by index.
-pub(crate) fn delayed(pass: &Pass<'_>) -> BTreeMap<i32, Arc<PodView>> {
+pub(crate) fn delayed(ctx: &SyncContext<'_>) -> BTreeMap<i32, Arc<PodView>> {
     let mut last: BTreeMap<i32, Arc<PodView>> = BTreeMap::new();
-    if pass.spec.backoff_limit_per_index.is_none() || !pass.is_indexed() {
+    if ctx.spec.backoff_limit_per_index.is_none() || !ctx.is_indexed() {
         return last;
     }
-    let over =
-        indexes(pass.count.active.iter()).with(&pass.count.done).with(&pass.failed_indexes());
-    for pod in &pass.count.new_failed {
+    let over = indexes(ctx.count.active.iter()).with(&ctx.count.done).with(&ctx.failed_indexes());
+    for pod in &ctx.count.new_failed {
         let Some(index) = index_of(pod).filter(|index| !over.contains(*index)) else { continue };
         let age = |pod: &PodView| {
             let (counted, ignored) = failures_before(pod);

@@ -4,9 +4,9 @@
 use k8s_openapi::api::batch::v1::{JobSpec, SuccessPolicyRule};
 
 use super::condition::{self, FAILURE_TARGET, SUCCESS};
-use super::failure::{Failure, judge};
+use super::failure::{Failure, match_policy};
 use super::indexes::Indexes;
-use super::plan::Pass;
+use super::plan::SyncContext;
 use super::replace::is_failed;
 use crate::pods::phase_of;
 
@@ -45,12 +45,12 @@ pub(crate) fn known(reason: &str) -> &'static str {
 }
 
 /// `None` while the Job continues.
-pub(crate) fn verdict(pass: &mut Pass<'_>) -> Option<Verdict> {
-    written(pass).or_else(|| limits(pass)).or_else(|| by_indexes(pass))
+pub(crate) fn verdict(ctx: &mut SyncContext<'_>) -> Option<Verdict> {
+    written(ctx).or_else(|| limits(ctx)).or_else(|| by_indexes(ctx))
 }
 
-fn written(pass: &Pass<'_>) -> Option<Verdict> {
-    let find = |type_: &str| condition::find(&pass.steps.status, type_);
+fn written(ctx: &SyncContext<'_>) -> Option<Verdict> {
+    let find = |type_: &str| condition::find(&ctx.steps.status, type_);
     let of = |is_success: bool, type_: &str| {
         let text = |text: &Option<String>| text.clone().unwrap_or_default();
         let (reason, message) = find(type_).map(|one| (text(&one.reason), text(&one.message)))?;
@@ -59,40 +59,40 @@ fn written(pass: &Pass<'_>) -> Option<Verdict> {
     of(true, SUCCESS).or_else(|| of(false, FAILURE_TARGET))
 }
 
-fn limits(pass: &mut Pass<'_>) -> Option<Verdict> {
-    let policy = pass.spec.pod_failure_policy.as_ref();
-    let failed = pass.pods.iter().filter(|pod| policy.is_some() && is_failed(pod, &pass.spec));
-    let mut ends_job = failed.filter_map(|pod| match judge(policy, pod) {
-        Failure::EndsJob(message) => Some(message),
+fn limits(ctx: &mut SyncContext<'_>) -> Option<Verdict> {
+    let policy = ctx.spec.pod_failure_policy.as_ref();
+    let failed = ctx.pods.iter().filter(|pod| policy.is_some() && is_failed(pod, &ctx.spec));
+    let mut ends_job = failed.filter_map(|pod| match match_policy(policy, pod) {
+        Failure::FailJob(message) => Some(message),
         _ => None,
     });
     if let Some(message) = ends_job.next() {
         return Some(Verdict::failure("PodFailurePolicy", message));
     }
-    let limit = pass.spec.backoff_limit.unwrap_or(6);
-    if pass.count.failed > limit || restarts_exceed(pass, limit) {
+    let limit = ctx.spec.backoff_limit.unwrap_or(6);
+    if ctx.count.failed > limit || restarts_exceed(ctx, limit) {
         let message = "Job has reached the specified backoff limit";
         return Some(Verdict::failure("BackoffLimitExceeded", message));
     }
-    let left = pass.left_of_deadline()?;
+    let left = ctx.left_of_deadline()?;
     if left <= 0 {
         let message = "Job was active longer than specified deadline";
         return Some(Verdict::failure("DeadlineExceeded", message));
     }
-    pass.look_again_in(left);
+    ctx.requeue_in(left);
     None
 }
 
 /// With `restartPolicy: OnFailure`, container restarts count towards `backoffLimit`.
-fn restarts_exceed(pass: &Pass<'_>, limit: i32) -> bool {
+fn restarts_exceed(ctx: &SyncContext<'_>, limit: i32) -> bool {
     let is_restarted = |spec: &JobSpec| {
         let pod = spec.template.spec.as_ref();
         pod.and_then(|pod| pod.restart_policy.as_deref()) == Some("OnFailure")
     };
-    if !is_restarted(&pass.spec) {
+    if !is_restarted(&ctx.spec) {
         return false;
     }
-    let there = pass.pods.iter().filter(|pod| matches!(phase_of(pod), "Running" | "Pending"));
+    let there = ctx.pods.iter().filter(|pod| matches!(phase_of(pod), "Running" | "Pending"));
     let statuses = there.filter_map(|pod| pod.status.as_ref()).flat_map(|status| {
         [&status.init_container_statuses, &status.container_statuses]
             .into_iter()
@@ -103,24 +103,24 @@ fn restarts_exceed(pass: &Pass<'_>, limit: i32) -> bool {
     restarts >= limit.max(1)
 }
 
-fn by_indexes(pass: &Pass<'_>) -> Option<Verdict> {
-    if !pass.is_indexed() {
+fn by_indexes(ctx: &SyncContext<'_>) -> Option<Verdict> {
+    if !ctx.is_indexed() {
         return None;
     }
-    let completions = pass.completions();
-    if pass.spec.backoff_limit_per_index.is_some() {
-        let failed = pass.failed_indexes().count();
-        if pass.spec.max_failed_indexes.is_some_and(|most| failed > most) {
+    let completions = ctx.completions();
+    if ctx.spec.backoff_limit_per_index.is_some() {
+        let failed = ctx.failed_indexes().count();
+        if ctx.spec.max_failed_indexes.is_some_and(|most| failed > most) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
             return Some(Verdict::failure("MaxFailedIndexesExceeded", message));
         }
-        if failed > 0 && failed.saturating_add(pass.count.done.count()) >= completions {
+        if failed > 0 && failed.saturating_add(ctx.count.done.count()) >= completions {
             return Some(Verdict::failure("FailedIndexes", "Job has failed indexes"));
         }
     }
-    let rules = pass.spec.success_policy.as_ref().map(|policy| policy.rules.as_slice());
+    let rules = ctx.spec.success_policy.as_ref().map(|policy| policy.rules.as_slice());
     let rules = rules.unwrap_or_default();
-    let met = rules.iter().position(|rule| is_met(rule, &pass.count.done, completions))?;
+    let met = rules.iter().position(|rule| is_met(rule, &ctx.count.done, completions))?;
     let message = format!("Matched rules at index {met}");
     Some(Verdict { is_success: true, reason: "SuccessPolicy".to_owned(), message })
 }

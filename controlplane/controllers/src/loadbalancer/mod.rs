@@ -30,16 +30,16 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::on_nodes::{BEFORE_INGRESS, CONDITION, has_condition};
-use self::plan::{FROM_POOL, Share, View, annotation, plan, shown};
+use self::plan::{Assignment, FROM_POOL, View, annotation, plan, status_addresses};
 use self::pool::{IpAddressPool, L2Advertisement};
+use crate::consistency::OwnWrites;
 use crate::error::{Error, code_of, ignore_not_found};
-use crate::frame::OwnWrites;
 use crate::worker::Reconcile;
 use crate::{Context, worker};
 
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_PERIOD: Duration = Duration::from_millis(50);
 /// Poll interval while the pools are listed.
-const LISTED_LOOK: Duration = Duration::from_secs(1);
+const POOL_SYNC_POLL: Duration = Duration::from_secs(1);
 /// Addresses that an event names.
 const EVENT_ADDRESSES_MAX: usize = 10;
 /// The only queue key, since Services compete for addresses.
@@ -79,7 +79,7 @@ pub(crate) fn start(context: &Context) {
     let caches = context.inputs();
     let wake = |queue: &Arc<WorkQueue<String>>| {
         let queue = queue.clone();
-        move || queue.add_after(ALL.to_owned(), GATHER)
+        move || queue.add_after(ALL.to_owned(), BATCH_PERIOD)
     };
     let definitions =
         caches.selected::<CustomResourceDefinition>("controllers-pool-definition", |client| {
@@ -169,7 +169,7 @@ impl Reconcile for LoadBalancers {
         let pools = self.pools();
         if pools.as_ref().is_some_and(|it| !it.pools.is_synced() || !it.advertisements.is_synced())
         {
-            return Ok(Some(LISTED_LOOK));
+            return Ok(Some(POOL_SYNC_POLL));
         }
         self.writes.require(&Key::default()).await?;
         let services = self.services.all();
@@ -195,16 +195,16 @@ impl Reconcile for LoadBalancers {
         let mut outcome = Ok(());
         for service in view.services.iter().filter(is_marked) {
             if !(is_in_charge && (is_on_nodes || uses_pools) && plan::is_ours(service)) {
-                outcome = outcome.and(self.show(service, &[], &[]).await);
+                outcome = outcome.and(self.write_status(service, &[], &[]).await);
             }
         }
         if uses_pools {
-            for (service, share) in plan(&view) {
+            for (service, assignment) in plan(&view) {
                 // The plan never assigns an address that is still in another Service's status.
-                outcome = outcome.and(self.give(&service, &share).await);
+                outcome = outcome.and(self.assign(&service, &assignment).await);
             }
         } else if is_in_charge && is_on_nodes {
-            self.give_nodes(&view).await?;
+            self.assign_node_addresses(&view).await?;
         }
         outcome.map(|()| None)
     }
@@ -225,7 +225,7 @@ impl LoadBalancers {
             let pools = Pools { pools: Cache::new(&[]), advertisements: Cache::new(&[]) };
             let look = || {
                 let queue = self.queue.clone();
-                move || queue.add_after(ALL.to_owned(), GATHER)
+                move || queue.add_after(ALL.to_owned(), BATCH_PERIOD)
             };
             let (of_pools, of_advertisements) = (look(), look());
             pools.pools.subscribe(move |_| of_pools());
@@ -265,19 +265,19 @@ impl LoadBalancers {
         })
     }
 
-    async fn give(&self, service: &Service, share: &Share) -> Result<(), Error> {
-        self.warn(service, share.problem.as_deref());
-        self.annotate(service, share).await?;
-        self.show(service, &share.addresses, &[]).await?;
+    async fn assign(&self, service: &Service, assignment: &Assignment) -> Result<(), Error> {
+        self.warn(service, assignment.problem.as_deref());
+        self.annotate(service, assignment).await?;
+        self.write_status(service, &assignment.addresses, &[]).await?;
         let before = annotation(service, ANNOUNCED_BY);
-        if let Some(node) = share.node.as_deref().filter(|it| before != Some(*it)) {
+        if let Some(node) = assignment.node.as_deref().filter(|it| before != Some(*it)) {
             let message = format!("announcing from node \"{node}\" with protocol \"layer2\"");
             self.events.note(service, EventType::Normal, "nodeAssigned", "", message);
         }
         Ok(())
     }
 
-    async fn give_nodes(&self, view: &View) -> Result<(), Error> {
+    async fn assign_node_addresses(&self, view: &View) -> Result<(), Error> {
         let is_kept = view.services.iter().any(|it| on_nodes::keeps_ingress_port(view, it));
         let ingress_is_open = self.has_ingress() && !is_kept;
         let mut outcome = Ok(());
@@ -292,8 +292,8 @@ impl LoadBalancers {
             }
             // The status comes first: without its annotation, a pool's address looks like a cloud's.
             let addresses = Vec::from_iter(addresses.unwrap_or_default());
-            let given = match self.show(&service, &addresses, &holding).await {
-                Ok(()) => self.annotate(&service, &Share::default()).await,
+            let given = match self.write_status(&service, &addresses, &holding).await {
+                Ok(()) => self.annotate(&service, &Assignment::default()).await,
                 failed => failed,
             };
             outcome = outcome.and(given);
@@ -308,29 +308,29 @@ impl LoadBalancers {
         }
     }
 
-    async fn annotate(&self, service: &Service, share: &Share) -> Result<(), Error> {
+    async fn annotate(&self, service: &Service, assignment: &Assignment) -> Result<(), Error> {
         let is_same =
             |name: &str, value: &Option<String>| annotation(service, name) == value.as_deref();
-        if is_same(FROM_POOL, &share.pool) && is_same(ANNOUNCED_BY, &share.node) {
+        if is_same(FROM_POOL, &assignment.pool) && is_same(ANNOUNCED_BY, &assignment.node) {
             return Ok(());
         }
         let key = Key::of(service);
         let api: Api<Service> = Api::namespaced(self.client.clone(), &key.namespace);
-        let annotations = json!({FROM_POOL: share.pool, ANNOUNCED_BY: share.node});
+        let annotations = json!({FROM_POOL: assignment.pool, ANNOUNCED_BY: assignment.node});
         let patch = json!({"metadata": {"uid": service.metadata.uid, "annotations": annotations}});
         let answer = api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await;
-        Ok(gone_is_fine(self.writes.written(&Key::default(), answer))?)
+        Ok(ignore_deleted(self.writes.written(&Key::default(), answer))?)
     }
 
     /// Writes the addresses into the status, together with those of [`CONDITIONS`] that hold.
-    async fn show(
+    async fn write_status(
         &self,
         service: &Service,
         addresses: &[IpAddr],
         holding: &[&str],
     ) -> Result<(), Error> {
         let is_right = |kind: &str| has_condition(service, kind) == holding.contains(&kind);
-        if shown(service) == addresses && CONDITIONS.iter().all(|own| is_right(own.0)) {
+        if status_addresses(service) == addresses && CONDITIONS.iter().all(|own| is_right(own.0)) {
             return Ok(());
         }
         let ingress: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
@@ -351,7 +351,7 @@ impl LoadBalancers {
         let patch =
             Patch::Merge(json!({"metadata": {"uid": service.metadata.uid}, "status": status}));
         let answer = api.patch_status(&key.name, &PatchParams::default(), &patch).await;
-        gone_is_fine(self.writes.written(&Key::default(), answer))?;
+        ignore_deleted(self.writes.written(&Key::default(), answer))?;
         if !addresses.is_empty() {
             let named: Vec<_> =
                 addresses.iter().take(EVENT_ADDRESSES_MAX).map(ToString::to_string).collect();
@@ -363,7 +363,7 @@ impl LoadBalancers {
 }
 
 /// Also ignores the conflict with a recreated object.
-fn gone_is_fine<T>(outcome: kube::Result<T>) -> kube::Result<()> {
+fn ignore_deleted<T>(outcome: kube::Result<T>) -> kube::Result<()> {
     match outcome {
         Err(error) if code_of(&error) == 409 => Ok(()),
         outcome => ignore_not_found(outcome),

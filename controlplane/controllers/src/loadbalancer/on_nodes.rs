@@ -15,7 +15,8 @@ use kijabi_common::ip::Dual;
 use kube::ResourceExt as _;
 
 use super::plan::{
-    EXCLUDED, View, WANTED_POOL, annotation, avoid_suspects, is_ours, is_ready, shown, wanted,
+    EXCLUDED, View, WANTED_POOL, annotation, avoid_suspects, is_ours, is_ready, status_addresses,
+    wanted,
 };
 use crate::service::families_of;
 
@@ -45,8 +46,10 @@ pub(super) fn wants_ingress_port(view: &View, service: &Service) -> bool {
     let (ports, wanted) = (ports(service), wanted(service));
     let is_chosen = choice(view, service);
     view.nodes.iter().any(|node| {
-        note(node, INGRESS_PORTS).split(',').any(|port| ports.iter().any(|it| it == port))
-            && takes_part(node)
+        node_annotation(node, INGRESS_PORTS)
+            .split(',')
+            .any(|port| ports.iter().any(|it| it == port))
+            && is_eligible(node)
             && is_chosen(node)
             && wanted.is_none_or(|it| is_at(node, it))
     })
@@ -57,8 +60,8 @@ pub(super) fn keeps_ingress_port(view: &View, service: &Service) -> bool {
     has_condition(service, BEFORE_INGRESS) && is_ours(service) && wants_ingress_port(view, service)
 }
 
-fn takes_part(node: &Node) -> bool {
-    note(node, SERVICE_LB) == "enabled" && !has_label(node, EXCLUDED)
+fn is_eligible(node: &Node) -> bool {
+    node_annotation(node, SERVICE_LB) == "enabled" && !has_label(node, EXCLUDED)
 }
 
 /// As in k3s, the labels count once any node has [`ENABLE_LB`].
@@ -75,14 +78,16 @@ fn choice(view: &View, service: &Service) -> impl Fn(&Node) -> bool {
 
 /// Whether some node takes part, and no control plane machine has turned it off.
 pub(super) fn is_enabled(nodes: &[Arc<Node>]) -> bool {
-    let forbids =
-        |node: &Arc<Node>| note(node, SERVICE_LB) == "disabled" && has_label(node, CONTROL_PLANE);
-    nodes.iter().any(|it| note(it, SERVICE_LB) == "enabled") && !nodes.iter().any(forbids)
+    let forbids = |node: &Arc<Node>| {
+        node_annotation(node, SERVICE_LB) == "disabled" && has_label(node, CONTROL_PLANE)
+    };
+    nodes.iter().any(|it| node_annotation(it, SERVICE_LB) == "enabled")
+        && !nodes.iter().any(forbids)
 }
 
 /// What each Service gets. `ingress_is_open` says whether the built-in ingress listens.
 pub(super) fn plan(view: &View, ingress_is_open: bool) -> Vec<(Arc<Service>, Addresses)> {
-    let serves = |node: &&Node| takes_part(node) && is_ready(node);
+    let serves = |node: &&Node| is_eligible(node) && is_ready(node);
     let nodes: Vec<&Node> = view.nodes.iter().map(AsRef::as_ref).filter(serves).collect();
     let mut holders = BTreeMap::new();
     let own: Vec<_> = view.nodes.iter().filter_map(|it| addresses_of(it)).collect();
@@ -91,7 +96,7 @@ pub(super) fn plan(view: &View, ingress_is_open: bool) -> Vec<(Arc<Service>, Add
     let mut foreign = BTreeSet::new();
     for service in &view.services {
         holders.extend(node_ports(service).into_iter().map(|port| (port, Key::of(&**service))));
-        if !is_ours(service) && shown(service).iter().any(|it| own.contains(it)) {
+        if !is_ours(service) && status_addresses(service).iter().any(|it| own.contains(it)) {
             foreign.extend(ports(service));
         }
     }
@@ -135,7 +140,10 @@ fn addresses(view: &View, service: &Service, nodes: &[&Node], ingress_is_open: b
         [(RESERVED_PORTS, "reserved for the nodes themselves")].into_iter().chain(ingress)
     {
         let conflict = |node: &Node| {
-            ports.iter().find(|port| note(node, list).split(',').any(|it| it == *port)).cloned()
+            ports
+                .iter()
+                .find(|port| node_annotation(node, list).split(',').any(|it| it == *port))
+                .cloned()
         };
         let first = nodes.first().and_then(|it| conflict(it));
         nodes.retain(|it| conflict(it).is_none());
@@ -182,7 +190,7 @@ pub(super) fn addresses_of(node: &Node) -> Option<Dual<IpAddr>> {
     Dual::among(all.filter(|it| it.type_ == "InternalIP").filter_map(|it| it.address.parse().ok()))
 }
 
-fn note<'a>(node: &'a Node, name: &str) -> &'a str {
+fn node_annotation<'a>(node: &'a Node, name: &str) -> &'a str {
     node.metadata.annotations.as_ref().and_then(|it| it.get(name)).map_or("", String::as_str)
 }
 
@@ -221,13 +229,13 @@ mod tests {
     }
 
     fn planned(view: &View, ingress_is_open: bool) -> Vec<String> {
-        let show = |(service, addresses): (Arc<Service>, Addresses)| {
+        let write_status = |(service, addresses): (Arc<Service>, Addresses)| {
             let last = |all: BTreeSet<IpAddr>| {
                 all.iter().map(|it| kijabi_common::ip::octets(*it)[3]).collect::<Vec<_>>()
             };
             format!("{} {:?}", Key::of(&*service).name, addresses.map(last))
         };
-        plan(view, ingress_is_open).into_iter().map(show).collect()
+        plan(view, ingress_is_open).into_iter().map(write_status).collect()
     }
 
     #[test]

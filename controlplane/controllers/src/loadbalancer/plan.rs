@@ -41,7 +41,7 @@ pub(crate) struct View {
 
 /// The desired state of one Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Share {
+pub(crate) struct Assignment {
     /// One of each of its families that the pool has.
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) pool: Option<String>,
@@ -51,7 +51,7 @@ pub(crate) struct Share {
 }
 
 /// The assignments of the Services that this controller manages, in the order of `view`.
-pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
+pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Assignment)> {
     let mut pools = view.pools.clone();
     pools.sort_by_key(|pool| {
         let priority = pool.spec.service_allocation.as_ref().map_or(0, |it| it.priority);
@@ -62,7 +62,7 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
     // Existing assignments take precedence over new ones.
     let mut taken = Holders::new();
     for service in &view.services {
-        for address in shown(service) {
+        for address in status_addresses(service) {
             taken.entry(address).or_default().push(service);
         }
     }
@@ -71,7 +71,7 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
     let mut by_age = ours.clone();
     by_age.sort_by_key(|it| it.metadata.creation_timestamp.clone());
     for service in by_age {
-        let mut held = shown(service);
+        let mut held = status_addresses(service);
         held.retain(|it| families_of(service).has(it.family()));
         let is_kept = |pool: &&Arc<IpAddressPool>| {
             held.iter().all(|it| may_have(service, pool, *it) && is_open(&keepers, *it, service))
@@ -88,7 +88,7 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
         let kept = kept.remove(&Key::of(&**service));
         let kept =
             kept.and_then(|(held, pool)| Some((from_pool(service, &pool, &held, &taken)?, pool)));
-        let share = match kept.map_or_else(|| choose(service, &pools, &taken), Ok) {
+        let assignment = match kept.map_or_else(|| choose(service, &pools, &taken), Ok) {
             Ok((addresses, pool)) => {
                 for address in &addresses {
                     taken.entry(*address).or_default().push(service);
@@ -99,16 +99,16 @@ pub(crate) fn plan(view: &View) -> Vec<(Arc<Service>, Share)> {
                 let node = announcers
                     .entry(address)
                     .or_insert_with(|| announcer(view, first, &pool, address));
-                Share {
+                Assignment {
                     addresses,
                     pool: pool.metadata.name.clone(),
                     node: node.clone(),
                     problem: None,
                 }
             }
-            Err(problem) => Share { problem: Some(problem), ..Share::default() },
+            Err(problem) => Assignment { problem: Some(problem), ..Assignment::default() },
         };
-        all.push((service.clone(), share));
+        all.push((service.clone(), assignment));
     }
     all
 }
@@ -140,7 +140,7 @@ pub(crate) fn annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str
 }
 
 /// The addresses in `status.loadBalancer`.
-pub(crate) fn shown(service: &Service) -> Vec<IpAddr> {
+pub(crate) fn status_addresses(service: &Service) -> Vec<IpAddr> {
     let status = service.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let ingress = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
     ingress.filter_map(|one| one.ip.as_ref()?.parse().ok()).collect()
@@ -152,7 +152,7 @@ pub(super) fn is_ours(service: &Service) -> bool {
     });
     let is_given = annotation(service, FROM_POOL).is_some()
         || has_node_addresses(service)
-        || shown(service).is_empty();
+        || status_addresses(service).is_empty();
     is_balancer && is_given && service.metadata.deletion_timestamp.is_none()
 }
 

@@ -43,16 +43,18 @@ fn view(services: Vec<Arc<Service>>) -> View {
 }
 
 /// Address, pool and node, or the problem, of each service.
-fn shares(view: &View) -> Vec<String> {
-    let shares = plan(view).into_iter().map(|(service, share)| {
+fn assignments(view: &View) -> Vec<String> {
+    let assignments = plan(view).into_iter().map(|(service, assignment)| {
         let name = service.metadata.name.clone().unwrap();
         let text = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        match share.addresses.first() {
-            Some(address) => format!("{name} {address} {} {}", text(share.pool), text(share.node)),
-            None => format!("{name}: {}", text(share.problem)),
+        match assignment.addresses.first() {
+            Some(address) => {
+                format!("{name} {address} {} {}", text(assignment.pool), text(assignment.node))
+            }
+            None => format!("{name}: {}", text(assignment.problem)),
         }
     });
-    shares.collect()
+    assignments.collect()
 }
 
 #[test]
@@ -72,7 +74,7 @@ fn each_service_gets_an_address_that_nobody_has() {
         service("inside", none(), json!({"type": "ClusterIP"}), None),
     ];
     assert_eq!(
-        shares(&view(services)),
+        assignments(&view(services)),
         [
             "new 192.0.2.2 b n2",
             "old 192.0.2.1 b n2",
@@ -85,7 +87,7 @@ fn each_service_gets_an_address_that_nobody_has() {
     );
     // Its pool is gone.
     let moved = service("moved", ours, json!({}), Some("198.51.100.1"));
-    assert_eq!(shares(&view(vec![moved])), ["moved 192.0.2.1 b n2"]);
+    assert_eq!(assignments(&view(vec![moved])), ["moved 192.0.2.1 b n2"]);
 }
 
 #[test]
@@ -93,15 +95,15 @@ fn the_node_stays_while_it_can_answer() {
     let services = |by: &str| vec![service("web", json!({ANNOUNCED_BY: by}), json!({}), None)];
     let mut view = view(services("n3"));
     view.nodes = vec![node("n1", "True"), node("n2", "True"), node("n3", "True")];
-    assert_eq!(shares(&view), ["web 192.0.2.1 b n3"]);
+    assert_eq!(assignments(&view), ["web 192.0.2.1 b n3"]);
     view.nodes[2] = node("n3", "False");
-    let next = shares(&view);
+    let next = assignments(&view);
     assert!(next == ["web 192.0.2.1 b n1"] || next == ["web 192.0.2.1 b n2"], "{next:?}");
     let selector = json!({"matchLabels": {"name": "n1"}});
     view.advertisements = vec![of(json!({"spec": {"nodeSelectors": [selector]}}))];
-    assert_eq!(shares(&view), ["web 192.0.2.1 b n1"]);
+    assert_eq!(assignments(&view), ["web 192.0.2.1 b n1"]);
     view.advertisements.clear();
-    assert_eq!(shares(&view), ["web 192.0.2.1 b -"]);
+    assert_eq!(assignments(&view), ["web 192.0.2.1 b -"]);
 }
 
 #[test]
@@ -109,11 +111,11 @@ fn a_node_without_endpoints_does_not_answer_for_local_traffic() {
     let local = json!({"externalTrafficPolicy": "Local"});
     let mut view = view(vec![service("web", json!({}), local, None)]);
     view.nodes = vec![node("n1", "True"), node("n2", "True")];
-    assert_eq!(shares(&view), ["web 192.0.2.1 b -"]);
+    assert_eq!(assignments(&view), ["web 192.0.2.1 b -"]);
     for name in ["n1", "n2"] {
         let endpoints = json!([{"addresses": ["172.16.0.2"], "nodeName": name}]);
         let slice = of(json!({"addressType": "IPv4", "endpoints": endpoints}));
         view.slices = BTreeMap::from([(Key::new("a", "web"), vec![slice])]);
-        assert_eq!(shares(&view), [format!("web 192.0.2.1 b {name}")]);
+        assert_eq!(assignments(&view), [format!("web 192.0.2.1 b {name}")]);
     }
 }

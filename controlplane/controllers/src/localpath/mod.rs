@@ -45,7 +45,7 @@ pub(crate) fn start(context: &Context) {
     claims.subscribe(move |change| {
         let claim = change.latest();
         // A retained volume may be bound to a claim that never asked for one.
-        if is_asked(claim) || volume_of(claim).is_some() {
+        if is_requested(claim) || volume_of(claim).is_some() {
             to.add(Key::of(&**claim));
         }
     });
@@ -76,7 +76,7 @@ pub(crate) fn start(context: &Context) {
 }
 
 /// Whether the binder asks this provisioner for a volume.
-fn is_asked(claim: &PersistentVolumeClaim) -> bool {
+fn is_requested(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, STORAGE_PROVISIONER) == Some(PROVISIONER)
 }
 
@@ -105,7 +105,7 @@ impl Reconcile for LocalPath {
         let class = self.classes.get(&Key::new("", class_of_claim(&claim)));
         // The claim's owner can write its annotations, but not the class.
         let is_own = |class: &Arc<StorageClass>| class.provisioner == PROVISIONER;
-        if let Some(class) = class.filter(|class| is_own(class) && is_due && is_asked(&claim)) {
+        if let Some(class) = class.filter(|class| is_own(class) && is_due && is_requested(&claim)) {
             self.provision(&claim, &class).await?;
         }
         Ok(None)
@@ -135,7 +135,7 @@ impl LocalPath {
                 // help.
                 let has_room =
                     node.is_some_and(|node| annotation(&node.metadata, ROOT_NOTE).is_some());
-                return if has_room { Ok(()) } else { self.ask_for_another_node(claim).await };
+                return if has_room { Ok(()) } else { self.reschedule(claim).await };
             }
         };
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
@@ -173,7 +173,7 @@ impl LocalPath {
     }
 
     /// Removes the `selected-node` annotation, so that the scheduler picks again.
-    async fn ask_for_another_node(&self, claim: &PersistentVolumeClaim) -> Result<(), Error> {
+    async fn reschedule(&self, claim: &PersistentVolumeClaim) -> Result<(), Error> {
         let mut changed = claim.clone();
         let notes = changed.metadata.annotations.get_or_insert_default();
         if notes.remove(SELECTED_NODE).is_none() {

@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 use self::plan::{Deletion, Findings, NamespaceWrite, Remaining};
 use crate::discovery::{ServedKind, ServedKinds};
 use crate::error::{Error, code_of, ignore_not_found, message_of};
-use crate::gc::Census;
+use crate::gc::ObjectCounts;
 use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
 /// The requeue delay while content remains.
-const AGAIN: Duration = Duration::from_secs(2);
+const REQUEUE_MIN: Duration = Duration::from_secs(2);
 /// The delay grows up to this while nothing is removed.
-const AGAIN_MAX: Duration = Duration::from_secs(30);
+const REQUEUE_MAX: Duration = Duration::from_secs(30);
 /// Kinds of one namespace that are emptied concurrently.
 const KINDS_AT_ONCE: usize = 8;
 
@@ -39,7 +39,7 @@ struct Namespaces {
 }
 
 /// Starts the controller.
-pub(crate) fn start(context: &Context, census: &Census) {
+pub(crate) fn start(context: &Context, object_counts: &ObjectCounts) {
     let caches = context.inputs();
     let queue = Arc::new(WorkQueue::<Key>::new());
     let to = queue.clone();
@@ -49,10 +49,10 @@ pub(crate) fn start(context: &Context, census: &Census) {
         }
     });
     let (to, namespaces) = (queue.clone(), caches.of::<Namespace>());
-    census.subscribe(move |namespace| {
+    object_counts.subscribe(move |namespace| {
         let key = Key::new("", namespace);
-        if namespaces.get(&key).is_some_and(|it| plan::is_to_empty(&it)) {
-            to.add_after(key, AGAIN);
+        if namespaces.get(&key).is_some_and(|it| plan::needs_finalizing(&it)) {
+            to.add_after(key, REQUEUE_MIN);
         }
     });
     let controller = Arc::new(Namespaces {
@@ -68,13 +68,13 @@ impl Reconcile for Namespaces {
     const NAME: &'static str = "namespace";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        if !self.cache.get(key).is_some_and(|namespace| plan::is_to_empty(&namespace)) {
+        if !self.cache.get(key).is_some_and(|namespace| plan::needs_finalizing(&namespace)) {
             return Ok(None);
         }
         // A live read, because the deletions are irreversible.
         let api: Api<Namespace> = Api::all(self.client.clone());
         let Some(namespace) = api.get_opt(&key.name).await? else { return Ok(None) };
-        if !plan::is_to_empty(&namespace) {
+        if !plan::needs_finalizing(&namespace) {
             return Ok(None);
         }
         let findings = self.empty(&key.name).await;
@@ -87,11 +87,11 @@ impl Reconcile for Namespaces {
         let Some(NamespaceWrite::Finalize(finalized)) = next else {
             let since = namespace.metadata.deletion_timestamp.map_or_else(now, |time| time.0);
             let age = now().duration_since(since).unsigned_abs();
-            return Ok(Some((age / 8).clamp(AGAIN, AGAIN_MAX)));
+            return Ok(Some((age / 8).clamp(REQUEUE_MIN, REQUEUE_MAX)));
         };
         self.held.lock().retain(|_, until| clock::now() < *until);
         if self.held.lock().contains_key(&key.name) {
-            return Ok(Some(AGAIN));
+            return Ok(Some(REQUEUE_MIN));
         }
         ignore_not_found(
             api.replace_subresource("finalize", &key.name, &params, &finalized).await,
@@ -114,7 +114,7 @@ impl Namespaces {
         }
         for phase in plan::phases(kinds.deletable()) {
             for batch in phase.chunks(KINDS_AT_ONCE) {
-                let work = batch.iter().map(|kind| self.empty_kind(namespace, kind));
+                let work = batch.iter().map(|kind| self.delete_kind(namespace, kind));
                 for outcome in futures::future::join_all(work).await {
                     match outcome {
                         Ok(remaining) => findings.remaining.extend(remaining),
@@ -131,7 +131,7 @@ impl Namespaces {
         findings
     }
 
-    async fn empty_kind(
+    async fn delete_kind(
         &self,
         namespace: &str,
         kind: &ServedKind,

@@ -80,7 +80,7 @@ impl Findings {
 }
 
 /// Whether the namespace is terminating and still has our finalizer.
-pub(crate) fn is_to_empty(namespace: &Namespace) -> bool {
+pub(crate) fn needs_finalizing(namespace: &Namespace) -> bool {
     let finalizers = namespace.spec.as_ref().and_then(|spec| spec.finalizers.as_ref());
     namespace.metadata.deletion_timestamp.is_some()
         && finalizers.into_iter().flatten().any(|finalizer| finalizer == FINALIZER)
@@ -293,13 +293,13 @@ mod tests {
     #[test]
     fn the_same_findings_write_nothing_and_an_empty_one_lets_go() {
         let mut namespace = namespace(json!(["other", "kubernetes"]));
-        assert!(is_to_empty(&namespace));
+        assert!(needs_finalizing(&namespace));
         let all = conditions(&namespace, &Findings::default(), at(5)).unwrap();
         namespace.status.get_or_insert_default().conditions = Some(all);
         assert_eq!(conditions(&namespace, &Findings::default(), at(9)), None);
         let finalized = finalized(&namespace);
         assert_eq!(finalized.spec.as_ref().unwrap().finalizers.as_ref().unwrap(), &["other"]);
-        assert!(!is_to_empty(&finalized));
+        assert!(!needs_finalizing(&finalized));
     }
 
     /// A new controller runs up to its first write and names it.
@@ -308,7 +308,7 @@ mod tests {
         kinds: &[ServedKind],
         content: &mut BTreeMap<&str, Vec<ObjectMeta>>,
     ) -> Option<String> {
-        if !is_to_empty(namespace) {
+        if !needs_finalizing(namespace) {
             return None;
         }
         let mut findings = Findings::default();

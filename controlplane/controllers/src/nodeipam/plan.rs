@@ -28,7 +28,7 @@ impl Range {
 }
 
 /// The node ranges of one family.
-struct Parts {
+struct CidrSet {
     range: IpNet,
     node_prefix: u8,
     /// How many nodes overlap each node range in use, by its number.
@@ -39,7 +39,7 @@ struct Parts {
     next: u128,
 }
 
-impl Parts {
+impl CidrSet {
     fn host_bits(&self) -> u8 {
         self.range.family().bits() - self.node_prefix
     }
@@ -82,13 +82,13 @@ impl Parts {
 
 /// Which node has which part of the cluster's ranges.
 pub(crate) struct Allocator {
-    families: Vec<Parts>,
+    families: Vec<CidrSet>,
     by_node: BTreeMap<String, Vec<String>>,
 }
 
 impl Allocator {
     pub(crate) fn new(ranges: Range) -> Self {
-        let families = ranges.0.iter().map(|range| Parts {
+        let families = ranges.0.iter().map(|range| CidrSet {
             range,
             node_prefix: ranges.node_prefix(range),
             used: BTreeMap::new(),
@@ -102,11 +102,11 @@ impl Allocator {
     pub(crate) fn occupy(&mut self, node: &str, cidrs: &[String]) {
         self.release(node);
         self.by_node.insert(node.to_owned(), cidrs.to_vec());
-        for parts in &mut self.families {
+        for set in &mut self.families {
             for cidr in cidrs {
-                for number in parts.overlapped(cidr) {
-                    *parts.used.entry(number).or_default() += 1;
-                    parts.freed.remove(&number);
+                for number in set.overlapped(cidr) {
+                    *set.used.entry(number).or_default() += 1;
+                    set.freed.remove(&number);
                 }
             }
         }
@@ -115,12 +115,12 @@ impl Allocator {
     /// Frees the ranges of a node.
     pub(crate) fn release(&mut self, node: &str) {
         for cidr in self.by_node.remove(node).unwrap_or_default() {
-            for parts in &mut self.families {
-                for number in parts.overlapped(&cidr) {
-                    if let Some(users @ 2..) = parts.used.remove(&number) {
-                        parts.used.insert(number, users - 1);
+            for set in &mut self.families {
+                for number in set.overlapped(&cidr) {
+                    if let Some(users @ 2..) = set.used.remove(&number) {
+                        set.used.insert(number, users - 1);
                     } else {
-                        parts.freed.insert(number, node.to_owned());
+                        set.freed.insert(number, node.to_owned());
                     }
                 }
             }
@@ -130,9 +130,9 @@ impl Allocator {
     /// The node's ranges. It gets one of each family that it lacks.
     pub(crate) fn allocate(&mut self, node: &str) -> Option<Vec<String>> {
         let held = self.by_node.get(node);
-        let of = |parts: &mut Parts| {
-            let own = held.into_iter().flatten().find(|it| !parts.overlapped(it).is_empty());
-            own.cloned().or_else(|| parts.choose(node))
+        let of = |set: &mut CidrSet| {
+            let own = held.into_iter().flatten().find(|it| !set.overlapped(it).is_empty());
+            own.cloned().or_else(|| set.choose(node))
         };
         let cidrs = self.families.iter_mut().map(of).collect::<Option<Vec<_>>>()?;
         self.occupy(node, &cidrs);

@@ -23,7 +23,7 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use self::plan::{Heard, NodeWrite};
+use self::plan::{NodeHealth, NodeWrite};
 use self::zones::Zones;
 use crate::error::{Error, ignore_not_found};
 use crate::worker::Reconcile;
@@ -43,7 +43,7 @@ struct NodeLifecycle {
     read: Mutex<BTreeMap<String, Arc<Lease>>>,
     /// The nodes whose pods are to be marked.
     unhealthy: Arc<WorkQueue<Key>>,
-    heard: Mutex<BTreeMap<String, Heard>>,
+    health: Mutex<BTreeMap<String, NodeHealth>>,
     zones: Arc<Mutex<Zones>>,
     /// `--node-monitor-grace-period`.
     grace: Duration,
@@ -68,7 +68,7 @@ pub(crate) fn start(context: &Context, grace: Duration) {
         unhealthy: pods::start(context),
         lease_api: Api::namespaced(context.identities.manager.clone(), "kube-node-lease"),
         read: Mutex::default(),
-        heard: Mutex::default(),
+        health: Mutex::default(),
         zones,
         grace,
         events: context.recorder("node-controller"),
@@ -83,14 +83,14 @@ impl Reconcile for NodeLifecycle {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(node) = self.nodes.get(key) else {
             self.read.lock().remove(&key.name);
-            if self.heard.lock().remove(&key.name).is_some() {
+            if self.health.lock().remove(&key.name).is_some() {
                 self.note(&key.name, None, "RemovingNode", "Removing Node {} from Controller");
             }
             return Ok(None);
         };
         // Also after a failure, whose backoff grows longer than this.
         self.queue.add_after(key.clone(), PERIOD);
-        let mut silence = self.listen(&node).elapsed();
+        let mut silence = self.observe(&node).elapsed();
         // Confirm with a live read: the watch may be stalled.
         if silence > self.grace && crate::nodes::is_ready(&node) {
             let named =
@@ -98,11 +98,11 @@ impl Reconcile for NodeLifecycle {
             if let Some(lease) = self.lease_api.list(&named).await?.items.pop() {
                 self.read.lock().insert(key.name.clone(), Arc::new(lease));
             }
-            silence = self.listen(&node).elapsed();
+            silence = self.observe(&node).elapsed();
         }
         let evicts = plan::is_unhealthy(&node) && self.zones.lock().admit(&node, clock::now());
         for step in plan::plan(&node, silence, self.grace, !evicts, now()) {
-            self.carry_out(step, &node).await?;
+            self.execute(step, &node).await?;
         }
         Ok(None)
     }
@@ -110,19 +110,19 @@ impl Reconcile for NodeLifecycle {
 
 impl NodeLifecycle {
     /// Returns when the node's last heartbeat was observed.
-    fn listen(&self, node: &Node) -> clock::Instant {
+    fn observe(&self, node: &Node) -> clock::Instant {
         let name = node.metadata.name.clone().unwrap_or_default();
         let cached = self.leases.get(&Key::new("kube-node-lease", name.clone()));
         let both = cached.into_iter().chain(self.read.lock().get(&name).cloned());
         let lease = both.max_by_key(|it| kijabi_client::cache::version_of(&it.metadata));
-        let mut heard = self.heard.lock();
-        let known = heard.get(&name);
+        let mut health = self.health.lock();
+        let known = health.get(&name);
         if known.is_none() {
             self.note(&name, Some(node), "RegisteredNode", "Registered Node {} in Controller");
         }
-        let updated = plan::listen(known, node, lease.as_deref(), clock::now(), now());
+        let updated = plan::observe(known, node, lease.as_deref(), clock::now(), now());
         let at = updated.at;
-        heard.insert(name, updated);
+        health.insert(name, updated);
         at
     }
 
@@ -141,7 +141,7 @@ impl NodeLifecycle {
         self.events.send(Note { about, kind: EventType::Normal, reason, action: "", message });
     }
 
-    async fn carry_out(&self, step: NodeWrite, node: &Node) -> Result<(), Error> {
+    async fn execute(&self, step: NodeWrite, node: &Node) -> Result<(), Error> {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let api: Api<Node> = Api::all(self.client.clone());
         match step {
@@ -151,7 +151,7 @@ impl NodeLifecycle {
                 let params = PostParams::default();
                 ignore_not_found(api.replace_status(name, &params, &changed).await)?;
             }
-            NodeWrite::NoteNotReady => {
+            NodeWrite::RecordNotReady => {
                 let message = format!("Node {name} status is now: NodeNotReady");
                 self.events.note(node, EventType::Normal, "NodeNotReady", "", message);
             }

@@ -32,7 +32,7 @@ const TAINTS: [(&str, &str, &str); 6] = [
 
 /// A node's last heartbeat, and when it was observed.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Heard {
+pub(crate) struct NodeHealth {
     heartbeat: Option<Time>,
     renewed: Option<Timestamp>,
     pub(crate) at: Instant,
@@ -41,7 +41,7 @@ pub(crate) struct Heard {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum NodeWrite {
     WriteConditions(Vec<NodeCondition>),
-    NoteNotReady,
+    RecordNotReady,
     MarkPodsNotReady,
     WriteTaints(Vec<Taint>),
 }
@@ -64,13 +64,13 @@ pub(crate) fn eviction_taint(node: &Node) -> Option<&Taint> {
 
 /// Any change of the heartbeat or Lease time counts, even backwards. `wall` only gives the age of a
 /// node that has never posted a status.
-pub(crate) fn listen(
-    known: Option<&Heard>,
+pub(crate) fn observe(
+    known: Option<&NodeHealth>,
     node: &Node,
     lease: Option<&Lease>,
     now: Instant,
     wall: Timestamp,
-) -> Heard {
+) -> NodeHealth {
     let ready = condition(node, "Ready");
     let heartbeat = ready.and_then(|ready| ready.last_heartbeat_time.clone());
     let renewed = lease
@@ -87,7 +87,7 @@ pub(crate) fn listen(
         Some(known) if known.heartbeat != heartbeat || known.renewed != renewed => now,
         Some(known) => known.at,
     };
-    Heard { heartbeat, renewed, at }
+    NodeHealth { heartbeat, renewed, at }
 }
 
 /// `silence` is the time since the last heartbeat. `grace` applies once the node has posted a
@@ -112,7 +112,7 @@ pub(crate) fn plan(
         }
     }
     if was_ready && !is_ready(&node) {
-        steps.push(NodeWrite::NoteNotReady);
+        steps.push(NodeWrite::RecordNotReady);
     }
     if is_unhealthy(&node) {
         steps.push(NodeWrite::MarkPodsNotReady);
@@ -231,7 +231,7 @@ mod tests {
                     all.iter().map(|one| format!("{}={}", one.type_, one.status)).collect();
                 format!("conditions {}", each.join(" "))
             }
-            NodeWrite::NoteNotReady => "note".to_owned(),
+            NodeWrite::RecordNotReady => "note".to_owned(),
             NodeWrite::MarkPodsNotReady => "pods".to_owned(),
             NodeWrite::WriteTaints(all) => {
                 let each: Vec<_> = all
@@ -303,12 +303,12 @@ mod tests {
         };
         let node = node("True", json!([]), false);
         let start = kijabi_common::clock::now();
-        let after = |known: &Heard, node: &Node, renewed: i64, second: u64| {
-            let heard =
-                listen(Some(known), node, Some(&lease(renewed)), start + seconds(second), at(0));
-            heard.at - start
+        let after = |known: &NodeHealth, node: &Node, renewed: i64, second: u64| {
+            let health =
+                observe(Some(known), node, Some(&lease(renewed)), start + seconds(second), at(0));
+            health.at - start
         };
-        let first = listen(None, &node, Some(&lease(1)), start, at(10));
+        let first = observe(None, &node, Some(&lease(1)), start, at(10));
         assert_eq!(first.at, start);
         assert_eq!(after(&first, &node, 1, 20), seconds(0));
         assert_eq!(after(&first, &node, 2, 20), seconds(20));
@@ -326,8 +326,8 @@ mod tests {
             "spec": {"taints": [{"key": NOT_READY, "effect": NO_SCHEDULE}]}}))
         .unwrap();
         let now = kijabi_common::clock::now() + seconds(100);
-        assert_eq!(listen(None, &registered, None, now, at(5)).at, now - seconds(5));
-        assert_eq!(listen(None, &registered, None, now, at(-5)).at, now, "made in the future");
+        assert_eq!(observe(None, &registered, None, now, at(5)).at, now - seconds(5));
+        assert_eq!(observe(None, &registered, None, now, at(-5)).at, now, "made in the future");
         assert!(plan(&registered, seconds(60), GRACE, false, at(60)).is_empty());
         let steps = plan(&registered, seconds(61), GRACE, false, at(61));
         assert!(told(&steps)[0].starts_with("conditions Ready=Unknown"), "{steps:?}");

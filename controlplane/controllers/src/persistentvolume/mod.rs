@@ -52,13 +52,13 @@ pub(crate) fn start(context: &Context) {
             let of = |part: &Option<String>| part.clone().unwrap_or_default();
             to.add(Key::new(of(&claim.namespace), of(&claim.name)));
         } else if phase_of(volume) == "Available" {
-            wake_pending(&all, &to, class_of_volume(volume));
+            enqueue_pending(&all, &to, class_of_volume(volume));
         }
     });
     let (to, all) = (queue.clone(), claims.clone());
     classes.subscribe(move |change| {
         for class in [change.latest().metadata.name.as_deref().unwrap_or_default(), ""] {
-            wake_pending(&all, &to, class);
+            enqueue_pending(&all, &to, class);
         }
     });
     announce_expansions(&claims, context.recorder("volume_expand"));
@@ -93,7 +93,7 @@ fn announce_expansions(claims: &Cache<PersistentVolumeClaim>, events: Recorder) 
 }
 
 /// Queues the unbound claims of a class.
-fn wake_pending(claims: &Cache<PersistentVolumeClaim>, to: &WorkQueue<Key>, class: &str) {
+fn enqueue_pending(claims: &Cache<PersistentVolumeClaim>, to: &WorkQueue<Key>, class: &str) {
     for claim in claims.indexed("pending", class) {
         to.add(Key::of(&*claim));
     }

@@ -29,13 +29,13 @@ const MIGRATED: [(&str, &str); 7] = [
 
 /// An event for a claim or a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Tell {
+pub(crate) struct PlannedEvent {
     pub(crate) kind: EventType,
     pub(crate) reason: &'static str,
     pub(crate) message: String,
 }
 
-impl Tell {
+impl PlannedEvent {
     pub(crate) fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Self { kind: EventType::Normal, reason, message: message.into() }
     }
@@ -63,9 +63,9 @@ pub(crate) struct ClaimView<'a> {
 #[derive(Debug)]
 pub(crate) enum ClaimStep {
     Bind(Arc<PersistentVolume>),
-    Pending(Option<Tell>),
+    Pending(Option<PlannedEvent>),
     /// Its volume is gone.
-    Lost(Tell),
+    Lost(PlannedEvent),
     SetClass(String),
     /// Request a volume from this provisioner.
     Provision(String),
@@ -79,7 +79,7 @@ pub(crate) fn plan_claim(view: &ClaimView<'_>) -> ClaimStep {
         (true, _, Some(volume)) if !is_claimed(volume) || is_of(volume, view.claim) => {
             ClaimStep::Bind(volume.clone())
         }
-        (true, ..) => ClaimStep::Lost(Tell::warning(
+        (true, ..) => ClaimStep::Lost(PlannedEvent::warning(
             "ClaimMisbound",
             "Two claims are bound to the same volume, this one is bound incorrectly",
         )),
@@ -91,7 +91,7 @@ pub(crate) fn plan_claim(view: &ClaimView<'_>) -> ClaimStep {
 
 fn lost(what: &str) -> ClaimStep {
     let message = format!("{what}. Data on the volume is lost!");
-    ClaimStep::Lost(Tell::warning("ClaimLost", message))
+    ClaimStep::Lost(PlannedEvent::warning("ClaimLost", message))
 }
 
 fn is_claimed(volume: &PersistentVolume) -> bool {
@@ -104,16 +104,16 @@ fn take_named(volume: &Arc<PersistentVolume>, claim: &PersistentVolumeClaim) -> 
     if is_bound_to(volume, claim) {
         return ClaimStep::Bind(volume.clone());
     }
-    let tell = if is_claimed(volume) {
+    let event = if is_claimed(volume) {
         let message = format!("volume {name:?} already bound to a different claim.");
-        Tell::warning("FailedBinding", message)
+        PlannedEvent::warning("FailedBinding", message)
     } else if let Some(why) = mismatch(volume, claim) {
         let message = format!("Cannot bind to requested volume {name:?}: {why}");
-        Tell::warning("VolumeMismatch", message)
+        PlannedEvent::warning("VolumeMismatch", message)
     } else {
         return ClaimStep::Bind(volume.clone());
     };
-    ClaimStep::Pending(Some(tell))
+    ClaimStep::Pending(Some(event))
 }
 
 fn find_volume(view: &ClaimView<'_>) -> ClaimStep {
@@ -134,41 +134,41 @@ fn find_volume(view: &ClaimView<'_>) -> ClaimStep {
     }
     if name.is_empty() {
         let message = "no persistent volumes available for this claim and no storage class is set";
-        return ClaimStep::Pending(Some(Tell::normal("FailedBinding", message)));
+        return ClaimStep::Pending(Some(PlannedEvent::normal("FailedBinding", message)));
     }
     let Some(class) = view.class else {
         let message = format!("storageclass.storage.k8s.io {name:?} not found");
-        return ClaimStep::Pending(Some(Tell::warning("ProvisioningFailed", message)));
+        return ClaimStep::Pending(Some(PlannedEvent::warning("ProvisioningFailed", message)));
     };
     if let Some((_, driver)) = MIGRATED.iter().find(|(old, _)| *old == class.provisioner) {
         return ClaimStep::Provision((*driver).to_owned());
     }
     if class.provisioner.starts_with("kubernetes.io/") {
         let message = format!("no volume plugin matched name: {}", class.provisioner);
-        return ClaimStep::Pending(Some(Tell::warning("ProvisioningFailed", message)));
+        return ClaimStep::Pending(Some(PlannedEvent::warning("ProvisioningFailed", message)));
     }
     ClaimStep::Provision(class.provisioner.clone())
 }
 
-fn waits_for(pods: &[String]) -> Tell {
+fn waits_for(pods: &[String]) -> PlannedEvent {
     let message = match pods {
         [] => {
             let message = "waiting for first consumer to be created before binding";
-            return Tell::normal("WaitForFirstConsumer", message);
+            return PlannedEvent::normal("WaitForFirstConsumer", message);
         }
         [pod] => format!("waiting for pod {pod} to be scheduled"),
         pods => format!("waiting for pods {} to be scheduled", pods.join(",")),
     };
-    Tell::normal("WaitForPodScheduled", message)
+    PlannedEvent::normal("WaitForPodScheduled", message)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum VolumeStep {
     Phase(&'static str),
     /// The claim's own sync completes the binding.
-    WakeClaim,
+    SyncClaim,
     /// The volume does not fit its claim: an event for the volume, and one for the claim.
-    Mismatch(Tell, Tell),
+    Mismatch(PlannedEvent, PlannedEvent),
     /// Its claim is bound to another volume.
     Unbind,
     /// Its claim is gone.
@@ -191,14 +191,14 @@ pub(crate) fn plan_volume(
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     match volume_of(claim) {
         Some(named) if named == name => VolumeStep::Phase("Bound"),
-        None if same_mode(volume, claim) => VolumeStep::WakeClaim,
+        None if same_mode(volume, claim) => VolumeStep::SyncClaim,
         None => {
             let of = |volume: &str, claim: &str| {
                 let message = format!(
                     "Cannot bind PersistentVolume {volume}to requested PersistentVolumeClaim \
                      {claim}due to incompatible volumeMode."
                 );
-                Tell::warning("VolumeMismatch", message)
+                PlannedEvent::warning("VolumeMismatch", message)
             };
             let claim = claim.metadata.name.as_deref().unwrap_or_default();
             VolumeStep::Mismatch(of("", &format!("{claim:?} ")), of(&format!("{name:?} "), ""))
@@ -221,17 +221,17 @@ pub(crate) fn policy_of(volume: &PersistentVolume) -> &str {
 }
 
 /// The failure to report for a released volume, if any. Provisioners delete their own volumes.
-pub(crate) fn reclaim(volume: &PersistentVolume) -> Option<Tell> {
-    let tell = |reason, message: &str| Some(Tell::warning(reason, message));
+pub(crate) fn reclaim(volume: &PersistentVolume) -> Option<PlannedEvent> {
+    let event = |reason, message: &str| Some(PlannedEvent::warning(reason, message));
     match policy_of(volume) {
         "Retain" => None,
-        "Recycle" => tell("VolumeFailedRecycle", "No recycler plugin found for the volume!"),
+        "Recycle" => event("VolumeFailedRecycle", "No recycler plugin found for the volume!"),
         "Delete" => match annotation(&volume.metadata, PROVISIONED_BY) {
             Some(by) if !by.is_empty() && !by.starts_with("kubernetes.io/") => None,
             _ if volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some()) => None,
-            _ => tell("VolumeFailedDelete", "no deletable volume plugin matched"),
+            _ => event("VolumeFailedDelete", "no deletable volume plugin matched"),
         },
-        _ => tell(
+        _ => event(
             "VolumeUnknownReclaimPolicy",
             "Volume has unrecognized PersistentVolumeReclaimPolicy",
         ),

@@ -42,8 +42,8 @@ fn shown(step: &ClaimStep) -> String {
     match step {
         ClaimStep::Bind(volume) => format!("bind {}", volume.metadata.name.as_deref().unwrap()),
         ClaimStep::Pending(None) => "pending".into(),
-        ClaimStep::Pending(Some(tell)) | ClaimStep::Lost(tell) => {
-            format!("{}: {}", tell.reason, tell.message)
+        ClaimStep::Pending(Some(event)) | ClaimStep::Lost(event) => {
+            format!("{}: {}", event.reason, event.message)
         }
         ClaimStep::SetClass(class) => format!("class {class}"),
         ClaimStep::Provision(by) => format!("provision {by}"),
@@ -128,7 +128,7 @@ fn what_becomes_of_a_volume() {
         (volume("v", Value::Null, &none), None, VolumeStep::Phase("Available")),
         (volume("v", json!({"name": "c"}), &none), bound_to("v"), VolumeStep::Phase("Available")),
         (volume("v", mine(), &none), bound_to("v"), VolumeStep::Phase("Bound")),
-        (volume("v", mine(), &none), bound_to(""), VolumeStep::WakeClaim),
+        (volume("v", mine(), &none), bound_to(""), VolumeStep::SyncClaim),
         (volume("v", mine(), &none), bound_to("w"), VolumeStep::Unbind),
         (volume("v", mine(), &made), bound_to("w"), VolumeStep::Reclaim),
         (volume("v", mine(), &none), None, VolumeStep::Reclaim),
@@ -147,7 +147,7 @@ fn what_becomes_of_a_volume() {
         ),
     ] {
         let volume = volume("v", mine(), &json!({"spec": spec, "notes": notes}));
-        assert_eq!(reclaim(&volume).map(|tell| tell.message).as_deref(), expected);
+        assert_eq!(reclaim(&volume).map(|event| event.message).as_deref(), expected);
     }
 }
 

@@ -13,40 +13,40 @@ use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, PostParams};
 
+use crate::consistency::barrier;
 use crate::error::Error;
-use crate::frame::barrier;
 use crate::pods::{claims_of, node_of};
 use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 
-const OF_CLAIMS: &str = "kubernetes.io/pvc-protection";
-const OF_VOLUMES: &str = "kubernetes.io/pv-protection";
-const OF_ATTRIBUTES: &str = "kubernetes.io/vac-protection";
+const PVC_FINALIZER: &str = "kubernetes.io/pvc-protection";
+const PV_FINALIZER: &str = "kubernetes.io/pv-protection";
+const VAC_FINALIZER: &str = "kubernetes.io/vac-protection";
 /// The poll interval while a VolumeAttributesClass is in use.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const REQUEUE_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
+enum FinalizerChange {
     /// The object predates the finalizer.
     Add,
     /// Once the object is unused.
     Remove,
 }
 
-fn due(meta: &ObjectMeta, finalizer: &str) -> Option<Due> {
+fn due(meta: &ObjectMeta, finalizer: &str) -> Option<FinalizerChange> {
     let has = meta.finalizers.iter().flatten().any(|one| one == finalizer);
     match (meta.deletion_timestamp.is_some(), has) {
-        (false, false) => Some(Due::Add),
-        (true, true) => Some(Due::Remove),
+        (false, false) => Some(FinalizerChange::Add),
+        (true, true) => Some(FinalizerChange::Remove),
         _ => None,
     }
 }
 
-fn change(meta: &mut ObjectMeta, finalizer: &str, due: Due) {
+fn change(meta: &mut ObjectMeta, finalizer: &str, due: FinalizerChange) {
     let all = meta.finalizers.get_or_insert_default();
     match due {
-        Due::Add => all.push(finalizer.to_owned()),
-        Due::Remove => all.retain(|one| one != finalizer),
+        FinalizerChange::Add => all.push(finalizer.to_owned()),
+        FinalizerChange::Remove => all.retain(|one| one != finalizer),
     }
 }
 
@@ -75,14 +75,14 @@ pub(super) fn start(context: &Context) {
     let to = queue.clone();
     claims.subscribe(move |change| {
         let claim = change.latest();
-        if due(&claim.metadata, OF_CLAIMS).is_some() {
+        if due(&claim.metadata, PVC_FINALIZER).is_some() {
             to.add(Key::of(&**claim));
         }
     });
     let to = queue.clone();
     pods.subscribe(move |change| {
         let pod = change.latest();
-        if change.new.is_some() && !crate::pods::is_over(pod) && !is_shut_down(pod) {
+        if change.new.is_some() && !crate::pods::is_finished(pod) && !is_shut_down(pod) {
             return;
         }
         for claim in claims_of(pod) {
@@ -101,7 +101,7 @@ pub(super) fn start(context: &Context) {
     let to = queue.clone();
     volumes.subscribe(move |change| {
         let volume = change.latest();
-        if due(&volume.metadata, OF_VOLUMES).is_some() {
+        if due(&volume.metadata, PV_FINALIZER).is_some() {
             to.add(Key::of(&**volume));
         }
     });
@@ -147,8 +147,8 @@ impl Reconcile for ClaimProtection {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(None) };
-        let Some(due) = due(&claim.metadata, OF_CLAIMS) else { return Ok(None) };
-        if due == Due::Remove {
+        let Some(due) = due(&claim.metadata, PVC_FINALIZER) else { return Ok(None) };
+        if due == FinalizerChange::Remove {
             let is_used =
                 || self.pods.indexed("claim", &key.to_string()).iter().any(|pod| uses(pod, &claim));
             if is_used() {
@@ -160,7 +160,7 @@ impl Reconcile for ClaimProtection {
             }
         }
         let mut changed = (*claim).clone();
-        change(&mut changed.metadata, OF_CLAIMS, due);
+        change(&mut changed.metadata, PVC_FINALIZER, due);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &key.namespace);
         api.replace(&key.name, &PostParams::default(), &changed).await?;
         Ok(None)
@@ -173,12 +173,12 @@ impl Reconcile for VolumeProtection {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(volume) = self.volumes.get(key) else { return Ok(None) };
-        let Some(due) = due(&volume.metadata, OF_VOLUMES) else { return Ok(None) };
-        if due == Due::Remove && phase_of(&volume) == "Bound" {
+        let Some(due) = due(&volume.metadata, PV_FINALIZER) else { return Ok(None) };
+        if due == FinalizerChange::Remove && phase_of(&volume) == "Bound" {
             return Ok(None);
         }
         let mut changed = (*volume).clone();
-        change(&mut changed.metadata, OF_VOLUMES, due);
+        change(&mut changed.metadata, PV_FINALIZER, due);
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
         api.replace(&key.name, &PostParams::default(), &changed).await?;
         Ok(None)
@@ -191,18 +191,18 @@ impl Reconcile for AttributesProtection {
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         let Some(class) = self.classes.get(key) else { return Ok(None) };
-        let Some(due) = due(&class.metadata, OF_ATTRIBUTES) else { return Ok(None) };
+        let Some(due) = due(&class.metadata, VAC_FINALIZER) else { return Ok(None) };
         let claims = self.claims.all();
         let is_used = claims.iter().any(|claim| has_attributes(claim, &key.name))
             || self.volumes.all().iter().any(|volume| {
                 let spec = volume.spec.as_ref();
                 spec.and_then(|it| it.volume_attributes_class_name.as_ref()) == Some(&key.name)
             });
-        if due == Due::Remove && is_used {
-            return Ok(Some(LOOK_AGAIN));
+        if due == FinalizerChange::Remove && is_used {
+            return Ok(Some(REQUEUE_AFTER));
         }
         let mut changed = (*class).clone();
-        change(&mut changed.metadata, OF_ATTRIBUTES, due);
+        change(&mut changed.metadata, VAC_FINALIZER, due);
         let api: Api<VolumeAttributesClass> = Api::all(self.client.clone());
         api.replace(&key.name, &PostParams::default(), &changed).await?;
         Ok(None)

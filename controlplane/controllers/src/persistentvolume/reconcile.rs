@@ -16,14 +16,14 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use super::plan::{
-    ClaimStep, ClaimView, Tell, VolumeStep, in_phase, plan_claim, plan_volume, reclaim,
+    ClaimStep, ClaimView, PlannedEvent, VolumeStep, in_phase, plan_claim, plan_volume, reclaim,
     with_status, with_volume, without_claim,
 };
 use crate::error::Error;
 use crate::worker::Reconcile;
 
 /// Keeps the events of a pending claim from expiring.
-const REMIND: Duration = Duration::from_secs(60);
+const PENDING_RESYNC: Duration = Duration::from_secs(60);
 const IS_DEFAULT: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
@@ -60,8 +60,8 @@ impl Binder {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    fn tell<K: kube::Resource<DynamicType = ()>>(&self, about: &K, tell: Tell) {
-        self.events.note(about, tell.kind, tell.reason, "", tell.message);
+    fn record<K: kube::Resource<DynamicType = ()>>(&self, about: &K, event: PlannedEvent) {
+        self.events.note(about, event.kind, event.reason, "", event.message);
     }
 
     // === claims ===
@@ -90,21 +90,21 @@ impl Binder {
                 self.write_claim(&claim).await?;
                 Ok(None)
             }
-            ClaimStep::Lost(tell) => {
+            ClaimStep::Lost(event) => {
                 if self.write_status(claim, "Lost", None).await? {
-                    self.tell(claim, tell);
+                    self.record(claim, event);
                 }
                 Ok(None)
             }
-            ClaimStep::Pending(tell) => {
+            ClaimStep::Pending(event) => {
                 self.write_status(claim, "Pending", None).await?;
-                let again = tell.is_some().then_some(REMIND);
-                if let Some(tell) = tell {
-                    self.tell(claim, tell);
+                let again = event.is_some().then_some(PENDING_RESYNC);
+                if let Some(event) = event {
+                    self.record(claim, event);
                 }
                 Ok(again)
             }
-            ClaimStep::Provision(by) => self.ask_for_volume(claim, &by).await,
+            ClaimStep::Provision(by) => self.request_provisioning(claim, &by).await,
         }
     }
 
@@ -124,7 +124,7 @@ impl Binder {
     fn waiting_pods(&self, claim: &str) -> Vec<String> {
         let pods = self.pods.indexed("claim", claim);
         pods.iter()
-            .filter(|pod| !crate::pods::is_over(pod) && crate::pods::node_of(pod).is_empty())
+            .filter(|pod| !crate::pods::is_finished(pod) && crate::pods::node_of(pod).is_empty())
             .filter_map(|pod| pod.metadata.name.clone())
             .collect()
     }
@@ -175,7 +175,7 @@ impl Binder {
     }
 
     /// Annotates the claim with its provisioner.
-    async fn ask_for_volume(
+    async fn request_provisioning(
         &self,
         claim: &PersistentVolumeClaim,
         by: &str,
@@ -196,8 +196,8 @@ impl Binder {
              manually by the system administrator. If volume creation is delayed, please verify \
              that the provisioner is running and correctly registered."
         );
-        self.tell(claim, Tell::normal("ExternalProvisioning", message));
-        Ok(Some(REMIND))
+        self.record(claim, PlannedEvent::normal("ExternalProvisioning", message));
+        Ok(Some(PENDING_RESYNC))
     }
 
     // === volumes ===
@@ -207,11 +207,11 @@ impl Binder {
         match plan_volume(volume, claim.as_ref()) {
             VolumeStep::Phase(phase) => self.write_phase(volume, phase, "").await.map(drop),
             // Any change of a volume also queues its claim.
-            VolumeStep::WakeClaim => Ok(()),
+            VolumeStep::SyncClaim => Ok(()),
             VolumeStep::Mismatch(of_volume, of_claim) => {
-                self.tell(volume, of_volume);
+                self.record(volume, of_volume);
                 if let Some(claim) = &claim {
-                    self.tell(claim, of_claim);
+                    self.record(claim, of_claim);
                 }
                 Ok(())
             }
@@ -250,11 +250,11 @@ impl Binder {
             "Released" | "Failed" => volume.clone(),
             _ => self.write_phase(volume, "Released", "").await?,
         };
-        if let Some(tell) = reclaim(&volume)
+        if let Some(event) = reclaim(&volume)
             && phase_of(&volume) != "Failed"
         {
-            self.write_phase(&volume, "Failed", &tell.message).await?;
-            self.tell(&volume, tell);
+            self.write_phase(&volume, "Failed", &event.message).await?;
+            self.record(&volume, event);
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use crate::error::{Error, ignore_not_found};
-use crate::pods::{claims_of, is_over};
+use crate::pods::{claims_of, is_finished};
 use crate::worker::Reconcile;
 use crate::{Context, worker};
 
@@ -32,7 +32,7 @@ pub(super) fn start(context: &Context) {
     caches.feed::<PersistentVolumeClaim>(&queue);
     let (pods, to) = (caches.of::<PodView>(), queue.clone());
     pods.subscribe(move |change| {
-        if change.old.as_deref().map(is_over) != change.new.as_deref().map(is_over) {
+        if change.old.as_deref().map(is_finished) != change.new.as_deref().map(is_finished) {
             for claim in claims_of(change.latest()) {
                 let (namespace, name) = claim.split_once('/').unwrap_or_default();
                 to.add(Key::new(namespace, name));
@@ -75,7 +75,8 @@ impl Reconcile for Unused {
     const NAME: &'static str = "persistentvolumeclaim-unused";
 
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        let is_used = self.pods.indexed("claim", &key.to_string()).iter().any(|pod| !is_over(pod));
+        let is_used =
+            self.pods.indexed("claim", &key.to_string()).iter().any(|pod| !is_finished(pod));
         if let Some(claim) = self.claims.get(key).and_then(|claim| marked(&claim, is_used)) {
             let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &key.namespace);
             ignore_not_found(api.replace_status(&key.name, &PostParams::default(), &claim).await)?;

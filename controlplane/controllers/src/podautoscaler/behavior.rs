@@ -11,14 +11,14 @@ const DOWNSCALE_STABILIZATION: i64 = 300;
 const HISTORY: i64 = 3_600;
 
 /// A timestamped replica count.
-type Noted = (Timestamp, i32);
+type Sample = (Timestamp, i32);
 
 /// Recent recommendations and scale events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
-    recommended: Vec<Noted>,
-    added: Vec<Noted>,
-    removed: Vec<Noted>,
+    recommended: Vec<Sample>,
+    added: Vec<Sample>,
+    removed: Vec<Sample>,
 }
 
 /// `minReplicas`, `maxReplicas` and the current replicas.
@@ -30,41 +30,41 @@ pub(super) struct Bounds {
 }
 
 /// A condition's reason and message.
-pub(super) type Why = (&'static str, &'static str);
+pub(super) type Reason = (&'static str, &'static str);
 
 /// A recommendation after stabilization and rate limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limited {
     pub(super) replicas: i32,
     /// For the condition `AbleToScale`.
-    pub(super) able: Why,
+    pub(super) able: Reason,
     /// For the condition `ScalingLimited`, and whether it holds.
-    pub(super) bounded: (bool, Why),
+    pub(super) bounded: (bool, Reason),
 }
 
-const READY: Why = ("ReadyForNewScale", "recommended size matches current size");
-const IN_RANGE: Why = ("DesiredWithinRange", "the desired count is within the acceptable range");
-const TOO_FAST_UP: Why =
+const READY: Reason = ("ReadyForNewScale", "recommended size matches current size");
+const IN_RANGE: Reason = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const SCALE_UP_LIMIT: Reason =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const TOO_FAST_DOWN: Why = (
+const SCALE_DOWN_LIMIT: Reason = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const TOO_MANY: Why =
+const TOO_MANY: Reason =
     ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FEW: Why =
+const TOO_FEW: Reason =
     ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
-const HELD_DOWN: Why = (
+const SCALE_UP_STABILIZED: Reason = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const HELD_UP: Why = (
+const SCALE_DOWN_STABILIZED: Reason = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
 
-fn is_within(noted: &Noted, seconds: i64, now: Timestamp) -> bool {
-    millis_between(noted.0, now) < seconds * 1_000
+fn is_within(samples: &Sample, seconds: i64, now: Timestamp) -> bool {
+    millis_between(samples.0, now) < seconds * 1_000
 }
 
 impl History {
@@ -73,10 +73,10 @@ impl History {
         if self.recommended.is_empty() {
             self.recommended.push((now, replicas));
         }
-        for noted in [&mut self.recommended, &mut self.added, &mut self.removed] {
-            noted.retain(|one| is_within(one, HISTORY, now));
+        for samples in [&mut self.recommended, &mut self.added, &mut self.removed] {
+            samples.retain(|one| is_within(one, HISTORY, now));
             // After the clock was set back, a window still lasts no longer than it says.
-            for (at, _) in noted {
+            for (at, _) in samples {
                 *at = now.min(*at);
             }
         }
@@ -84,8 +84,8 @@ impl History {
 
     /// Records a scale event.
     pub(super) fn changed(&mut self, from: i32, to: i32, now: Timestamp) {
-        let noted = if to > from { &mut self.added } else { &mut self.removed };
-        noted.push((now, (to - from).abs()));
+        let samples = if to > from { &mut self.added } else { &mut self.removed };
+        samples.push((now, (to - from).abs()));
     }
 
     /// Brings a recommendation within what is allowed now, and remembers it.
@@ -105,8 +105,8 @@ impl History {
         self.recommended.push((now, wanted));
         let able = match behavior {
             _ if stable == wanted => READY,
-            Some(_) if wanted >= bounds.present => HELD_DOWN,
-            _ => HELD_UP,
+            Some(_) if wanted >= bounds.present => SCALE_UP_STABILIZED,
+            _ => SCALE_DOWN_STABILIZED,
         };
         let (replicas, why) = match behavior {
             None => without_behavior(bounds, stable),
@@ -147,18 +147,21 @@ impl History {
         bounds: Bounds,
         wanted: i32,
         now: Timestamp,
-    ) -> (i32, Why) {
+    ) -> (i32, Reason) {
         if wanted > bounds.present {
             let limit = self.rate_limit(up, true, bounds.present, now).max(bounds.present);
             let (most, why) =
-                if bounds.most > limit { (limit, TOO_FAST_UP) } else { (bounds.most, TOO_MANY) };
+                if bounds.most > limit { (limit, SCALE_UP_LIMIT) } else { (bounds.most, TOO_MANY) };
             if wanted > most {
                 return (most, why);
             }
         } else if wanted < bounds.present {
             let limit = self.rate_limit(down, false, bounds.present, now).min(bounds.present);
-            let (least, why) =
-                if bounds.least < limit { (limit, TOO_FAST_DOWN) } else { (bounds.least, TOO_FEW) };
+            let (least, why) = if bounds.least < limit {
+                (limit, SCALE_DOWN_LIMIT)
+            } else {
+                (bounds.least, TOO_FEW)
+            };
             if wanted < least {
                 return (least, why);
             }
@@ -180,9 +183,9 @@ impl History {
             return present;
         }
         let proposals = rules.policies.iter().flatten().map(|policy| {
-            let sum = |noted: &[Noted]| {
+            let sum = |samples: &[Sample]| {
                 let period = i64::from(policy.period_seconds);
-                let recent = noted.iter().filter(|one| is_within(one, period, now));
+                let recent = samples.iter().filter(|one| is_within(one, period, now));
                 recent.map(|one| one.1).fold(0, i32::saturating_add)
             };
             let before = (present - sum(&self.added)).saturating_add(sum(&self.removed));
@@ -201,10 +204,10 @@ impl History {
 }
 
 /// Replicas may double, or grow to four.
-fn without_behavior(bounds: Bounds, wanted: i32) -> (i32, Why) {
+fn without_behavior(bounds: Bounds, wanted: i32) -> (i32, Reason) {
     let limit = bounds.present.saturating_mul(2).max(4);
     let (most, why) =
-        if bounds.most > limit { (limit, TOO_FAST_UP) } else { (bounds.most, TOO_MANY) };
+        if bounds.most > limit { (limit, SCALE_UP_LIMIT) } else { (bounds.most, TOO_MANY) };
     if wanted < bounds.least {
         (bounds.least, TOO_FEW)
     } else if wanted > most {
@@ -234,9 +237,9 @@ mod tests {
         let mut history = History::default();
         history.begin(2, at(0));
         let up = history.limit(None, bounds(2), 50, at(15));
-        assert_eq!((up.replicas, up.able, up.bounded), (4, READY, (true, TOO_FAST_UP)));
+        assert_eq!((up.replicas, up.able, up.bounded), (4, READY, (true, SCALE_UP_LIMIT)));
         let held = history.limit(None, bounds(4), 3, at(30));
-        assert_eq!((held.replicas, held.able), (8, HELD_UP), "50 still holds");
+        assert_eq!((held.replicas, held.able), (8, SCALE_DOWN_STABILIZED), "50 still holds");
         let later = history.limit(None, bounds(4), 3, at(400));
         assert_eq!((later.replicas, later.bounded), (3, (false, IN_RANGE)));
     }
@@ -254,12 +257,12 @@ mod tests {
         let mut history = History::default();
         history.begin(10, at(0));
         let first = history.limit(Some(&rules), bounds(10), 20, at(100));
-        assert_eq!((first.replicas, first.bounded), (13, (true, TOO_FAST_UP)));
+        assert_eq!((first.replicas, first.bounded), (13, (true, SCALE_UP_LIMIT)));
         history.changed(10, 13, at(100));
         assert_eq!(history.limit(Some(&rules), bounds(13), 20, at(115)).replicas, 13);
         assert_eq!(history.limit(Some(&rules), bounds(13), 20, at(170)).replicas, 16);
         let down = history.limit(Some(&rules), bounds(13), 2, at(300));
-        assert_eq!((down.replicas, down.bounded), (12, (true, TOO_FAST_DOWN)));
+        assert_eq!((down.replicas, down.bounded), (12, (true, SCALE_DOWN_LIMIT)));
     }
 
     #[test]
@@ -273,7 +276,11 @@ mod tests {
         history.begin(5, at(0));
         assert_eq!(history.limit(Some(&rules), bounds(5), 1, at(500)).replicas, 5);
         let up = history.limit(Some(&rules), bounds(5), 9, at(510));
-        assert_eq!((up.replicas, up.able), (5, HELD_DOWN), "1 was recommended ten seconds ago");
+        assert_eq!(
+            (up.replicas, up.able),
+            (5, SCALE_UP_STABILIZED),
+            "1 was recommended ten seconds ago"
+        );
         assert_eq!(history.limit(Some(&rules), bounds(5), 9, at(700)).replicas, 9);
     }
 

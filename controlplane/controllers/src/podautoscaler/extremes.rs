@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::behavior::History;
 use super::metric::Measured;
 use super::plan::{View, plan};
-use super::replicas::{Aim, PodValue, Present, Tolerances, for_pods};
+use super::replicas::{Current, PodValue, Target, Tolerances, for_pods};
 use crate::testing::{Extremes, at};
 
 const QUANTITIES: [&str; 4] = ["1n", "1", "8Ei", "9223372036854775807"];
@@ -71,7 +71,10 @@ fn a_huge_utilization_does_not_wrap_round() {
         std::sync::Arc::new(serde_json::from_value::<PodView>(pod).unwrap())
     });
     let tolerances = Tolerances { down: 0.1, up: 0.1 };
-    let present = Present { replicas: 2, pods: &pods, tolerances, now: at(1_000) };
-    let aim = Aim::Utilization(50, ["a", "b"].map(|name| (name.to_owned(), 1)).into());
-    assert_eq!(for_pods(present, each(1 << 40), &aim, false).unwrap().percent, Some(i32::MAX));
+    let present = Current { replicas: 2, pods: &pods, tolerances, now: at(1_000) };
+    let metric_target = Target::Utilization(50, ["a", "b"].map(|name| (name.to_owned(), 1)).into());
+    assert_eq!(
+        for_pods(present, each(1 << 40), &metric_target, false).unwrap().percent,
+        Some(i32::MAX)
+    );
 }

@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kijabi_model::quantity::{Format, Quantity};
 
 use super::replicas::{
-    Aim, PodValues, Present, Proposal, for_pods, for_share, for_total, requests,
+    Current, PodValues, Proposal, Target, for_average, for_pods, for_total, requests,
 };
 
 /// What was fetched for a metric.
@@ -24,7 +24,7 @@ pub(super) enum Measured {
 }
 
 /// The replicas, the metric's description for messages, and its status.
-pub(super) type Asked = (i32, String, MetricStatus);
+pub(super) type MetricProposal = (i32, String, MetricStatus);
 
 /// Why a metric yields no proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,13 +69,13 @@ pub(super) fn shown(selector: Option<&LabelSelector>) -> String {
     )
 }
 
-pub(super) fn ask(
+pub(super) fn propose(
     spec: &MetricSpec,
     namespace: &str,
     measured: &Result<Measured, String>,
-    present: Present<'_>,
+    present: Current<'_>,
     status_replicas: i32,
-) -> Result<Asked, Failed> {
+) -> Result<MetricProposal, Failed> {
     if let Some(source) = &spec.resource {
         let found = resource(&source.name, "", &source.target, measured, present);
         let found = found.map(|(replicas, name, current)| {
@@ -149,7 +149,7 @@ fn resource(
     container: &str,
     target: &MetricTarget,
     measured: &Result<Measured, String>,
-    present: Present<'_>,
+    present: Current<'_>,
 ) -> Result<(i32, String, MetricValueStatus), String> {
     let values = match measured {
         Ok(Measured::Pods(values)) => Ok(values.clone()),
@@ -163,8 +163,8 @@ fn resource(
     };
     let is_cpu = name == "cpu";
     if let Some(average) = &target.average_value {
-        let aim = Aim::Average(milli(average));
-        let found = values.and_then(|values| for_pods(present, values, &aim, is_cpu));
+        let metric_target = Target::Average(milli(average));
+        let found = values.and_then(|values| for_pods(present, values, &metric_target, is_cpu));
         let found = found.map_err(|why| format!("failed to get {name} usage: {why}"))?;
         return Ok((found.replicas, format!("{name} resource"), status(found)));
     }
@@ -173,8 +173,8 @@ fn resource(
         return Err(text.to_owned());
     };
     let found = values.and_then(|values| {
-        let aim = Aim::Utilization(percent, requests(present.pods, name, container)?);
-        for_pods(present, values, &aim, is_cpu)
+        let metric_target = Target::Utilization(percent, requests(present.pods, name, container)?);
+        for_pods(present, values, &metric_target, is_cpu)
     });
     let found = found.map_err(|why| format!("failed to get {name} utilization: {why}"))?;
     let of_container = if container.is_empty() { "" } else { "container " };
@@ -185,15 +185,15 @@ fn resource(
 fn pods(
     source: &PodsMetricSource,
     measured: &Result<Measured, String>,
-    present: Present<'_>,
+    present: Current<'_>,
 ) -> Result<(i32, PodsMetricStatus), String> {
     let values = match measured {
         Ok(Measured::Pods(values)) => values.clone(),
         Ok(Measured::Total(_)) => PodValues::new(),
         Err(why) => return Err(format!("unable to get metric {}: {why}", source.metric.name)),
     };
-    let aim = Aim::Average(source.target.average_value.as_ref().map_or(0, milli));
-    let found = for_pods(present, values, &aim, false)?;
+    let metric_target = Target::Average(source.target.average_value.as_ref().map_or(0, milli));
+    let found = for_pods(present, values, &metric_target, false)?;
     let current = MetricValueStatus {
         average_value: Some(quantity(found.milli, "")),
         ..MetricValueStatus::default()
@@ -213,7 +213,7 @@ fn object(
     source: &ObjectMetricSource,
     namespace: &str,
     measured: &Result<Measured, String>,
-    present: Present<'_>,
+    present: Current<'_>,
     status_replicas: i32,
 ) -> Result<(i32, String, ObjectMetricStatus), String> {
     let (name, about) = (&source.metric.name, &source.described_object);
@@ -236,7 +236,7 @@ fn object(
     if let Some(average) = target.average_value.as_ref().filter(|_| target.type_ == "AverageValue")
     {
         let found = found.map_err(|why| format!("failed to get {name} object metric: {why}"))?;
-        let found = for_share(status_replicas, present.tolerances, found, milli(average));
+        let found = for_average(status_replicas, present.tolerances, found, milli(average));
         let average_value = Some(quantity(found.milli, ""));
         let current = MetricValueStatus { average_value, ..MetricValueStatus::default() };
         let shown = external_name(name, source.metric.selector.as_ref());
@@ -251,7 +251,7 @@ fn external(
     source: &ExternalMetricSource,
     namespace: &str,
     measured: &Result<Measured, String>,
-    present: Present<'_>,
+    present: Current<'_>,
     status_replicas: i32,
 ) -> Result<(i32, ExternalMetricStatus), String> {
     let name = &source.metric.name;
@@ -262,7 +262,7 @@ fn external(
     let status = |current| ExternalMetricStatus { metric: source.metric.clone(), current };
     if let Some(average) = &source.target.average_value {
         let found = found?;
-        let found = for_share(status_replicas, present.tolerances, found, milli(average));
+        let found = for_average(status_replicas, present.tolerances, found, milli(average));
         let average_value = Some(quantity(found.milli, ""));
         let current = MetricValueStatus { average_value, ..MetricValueStatus::default() };
         return Ok((found.replicas, status(current)));

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use self::reconcile::Autoscalers;
 use crate::{Context, worker};
 
-/// A pass mostly waits for metrics. With few workers, one slow adapter would occupy them all.
+/// A sync mostly waits for metrics. With few workers, one slow adapter would occupy them all.
 const WORKERS: usize = 64;
 
 pub(crate) fn start(context: &Context) {

@@ -13,8 +13,8 @@ use kijabi_client::time::whole_seconds;
 use kijabi_model::quantity::Quantity;
 
 use super::behavior::{Bounds, History};
-use super::metric::{Asked, Failed, Measured, ask};
-use super::replicas::{Present, Tolerances};
+use super::metric::{Failed, Measured, MetricProposal, propose};
+use super::replicas::{Current, Tolerances};
 
 /// The default tolerance, as a fraction of the target.
 const TOLERANCE: f64 = 0.1;
@@ -29,13 +29,13 @@ pub(super) struct View<'a> {
     pub(super) present: i32,
     pub(super) pods: &'a [Arc<PodView>],
     /// One result per metric, if metrics were needed.
-    pub(super) measured: Result<Vec<Result<Measured, String>>, Unselected>,
+    pub(super) measured: Result<Vec<Result<Measured, String>>, SelectorError>,
     pub(super) now: Timestamp,
 }
 
 /// Why the target's pods cannot be determined.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Unselected {
+pub(super) struct SelectorError {
     pub(super) event: &'static str,
     pub(super) reason: &'static str,
     /// For the condition.
@@ -154,7 +154,7 @@ pub(super) fn plan(view: &View<'_>, history: &mut History) -> Plan {
         let reason = "Current number of replicas below Spec.MinReplicas";
         plan.rescale = Some((bounds.least, reason.to_owned()));
     } else {
-        let Some((wish, metric)) = greatest_wish(view, &mut plan) else { return plan };
+        let Some((wish, metric)) = largest_proposal(view, &mut plan) else { return plan };
         let behavior = autoscaler.spec.behavior.as_ref();
         let limited = history.limit(behavior, bounds, wish, now);
         let (reason, message) = limited.able;
@@ -177,7 +177,7 @@ pub(super) fn plan(view: &View<'_>, history: &mut History) -> Plan {
 }
 
 /// The largest proposal and its metric, or `None` if failures prevent a decision.
-fn greatest_wish(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
+fn largest_proposal(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
     let (now, status) = (view.now, &mut plan.status);
     let measured = match &view.measured {
         Ok(measured) => measured,
@@ -189,7 +189,7 @@ fn greatest_wish(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
             return None;
         }
     };
-    let present = Present {
+    let present = Current {
         replicas: view.wanted,
         pods: view.pods,
         tolerances: tolerances(view.autoscaler),
@@ -197,19 +197,19 @@ fn greatest_wish(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
     };
     let namespace = view.autoscaler.metadata.namespace.as_deref().unwrap_or_default();
     let metrics = view.autoscaler.spec.metrics.iter().flatten();
-    let asked: Vec<Result<Asked, Failed>> = metrics
+    let proposals: Vec<Result<MetricProposal, Failed>> = metrics
         .zip(measured)
-        .map(|(metric, measured)| ask(metric, namespace, measured, present, view.present))
+        .map(|(metric, measured)| propose(metric, namespace, measured, present, view.present))
         .collect();
-    let statuses = asked.iter().map(|it| match it {
+    let statuses = proposals.iter().map(|it| match it {
         Ok((_, _, status)) => status.clone(),
         // A failed metric keeps its position in the list.
         Err(_) => MetricStatus::default(),
     });
     status.current_metrics = Some(statuses.collect()).filter(|all: &Vec<_>| !all.is_empty());
-    let failures: Vec<&Failed> = asked.iter().filter_map(|it| it.as_ref().err()).collect();
+    let failures: Vec<&Failed> = proposals.iter().filter_map(|it| it.as_ref().err()).collect();
     plan.warnings.extend(failures.iter().map(|it| (it.reason, it.why.clone())));
-    let wishes = asked.iter().filter_map(|it| it.as_ref().ok());
+    let wishes = proposals.iter().filter_map(|it| it.as_ref().ok());
     let mut greatest: Option<(i32, &str)> = None;
     for (replicas, name, _) in wishes {
         if greatest.is_none_or(|(most, _)| most == 0 || *replicas > most) {
@@ -229,7 +229,7 @@ fn greatest_wish(view: &View<'_>, plan: &mut Plan) -> Option<(i32, String)> {
             let message = format!(
                 "invalid metrics ({} invalid out of {}), first error is: {}",
                 failures.len(),
-                asked.len(),
+                proposals.len(),
                 first.summary
             );
             plan.warnings.push(("FailedComputeMetricsReplicas", message));

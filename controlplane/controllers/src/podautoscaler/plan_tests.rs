@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::behavior::History;
 use super::metric::Measured;
-use super::plan::{Plan, Unselected, View, plan};
+use super::plan::{Plan, SelectorError, View, plan};
 use super::replicas::PodValue;
 use crate::testing::at;
 
@@ -52,7 +52,7 @@ fn each(count: usize, milli: i64) -> Measured {
 fn run(
     autoscaler: &HorizontalPodAutoscaler,
     replicas: i32,
-    measured: Result<Vec<Result<Measured, String>>, Unselected>,
+    measured: Result<Vec<Result<Measured, String>>, SelectorError>,
 ) -> Plan {
     let pods = pods(replicas as usize);
     let view = View {
@@ -125,7 +125,7 @@ fn bounds_come_before_metrics() {
 
 #[test]
 fn pods_must_be_known() {
-    let problem = Unselected {
+    let problem = SelectorError {
         event: "SelectorRequired",
         reason: "InvalidSelector",
         message: "the HPA target's scale is missing a selector".to_owned(),

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::behavior::History;
 use super::measure::Source;
 use super::plan::{
-    Plan, Unselected, View, needs_metrics, not_rescaled, plan, rescaled, set_scaled_to_zero,
+    Plan, SelectorError, View, needs_metrics, not_rescaled, plan, rescaled, set_scaled_to_zero,
     without_scale,
 };
 use crate::error::{Error, code_of, ignore_not_found};
@@ -37,12 +37,12 @@ pub(crate) struct Autoscalers {
     pub(crate) events: Recorder,
     /// Whether the cluster has the API level with the condition `ScaledToZero`.
     pub(crate) has_1_37: tokio::sync::watch::Receiver<bool>,
-    pub(crate) known: Mutex<BTreeMap<Key, Known>>,
+    pub(crate) known: Mutex<BTreeMap<Key, State>>,
 }
 
 /// Kept for each autoscaler between syncs.
 #[derive(Clone, Default)]
-pub(crate) struct Known {
+pub(crate) struct State {
     history: History,
     /// The selector of its target's pods.
     selector: Option<LabelSelector>,
@@ -97,7 +97,7 @@ impl Reconcile for Autoscalers {
             // Written first: a target at zero without the condition is never scaled up again.
             autoscaler = Arc::new(self.replace_status(&autoscaler, steps.status.clone()).await?);
         }
-        let status = self.carry_out(&autoscaler, &api, wanted, steps, &mut known).await;
+        let status = self.execute(&autoscaler, &api, wanted, steps, &mut known).await;
         self.known.lock().insert(key.clone(), known);
         self.write_status(&autoscaler, status).await?;
         Ok(Some(PERIOD))
@@ -116,7 +116,7 @@ impl Autoscalers {
         &self,
         key: &Key,
         autoscaler: &HorizontalPodAutoscaler,
-        known: &mut Known,
+        known: &mut State,
     ) -> Result<(Api<DynamicObject>, Scale), String> {
         let target = &autoscaler.spec.scale_target_ref;
         let version = target.api_version.as_deref().unwrap_or("v1");
@@ -151,10 +151,10 @@ impl Autoscalers {
         &self,
         key: &Key,
         text: &str,
-        known: &mut Known,
-    ) -> Result<Vec<Arc<PodView>>, Unselected> {
+        known: &mut State,
+    ) -> Result<Vec<Arc<PodView>>, SelectorError> {
         if text.is_empty() {
-            return Err(Unselected {
+            return Err(SelectorError {
                 event: "SelectorRequired",
                 reason: "InvalidSelector",
                 message: "the HPA target's scale is missing a selector".to_owned(),
@@ -162,7 +162,7 @@ impl Autoscalers {
             });
         }
         let refused =
-            |event, why: String| Unselected { event, reason: event, message: why.clone(), why };
+            |event, why: String| SelectorError { event, reason: event, message: why.clone(), why };
         let selector = LabelSelector::parse(text).map_err(|error| {
             let what = "couldn't convert selector into a corresponding internal selector object";
             refused("InvalidSelector", format!("{what}: {error}"))
@@ -193,13 +193,13 @@ impl Autoscalers {
     }
 
     /// Scales the target, records events and returns the new status.
-    async fn carry_out(
+    async fn execute(
         &self,
         autoscaler: &HorizontalPodAutoscaler,
         api: &Api<DynamicObject>,
         wanted: i32,
         steps: Plan,
-        known: &mut Known,
+        known: &mut State,
     ) -> HorizontalPodAutoscalerStatus {
         for (reason, message) in steps.warnings {
             self.warn(autoscaler, reason, message);

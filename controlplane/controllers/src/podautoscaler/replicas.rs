@@ -43,7 +43,7 @@ impl Tolerances {
 
 /// The current state of the scale target.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Present<'a> {
+pub(super) struct Current<'a> {
     pub(super) replicas: i32,
     pub(super) pods: &'a [Arc<PodView>],
     pub(super) tolerances: Tolerances,
@@ -51,7 +51,7 @@ pub(super) struct Present<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Aim {
+pub(super) enum Target {
     /// A percentage, and the pods' requests in milli-units by name.
     Utilization(i32, BTreeMap<String, i64>),
     /// An average over the pods, in thousandths.
@@ -80,9 +80,9 @@ struct Groups {
 
 /// Replicas for a metric with a value for each pod.
 pub(super) fn for_pods(
-    present: Present<'_>,
+    present: Current<'_>,
     mut values: PodValues,
-    aim: &Aim,
+    metric_target: &Target,
     is_cpu: bool,
 ) -> Result<Proposal, String> {
     if present.pods.is_empty() {
@@ -93,7 +93,7 @@ pub(super) fn for_pods(
         let text = "did not receive metrics for targeted pods (pods might be unready)";
         return Err(text.to_owned());
     }
-    let (ratio, found) = aim.ratio(&values)?;
+    let (ratio, found) = metric_target.ratio(&values)?;
     let stay = Proposal { replicas: present.replicas, ..found };
     let waits_for_unready = !groups.unready.is_empty() && ratio > 1.0;
     if !waits_for_unready && groups.missing.is_empty() {
@@ -108,14 +108,14 @@ pub(super) fn for_pods(
         }
     };
     if ratio < 1.0 {
-        count_as(&groups.missing, &|name| aim.when_missing(name));
+        count_as(&groups.missing, &|name| metric_target.when_missing(name));
     } else if ratio > 1.0 {
         count_as(&groups.missing, &|_| 0);
     }
     if waits_for_unready {
         count_as(&groups.unready, &|_| 0);
     }
-    let (again, _) = aim.ratio(&values)?;
+    let (again, _) = metric_target.ratio(&values)?;
     let turned = (ratio < 1.0 && again > 1.0) || (ratio > 1.0 && again < 1.0);
     if present.tolerances.contain(again) || turned {
         return Ok(stay);
@@ -127,7 +127,7 @@ pub(super) fn for_pods(
 }
 
 /// Replicas for a `Value` target.
-pub(super) fn for_total(present: Present<'_>, total: i64, target: i64) -> Result<Proposal, String> {
+pub(super) fn for_total(present: Current<'_>, total: i64, target: i64) -> Result<Proposal, String> {
     let ratio = total as f64 / target as f64;
     let replicas = if present.replicas == 0 {
         ratio.ceil() as i32
@@ -145,7 +145,7 @@ pub(super) fn for_total(present: Present<'_>, total: i64, target: i64) -> Result
 }
 
 /// Replicas for an `AverageValue` target, given the current `replicas`.
-pub(super) fn for_share(
+pub(super) fn for_average(
     replicas: i32,
     tolerances: Tolerances,
     total: i64,
@@ -158,7 +158,7 @@ pub(super) fn for_share(
 }
 
 /// Groups the pods, and removes unusable samples from `values`.
-fn grouped(present: Present<'_>, values: &mut PodValues, is_cpu: bool) -> Groups {
+fn grouped(present: Current<'_>, values: &mut PodValues, is_cpu: bool) -> Groups {
     let mut groups = Groups::default();
     for pod in present.pods {
         let name = pod.metadata.name.clone().unwrap_or_default();
@@ -168,7 +168,7 @@ fn grouped(present: Present<'_>, values: &mut PodValues, is_cpu: bool) -> Groups
             values.remove(&name);
             groups.unready.insert(name);
         } else if let Some(value) = values.get(&name) {
-            if is_cpu && !is_settled(pod, value, present.now) {
+            if is_cpu && !is_warmed_up(pod, value, present.now) {
                 values.remove(&name);
                 groups.unready.insert(name);
             } else {
@@ -182,7 +182,7 @@ fn grouped(present: Present<'_>, values: &mut PodValues, is_cpu: bool) -> Groups
 }
 
 /// Whether a CPU sample was taken after the pod's startup.
-fn is_settled(pod: &PodView, value: &PodValue, now: Timestamp) -> bool {
+fn is_warmed_up(pod: &PodView, value: &PodValue, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|it| it.start_time.as_ref()).map(|it| it.0);
     let (Some(ready), Some(started)) = (condition(pod, "Ready"), started) else { return false };
     let changed = ready.last_transition_time.as_ref().map_or(started, |it| it.0);
@@ -195,7 +195,7 @@ fn is_settled(pod: &PodView, value: &PodValue, now: Timestamp) -> bool {
     ready.status != "False" || !within(started, changed, INITIAL_READINESS)
 }
 
-impl Aim {
+impl Target {
     /// The ratio of usage to target.
     fn ratio(&self, values: &PodValues) -> Result<(f64, Proposal), String> {
         let sum = |values: &mut dyn Iterator<Item = i64>| values.fold(0, i64::saturating_add);
@@ -208,11 +208,12 @@ impl Aim {
             Self::Utilization(target, requests) => {
                 let known = || values.iter().filter(|(name, _)| requests.contains_key(*name));
                 let used = sum(&mut known().map(|(_, it)| it.milli));
-                let asked = sum(&mut known().filter_map(|(name, _)| requests.get(name).copied()));
-                if asked == 0 {
+                let proposals =
+                    sum(&mut known().filter_map(|(name, _)| requests.get(name).copied()));
+                if proposals == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
-                let percent = i128::from(used) * 100 / i128::from(asked);
+                let percent = i128::from(used) * 100 / i128::from(proposals);
                 let percent = percent.clamp(i32::MIN.into(), i32::MAX.into()) as i32;
                 let milli = used / known().count() as i64;
                 let found = Proposal { milli, percent: Some(percent), replicas: 0 };
@@ -299,9 +300,9 @@ mod tests {
         let pods = pods(phases);
         let tolerances = Tolerances { down: 0.1, up: 0.1 };
         let replicas = pods.len() as i32;
-        let present = Present { replicas, pods: &pods, tolerances, now: at(1_000) };
-        let aim = Aim::Utilization(target, requests(&pods, "cpu", "")?);
-        let found = for_pods(present, values(milli), &aim, true)?;
+        let present = Current { replicas, pods: &pods, tolerances, now: at(1_000) };
+        let metric_target = Target::Utilization(target, requests(&pods, "cpu", "")?);
+        let found = for_pods(present, values(milli), &metric_target, true)?;
         Ok((found.replicas, found.percent))
     }
 
@@ -343,21 +344,21 @@ mod tests {
     fn totals_are_for_all_or_for_each() {
         let tolerances = Tolerances { down: 0.1, up: 0.1 };
         let pods = pods(&["Running", "Running"]);
-        let present = Present { replicas: 2, pods: &pods, tolerances, now: at(1_000) };
+        let present = Current { replicas: 2, pods: &pods, tolerances, now: at(1_000) };
         assert_eq!(for_total(present, 3_000, 1_000).unwrap().replicas, 6);
         assert_eq!(
-            for_total(Present { replicas: 0, ..present }, 3_000, 1_000).unwrap().replicas,
+            for_total(Current { replicas: 0, ..present }, 3_000, 1_000).unwrap().replicas,
             3
         );
-        let share = for_share(2, tolerances, 3_000, 1_000);
+        let share = for_average(2, tolerances, 3_000, 1_000);
         assert_eq!((share.replicas, share.milli), (3, 1_500));
-        assert_eq!(for_share(3, tolerances, 3_050, 1_000).replicas, 3);
+        assert_eq!(for_average(3, tolerances, 3_050, 1_000).replicas, 3);
     }
 
     #[test]
     fn a_pod_that_warms_up_is_not_believed() {
         let (pods, value) = (pods(&["Running"]), values(&[900])["p0"]);
-        let settled = |pod: &PodView, now| is_settled(pod, &value, at(now));
+        let settled = |pod: &PodView, now| is_warmed_up(pod, &value, at(now));
         assert!(settled(&pods[0], 1_000));
         let mut young = PodView::clone(&pods[0]);
         let status = young.status.as_mut().unwrap();

@@ -9,13 +9,13 @@ use kijabi_client::pod_view::PodView;
 use kijabi_client::time::millis_between;
 
 use crate::nodes;
-use crate::pods::{is_over, node_of};
+use crate::pods::{is_finished, node_of};
 
 /// A node must be missing for so long before its pods are removed.
 const QUARANTINE_MS: i64 = 40_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum Reason {
     /// Its node is gone.
     NodeGone,
     /// It is terminating, but has no kubelet to complete the deletion.
@@ -27,22 +27,22 @@ pub(crate) enum Why {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Doomed {
+pub(crate) struct Garbage {
     pub(crate) pod: Arc<PodView>,
-    pub(crate) why: Why,
+    pub(crate) reason: Reason,
 }
 
 /// Updates since when each pod's node has been missing.
-pub(crate) fn note_missing(
+pub(crate) fn track_missing(
     missing_since: &mut BTreeMap<String, Timestamp>,
     pods: &[Arc<PodView>],
-    is_there: impl Fn(&str) -> bool,
+    exists: impl Fn(&str) -> bool,
     now: Timestamp,
 ) {
     let mut still = BTreeMap::new();
     for pod in pods {
         let node = node_of(pod);
-        if !node.is_empty() && !still.contains_key(node) && !is_there(node) {
+        if !node.is_empty() && !still.contains_key(node) && !exists(node) {
             still.insert(node.to_owned(), missing_since.get(node).copied().unwrap_or(now));
         }
     }
@@ -56,36 +56,36 @@ pub(crate) fn out_of_service(nodes: &[Arc<Node>]) -> BTreeSet<String> {
     found.filter_map(|node| node.metadata.name.clone()).collect()
 }
 
-/// The pods to remove now. `over_max` terminated ones may stay.
+/// The pods to remove now. `terminated_max` terminated ones may stay.
 pub(crate) fn plan(
     pods: &[Arc<PodView>],
     missing_since: &BTreeMap<String, Timestamp>,
     out_of_service: &BTreeSet<String>,
     now: Timestamp,
-    over_max: usize,
-) -> Vec<Doomed> {
+    terminated_max: usize,
+) -> Vec<Garbage> {
     let is_gone = |node: &str| {
         missing_since.get(node).is_some_and(|since| millis_between(*since, now) >= QUARANTINE_MS)
     };
-    let mut doomed = Vec::new();
+    let mut garbage = Vec::new();
     let mut over = Vec::new();
     for pod in pods {
         let node = node_of(pod);
         if !node.is_empty() && is_gone(node) {
-            doomed.push(Doomed { pod: pod.clone(), why: Why::NodeGone });
+            garbage.push(Garbage { pod: pod.clone(), reason: Reason::NodeGone });
         } else if node.is_empty() && pod.metadata.deletion_timestamp.is_some() {
-            doomed.push(Doomed { pod: pod.clone(), why: Why::NeverPlaced });
+            garbage.push(Garbage { pod: pod.clone(), reason: Reason::NeverPlaced });
         } else if out_of_service.contains(node) && pod.metadata.deletion_timestamp.is_some() {
-            doomed.push(Doomed { pod: pod.clone(), why: Why::OutOfService });
-        } else if is_over(pod) {
+            garbage.push(Garbage { pod: pod.clone(), reason: Reason::OutOfService });
+        } else if is_finished(pod) {
             over.push(pod.clone());
         }
     }
     over.sort_by_key(|pod| pod.metadata.creation_timestamp.as_ref().map(|at| at.0));
-    let excess = over.len().saturating_sub(over_max);
+    let excess = over.len().saturating_sub(terminated_max);
     let too_many = over.into_iter().take(excess);
-    doomed.extend(too_many.map(|pod| Doomed { pod, why: Why::TooManyOver }));
-    doomed
+    garbage.extend(too_many.map(|pod| Garbage { pod, reason: Reason::TooManyOver }));
+    garbage
 }
 
 #[cfg(test)]
@@ -107,11 +107,11 @@ mod tests {
         ];
         let mut missing = BTreeMap::new();
         let mut told = |second: i64| {
-            note_missing(&mut missing, &pods, |node| node == "there", at(second));
-            let doomed = plan(&pods, &missing, &BTreeSet::new(), at(second), OVER_MAX);
-            doomed
+            track_missing(&mut missing, &pods, |node| node == "there", at(second));
+            let garbage = plan(&pods, &missing, &BTreeSet::new(), at(second), OVER_MAX);
+            garbage
                 .iter()
-                .map(|one| format!("{} {:?}", one.pod.metadata.uid.as_ref().unwrap(), one.why))
+                .map(|one| format!("{} {:?}", one.pod.metadata.uid.as_ref().unwrap(), one.reason))
                 .collect::<Vec<_>>()
         };
         assert_eq!(told(100), ["deleted-unplaced NeverPlaced"]);
@@ -129,8 +129,9 @@ mod tests {
                 )
             })
             .collect();
-        let doomed = plan(&pods, &BTreeMap::new(), &BTreeSet::new(), at(0), OVER_MAX);
-        let uids: Vec<_> = doomed.iter().map(|one| one.pod.metadata.uid.clone().unwrap()).collect();
+        let garbage = plan(&pods, &BTreeMap::new(), &BTreeSet::new(), at(0), OVER_MAX);
+        let uids: Vec<_> =
+            garbage.iter().map(|one| one.pod.metadata.uid.clone().unwrap()).collect();
         assert_eq!(uids, ["0", "1"]);
     }
 
@@ -142,9 +143,11 @@ mod tests {
         for phase in ["Pending", "Failed"] {
             let pods = ["gone", "", "off", "fine"]
                 .map(|node| pod(node, json!({"node": node, "phase": phase, "deleted": 1})));
-            let reasons: Vec<Why> =
-                plan(&pods, &missing, &off, at(60), OVER_MAX).iter().map(|one| one.why).collect();
-            assert_eq!(reasons, [Why::NodeGone, Why::NeverPlaced, Why::OutOfService]);
+            let reasons: Vec<Reason> = plan(&pods, &missing, &off, at(60), OVER_MAX)
+                .iter()
+                .map(|one| one.reason)
+                .collect();
+            assert_eq!(reasons, [Reason::NodeGone, Reason::NeverPlaced, Reason::OutOfService]);
         }
     }
 }

@@ -17,7 +17,7 @@ use kijabi_client::{Key, WorkQueue};
 use serde::Serialize;
 
 use self::reconcile::ReplicaSets;
-use crate::pod_control::{PodControl, Wording};
+use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, worker};
 
@@ -45,14 +45,14 @@ pub(crate) fn start<O: Replicated>(context: &Context) {
             writes: context.own_writes(),
             events: context.recorder(O::NAMES.1),
             owners: Default::default(),
-            wording: Wording::Common,
+            event_format: EventFormat::Common,
         },
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
 
 impl PodOwner for ReplicaSet {
-    const CLAIMS_ENDED: bool = false;
+    const CLAIMS_FINISHED: bool = false;
 
     fn selector(&self) -> Option<LabelSelector> {
         Some(self.spec.selector.clone())

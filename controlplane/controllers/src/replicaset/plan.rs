@@ -11,7 +11,7 @@ use kijabi_client::time::whole_seconds;
 
 use super::rank;
 use crate::limits;
-use crate::pods::{is_active, is_available, is_over, is_ready, next_available};
+use crate::pods::{is_active, is_available, is_finished, is_ready, next_available};
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
@@ -90,7 +90,7 @@ pub(crate) fn status(
     let some = |count: i32| (count != 0).then_some(count);
     let terminating = owned
         .iter()
-        .filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_over(pod))
+        .filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod))
         .count();
     ReplicaSetStatus {
         replicas: count(&|_| true),
@@ -133,7 +133,7 @@ fn conditions(
 }
 
 /// When the next ready pod becomes available by time alone.
-pub(crate) fn look_again(
+pub(crate) fn requeue_after(
     set: &ReplicaSet,
     owned: &[Arc<PodView>],
     now: Timestamp,
@@ -209,7 +209,7 @@ mod tests {
             json!({"replicas": 3, "fullyLabeledReplicas": 2, "readyReplicas": 2,
                 "availableReplicas": 1, "terminatingReplicas": 1, "observedGeneration": 4})
         );
-        let again = look_again(&set(3, json!({"minReadySeconds": 10})), &owned, at(100));
+        let again = requeue_after(&set(3, json!({"minReadySeconds": 10})), &owned, at(100));
         assert_eq!(again, Some(Duration::from_secs(5)));
     }
 

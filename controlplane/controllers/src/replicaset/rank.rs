@@ -25,7 +25,9 @@ pub(crate) fn pods_by_node(related: &[Arc<PodView>]) -> BTreeMap<String, usize> 
 /// Differs from Kubernetes: a node's count drops with each pod chosen from it, so that the
 /// remaining pods are spread evenly. Kubernetes keeps the initial counts.
 pub(crate) fn sort(pods: &mut [Arc<PodView>], by_node: &BTreeMap<String, usize>, now: Timestamp) {
-    pods.sort_by(|one, other| before_crowd(one, other).then_with(|| after_crowd(one, other, now)));
+    pods.sort_by(|one, other| {
+        before_colocation(one, other).then_with(|| after_colocation(one, other, now))
+    });
     let mut left = by_node.clone();
     let mut ranked: Vec<(Arc<PodView>, usize)> = pods
         .iter()
@@ -39,9 +41,9 @@ pub(crate) fn sort(pods: &mut [Arc<PodView>], by_node: &BTreeMap<String, usize>,
         })
         .collect();
     ranked.sort_by(|(one, one_crowd), (other, other_crowd)| {
-        before_crowd(one, other)
+        before_colocation(one, other)
             .then_with(|| other_crowd.cmp(one_crowd))
-            .then_with(|| after_crowd(one, other, now))
+            .then_with(|| after_colocation(one, other, now))
     });
     for (place, (pod, _)) in pods.iter_mut().zip(ranked) {
         *place = pod;
@@ -49,7 +51,7 @@ pub(crate) fn sort(pods: &mut [Arc<PodView>], by_node: &BTreeMap<String, usize>,
 }
 
 /// The criteria that take precedence over colocation.
-fn before_crowd(one: &PodView, other: &PodView) -> Ordering {
+fn before_colocation(one: &PodView, other: &PodView) -> Ordering {
     let is_assigned = |pod: &PodView| !node_of(pod).is_empty();
     is_assigned(one)
         .cmp(&is_assigned(other))
@@ -59,7 +61,7 @@ fn before_crowd(one: &PodView, other: &PodView) -> Ordering {
 }
 
 /// The criteria that come after it.
-fn after_crowd(one: &PodView, other: &PodView, now: Timestamp) -> Ordering {
+fn after_colocation(one: &PodView, other: &PodView, now: Timestamp) -> Ordering {
     by_ready_time(one, other, now)
         .then_with(|| restarts_of(other).cmp(&restarts_of(one)))
         .then_with(|| by_age(created(one), created(other), now))

@@ -41,15 +41,13 @@ impl<O: Replicated> Reconcile for ReplicaSets<O> {
         let mut failure = None;
         let related = if owned.len() > replicas { self.related(set) } else { Vec::new() };
         if is_caught_up && let Some(step) = plan::plan(set, &owned, &related, now()) {
-            failure = self.carry_out(step, &owner, set).await;
+            failure = self.execute(step, &owner, set).await;
         }
         let status = plan::status(set, &owned, failure.as_ref(), now());
         self.write_status(&owner, status).await?;
         match failure {
-            Some(Failure::Create(message) | Failure::Delete(message)) => {
-                Err(Error::NotYet(message))
-            }
-            None => Ok(plan::look_again(set, &owned, now()).into_iter().chain(pause).min()),
+            Some(Failure::Create(message) | Failure::Delete(message)) => Err(Error::Retry(message)),
+            None => Ok(plan::requeue_after(set, &owned, now()).into_iter().chain(pause).min()),
         }
     }
 }
@@ -69,7 +67,7 @@ impl<O: Replicated> ReplicaSets<O> {
         uids.iter().flat_map(|uid| self.pods.indexed("owner", uid)).collect()
     }
 
-    async fn carry_out(&self, step: ScaleStep, owner: &O, set: &ReplicaSet) -> Option<Failure> {
+    async fn execute(&self, step: ScaleStep, owner: &O, set: &ReplicaSet) -> Option<Failure> {
         match step {
             ScaleStep::Create(count) => {
                 let template = set.spec.template.clone();

@@ -14,7 +14,7 @@ use super::Replicated;
 use crate::pod_owner::PodOwner;
 
 impl PodOwner for ReplicationController {
-    const CLAIMS_ENDED: bool = false;
+    const CLAIMS_FINISHED: bool = false;
 
     fn selector(&self) -> Option<LabelSelector> {
         let labels = self.spec.as_ref()?.selector.clone();

@@ -6,14 +6,14 @@ use kijabi_client::resource_claims::{allocation_of, consumers_of, is_protected};
 use kube::api::ObjectMeta;
 
 use crate::owner::reference_to;
-use crate::pods::{is_over, node_of};
+use crate::pods::{is_finished, node_of};
 
 /// On a generated claim: its entry in the pod's `spec.resourceClaims`.
 pub(super) const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 
 /// Whether the pod will never use its claims again.
 pub(super) fn is_done(pod: &PodView) -> bool {
-    is_over(pod) || pod.metadata.deletion_timestamp.is_some() && node_of(pod).is_empty()
+    is_finished(pod) || pod.metadata.deletion_timestamp.is_some() && node_of(pod).is_empty()
 }
 
 /// The claim for one entry of a pod. Its name depends on the pod's uid instead of being random, so

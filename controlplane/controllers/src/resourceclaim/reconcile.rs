@@ -67,7 +67,7 @@ impl ResourceClaims {
         let (key, uid) = (Key::of(pod), pod.uid().unwrap_or_default());
         let name = entry.resource_claim_template_name.as_deref().unwrap_or_default();
         let template = self.templates.get(&Key::new(&key.namespace, name)).ok_or_else(|| {
-            Error::NotYet(format!(
+            Error::Retry(format!(
                 "resource claim template {name:?}: resourceclaimtemplate.resource.k8s.io {name:?} \
                  not found"
             ))
@@ -78,7 +78,7 @@ impl ResourceClaims {
             Err(error) if code_of(&error) == 409 => claims.get(&claim.name_any()).await?,
             created => created?,
         };
-        check_owner(&claim, &key, &uid).map_err(Error::NotYet)?;
+        check_owner(&claim, &key, &uid).map_err(Error::Retry)?;
         let status = json!({"name": entry.name, "resourceClaimName": claim.name_any()});
         let patch =
             json!({"metadata": {"uid": uid}, "status": {"resourceClaimStatuses": [status]}});

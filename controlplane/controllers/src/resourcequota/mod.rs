@@ -25,15 +25,15 @@ use serde_json::{Value, json};
 
 use self::plan::Charges;
 use self::recent::Recent;
+use crate::consistency::{barrier, live};
 use crate::error::{Error, code_of};
-use crate::frame::{barrier, live};
-use crate::gc::Census;
+use crate::gc::ObjectCounts;
 use crate::worker::Reconcile;
 use crate::{Context, worker};
 
 /// `--concurrent-resource-quota-syncs`.
 const WORKERS: usize = 5;
-const GATHER: Duration = Duration::from_millis(100);
+const BATCH_PERIOD: Duration = Duration::from_millis(100);
 /// Writes of one count while charges keep changing the quota.
 const WRITE_TRIES_MAX: usize = 16;
 /// `--resource-quota-sync-period`.
@@ -46,7 +46,7 @@ struct Controller {
     services: Arc<Cache<Service>>,
     claims: Arc<Cache<PersistentVolumeClaim>>,
     resource_claims: Arc<Cache<ResourceClaim>>,
-    census: Arc<Census>,
+    object_counts: Arc<ObjectCounts>,
     /// By namespace and uid of the quota.
     recent: Mutex<BTreeMap<String, BTreeMap<String, Recent>>>,
     /// Each pod's usage by UID, with the resource version that it was computed from.
@@ -55,8 +55,8 @@ struct Controller {
 
 type ByUid = BTreeMap<String, (String, Arc<Charge>)>;
 
-/// Starts the controller. `census` serves plain object count quotas.
-pub(crate) fn start(context: &Context, census: &Arc<Census>) {
+/// Starts the controller. `object_counts` serves plain object count quotas.
+pub(crate) fn start(context: &Context, object_counts: &Arc<ObjectCounts>) {
     let queue = Arc::new(WorkQueue::<String>::new());
     let caches = context.inputs();
     let quotas = caches.of::<ResourceQuota>();
@@ -69,7 +69,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     quotas.subscribe(move |change| {
         let key = Key::of(change.latest().as_ref());
         match change.old {
-            Some(_) => to.add_after(key.namespace, GATHER),
+            Some(_) => to.add_after(key.namespace, BATCH_PERIOD),
             None => to.add(key.namespace),
         }
     });
@@ -81,7 +81,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
                     to.add(Key::of(quota.as_ref()).namespace);
                 }
             } else if quotas.has_any_in(namespace) {
-                to.add_after(namespace.to_owned(), GATHER);
+                to.add_after(namespace.to_owned(), BATCH_PERIOD);
             }
         }
     };
@@ -90,7 +90,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
         // A pod's usage changes only when it finishes, is deleted or is resized.
         let state = |pod: &PodView| {
             (
-                crate::pods::is_over(pod),
+                crate::pods::is_finished(pod),
                 pod.metadata.deletion_timestamp.is_some(),
                 pod.metadata.generation,
             )
@@ -106,7 +106,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
     claims.subscribe(move |change| look(&Key::of(change.latest().as_ref()).namespace));
     let look = limited(&queue);
     resource_claims.subscribe(move |change| look(&Key::of(change.latest().as_ref()).namespace));
-    census.subscribe(limited(&queue));
+    object_counts.subscribe(limited(&queue));
 
     let controller = Arc::new(Controller {
         client: context.client.clone(),
@@ -115,7 +115,7 @@ pub(crate) fn start(context: &Context, census: &Arc<Census>) {
         services,
         claims,
         resource_claims,
-        census: census.clone(),
+        object_counts: object_counts.clone(),
         recent: Mutex::default(),
         charges: Mutex::default(),
     });
@@ -195,7 +195,7 @@ impl Controller {
             [Sort::Pod, Sort::Service, Sort::Claim, Sort::ResourceClaim].map(|sort| (sort, None)),
         );
         for (group, plural) in names.iter().map(String::as_str).map(plan::resource_of) {
-            resources.insert(Sort::of(group, plural), self.census.resource(group, plural));
+            resources.insert(Sort::of(group, plural), self.object_counts.resource(group, plural));
         }
         let mut outcome = Ok(());
         for (sort, resource) in resources {
@@ -208,7 +208,7 @@ impl Controller {
                     barrier::wait(client, &self.resource_claims, namespace).await
                 }
                 (Sort::Other(..), Some(resource)) => {
-                    let version = || self.census.version(resource);
+                    let version = || self.object_counts.version(resource);
                     barrier::wait_for(client, resource, namespace, &version).await
                 }
                 (Sort::Other(..), None) => continue,
@@ -241,7 +241,8 @@ impl Controller {
         if is_limited(&Sort::ResourceClaim) {
             charges.insert(Sort::ResourceClaim, self.resource_claims_in(namespace).await?);
         }
-        let objects = |group: &str, plural: &str| self.census.count(group, plural, namespace);
+        let objects =
+            |group: &str, plural: &str| self.object_counts.count(group, plural, namespace);
         Ok(plan::count(quota, &charges, objects, now()))
     }
 
@@ -330,6 +331,6 @@ impl Controller {
                 }
             }
         }
-        Err(Error::NotYet(format!("the quota {} keeps changing", key.name)))
+        Err(Error::Retry(format!("the quota {} keeps changing", key.name)))
     }
 }

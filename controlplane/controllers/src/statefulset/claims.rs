@@ -68,9 +68,9 @@ fn is_to<O: Resource<DynamicType = ()>>(reference: &OwnerReference, owner: &O) -
 pub(super) fn obstacle(claim: &PersistentVolumeClaim, pod: &PodView) -> Option<String> {
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let mut owners = claim.metadata.owner_references.iter().flatten();
-    let is_going = claim.metadata.deletion_timestamp.is_some()
+    let is_terminating = claim.metadata.deletion_timestamp.is_some()
         || owners.any(|one| is_named(one, pod) && !is_to(one, pod));
-    is_going.then(|| format!("pvc {name} is being deleted"))
+    is_terminating.then(|| format!("pvc {name} is being deleted"))
 }
 
 /// The owner references that implement the retention policy. `is_wanted` is false for a pod that is

@@ -18,7 +18,7 @@ fn a_pass_creates_a_burst_at_most_and_only_wanted_ordinals() {
             "spec": {"selector": {}, "template": {}, "replicas": draw.count(),
                 "ordinals": {"start": draw.count()}, "minReadySeconds": draw.count(),
                 "podManagementPolicy": policy, "updateStrategy": {"type": "RollingUpdate",
-                    "rollingUpdate": {"partition": draw.count(), "maxUnavailable": draw.portion()}}}}))
+                    "rollingUpdate": {"partition": draw.count(), "maxUnavailable": draw.int_or_percent()}}}}))
         .unwrap();
         let names = [0, 1, 2, i32::MAX - 1, i32::MAX].map(|ordinal| format!("db-{ordinal}"));
         let pods = names.map(|name| draw.pod(&PodView::default(), &name));

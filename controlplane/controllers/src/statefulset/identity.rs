@@ -49,7 +49,7 @@ pub(crate) fn revision_of(pod: &PodView) -> &str {
 }
 
 /// The merge patch that restores the name and index labels, if the name label is wrong.
-pub(crate) fn lost_label(pod: &PodView) -> Option<Value> {
+pub(crate) fn identity_patch(pod: &PodView) -> Option<Value> {
     let labels = pod.metadata.labels.as_ref();
     let has = labels.and_then(|labels| labels.get(NAME_LABEL));
     let name = pod.metadata.name.as_ref();
@@ -68,7 +68,7 @@ mod tests {
         .unwrap();
         let pod = crate::testing::view(&new_pod(&set, PodTemplateSpec::default(), "my-db-h", 12));
         assert_eq!((ordinal_of(&set, &pod), revision_of(&pod)), (Some(12), "my-db-h"));
-        assert_eq!(lost_label(&pod), None);
+        assert_eq!(identity_patch(&pod), None);
         let spec = pod.spec.unwrap();
         assert_eq!(
             (spec.hostname.as_deref(), spec.subdomain.as_deref()),
@@ -86,7 +86,7 @@ mod tests {
             let mut pod = PodView::default();
             pod.metadata.name = Some(name.to_owned());
             assert_eq!(ordinal_of(&set, &pod), expected, "{name}");
-            assert!(lost_label(&pod).is_some());
+            assert!(identity_patch(&pod).is_some());
         }
     }
 }

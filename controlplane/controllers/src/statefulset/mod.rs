@@ -20,8 +20,8 @@ use kijabi_client::{Key, WorkQueue};
 
 use self::reconcile::StatefulSets;
 use self::storage::Storage;
-use crate::history::{self, Remembered};
-use crate::pod_control::{PodControl, Wording};
+use crate::history::{self, Revisioned};
+use crate::pod_control::{EventFormat, PodControl};
 use crate::pod_owner::{self, PodOwner};
 use crate::{Context, limits, worker};
 
@@ -55,7 +55,7 @@ pub(crate) fn start(context: &Context) {
             writes: context.own_writes(),
             events: events.clone(),
             owners: Default::default(),
-            wording: Wording::OfStatefulSets,
+            event_format: EventFormat::OfStatefulSets,
         },
         storage: Storage {
             client: context.client.clone(),
@@ -72,7 +72,7 @@ impl PodOwner for StatefulSet {
     }
 }
 
-impl Remembered for StatefulSet {
+impl Revisioned for StatefulSet {
     const HASH_LABEL: &'static str = "controller.kubernetes.io/hash";
 
     fn template(&self) -> PodTemplateSpec {

@@ -11,10 +11,10 @@ use k8s_openapi::api::apps::v1::{RollingUpdateStatefulSetStrategy, StatefulSet, 
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::pod_view::PodView;
 
-use super::identity::{lost_label, ordinal_of, revision_of};
+use super::identity::{identity_patch, ordinal_of, revision_of};
+use crate::int_or_percent::int_or_percent;
 use crate::limits;
-use crate::pods::{is_available, is_over, is_ready, phase_of};
-use crate::portion::portion;
+use crate::pods::{is_available, is_finished, is_ready, phase_of};
 
 /// The inputs of one sync.
 #[derive(Debug)]
@@ -38,13 +38,13 @@ pub(crate) struct Steps {
     /// Pods whose identity labels must be restored.
     pub(crate) label: Vec<Arc<PodView>>,
     /// Whether the plan has reached the scale-down phase.
-    pub(crate) shrinks: bool,
+    pub(crate) scales_down: bool,
 }
 
 /// Whether planning proceeds to the next phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
-    GoOn,
+    Continue,
     Wait,
 }
 
@@ -73,7 +73,7 @@ impl<'a> View<'a> {
         start..start.saturating_add(self.replicas())
     }
 
-    fn is_in_order(&self) -> bool {
+    fn is_monotonic(&self) -> bool {
         self.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
 
@@ -95,7 +95,7 @@ impl<'a> View<'a> {
 
     /// Whether a pod is available and not terminating.
     fn is_healthy(&self, pod: &PodView) -> bool {
-        self.is_available(pod) && !is_going(pod)
+        self.is_available(pod) && !is_terminating(pod)
     }
 
     /// Whether a new pod gets the update revision rather than the current one.
@@ -103,7 +103,8 @@ impl<'a> View<'a> {
         let strategy = self.spec.update_strategy.as_ref();
         if strategy.is_some_and(|it| it.rolling_update.is_none()) && self.rolling().is_some() {
             // Without a partition, the number of pods that are not updated yet acts as one.
-            let is_old = |pod: &&Arc<PodView>| !is_going(pod) && revision_of(pod) == self.current;
+            let is_old =
+                |pod: &&Arc<PodView>| !is_terminating(pod) && revision_of(pod) == self.current;
             let before = usize::try_from(ordinal - self.ordinals().start).unwrap_or(0);
             return self.current == self.update
                 || self.pods.values().filter(is_old).count() <= before;
@@ -118,68 +119,69 @@ impl<'a> View<'a> {
     }
 }
 
-fn is_going(pod: &PodView) -> bool {
+fn is_terminating(pod: &PodView) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
 pub(crate) fn plan(view: &View<'_>) -> Steps {
     let mut steps = Steps::default();
-    steps.shrinks = !is_going_set(view.set) && fill(view, &mut steps) == Next::GoOn;
-    if steps.shrinks && shrink(view, &mut steps) == Next::GoOn {
+    steps.scales_down =
+        !is_set_terminating(view.set) && scale_up(view, &mut steps) == Next::Continue;
+    if steps.scales_down && scale_down(view, &mut steps) == Next::Continue {
         update(view, &mut steps);
     }
     steps.delete.truncate(limits::BURST_REPLICAS);
     steps
 }
 
-fn is_going_set(set: &StatefulSet) -> bool {
+fn is_set_terminating(set: &StatefulSet) -> bool {
     set.metadata.deletion_timestamp.is_some()
 }
 
 /// Creates missing pods and deletes finished ones, in order.
-fn fill(view: &View<'_>, steps: &mut Steps) -> Next {
-    let in_order = view.is_in_order();
+fn scale_up(view: &View<'_>, steps: &mut Steps) -> Next {
+    let monotonic = view.is_monotonic();
     for ordinal in view.ordinals() {
         let Some(pod) = view.pods.get(&ordinal) else {
             steps.create.push((ordinal, view.starts_updated(ordinal)));
-            if in_order || steps.create.len() == limits::BURST_REPLICAS {
+            if monotonic || steps.create.len() == limits::BURST_REPLICAS {
                 return Next::Wait;
             }
             continue;
         };
-        if is_over(pod) {
+        if is_finished(pod) {
             // It is recreated once it is gone.
-            if !is_going(pod) {
+            if !is_terminating(pod) {
                 steps.delete.push(pod.clone());
             }
-            if in_order {
+            if monotonic {
                 return Next::Wait;
             }
             continue;
         }
-        if in_order && !view.is_healthy(pod) {
+        if monotonic && !view.is_healthy(pod) {
             return Next::Wait;
         }
-        if lost_label(pod).is_some() {
+        if identity_patch(pod).is_some() {
             steps.label.push(pod.clone());
         }
     }
-    Next::GoOn
+    Next::Continue
 }
 
 /// Deletes condemned pods, highest ordinal first.
-fn shrink(view: &View<'_>, steps: &mut Steps) -> Next {
+fn scale_down(view: &View<'_>, steps: &mut Steps) -> Next {
     let wanted = view.ordinals();
-    let beyond = || view.pods.iter().filter(|(ordinal, _)| !wanted.contains(ordinal));
-    if !view.is_in_order() {
-        let staying = beyond().rev().filter(|(_, pod)| !is_going(pod));
+    let condemned = || view.pods.iter().filter(|(ordinal, _)| !wanted.contains(ordinal));
+    if !view.is_monotonic() {
+        let staying = condemned().rev().filter(|(_, pod)| !is_terminating(pod));
         steps.delete.extend(staying.map(|(_, pod)| pod.clone()));
-        return Next::GoOn;
+        return Next::Continue;
     }
     // An unhealthy pod is deleted only if it is the lowest unhealthy one.
-    let first_unhealthy = beyond().find(|(_, pod)| !view.is_healthy(pod)).map(|(at, _)| *at);
-    let Some((ordinal, pod)) = beyond().next_back() else { return Next::GoOn };
-    if !is_going(pod) && (view.is_available(pod) || first_unhealthy == Some(*ordinal)) {
+    let first_unhealthy = condemned().find(|(_, pod)| !view.is_healthy(pod)).map(|(at, _)| *at);
+    let Some((ordinal, pod)) = condemned().next_back() else { return Next::Continue };
+    if !is_terminating(pod) && (view.is_available(pod) || first_unhealthy == Some(*ordinal)) {
         steps.delete.push(pod.clone());
     }
     Next::Wait
@@ -190,7 +192,9 @@ fn update(view: &View<'_>, steps: &mut Steps) {
     let Some(rolling) = view.rolling() else { return };
     match &rolling.max_unavailable {
         // Rounded down, but at least one, or the update could not progress.
-        Some(most) => update_several(view, portion(most, view.replicas(), false).max(1), steps),
+        Some(most) => {
+            update_several(view, int_or_percent(most, view.replicas(), false).max(1), steps);
+        }
         None => update_next(view, steps),
     }
 }
@@ -200,7 +204,7 @@ fn update_next(view: &View<'_>, steps: &mut Steps) {
     for ordinal in view.ordinals().rev().take_while(|ordinal| view.is_updated_at(*ordinal)) {
         let Some(pod) = view.pods.get(&ordinal) else { return };
         let is_due = revision_of(pod) != view.update;
-        if is_due && !is_going(pod) && !is_over(pod) {
+        if is_due && !is_terminating(pod) && !is_finished(pod) {
             steps.delete.push(pod.clone());
         }
         if is_due || !view.is_healthy(pod) {
@@ -215,7 +219,7 @@ fn update_several(view: &View<'_>, max_unavailable: i32, steps: &mut Steps) {
     let healthy = wanted().filter(|(_, pod)| view.is_healthy(pod)).count();
     let mut unavailable = view.replicas() - i32::try_from(healthy).unwrap_or(i32::MAX);
     for (ordinal, pod) in wanted().rev() {
-        let is_doomed = is_going(pod) || is_over(pod) || revision_of(pod) == view.update;
+        let is_doomed = is_terminating(pod) || is_finished(pod) || revision_of(pod) == view.update;
         if is_doomed || !view.is_updated_at(*ordinal) {
             continue;
         }

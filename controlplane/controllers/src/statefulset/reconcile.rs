@@ -11,12 +11,12 @@ use kijabi_client::time::now;
 use kijabi_client::{Cache, Key};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 
-use super::identity::{lost_label, new_pod, ordinal_of, revision_of};
+use super::identity::{identity_patch, new_pod, ordinal_of, revision_of};
 use super::plan::{Steps, View, plan};
 use super::status::status;
 use super::storage::Storage;
 use crate::error::{Error, ignore_not_found};
-use crate::history::{self, History, Outcome, Remembered as _};
+use crate::history::{self, History, Outcome, Revisioned as _};
 use crate::pod_control::PodControl;
 use crate::pod_owner::claim_pods;
 use crate::pods::next_available;
@@ -57,9 +57,9 @@ impl Reconcile for StatefulSets {
         let mut outcome = Ok(());
         if is_caught_up {
             let templates = (template_of(current)?, template_of(newest)?);
-            outcome = self.carry_out(&view, templates, plan(&view)).await;
+            outcome = self.execute(&view, templates, plan(&view)).await;
             if outcome.is_ok() {
-                outcome = self.drop_old(&set, &history, &pods).await;
+                outcome = self.truncate_history(&set, &history, &pods).await;
             }
         }
         self.write_status(&set, status(&view, is_caught_up)).await?;
@@ -83,14 +83,14 @@ fn name_of(revision: &ControllerRevision) -> &str {
 fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Error> {
     let data = &revision.data.0["spec"]["template"];
     kijabi_client::json::decode(data).map_err(|error| {
-        Error::NotYet(format!("revision {} holds no template: {error}", name_of(revision)))
+        Error::Retry(format!("revision {} holds no template: {error}", name_of(revision)))
     })
 }
 
 // === impl StatefulSets ===
 
 impl StatefulSets {
-    async fn carry_out(
+    async fn execute(
         &self,
         view: &View<'_>,
         (current, newest): (PodTemplateSpec, PodTemplateSpec),
@@ -98,7 +98,7 @@ impl StatefulSets {
     ) -> Result<(), Error> {
         let set = view.set;
         for pod in &steps.label {
-            let Some(patch) = lost_label(pod) else { continue };
+            let Some(patch) = identity_patch(pod) else { continue };
             let Key { namespace, name } = Key::of(&**pod);
             let api: Api<PodView> = Api::namespaced(self.control.client.clone(), &namespace);
             let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
@@ -131,7 +131,7 @@ impl StatefulSets {
     }
 
     /// The current revision and those that pods use do not count towards the limit.
-    async fn drop_old(
+    async fn truncate_history(
         &self,
         set: &StatefulSet,
         history: &History,
@@ -143,7 +143,7 @@ impl StatefulSets {
         };
         let unused: Vec<_> = history.old.iter().filter(|one| !is_used(one)).cloned().collect();
         let limit = set.spec.revision_history_limit;
-        history::drop_old(&self.control.client, &unused, limit, |_| false).await
+        history::truncate_history(&self.control.client, &unused, limit, |_| false).await
     }
 
     /// The next name for the newest revision depends on this count.
@@ -151,7 +151,7 @@ impl StatefulSets {
         let mut status = set.status.clone().unwrap_or_default();
         status.collision_count = Some(set.collisions().unwrap_or(0).saturating_add(1));
         self.write_status(set, status).await?;
-        Err(Error::NotYet("the name of a revision is taken by another one".to_owned()))
+        Err(Error::Retry("the name of a revision is taken by another one".to_owned()))
     }
 
     async fn write_status(

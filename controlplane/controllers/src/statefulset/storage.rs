@@ -30,13 +30,13 @@ impl Storage {
         }
         for (ordinal, pod) in &view.pods {
             let is_wanted = view.ordinals().contains(ordinal);
-            if is_wanted || steps.shrinks {
-                self.keep_owners(view, *ordinal, pod).await?;
+            if is_wanted || steps.scales_down {
+                self.update_owners(view, *ordinal, pod).await?;
             }
             // Somebody may have deleted a claim that the pod still waits for.
             if is_wanted && phase_of(pod) == "Pending" && pod.metadata.deletion_timestamp.is_none()
             {
-                self.make(view, *ordinal, pod).await?;
+                self.create_claims(view, *ordinal, pod).await?;
             }
         }
         for (ordinal, _) in &steps.create {
@@ -44,8 +44,9 @@ impl Storage {
             let name = Some(format!("{name}-{ordinal}"));
             let metadata = ObjectMeta { name, ..ObjectMeta::default() };
             let pod = PodView { metadata, ..PodView::default() };
-            if let Err(error) = self.make(view, *ordinal, &pod).await {
-                let message = said("Create Pod", &pod, view, &format!("failed error: {error}"));
+            if let Err(error) = self.create_claims(view, *ordinal, &pod).await {
+                let message =
+                    event_message("Create Pod", &pod, view, &format!("failed error: {error}"));
                 self.events.note(view.set, EventType::Warning, "FailedCreate", "", message);
                 return Err(error);
             }
@@ -59,10 +60,15 @@ impl Storage {
     }
 
     /// Creates a pod's missing claims.
-    async fn make(&self, view: &View<'_>, ordinal: i32, pod: &PodView) -> Result<(), Error> {
+    async fn create_claims(
+        &self,
+        view: &View<'_>,
+        ordinal: i32,
+        pod: &PodView,
+    ) -> Result<(), Error> {
         for (_, claim) in claims(view.set, ordinal) {
             if let Some(there) = self.cache.get(&Key::of(&claim)) {
-                obstacle(&there, pod).map_or(Ok(()), |why| Err(Error::NotYet(why)))?;
+                obstacle(&there, pod).map_or(Ok(()), |why| Err(Error::Retry(why)))?;
                 continue;
             }
             let (api, name) = self.api(&claim);
@@ -78,16 +84,21 @@ impl Storage {
                 }
             };
             let for_pod = if made.is_ok() { "Pod" } else { "for Pod" };
-            let message = said(&format!("Create Claim {name} {for_pod}"), pod, view, &end);
+            let message = event_message(&format!("Create Claim {name} {for_pod}"), pod, view, &end);
             self.events.note(view.set, kind, reason, "", message);
             made.map_err(|error| {
-                Error::NotYet(format!("failed to create PVC {name}: {}", message_of(&error)))
+                Error::Retry(format!("failed to create PVC {name}: {}", message_of(&error)))
             })?;
         }
         Ok(())
     }
 
-    async fn keep_owners(&self, view: &View<'_>, ordinal: i32, pod: &PodView) -> Result<(), Error> {
+    async fn update_owners(
+        &self,
+        view: &View<'_>,
+        ordinal: i32,
+        pod: &PodView,
+    ) -> Result<(), Error> {
         for (_, claim) in claims(view.set, ordinal) {
             let Some(claim) = self.cache.get(&Key::of(&claim)) else { continue };
             let (api, name) = self.api(&claim);
@@ -114,7 +125,7 @@ impl Storage {
     }
 }
 
-fn said(what: &str, pod: &PodView, view: &View<'_>, end: &str) -> String {
+fn event_message(what: &str, pod: &PodView, view: &View<'_>, end: &str) -> String {
     let (pod, set) = (pod.metadata.name.as_deref(), view.set.metadata.name.as_deref());
     format!("{what} {} in StatefulSet {} {end}", pod.unwrap_or_default(), set.unwrap_or_default())
 }

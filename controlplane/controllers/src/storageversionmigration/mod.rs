@@ -1,7 +1,7 @@
 //! Carries out StorageVersionMigrations (KEP-4192). Each object gets an empty patch, on which the API
 //! server stores it again if it has an old version or encryption key.
 //!
-//! A pass that is interrupted starts over. Objects that are done cost a request then, but no write.
+//! A sync that is interrupted starts over. Objects that are done cost a request then, but no write.
 
 mod plan;
 
@@ -22,9 +22,9 @@ use serde_json::json;
 
 use self::plan::Phase;
 use crate::caches::Watched;
+use crate::consistency::live;
 use crate::discovery::ServedKinds;
 use crate::error::{Error, code_of, ignore_not_found, message_of};
-use crate::frame::live;
 use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
 

@@ -20,7 +20,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use self::plan::{EvictionStep, Fate};
+use self::plan::{Decision, EvictionStep};
 use crate::error::{Error, ignore_not_found};
 use crate::pods::{is_active, node_of};
 use crate::worker::Reconcile;
@@ -91,14 +91,14 @@ impl Reconcile for TaintEviction {
         }
         let seen = *self.first_seen.lock().entry(key.clone()).or_insert_with(now);
         match plan::plan(&pod, &taints, seen, now()) {
-            Fate::Stays => Ok(None),
-            Fate::StaysFor(wait) => Ok(Some(wait)),
-            Fate::Goes => {
+            Decision::Keep => Ok(None),
+            Decision::EvictAfter(wait) => Ok(Some(wait)),
+            Decision::Evict => {
                 // The taint may have been removed since.
                 let live = Api::<Node>::all(self.client.clone()).get_opt(node_of(&pod)).await?;
                 let taints = live.as_ref().map_or(taints, no_execute);
                 if taints.is_empty()
-                    || !matches!(plan::plan(&pod, &taints, seen, now()), Fate::Goes)
+                    || !matches!(plan::plan(&pod, &taints, seen, now()), Decision::Evict)
                 {
                     return Err(Error::CacheBehind);
                 }

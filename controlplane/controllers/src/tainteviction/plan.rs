@@ -15,19 +15,19 @@ use crate::pods::{condition, created, is_active};
 use crate::taints::tolerates;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
-    Stays,
-    StaysFor(Duration),
-    Goes,
+pub(crate) enum Decision {
+    Keep,
+    EvictAfter(Duration),
+    Evict,
 }
 
 /// `seen` stands in for a missing `timeAdded`.
 ///
 /// Differs from Kubernetes: `tolerationSeconds` runs from `timeAdded` rather than from when the
 /// controller saw the taint, so a restart does not reset it.
-pub(crate) fn plan(pod: &PodView, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Fate {
+pub(crate) fn plan(pod: &PodView, taints: &[Taint], seen: Timestamp, now: Timestamp) -> Decision {
     if !is_active(pod) {
-        return Fate::Stays;
+        return Decision::Keep;
     }
     let tolerations =
         pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
@@ -41,12 +41,12 @@ fn stay(
     created: Timestamp,
     seen: Timestamp,
     now: Timestamp,
-) -> Fate {
+) -> Decision {
     let mut shortest: Option<i64> = None;
     for taint in taints {
         // The first toleration that matches decides.
         let Some(toleration) = tolerations.iter().find(|one| tolerates(one, taint)) else {
-            return Fate::Goes;
+            return Decision::Evict;
         };
         let Some(seconds) = toleration.toleration_seconds else { continue };
         // A pod that came after a taint gets its full tolerationSeconds, too.
@@ -55,9 +55,9 @@ fn stay(
         shortest = Some(shortest.map_or(left, |shortest| shortest.min(left)));
     }
     match shortest {
-        None => Fate::Stays,
-        Some(left) if left <= 0 => Fate::Goes,
-        Some(left) => Fate::StaysFor(Duration::from_millis(left as u64)),
+        None => Decision::Keep,
+        Some(left) if left <= 0 => Decision::Evict,
+        Some(left) => Decision::EvictAfter(Duration::from_millis(left as u64)),
     }
 }
 
@@ -85,9 +85,9 @@ pub(crate) fn device_stay(
         value: it.value,
     });
     match stay(&tolerations, &taints.collect::<Vec<_>>(), Timestamp::UNIX_EPOCH, seen, now) {
-        Fate::Stays => None,
-        Fate::StaysFor(wait) => Some(wait),
-        Fate::Goes => Some(Duration::ZERO),
+        Decision::Keep => None,
+        Decision::EvictAfter(wait) => Some(wait),
+        Decision::Evict => Some(Duration::ZERO),
     }
 }
 
@@ -150,29 +150,29 @@ mod tests {
             "effect": "NoExecute", "tolerationSeconds": 300});
         let for_ever = json!({"operator": "Exists"});
         for (tolerations, taints, second, fate) in [
-            (json!([]), json!([unreachable]), 100, Fate::Goes),
+            (json!([]), json!([unreachable]), 100, Decision::Evict),
             (
                 json!([five_minutes]),
                 json!([unreachable]),
                 100,
-                Fate::StaysFor(Duration::from_secs(300)),
+                Decision::EvictAfter(Duration::from_secs(300)),
             ),
             (
                 json!([five_minutes]),
                 json!([unreachable]),
                 399,
-                Fate::StaysFor(Duration::from_secs(1)),
+                Decision::EvictAfter(Duration::from_secs(1)),
             ),
-            (json!([five_minutes]), json!([unreachable]), 400, Fate::Goes),
-            (json!([five_minutes]), json!([unreachable, other]), 100, Fate::Goes),
-            (json!([for_ever, five_minutes]), json!([unreachable]), 9_999, Fate::Stays),
-            (json!([for_ever]), json!([unreachable, other]), 9_999, Fate::Stays),
-            (json!([{"key": "other", "value": "y"}]), json!([other]), 100, Fate::Goes),
+            (json!([five_minutes]), json!([unreachable]), 400, Decision::Evict),
+            (json!([five_minutes]), json!([unreachable, other]), 100, Decision::Evict),
+            (json!([for_ever, five_minutes]), json!([unreachable]), 9_999, Decision::Keep),
+            (json!([for_ever]), json!([unreachable, other]), 9_999, Decision::Keep),
+            (json!([{"key": "other", "value": "y"}]), json!([other]), 100, Decision::Evict),
             (
                 json!([{"key": "other", "value": "x", "tolerationSeconds": 10}]),
                 json!([other]),
                 105,
-                Fate::StaysFor(Duration::from_secs(5)),
+                Decision::EvictAfter(Duration::from_secs(5)),
             ),
         ] {
             let parse = |value: Value| serde_json::from_value(value).unwrap();
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn the_longest_toleration_and_a_taint_from_the_future_do_not_overflow() {
         let pod = tolerating(&json!([{"operator": "Exists", "tolerationSeconds": i64::MAX}]));
-        assert!(matches!(plan(&pod, &taint_since(9), at(0), at(0)), Fate::StaysFor(_)));
+        assert!(matches!(plan(&pod, &taint_since(9), at(0), at(0)), Decision::EvictAfter(_)));
     }
 
     /// SYNC-1: each second there is a new controller, which gets as far as one request.
@@ -209,7 +209,7 @@ mod tests {
     fn restarts_neither_prolong_the_stay_nor_skip_the_mark() {
         let mut pod = tolerating(&json!([{"operator": "Exists", "tolerationSeconds": 30}]));
         for now in (100..140).map(at) {
-            if plan(&pod, &taint_since(100), now, now) != Fate::Goes {
+            if plan(&pod, &taint_since(100), now, now) != Decision::Evict {
                 continue;
             }
             match eviction(&pod, "Reason", "Manager", now).remove(0) {

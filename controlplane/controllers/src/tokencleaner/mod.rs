@@ -41,7 +41,7 @@ impl Reconcile for TokenCleaner {
         let Some(secret) = self.secrets.get(key) else { return Ok(None) };
         match plan::plan(&secret, now()) {
             TokenExpiry::Keep => return Ok(None),
-            TokenExpiry::LookAgain(wait) => return Ok(Some(wait)),
+            TokenExpiry::RequeueAfter(wait) => return Ok(Some(wait)),
             TokenExpiry::Delete => {}
         }
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &key.namespace);

@@ -9,7 +9,7 @@ use kijabi_credentials::TokenSecret;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TokenExpiry {
     Keep,
-    LookAgain(Duration),
+    RequeueAfter(Duration),
     Delete,
 }
 
@@ -17,7 +17,7 @@ pub(super) fn plan(secret: &Secret, now: Timestamp) -> TokenExpiry {
     match read(secret).remaining(now) {
         None => TokenExpiry::Keep,
         Some(left) if left.is_zero() => TokenExpiry::Delete,
-        Some(left) => TokenExpiry::LookAgain(left.unsigned_abs()),
+        Some(left) => TokenExpiry::RequeueAfter(left.unsigned_abs()),
     }
 }
 
@@ -42,7 +42,7 @@ mod tests {
                 k8s_openapi::ByteString(expiration.as_bytes().to_vec())}});
             serde_json::from_value::<Secret>(data).unwrap()
         };
-        let minute = TokenExpiry::LookAgain(Duration::from_secs(60));
+        let minute = TokenExpiry::RequeueAfter(Duration::from_secs(60));
         for (expiration, step) in [
             ("", TokenExpiry::Keep),
             ("1970-01-01T00:01:00Z", minute),

@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::time::millis_between;
 
-use crate::job::end_of;
+use crate::job::finished_condition;
 
 /// The milliseconds left of a finished Job's TTL.
 pub(super) fn left(job: &Job, now: Timestamp) -> Option<i64> {
@@ -12,7 +12,7 @@ pub(super) fn left(job: &Job, now: Timestamp) -> Option<i64> {
         return None;
     }
     let seconds = job.spec.as_ref()?.ttl_seconds_after_finished?;
-    let ended = end_of(job)?.last_transition_time.as_ref()?.0;
+    let ended = finished_condition(job)?.last_transition_time.as_ref()?.0;
     Some(i64::from(seconds) * 1_000 - millis_between(ended, now))
 }
 

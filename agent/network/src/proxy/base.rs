@@ -6,10 +6,10 @@ use kijabi_common::ip::IpNet;
 
 use super::dns::LocalDns;
 use super::reserved;
-use crate::nft::{TableId, Words as _};
+use crate::nft::{Syntax as _, TableId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Frame {
+pub(super) struct BaseChains {
     pub(super) table: TableId,
     /// This node's own devices, whose names start like those of other agents'.
     pub(super) bridge: String,
@@ -24,9 +24,9 @@ pub(super) struct Frame {
     pub(super) is_only_for_dns: bool,
 }
 
-// === impl Frame ===
+// === impl BaseChains ===
 
-impl Frame {
+impl BaseChains {
     /// The base chains, and those that all Services share.
     pub(super) fn chains(&self, text: &mut String) {
         let Self { bridge, tunnel, table: TableId { family, .. }, .. } = self;

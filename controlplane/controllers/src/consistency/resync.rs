@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 const PERIOD: Duration = Duration::from_secs(10 * 60);
 /// Caches relist together after an outage. Those within this time cause one resync.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_PERIOD: Duration = Duration::from_secs(1);
 
 /// Calls `queue_all` for as long as the caches behind `listed`, at least one, exist.
 pub(crate) async fn run(mut listed: Vec<watch::Receiver<bool>>, queue_all: impl Fn()) {
@@ -24,7 +24,7 @@ pub(crate) async fn run(mut listed: Vec<watch::Receiver<bool>>, queue_all: impl 
         if let Ok((Err(_), ..)) = tokio::time::timeout(jitter(PERIOD, 1.0..2.0), relist).await {
             return;
         }
-        tokio::time::sleep(GATHER).await;
+        tokio::time::sleep(BATCH_PERIOD).await;
         listed.iter_mut().for_each(watch::Receiver::mark_unchanged);
         queue_all();
     }
@@ -42,7 +42,7 @@ mod tests {
         let lists = async {
             for expected in [0, 1] {
                 cache.send_replace(true);
-                tokio::time::sleep(GATHER * 2).await;
+                tokio::time::sleep(BATCH_PERIOD * 2).await;
                 assert_eq!(calls.get(), expected);
             }
             tokio::time::sleep(PERIOD * 2).await;

@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 /// The count, or the percentage of `of`, rounded up or down.
-pub(crate) fn portion(value: &IntOrString, of: i32, up: bool) -> i32 {
+pub(crate) fn int_or_percent(value: &IntOrString, of: i32, up: bool) -> i32 {
     match value {
         IntOrString::Int(number) => *number,
         IntOrString::String(text) => {

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use crate::dns::{POD_CONTAINER, POD_IMAGE};
 
 #[derive(Clone, Debug, Default, Deserialize)]
-pub(super) struct SeenPod {
+pub(super) struct PodView {
     metadata: ObjectMeta,
     #[serde(default)]
     spec: Spec,
@@ -68,21 +68,21 @@ pub(super) struct Member {
     /// Its named ports: name, protocol as `nft` writes it, and number.
     pub(super) ports: Vec<(String, &'static str, u16)>,
     /// Whether it runs on this node.
-    pub(super) is_here: bool,
+    pub(super) is_local: bool,
 }
 
-// === impl SeenPod ===
+// === impl PodView ===
 
-kijabi_client::stands_for_pods!(SeenPod);
+kijabi_client::stands_for_pods!(PodView);
 
-impl SeenPod {
+impl PodView {
     /// `None` if it has no pod IP of this family, or the IP may have been reused.
     pub(super) fn member(&self, node: &str, family: Family) -> Option<Member> {
-        let is_over = is_terminal(self.status.phase.as_deref());
+        let is_finished = is_terminal(self.status.phase.as_deref());
         let all = self.status.pod_ip.iter().chain(self.status.pod_ips.iter().map(|it| &it.ip));
         let address =
             Dual::among(all.filter_map(|it| it.parse().ok())).and_then(|it| it.of(family));
-        address.filter(|_| !is_over && !self.spec.host_network && !self.is_built_in_dns())?;
+        address.filter(|_| !is_finished && !self.spec.host_network && !self.is_built_in_dns())?;
         let ports = self.spec.containers.iter().flat_map(|container| &container.ports);
         let ports = ports.filter_map(|port| {
             let protocol = protocol(port.protocol.as_deref())?;
@@ -93,7 +93,7 @@ impl SeenPod {
             labels: self.metadata.labels.clone().unwrap_or_default(),
             address,
             ports: ports.collect(),
-            is_here: self.spec.node_name.as_deref() == Some(node),
+            is_local: self.spec.node_name.as_deref() == Some(node),
         })
     }
 
@@ -121,7 +121,7 @@ impl Member {
             labels: pod.metadata.labels.clone().unwrap_or_default(),
             address: Some(address),
             ports: ports.collect(),
-            is_here: true,
+            is_local: true,
         }
     }
 }

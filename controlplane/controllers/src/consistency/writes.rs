@@ -20,7 +20,7 @@ use crate::error::{Error, code_of};
 
 /// A confirmed write that the cache still lacks after this time is compared with a live list.
 const VERIFY_AFTER: Duration = Duration::from_secs(30);
-/// From this many records on, those of keys that never had another pass are dropped.
+/// From this many records on, those of keys that never had another sync are dropped.
 const SWEEP_FROM: usize = 1024;
 
 /// One controller's writes to objects of one kind, by a key of its choice. The objects are in the key's
@@ -116,7 +116,7 @@ impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
         }
     }
 
-    /// Ends the pass unless the cache is current. Call this before reading the cache.
+    /// Ends the sync unless the cache is current. Call this before reading the cache.
     pub(crate) async fn require(&self, key: &Key) -> Result<(), Error> {
         match self.check(key).await? {
             Visibility::Current => Ok(()),
@@ -124,7 +124,7 @@ impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
         }
     }
 
-    /// For a pass that can do part of its work in any case. Call this before reading the cache.
+    /// For a sync that can do part of its work in any case. Call this before reading the cache.
     pub(crate) async fn check(&self, key: &Key) -> kube::Result<Visibility> {
         let (visibility, now) = (self.visibility(key), clock::now());
         if !self

@@ -17,15 +17,15 @@ type Listener = Box<dyn Fn(&str) + Send + Sync>;
 type RemovalListener = Box<dyn Fn(&str, &str) + Send + Sync>;
 
 #[derive(Default)]
-pub(crate) struct Census {
-    numbers: Mutex<Numbers>,
+pub(crate) struct ObjectCounts {
+    state: Mutex<State>,
     listeners: RwLock<Vec<Listener>>,
     /// Each with its kind.
     removal_listeners: RwLock<Vec<(&'static str, RemovalListener)>>,
 }
 
 #[derive(Default)]
-struct Numbers {
+struct State {
     /// The kinds that have listed, by group and plural.
     listed: BTreeMap<(String, String), ApiResource>,
     /// The resource version that each watch has reached.
@@ -34,7 +34,7 @@ struct Numbers {
     counts: BTreeMap<(String, String, String), usize>,
 }
 
-impl Census {
+impl ObjectCounts {
     /// Calls `listener` for each later change. It must not block.
     pub(crate) fn subscribe(&self, listener: impl Fn(&str) + Send + Sync + 'static) {
         self.listeners.write().push(Box::new(listener));
@@ -51,16 +51,15 @@ impl Census {
 
     /// How many objects of a resource there are in a namespace, if that is known.
     pub(crate) fn count(&self, group: &str, plural: &str, namespace: &str) -> Option<usize> {
-        let numbers = self.numbers.lock();
-        let ApiResource { kind, .. } =
-            numbers.listed.get(&(group.to_owned(), plural.to_owned()))?;
-        let place = (group.to_owned(), kind.clone(), namespace.to_owned());
-        Some(numbers.counts.get(&place).copied().unwrap_or(0))
+        let state = self.state.lock();
+        let ApiResource { kind, .. } = state.listed.get(&(group.to_owned(), plural.to_owned()))?;
+        let key = (group.to_owned(), kind.clone(), namespace.to_owned());
+        Some(state.counts.get(&key).copied().unwrap_or(0))
     }
 
     /// A resource, if it has listed.
     pub(crate) fn resource(&self, group: &str, plural: &str) -> Option<ApiResource> {
-        self.numbers.lock().listed.get(&(group.to_owned(), plural.to_owned())).cloned()
+        self.state.lock().listed.get(&(group.to_owned(), plural.to_owned())).cloned()
     }
 
     /// Every object last written at or before this resource version is counted, and in the graph.
@@ -70,8 +69,8 @@ impl Census {
 
     /// Where a watch stores that version. It holds for all API versions of the resource.
     pub(super) fn progress(&self, resource: &ApiResource) -> Arc<AtomicU64> {
-        let place = (resource.group.clone(), resource.plural.clone());
-        self.numbers.lock().versions.entry(place).or_default().clone()
+        let key = (resource.group.clone(), resource.plural.clone());
+        self.state.lock().versions.entry(key).or_default().clone()
     }
 
     pub(super) fn add(&self, object: &Identity) {
@@ -88,27 +87,27 @@ impl Census {
     fn change(&self, object: &Identity, change: impl FnOnce(usize) -> usize) {
         let Some(namespace) = &object.namespace else { return };
         let group = object.group().to_owned();
-        let place = (group, object.kind.clone(), namespace.clone());
+        let key = (group, object.kind.clone(), namespace.clone());
         {
-            let counts = &mut self.numbers.lock().counts;
-            match change(counts.get(&place).copied().unwrap_or(0)) {
-                0 => drop(counts.remove(&place)),
-                count => drop(counts.insert(place, count)),
+            let counts = &mut self.state.lock().counts;
+            match change(counts.get(&key).copied().unwrap_or(0)) {
+                0 => drop(counts.remove(&key)),
+                count => drop(counts.insert(key, count)),
             }
         }
-        self.tell(namespace);
+        self.notify(namespace);
     }
 
     /// Marks the kind's initial list as complete.
     pub(super) fn listed(&self, kind: &ServedKind) {
-        let place = (kind.resource.group.clone(), kind.resource.plural.clone());
-        let known = self.numbers.lock().listed.insert(place, kind.resource.clone());
+        let key = (kind.resource.group.clone(), kind.resource.plural.clone());
+        let known = self.state.lock().listed.insert(key, kind.resource.clone());
         if known.is_none() {
-            self.tell("");
+            self.notify("");
         }
     }
 
-    fn tell(&self, namespace: &str) {
+    fn notify(&self, namespace: &str) {
         self.listeners.read().iter().for_each(|listener| listener(namespace));
     }
 }
@@ -121,9 +120,9 @@ mod tests {
 
     #[test]
     fn a_number_is_known_once_the_kind_has_listed() {
-        let (census, told) = (Census::default(), Arc::new(Mutex::new(Vec::new())));
+        let (object_counts, told) = (ObjectCounts::default(), Arc::new(Mutex::new(Vec::new())));
         let to = told.clone();
-        census.subscribe(move |namespace| to.lock().push(namespace.to_owned()));
+        object_counts.subscribe(move |namespace| to.lock().push(namespace.to_owned()));
         let boat = Identity {
             api_version: "example.com/v1".into(),
             kind: "Boat".into(),
@@ -131,8 +130,8 @@ mod tests {
             name: "b".into(),
             uid: "1".into(),
         };
-        census.add(&boat);
-        assert_eq!(census.count("example.com", "boats", "g"), None);
+        object_counts.add(&boat);
+        assert_eq!(object_counts.count("example.com", "boats", "g"), None);
         let resource = ApiResource {
             group: "example.com".into(),
             version: "v1".into(),
@@ -140,12 +139,12 @@ mod tests {
             kind: "Boat".into(),
             plural: "boats".into(),
         };
-        census.listed(&ServedKind { resource, is_namespaced: true, verbs: Vec::new() });
-        census.add(&boat);
-        assert_eq!(census.count("example.com", "boats", "g"), Some(2));
-        census.remove(&boat);
-        assert_eq!(census.count("example.com", "boats", "g"), Some(1));
-        assert_eq!(census.count("example.com", "boats", "h"), Some(0));
+        object_counts.listed(&ServedKind { resource, is_namespaced: true, verbs: Vec::new() });
+        object_counts.add(&boat);
+        assert_eq!(object_counts.count("example.com", "boats", "g"), Some(2));
+        object_counts.remove(&boat);
+        assert_eq!(object_counts.count("example.com", "boats", "g"), Some(1));
+        assert_eq!(object_counts.count("example.com", "boats", "h"), Some(0));
         assert_eq!(*told.lock(), ["g", "", "g", "g"]);
     }
 }

@@ -48,7 +48,7 @@ pub(crate) async fn wait_for(
             pause = POLL.after(pause);
         }
     };
-    let late = |_| Error::NotYet(format!("the watch of {} is late", resource.plural));
+    let late = |_| Error::Retry(format!("the watch of {} is late", resource.plural));
     tokio::time::timeout(WAIT_MAX, reached).await.map_err(late)
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn each_unseen(
         Ok(Err(error)) => message_of(&error),
         Err(elapsed) => elapsed.to_string(),
     };
-    Err(Error::NotYet(format!("cannot list {}: {why}", resource.plural)))
+    Err(Error::Retry(format!("cannot list {}: {why}", resource.plural)))
 }
 
 async fn list(
