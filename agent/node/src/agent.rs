@@ -1,7 +1,5 @@
-//! Joins the parts of one node: runtime, Node object, pod workers, server.
-//!
-//! Must not know: how any of them works. A newcomer's trap: the order matters only once, at the
-//! start; afterwards each part lives on its own and ends with the shutdown.
+//! Starts the parts of a node: runtime, Node object, pod workers, network and server. Order matters
+//! only at startup; afterwards each part runs independently until shutdown.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,9 +37,9 @@ use crate::volume::image::Mounter;
 use crate::volume::local_path::LocalPath;
 use crate::{AddOns, Config, Error};
 
-/// How often our containerd is looked at.
+/// How often the managed containerd is checked.
 const RUNTIME_LOOK_EVERY: Duration = Duration::from_secs(2);
-/// How long pods wait for the first services.
+/// How long pods wait for the proxy's first sync.
 const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a stopping agent waits for containers that are being started.
 const STARTS_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -60,7 +58,7 @@ pub async fn run_with_admin(
     run_with_add_ons(config, AddOns::default(), admin, shutdown).await
 }
 
-/// The same beside add-ons that do a part of the work.
+/// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
 pub async fn run_with_add_ons(
     config: Config,
     add_ons: AddOns,
@@ -110,7 +108,7 @@ pub async fn run_with_add_ons(
     keep_room(&shared, &paths, &shutdown);
     manage_host(&config, &shared, &shutdown);
     follow_volumes(&config, &shared, &paths, &shutdown);
-    // The node's heartbeat does not wait for the network: it says what is missing.
+    // The heartbeat does not wait for the network, so that it can report what is missing.
     let (heart, beating) = (heartbeat, shutdown.clone());
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
     let proxy = network.start(node, dns).await?;
@@ -120,7 +118,7 @@ pub async fn run_with_add_ons(
     } else {
         tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()))
     };
-    // A program that starts asks the API at once; one that has to wait for it gives up.
+    // Many programs call the API at startup, and exit if its Service does not work yet.
     let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_are_there).await;
     let _ = node_ready.send(());
     // A node whose pod dispatcher has failed must not go on reporting itself as ready.
@@ -256,7 +254,7 @@ fn manage_host(config: &Config, shared: &Arc<Shared>, shutdown: &Shutdown) {
     });
 }
 
-/// Follows the CSI drivers of this node and its own folders for volumes.
+/// Starts the CSI plugin manager and the `local-path` volume manager.
 fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
     if let Some(volumes) = &shared.volumes {
         let registry = volumes.follow_drivers(Some(config.client.clone()), shutdown.clone());
@@ -273,7 +271,7 @@ fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown
     );
 }
 
-/// Keeps pods from filling the node up.
+/// Starts log rotation and the eviction manager.
 fn keep_room(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
     tasks::spawn("log-rotation", rotate_logs(shared.clone(), shutdown.clone()));
     let (node, data, shutdown) = (shared.clone(), paths.data.clone(), shutdown.clone());
@@ -326,7 +324,7 @@ fn shared(
     })
 }
 
-/// Starts our containerd again if it is gone. Containers do not notice: their shims hold them.
+/// Restarts the managed containerd if it exits. Containers survive that, thanks to their shims.
 async fn watch_runtime(paths: Paths) {
     loop {
         tokio::time::sleep(RUNTIME_LOOK_EVERY).await;

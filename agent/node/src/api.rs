@@ -1,8 +1,8 @@
-//! The few things the pod workers ask of the Kubernetes API, behind a trait.
+//! The Kubernetes API as the pod workers use it: [`Kube`] in production, another [`ObjectSource`]
+//! in tests.
 //!
-//! [`Kube`] is the real API; tests put their own objects behind [`ObjectSource`]. Must not know:
-//! what a worker does with an object. A newcomer's trap: `None` means "does not exist", which an
-//! optional reference accepts; an error means "not known", which nobody may take for "no".
+//! `None` means that an object does not exist, which an optional reference tolerates. An error
+//! means that its state is unknown, and must never be treated as absence.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,13 +25,13 @@ use kube::core::{Request, Resource as _};
 use kube::runtime::watcher;
 use serde_json::Value;
 
-/// Why the API did not do what it was asked.
+/// A failed API request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApiError {
     /// The object does not exist (any more).
     #[error("{0}")]
     NotFound(String),
-    /// It is another object by now (uid or version).
+    /// A UID or resource version precondition failed.
     #[error("{0}")]
     Conflict(String),
     /// Anything else; trying again may help.
@@ -69,7 +69,7 @@ impl From<kube::Error> for ApiError {
 /// A change of the pods bound to a node.
 #[derive(Clone, Debug)]
 pub enum PodChange {
-    /// All there are; what is not among them is gone.
+    /// A full list, which replaces all earlier state.
     Listed(Vec<Pod>),
     /// New or changed.
     Applied(Box<Pod>),
@@ -77,14 +77,14 @@ pub enum PodChange {
     Deleted(Box<Pod>),
 }
 
-/// What becomes of one object, from its present state on; `None`: it does not exist. After an error
-/// the stream goes on as soon as it is asked again, so whoever reads it waits between two errors.
+/// An object's current and later states; `None` while it does not exist. The stream retries as soon
+/// as it is polled after an error, so the reader must back off.
 pub type ObjectChanges<K> = BoxStream<'static, Result<Option<K>, ApiError>>;
 
 /// Objects of the Kubernetes API.
 #[async_trait::async_trait]
 pub trait ObjectSource: Send + Sync + 'static {
-    /// The pods bound to a node, for ever.
+    /// Watches the pods bound to a node.
     fn pods(&self, node: &str) -> BoxStream<'static, PodChange>;
     /// A ConfigMap.
     async fn config_map(&self, ns: &str, name: &str) -> Result<Option<ConfigMap>, ApiError>;
@@ -94,7 +94,7 @@ pub trait ObjectSource: Send + Sync + 'static {
     async fn claim(&self, ns: &str, name: &str) -> Result<Option<PersistentVolumeClaim>, ApiError>;
     /// A PersistentVolume.
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiError>;
-    /// What a CSI driver says of itself.
+    /// A CSIDriver.
     async fn csi_driver(&self, name: &str) -> Result<Option<CSIDriver>, ApiError>;
     /// A VolumeAttachment.
     async fn attachment(&self, name: &str) -> Result<Option<VolumeAttachment>, ApiError>;
@@ -134,7 +134,7 @@ pub trait ObjectSource: Send + Sync + 'static {
     async fn delete_pod(&self, ns: &str, name: &str, uid: &str) -> Result<(), ApiError>;
     /// Records an event.
     async fn create_event(&self, event: &Event) -> Result<(), ApiError>;
-    /// Counts an event again.
+    /// Updates a repeated event.
     async fn patch_event(&self, ns: &str, name: &str, patch: &Value) -> Result<(), ApiError>;
 }
 
@@ -146,7 +146,7 @@ pub struct Kube {
 }
 
 impl Kube {
-    /// Services are taken from the cache, everything else is asked for when it is needed.
+    /// Services come from the cache; all other objects are read on demand.
     pub fn new(client: kube::Client, services: Arc<Cache<Service>>) -> Self {
         Self { client, services }
     }
@@ -170,7 +170,7 @@ impl ObjectSource for Kube {
         let pod = |pod: Decoded<Pod>| {
             pod.unwrap_or_else(|meta| Pod { metadata: *meta, ..Pod::default() })
         };
-        // A list arrives pod by pod between Init and InitDone; it is one change for us.
+        // Collects the events between Init and InitDone into one change.
         let listed: Option<Vec<Pod>> = None;
         let changes = stream.scan(listed, move |listed, event| {
             let change = match event {

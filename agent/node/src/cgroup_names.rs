@@ -1,4 +1,4 @@
-//! The paths of cgroups under either driver. Pure. A path that ends in `.slice` is systemd's.
+//! Cgroup paths under the cgroupfs and systemd drivers. A path that ends in `.slice` is systemd's.
 
 const SLICE: &str = ".slice";
 

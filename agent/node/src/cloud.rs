@@ -1,4 +1,4 @@
-//! What a Node says to a cloud controller manager, and what it leaves to it. Pure.
+//! The Node fields and taint for an external cloud controller manager.
 
 use std::net::IpAddr;
 
@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 const PROVIDED_ADDRESS: &str = "alpha.kubernetes.io/provided-node-ip";
 
-/// A node's place in a cloud.
+/// A node's cloud provider settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Cloud {
     /// Whether a cloud controller manager initializes the Node and keeps its addresses.
     pub external_provider: bool,
-    /// The machine's name in the cloud.
+    /// The Node's `spec.providerID`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider_id: Option<String>,
     /// The Node's `ExternalIP`.
@@ -25,7 +25,7 @@ pub struct Cloud {
 }
 
 impl Cloud {
-    /// Whether nothing was chosen.
+    /// Whether all fields have their defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }

@@ -1,4 +1,4 @@
-//! Digests as images and names of directories have them.
+//! SHA-256 digests in hexadecimal.
 
 use sha2::{Digest as _, Sha256};
 

@@ -1,7 +1,5 @@
-//! The downward API: a pod's own fields and resources as text. Pure.
-//!
-//! Used by env and by volumes. A newcomer's trap: whole maps (`metadata.labels`) are for files
-//! only, and are sorted and quoted there.
+//! The downward API, for environment variables and volumes. Whole maps such as `metadata.labels`
+//! are available only in volumes, sorted and quoted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,14 +10,14 @@ use kijabi_common::ip::Dual;
 use crate::pod_spec::{app_containers, effective, init_containers};
 use crate::quantity::{milli, units};
 
-/// What the fields need beside the pod.
+/// The values that are not in the Pod object.
 #[derive(Clone, Debug)]
 pub(crate) struct Around {
     /// The pod's addresses.
     pub(crate) pod_ips: Vec<String>,
     /// The node's address.
     pub(crate) host_ips: Dual<IpAddr>,
-    /// CPU in thousandths and bytes of memory, where a container has no limit.
+    /// Millicores and bytes of memory: the defaults for a container without limits.
     pub(crate) allocatable: (i64, i64),
     /// The same for ephemeral storage.
     pub(crate) storage_bytes: i64,

@@ -1,6 +1,5 @@
-//! Ephemeral containers: added to a pod that runs, to look into it. They are never started again.
-//!
-//! Owns: their form for everybody who knows containers only. Must not know: how containers are run.
+//! Converts ephemeral containers to ordinary ones for the rest of the agent. They are never
+//! restarted.
 
 use k8s_openapi::api::core::v1::{Container as Wanted, EphemeralContainer, Pod};
 
@@ -14,13 +13,13 @@ pub fn ephemeral_containers(pod: &Pod) -> Vec<Wanted> {
     all(pod).iter().cloned().map(plain).collect()
 }
 
-/// The container whose processes an ephemeral one sees, if it names any.
+/// Its `targetContainerName`, if set.
 pub(crate) fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     let found = all(pod).iter().find(|it| it.name == name)?;
     found.target_container_name.as_deref().filter(|target| !target.is_empty())
 }
 
-/// What may be set in an ephemeral container.
+/// Copies the fields that an ephemeral container may set.
 fn plain(it: EphemeralContainer) -> Wanted {
     Wanted {
         args: it.args,

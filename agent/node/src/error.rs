@@ -1,7 +1,5 @@
-//! What can go wrong in the agent, by what its caller can do about it.
-//!
-//! Errors that concern one pod stay with that pod's worker ([`crate::pod::Failure`]); only what
-//! concerns the node as a whole is here. The texts are shown to the user as they are.
+//! Errors of the node as a whole, whose messages users see. Those of one pod stay with its worker
+//! ([`crate::pod::Failure`]).
 
 use std::path::PathBuf;
 
@@ -26,7 +24,7 @@ pub enum Error {
         /// Its log file.
         log: PathBuf,
     },
-    /// A file or folder could not be used.
+    /// A file or directory could not be used.
     #[error("{path}: {source}")]
     File {
         /// The file.
@@ -39,16 +37,16 @@ pub enum Error {
     Command {
         /// The command.
         command: String,
-        /// Its exit and what it said.
+        /// Its exit status and output.
         reason: String,
     },
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error("{0}")]
     Config(String),
-    /// The runtime refused.
+    /// A runtime call failed.
     #[error(transparent)]
     Runtime(#[from] crate::runtime::RuntimeError),
-    /// The Kubernetes API refused.
+    /// An API request failed.
     #[error("kubernetes API: {0}")]
     Api(#[from] kube::Error),
     /// The node server could not start.

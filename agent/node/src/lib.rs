@@ -1,9 +1,7 @@
-//! The node agent: registers a Node and runs the pods bound to it through a CRI runtime.
+//! The node agent, Kijabi's kubelet: registers a Node and runs its pods through a CRI runtime. It
+//! is an ordinary client of the Kubernetes API.
 //!
-//! Owns: containerd's life cycle, pod workers, volumes, probes, the node server. Must not know:
-//! the store or the apiserver's inside; it is an ordinary Kubernetes client. A newcomer's trap:
-//! nothing is stopped when the agent stops. Containers outlive it and are adopted at the next
-//! start; only [`teardown`] removes them.
+//! Containers outlive the agent and are adopted at its next start. Only [`teardown`] removes them.
 
 pub mod api;
 mod blocking;
@@ -86,7 +84,7 @@ pub struct Config {
     pub node_name: String,
     /// A client that may act as this node.
     pub client: kube::Client,
-    /// The agent's own folder: containerd, pod volumes, logs. [`teardown`] removes it.
+    /// The agent's own directory: containerd, pod volumes, logs. [`teardown`] removes it.
     pub data_dir: PathBuf,
     /// Where add-ons look for plugin sockets and pods' volumes (the kubelet's `--root-dir`).
     pub kubelet_dir: PathBuf,
@@ -96,7 +94,7 @@ pub struct Config {
     pub cni: Option<ExternalCni>,
     /// This node's pod range. Without it the agent waits for `spec.podCIDR` of its Node.
     pub pod_cidr: Option<String>,
-    /// All pods' range: traffic from pods to elsewhere leaves under the node's address.
+    /// The cluster CIDR. Traffic from pods to other destinations is masqueraded.
     pub cluster_cidr: Option<String>,
     /// Backend, MTU and the other choices for the network.
     pub network: kijabi_network::Options,
@@ -131,7 +129,7 @@ pub struct Config {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct AddOns {
-    /// The node's place in a cloud.
+    /// The cloud provider settings.
     pub cloud: Cloud,
     /// Whether another server is the cluster DNS.
     pub dns: bool,

@@ -1,6 +1,4 @@
-//! Every bound of the agent by name. Must not know how a bound is enforced.
-//!
-//! Where a number is Kubernetes' own, the comment says so; changing it changes behaviour users see.
+//! The agent's limits and intervals. Users rely on those marked as Kubernetes' or the kubelet's.
 
 use std::time::Duration;
 
@@ -13,7 +11,7 @@ pub use kijabi_network::limits::{
 pub const PODS_MAX: u32 = 110;
 /// How often the runtime is listed for changes (the kubelet's PLEG period).
 pub const RELIST_EVERY: Duration = Duration::from_secs(1);
-/// How often a worker looks at its pod although nothing seems to have changed (kubelet: 1 min).
+/// The period of a pod's sync without changes (the kubelet's `syncFrequency`).
 pub const RESYNC_EVERY: Duration = Duration::from_secs(60);
 /// First wait before a crashed container is started again (the kubelet's).
 pub const BACKOFF_FIRST: Duration = Duration::from_secs(10);
@@ -99,7 +97,7 @@ pub const CSI_CALL_MAX: Duration = Duration::from_secs(120);
 pub const ATTACH_MAX: Duration = Duration::from_secs(10);
 /// Time for mounting an NFS export.
 pub const NFS_MOUNT_MAX: Duration = Duration::from_secs(120);
-/// Levels of folders in a volume that is given to a pod's group.
+/// The directory depth to which `fsGroup` is applied.
 pub const VOLUME_DEPTH_MAX: usize = 512;
 /// Files of one volume that are counted to find out how much it holds; the others are not.
 pub const DISK_ENTRIES_MAX: u64 = 2_000_000;
@@ -107,7 +105,7 @@ pub const DISK_ENTRIES_MAX: u64 = 2_000_000;
 pub const DISK_IMAGE_BYTES_MIN: u64 = 16 << 20;
 /// Largest margin above the eviction threshold that disk images leave free.
 pub const DISK_MARGIN_BYTES_MAX: u64 = 5 << 30;
-/// Parts of a subPath.
+/// Components of a subPath.
 pub const SUB_PATH_PARTS_MAX: usize = 64;
 /// Time for containerd to answer on its socket after a start.
 pub const CONTAINERD_START_MAX: Duration = Duration::from_secs(30);
@@ -115,7 +113,7 @@ pub const CONTAINERD_START_MAX: Duration = Duration::from_secs(30);
 pub const RUNTIME_CALL_MAX: Duration = Duration::from_secs(120);
 /// Time that an image pull may go without progress, and time for importing an archive at the start.
 pub const PULL_MAX: Duration = Duration::from_secs(900);
-/// Bytes of the runtime's refusal to serve a conversation that are passed on.
+/// Bytes that are passed on of the runtime's error response to a streaming request.
 pub const STREAM_REFUSAL_BYTES_MAX: usize = 64 * 1024;
 /// How often a trash that has volumes is compared with the API server's list.
 pub(crate) const TRASH_SYNC_PERIOD: Duration = Duration::from_secs(10);

@@ -1,8 +1,7 @@
-//! Container logs: CRI's line format, options of `kubectl logs`, and following a file.
+//! Reads and follows container logs in CRI's format, with the options of `kubectl logs`.
 //!
-//! Must not know: HTTP, or which file belongs to which container. A newcomer's trap: one line of
-//! output can be several lines of the file (`P` for a part, `F` for the end), and with timestamps
-//! only a whole line begins with one.
+//! One line of output may span several records (`P` for partial, `F` for the last), and only the
+//! first gets a timestamp.
 
 use std::io::SeekFrom;
 use std::path::{Path, PathBuf};
@@ -16,17 +15,17 @@ use tokio::sync::mpsc;
 
 use crate::limits::LOG_LINE_BYTES_MAX;
 
-/// How often a followed file is looked at for more.
+/// The poll interval when following.
 const FOLLOW_EVERY: Duration = Duration::from_millis(200);
-/// Block in which the end of a file is searched for line ends.
+/// The block size for scanning backwards for `tail`.
 const TAIL_BLOCK_BYTES: u64 = 64 * 1024;
 
-/// What part of a log is wanted, and how.
+/// The options of a log request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Go on as it grows.
+    /// Stream new lines.
     pub follow: bool,
-    /// Of the run before the present one.
+    /// Read the previous container instance's log.
     pub previous: bool,
     /// The last lines only.
     pub tail: Option<u64>,
@@ -130,7 +129,7 @@ struct Line<'a> {
     text: &'a [u8],
 }
 
-/// Takes a file's line apart. None: it is not in CRI's format (half-written, or not a log).
+/// `None` if the line is not in CRI's format, for example because it is half written.
 fn parse(line: &[u8]) -> Option<Line<'_>> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let mut parts = line.splitn(4, |byte| *byte == b' ');
@@ -143,7 +142,7 @@ fn parse(line: &[u8]) -> Option<Line<'_>> {
     (known && time.len() >= 20).then_some(Line { time, stream, partial, text })
 }
 
-/// Chooses lines and puts them together again.
+/// Filters records and joins partial lines.
 struct Selector<'a> {
     options: &'a LogOptions,
     left: u64,
@@ -186,8 +185,8 @@ impl<'a> Selector<'a> {
     }
 }
 
-/// Reads a log file into `out` until its end; with `follow` until `ended` says that nothing more
-/// will be written, or nobody listens any more.
+/// Sends a log file to `out`. With `follow`, continues until `ended` returns true or the receiver
+/// is dropped.
 pub async fn read<F, E>(
     path: PathBuf,
     options: LogOptions,
@@ -207,7 +206,7 @@ where
     let mut reader = BufReader::new(file);
     let mut line = Vec::new();
     loop {
-        // Asked before reading: what was written before the end is then surely read.
+        // Checked before reading, so that the container's last output is not missed.
         let is_ended = !options.follow || ended().await;
         loop {
             let limit = (LOG_LINE_BYTES_MAX - line.len()) as u64;
@@ -230,7 +229,7 @@ where
         if is_ended || out.is_closed() {
             return Ok(());
         }
-        // A rotated file is another file under the same name: read on there from its start.
+        // After a rotation, continue at the start of the new file.
         if let Some(next) = replaced(&reader, &path).await {
             reader = BufReader::new(next);
             line.clear();
@@ -243,7 +242,7 @@ where
     }
 }
 
-/// The file now under this name, if it is another than the one being read.
+/// The file at `path`, if it is no longer the one being read.
 async fn replaced(reader: &BufReader<File>, path: &Path) -> Option<File> {
     use std::os::unix::fs::MetadataExt as _;
 

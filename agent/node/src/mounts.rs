@@ -28,8 +28,8 @@ pub(crate) fn point_above(path: &Path) -> io::Result<PathBuf> {
     Ok(points.filter(|it| path.starts_with(it)).max().unwrap_or_default())
 }
 
-/// Detaches the mounts at and below `folder`, and checks that none is left. `stays` is asked with each
-/// mount point, relative to the folder.
+/// Detaches the mounts at and below `folder`, and checks that none is left. `stays` is asked with
+/// each mount point, relative to the directory.
 pub(crate) fn unmount_below(folder: &Path, stays: impl Fn(&Path) -> bool) -> io::Result<()> {
     let folder = as_in_table(folder)?;
     let mut tries = 0..3;

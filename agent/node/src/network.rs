@@ -27,7 +27,7 @@ use crate::{Config, Error, components};
 
 /// How often the Node is asked for its pod range while it has none.
 const POD_CIDR_EVERY: Duration = Duration::from_secs(1);
-/// After this time, the API counts as away.
+/// After this time, the API server is assumed to be unavailable.
 const REGISTRATION_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What the network of one node is made from.

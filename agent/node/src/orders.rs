@@ -1,4 +1,4 @@
-//! Orders to the workers of pods to end them: for an eviction, or because the machine shuts down.
+//! Requests to pod workers to kill their pod, for an eviction or a node shutdown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,43 +7,40 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Why a pod has to go.
+/// A request to kill a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
     /// The reason in the pod's status.
     pub reason: &'static str,
-    /// A sentence.
+    /// The message in the pod's status.
     pub message: String,
-    /// Whether it goes for the node's sake, not for its own doing.
+    /// Whether the pod gets the `DisruptionTarget` condition.
     pub is_disruption: bool,
-    /// How long it may take.
+    /// The grace period.
     pub grace: Duration,
 }
 
-/// How a pod's worker is woken, and what it was told.
+/// A worker's wake-up signal and its pending request.
 type Worker = (Arc<Notify>, Option<Order>);
 
-/// The orders to the workers of pods, by uid.
+/// The kill requests, by pod UID.
 #[derive(Debug, Default)]
 pub struct Orders(Mutex<BTreeMap<String, Worker>>);
 
 impl Orders {
-    /// Notes a pod's worker.
     pub(crate) fn register(&self, uid: &str, wake: &Arc<Notify>) {
         self.0.lock().insert(uid.to_owned(), (wake.clone(), None));
     }
 
-    /// Forgets a pod that is gone.
     pub(crate) fn forget(&self, uid: &str) {
         self.0.lock().remove(uid);
     }
 
-    /// What a worker was told.
     pub(crate) fn of(&self, uid: &str) -> Option<Order> {
         self.0.lock().get(uid)?.1.clone()
     }
 
-    /// Tells a worker to end its pod. False: it was told before, or there is none.
+    /// Asks a worker to kill its pod. Returns false if it was already asked or does not exist.
     pub(crate) fn give(&self, uid: &str, order: Order) -> bool {
         let mut all = self.0.lock();
         let Some((wake, place)) = all.get_mut(uid).filter(|it| it.1.is_none()) else {

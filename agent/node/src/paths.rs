@@ -7,7 +7,7 @@ use crate::digest::hex_sha256;
 /// Where everything of one agent is.
 #[derive(Clone, Debug)]
 pub struct Paths {
-    /// The agent's folder.
+    /// The agent's directory.
     pub data: PathBuf,
     /// containerd's configuration, log, images and state.
     pub containerd: PathBuf,
@@ -25,7 +25,7 @@ pub struct Paths {
     pub volumes: PathBuf,
     /// Logs, `<namespace>_<name>_<uid>/<container>/<attempt>.log`.
     pub logs: PathBuf,
-    /// Eight hex digits that name this folder's bridge, nft table and cgroup.
+    /// Eight hex digits that name this directory's bridge, nft table and cgroup.
     pub id: String,
 }
 
@@ -33,7 +33,7 @@ impl Paths {
     /// The layout below `data`, which need not exist yet.
     pub fn new(data: &Path) -> Self {
         let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-        // The mount table has resolved paths, and the id must not change once the folder exists.
+        // The mount table has resolved paths, and the id must not change once the directory exists.
         let resolve = |known: &Path| {
             let mut resolved = known.canonicalize().ok()?;
             resolved.extend(data.strip_prefix(known).ok()?);

@@ -1,4 +1,4 @@
-//! A pod's requests and limits as a whole, its quality-of-service class and its cgroup. Pure.
+//! A pod's total requests and limits, its QoS class and its cgroup.
 
 use k8s_openapi::api::core::v1::{Container as Wanted, Pod, ResourceRequirements};
 

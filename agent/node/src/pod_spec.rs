@@ -1,4 +1,4 @@
-//! Reads a pod's containers and their requests and limits from its spec. Pure.
+//! Reads containers, resources and object references from a pod's spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,12 +13,10 @@ pub(crate) fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// The pod's init containers.
 pub(crate) fn init_containers(pod: &Pod) -> &[Container] {
     pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default()
 }
 
-/// The pod's containers.
 pub(crate) fn app_containers(pod: &Pod) -> &[Container] {
     pod.spec.as_ref().map(|spec| spec.containers.as_slice()).unwrap_or_default()
 }
@@ -51,7 +49,7 @@ pub(crate) fn effective(pod: &Pod, container: &Container, name: &str) -> Bounds 
     (request, limit.or(bounds(pod_level(pod), name).1))
 }
 
-/// How long a pod's containers have to end when nothing else is asked for.
+/// `terminationGracePeriodSeconds`, defaulted.
 pub(crate) fn grace_of(pod: &Pod) -> Duration {
     let seconds = pod.spec.as_ref().and_then(|it| it.termination_grace_period_seconds);
     Duration::from_secs(seconds.unwrap_or(30).max(0) as u64)

@@ -1,4 +1,4 @@
-//! What kind of pod an object is, and how far it has come. Pure.
+//! Predicates on pods: ready, terminal, static, mirror and critical.
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 pub(crate) use kijabi_client::pods::has_ended;
@@ -8,7 +8,7 @@ use kube::ResourceExt as _;
 /// Hex digits in the UID of a static pod. The API server assigns UUIDs, which are longer.
 pub(crate) const UID_LENGTH: usize = 32;
 
-/// From this priority on a pod is critical and stays.
+/// Kubernetes' `SystemCriticalPriority`.
 pub(crate) const CRITICAL: i32 = 2_000_000_000;
 
 /// Whether the `Ready` condition is true.

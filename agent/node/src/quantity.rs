@@ -1,7 +1,5 @@
-//! Kubernetes quantities (`100m`, `1.5Gi`) as numbers. Pure.
-//!
-//! A newcomer's trap: results are rounded up, as Kubernetes rounds: `0.5` bytes is 1 byte, and
-//! `100u` CPU is one thousandth.
+//! Converts quantities such as `100m` or `1.5Gi` to integers. As in Kubernetes, they round up:
+//! `0.5` bytes is 1 byte.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_model::quantity::Quantity as Amount;
@@ -26,7 +24,7 @@ pub fn binary(mut bytes: i64) -> String {
     format!("{bytes}{}", ["", "Ki", "Mi", "Gi", "Ti"][step])
 }
 
-/// What is too large for the result counts as the most, never as nothing.
+/// Values that overflow saturate.
 fn parse(quantity: &Quantity) -> Option<Amount> {
     Amount::parse(&quantity.0).ok()
 }

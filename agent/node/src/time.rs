@@ -1,12 +1,9 @@
-//! Wall-clock time in the shapes Kubernetes stores. Must not decide anything with it.
-//!
-//! A newcomer's trap: Kubernetes' `Time` has whole seconds; more digits would make every status
-//! look changed.
+//! Wall-clock timestamps for API objects. `Time` is truncated to whole seconds, as it is stored;
+//! otherwise every status would look changed.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
-/// Now, as the wall clock shows it.
 pub(crate) fn now() -> Timestamp {
     Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64).unwrap_or(Timestamp::MIN)
 }

@@ -20,7 +20,7 @@ pub(super) fn apply(unit: &str, limits: &Limits, is_v2: bool) -> Result<(), Stri
         .map_err(|why| format!("creating the systemd slice {unit}: {why}"))
 }
 
-/// Stops the slice and all below it. One that does not exist is as good.
+/// Stops the slice and its children, if it exists.
 pub(crate) fn stop(unit: &str) {
     if let Err(why) = call(&["StopUnit", "ss", unit, "replace"]) {
         tracing::debug!(unit, why, "cannot stop a slice");

@@ -112,7 +112,7 @@ async fn sync(
     let Some(run) = changed_run(pod, is_ready, has_moved, agent_started, &now) else {
         return Ok(());
     };
-    // With the version, a pod that has changed meanwhile is looked at again instead.
+    // The precondition makes a concurrent change cause another sync.
     let metadata = json!({"uid": uid, "resourceVersion": pod.metadata.resource_version});
     let mut status = json!(status(pod, &run, node.ip, &now));
     if let Some(ip) = address.filter(|_| status.get("podIP").is_none()) {

@@ -10,7 +10,8 @@ use crate::limits::LOG_BYTES_MAX;
 
 const FOLDER: &str = "log/components";
 
-/// The current log of a component, or the one that the previous process left, in an agent's folder.
+/// The current log of a component, or the one that the previous process left, in an agent's
+/// directory.
 pub(crate) fn log_path(data_dir: &Path, component: &str, previous: bool) -> PathBuf {
     let ending = if previous { "previous.log" } else { "log" };
     data_dir.join(FOLDER).join(format!("{component}.{ending}"))
@@ -25,7 +26,7 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Begins empty logs in the agent's folder. Those that are there become the previous ones.
+    /// Begins empty logs in the agent's directory. Those that are there become the previous ones.
     pub fn begin(
         data_dir: &Path,
         components: impl IntoIterator<Item = &'static str>,

@@ -1,15 +1,8 @@
-//! Pods that show parts of the `kijabi` process to kubectl. They have no container.
+//! Pods without containers that represent parts of the `kijabi` process to kubectl.
 //!
-//! The control plane's components are mirror pods (`static_pods/mirror.rs`). The service proxy and the
-//! DNS server are add-ons: pods of the DaemonSet `kube-proxy` and the Deployment `coredns`, which
+//! The control plane's components are mirror pods (`static_pods/mirror.rs`). The service proxy and
+//! the DNS server appear as pods of the DaemonSet `kube-proxy` and the Deployment `coredns`, which
 //! `kijabi init` creates. Both run whether or not such a pod is bound to the node.
-//!
-//! ```text
-//! addons.rs   reports their health as the status of those pods
-//! log.rs      the files that `kubectl logs` reads
-//! usage.rs    their parts of the process's CPU and memory
-//! ```
-//!
 // Differs from Kubernetes: no `exec` and no `debug` for these pods.
 
 mod addons;

@@ -12,7 +12,7 @@ use super::extra::{merge, read_any};
 use crate::Error;
 use crate::image::write_private;
 
-/// How the files of releases begin that kept no copy.
+/// The header of files from releases that kept no copy.
 const FORMER_HEAD: &str = "# Written by kijabi at each start.";
 
 fn file(paths: &Paths) -> PathBuf {

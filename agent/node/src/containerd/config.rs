@@ -1,7 +1,6 @@
-//! containerd's configuration file, and what the machine offers to fill it in.
+//! Generates containerd's configuration from what the host provides.
 //!
-//! Must not know: whether containerd runs. A newcomer's trap: `restrict_oom_score_adj` is needed
-//! wherever the agent lacks CAP_SYS_RESOURCE; without it no container can be started there.
+//! Without CAP_SYS_RESOURCE, no container starts unless `restrict_oom_score_adj` is set.
 
 use std::path::{Path, PathBuf};
 
@@ -150,7 +149,7 @@ pub fn cni_folder() -> Result<PathBuf, Error> {
     })
 }
 
-/// overlayfs where the kernel has it and the folder does not itself lie on an overlay.
+/// overlayfs where the kernel has it and the directory does not itself lie on an overlay.
 pub(crate) fn snapshotter(data: &Path) -> &'static str {
     const OVERLAYFS_MAGIC: u64 = 0x794c_7630;
     let known = std::fs::read_to_string("/proc/filesystems")

@@ -1,8 +1,7 @@
-//! The agent's own containerd: where its files are, how it is started, adopted and stopped.
+//! Starts, adopts and stops the managed containerd.
 //!
-//! Owns: the process and its folder. Must not know: pods. A newcomer's trap: containerd is started
-//! in a session of its own and is *not* stopped with the agent. Stopping it would not stop the
-//! containers either (each has a shim), so a restart of containerd is harmless, too.
+//! It runs in its own session and outlives the agent. Restarting it is harmless, because each
+//! container is held by its shim.
 
 mod additions;
 pub mod config;
@@ -279,7 +278,7 @@ pub(crate) fn running(paths: &Paths) -> Option<OwnedFd> {
     ours.then_some(process)
 }
 
-/// Ends a process: asks, waits up to ten seconds, then kills.
+/// Sends SIGTERM, then SIGKILL after ten seconds.
 pub(crate) async fn stop(process: OwnedFd) {
     for (signal, patience) in [(Signal::TERM, 10), (Signal::KILL, 5)] {
         let _ = rustix::process::pidfd_send_signal(&process, signal);

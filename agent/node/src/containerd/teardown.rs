@@ -25,7 +25,7 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     let paths = Paths::new(data_dir);
     let containerd_was_here = paths.containerd.exists();
     if containerd_was_here {
-        // The runtime itself gives addresses and port mappings back, so it is started if need be.
+        // Only the runtime can release IPs and port mappings, so it is started if necessary.
         let runs = running(&paths).is_some() && Cri::connect(&paths.socket).version().await.is_ok();
         let start = async { if runs { Ok(()) } else { super::ensure(&paths).await.map(drop) } };
         let started = tokio::time::timeout(CONTAINERD_START_MAX * 3, Box::pin(start)).await;
@@ -84,7 +84,7 @@ pub async fn teardown(data_dir: &Path) -> Result<(), Error> {
     for file in ["device-plugins", crate::image::access::FILE, crate::image::preload::RECORD] {
         let _ = std::fs::remove_file(paths.data.join(file));
     }
-    // What a user put into certs.d is the user's: both go only if they are empty.
+    // Removed only if empty: the files in certs.d are the user's.
     let _ = std::fs::remove_dir(&paths.certs);
     let _ = std::fs::remove_dir(&paths.data);
     Ok(())

@@ -1,4 +1,4 @@
-//! One CSI driver on this node: what it can do, and calls to it.
+//! The client of one CSI driver's Node service.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,17 +16,17 @@ use crate::plugins::call;
 pub(crate) struct Driver {
     pub(crate) name: String,
     socket: PathBuf,
-    /// What it calls this node.
+    /// From `NodeGetInfo`.
     pub(crate) node_id: String,
-    /// Most volumes on this node; 0: it does not say.
+    /// The node's volume limit; 0 if there is none.
     pub(crate) volumes_max: i64,
-    /// Where the node is, as the driver sees it.
+    /// The node's accessible topology.
     pub(crate) topology: BTreeMap<String, String>,
     can: Vec<i32>,
 }
 
 impl Driver {
-    /// Asks the driver behind a socket what it is like here.
+    /// Queries the driver's node info and capabilities.
     pub(crate) async fn meet(name: String, socket: PathBuf) -> Result<Self, String> {
         let info: NodeInfo = call(&socket, "/csi.v1.Node/NodeGetInfo", Nothing {}).await?;
         let path = "/csi.v1.Node/NodeGetCapabilities";
@@ -37,17 +37,17 @@ impl Driver {
         Ok(Self { name, socket, node_id: info.node_id, volumes_max, topology, can })
     }
 
-    /// Whether a volume is first made ready for the node, then for each pod.
+    /// Whether it implements `NodeStageVolume`.
     pub(crate) fn stages(&self) -> bool {
         self.can.contains(&STAGES)
     }
 
-    /// Whether it gives volumes to a pod's group by itself.
+    /// Whether it applies `fsGroup` itself.
     pub(crate) fn mounts_for_group(&self) -> bool {
         self.can.contains(&MOUNTS_FOR_GROUP)
     }
 
-    /// Whether it tells a volume for one pod from one for one node.
+    /// Whether it distinguishes `ReadWriteOncePod` from `ReadWriteOnce`.
     pub(crate) fn knows_one_pod(&self) -> bool {
         self.can.contains(&KNOWS_ONE_POD)
     }

@@ -1,8 +1,7 @@
-//! The CSI drivers of this node: found by the sockets that they put into the plugin registry, and told of
-//! in the node's CSINode.
+//! The plugin manager: registers the CSI and DRA drivers whose sockets appear in the plugin
+//! registry, and maintains the CSINode.
 //!
-//! Owns: who has registered. Must not know: volumes (`volume/csi.rs`). A driver that is replaced has a new
-//! socket of the same name, so sockets are known by when they were made, too.
+//! A replaced driver reuses its socket's name, so sockets are also identified by their timestamp.
 
 mod driver;
 pub(crate) mod record;
@@ -28,9 +27,9 @@ use self::wire::{Nothing, RegistrationStatus};
 use crate::limits::CSI_DRIVERS_MAX;
 use crate::plugins::{PluginInfo, call};
 
-/// How often the registry is looked at.
+/// How often the registry is scanned.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Wait before a plugin that could not be registered is asked again.
+/// The delay before a failed registration is retried.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 const NODE_ID_NOTE: &str = "csi.volume.kubernetes.io/nodeid";
 
@@ -49,7 +48,7 @@ pub(crate) struct Drivers {
     in_use: Arc<tokio::sync::Mutex<Option<BTreeSet<String>>>>,
 }
 
-/// When a socket was made: seconds and nanoseconds.
+/// A socket's timestamp, in seconds and nanoseconds.
 type Made = (i64, i64);
 
 /// A socket in the registry.
@@ -61,7 +60,7 @@ struct Plugin {
 }
 
 impl Drivers {
-    /// The drivers that find each other below `root` (the kubelet's `--root-dir`).
+    /// `root` is the kubelet's `--root-dir`.
     pub(crate) fn new(root: PathBuf, node: &str) -> Self {
         Self {
             root,
@@ -82,7 +81,6 @@ impl Drivers {
         &self.node
     }
 
-    /// The driver of this name.
     pub(crate) fn get(&self, name: &str) -> Result<Arc<Driver>, String> {
         let found = self.known.read().get(name).cloned();
         found.ok_or_else(|| {
@@ -90,8 +88,8 @@ impl Drivers {
         })
     }
 
-    /// Waits until nobody else mounts a volume or gives it back: what one pod undoes for the node, another
-    /// may just have found done.
+    /// Serializes the operations on a volume. Otherwise one pod could unstage it just after another
+    /// found it staged.
     pub(crate) async fn turn(&self, volume: &str) -> tokio::sync::OwnedMutexGuard<()> {
         let turn = {
             let mut turns = self.turns.lock();
@@ -159,7 +157,7 @@ impl Drivers {
         }
     }
 
-    /// Looks for sockets that came or went. True if the drivers are others now.
+    /// Handles new and removed sockets. Returns whether the set of drivers changed.
     async fn look(&self, plugins: &mut BTreeMap<PathBuf, Plugin>) -> bool {
         let sockets = sockets(&self.root.join("plugins_registry"));
         let is_gone = |path: &PathBuf, plugin: &Plugin| sockets.get(path) != Some(&plugin.made);
@@ -238,7 +236,7 @@ impl Drivers {
         Ok(())
     }
 
-    /// Brings the CSINode up to date, and what the Node says of drivers.
+    /// Updates the CSINode, and the Node's driver IDs and topology.
     async fn tell(&self, client: &kube::Client) -> kube::Result<()> {
         let known: Vec<_> = self.known.read().values().cloned().collect();
         let nodes: Api<Node> = Api::all(client.clone());
@@ -252,7 +250,7 @@ impl Drivers {
         match all.get_opt(&self.node).await? {
             Some(there) if there.spec == spec => Ok(()),
             Some(mut there) => {
-                // An entry cannot be changed, so that of a driver that returns with other facts goes first.
+                // Entries are immutable, so one that differs is removed first.
                 let count = there.spec.drivers.len();
                 there.spec.drivers.retain(|entry| spec.drivers.contains(entry));
                 if there.spec.drivers.len() < count {
@@ -264,7 +262,7 @@ impl Drivers {
             None => {
                 let metadata = ObjectMeta {
                     name: Some(self.node.to_string()),
-                    // It goes with its Node.
+                    // Garbage-collected with its Node.
                     owner_references: Some(vec![OwnerReference {
                         api_version: "v1".to_owned(),
                         kind: "Node".to_owned(),
@@ -295,7 +293,7 @@ fn described(driver: &Driver) -> CSINodeDriver {
     }
 }
 
-/// The sockets in a folder, and when each was made.
+/// The sockets in a directory, with their timestamps.
 fn sockets(folder: &Path) -> BTreeMap<PathBuf, Made> {
     use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 

@@ -17,7 +17,6 @@ use crate::proto::pod_resources::{
 };
 use crate::volume::Volumes;
 
-/// What the answers are made from.
 pub(crate) struct Lister {
     pub(crate) devices: Arc<Devices>,
     pub(crate) volumes: Volumes,

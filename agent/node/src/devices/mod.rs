@@ -80,7 +80,7 @@ pub(crate) struct Registry {
     pub(crate) devices: Arc<Devices>,
     /// Holds the agent's socket and those of the plugins.
     pub(crate) directory: PathBuf,
-    /// Is told when the number of devices changes.
+    /// Notified when the number of devices changes.
     pub(crate) changed: Arc<Notify>,
 }
 

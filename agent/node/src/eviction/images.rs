@@ -1,7 +1,5 @@
-//! Removes images that no container uses when the disk fills up.
-//!
-//! Owns: which images go, and when. Must not know: pods. One that has just been fetched stays a while: its
-//! container may be about to start.
+//! Image garbage collection. A newly pulled image is kept for a minimum age, since its container
+//! may be about to start.
 // Differs from Kubernetes: images that were imported, not pulled, are kept, since nobody could fetch them
 // again.
 
@@ -14,7 +12,7 @@ use kijabi_common::clock::{self, Instant};
 use crate::node::settings::ImageGc;
 use crate::runtime::{Image, PodRecord, Runtime};
 
-/// How often it is looked (the kubelet's).
+/// The kubelet's image GC period.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
 
 /// When each image was last in use, or seen first, by id.
@@ -25,7 +23,7 @@ pub(super) struct Images {
     policy: ImageGc,
 }
 
-/// Bytes to be freed so that the disk is as empty as it should be; none if it is not full.
+/// The bytes to free to reach the low threshold; `None` below the high threshold.
 fn excess(policy: ImageGc, used: u64, available: u64) -> Option<u64> {
     let all = used + available;
     let is_full = policy.high_percent < 100 && all > 0 && used * 100 >= all * policy.high_percent;
@@ -37,7 +35,7 @@ impl Images {
         Self { used: BTreeMap::new(), looked: None, policy }
     }
 
-    /// Looks at the disk if it is time to, and frees some of it if it is full.
+    /// Runs a collection if one is due.
     pub(super) async fn look(&mut self, runtime: &dyn Runtime, data: &Path) {
         if self.looked.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
             return;
@@ -50,13 +48,13 @@ impl Images {
         self.free(runtime, wanted).await;
     }
 
-    /// Removes unused images, those first that were not used for the longest time, until `wanted` bytes
-    /// are free. The answer is how many became free.
+    /// Removes unused images, least recently used first, until `wanted` bytes are freed. Returns
+    /// the bytes freed.
     pub(super) async fn free(&mut self, runtime: &dyn Runtime, wanted: u64) -> u64 {
         let (images, pods) = (runtime.images().await, runtime.list().await);
         let (Ok(images), Ok(pods)) = (images, pods) else { return 0 };
         if self.used.is_empty() {
-            // What was there before this agent is not new.
+            // Images that predate this agent count as old enough.
             let before =
                 clock::now().checked_sub(self.policy.minimum_age).unwrap_or_else(clock::now);
             self.unused(images.clone(), &pods, before);
@@ -77,7 +75,7 @@ impl Images {
         freed
     }
 
-    /// The images that may go, in that order.
+    /// The removable images, least recently used first.
     fn unused(
         &mut self,
         images: Vec<Image>,

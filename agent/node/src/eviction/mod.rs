@@ -1,7 +1,7 @@
-//! Ends pods before the node runs out of memory, disk or processes, and pods that write more than they may.
+//! The eviction manager: evicts pods under memory, disk or PID pressure, and pods that exceed their
+//! ephemeral storage limits.
 //!
-//! Owns: when it is looked, and which pod is told to end. Must not know: how a worker ends its pod. One
-//! pod goes at a time; then it is looked again, since what it gives back may be enough.
+//! Under pressure it evicts one pod per period, since that may free enough.
 
 mod containers;
 mod images;
@@ -27,13 +27,14 @@ use crate::runtime::DiskUse;
 use crate::stats::{Measured, Stats};
 use crate::volume::trash::Trash;
 
-/// How often it is looked (the kubelet's).
+/// The kubelet's eviction monitoring period.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Time for a pod to end when the node is short of something, and when it has written too much.
+/// The grace period of evicted pods.
 const GRACE: Duration = Duration::from_secs(1);
 /// Time for a pod that has filled the disk and exited to be seen as ended.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Looks in a row at which reclaimed space puts an eviction off. Short Jobs must not do so for ever.
+/// Consecutive periods in which reclaimed space postpones an eviction. Short Jobs must not do so
+/// forever.
 const REPRIEVES_MAX: u32 = 3;
 /// What a pod must have on a separate disk for images or logs to be evicted for it. Others may have filled it.
 const RELIEF_MIN: DiskUse = DiskUse { bytes: 1 << 20, inodes: 1_000 };
@@ -48,7 +49,7 @@ pub(crate) struct Watched<'a> {
     pub(crate) events: &'a Recorder,
 }
 
-/// Looks until `shutdown`. `data` is a folder on the disk that may fill up.
+/// Monitors the node until `shutdown`. `data` is a directory on the monitored disk.
 pub(crate) async fn run(node: Watched<'_>, data: PathBuf, trash: Trash, shutdown: Shutdown) {
     let mut images = Images::new(node.host.settings.image_gc);
     let mut reprieves = 0;
@@ -107,7 +108,7 @@ fn allocatable_memory_left(node: Watched<'_>) -> i64 {
     node.host.allocatable().1 - node.stats.working_set(node.pods.cgroup) as i64
 }
 
-/// Ends pods that have written more than they may. True: there was one.
+/// Evicts pods that exceed their storage limits. Returns whether there were any.
 async fn end_those_over_limits(node: Watched<'_>, pods: &[Arc<Pod>]) -> bool {
     let limited: Vec<&Arc<Pod>> =
         pods.iter().filter(|pod| plan::may_go(pod) && plan::has_storage_limit(pod)).collect();
@@ -173,7 +174,7 @@ async fn disk_users(node: Watched<'_>, pods: &[Arc<Pod>]) -> Vec<Candidate> {
     pods.iter().filter_map(one).collect()
 }
 
-/// Ends the pod that should go first.
+/// Evicts the highest-ranked pod.
 async fn relieve(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
     let candidates = match starved {
         Starved::Disk => disk_users(node, pods).await,
@@ -205,7 +206,7 @@ async fn relieve(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
         node.orders.of(it.pod.metadata.uid.as_deref().unwrap_or_default()).is_some()
     };
     let candidates: Vec<Candidate> = candidates;
-    // What is on its way out may be enough.
+    // An eviction in progress may free enough.
     if candidates.iter().any(|it| plan::may_go(&it.pod) && told(it)) {
         return;
     }

@@ -1,6 +1,4 @@
-//! Which pod has to go when the node is short of something, or when a pod has written too much. PURE.
-//!
-//! Owns: the order of pods and the words. Must not know: how a pod is ended.
+//! Ranks pods for eviction, checks ephemeral storage limits, and builds the kubelet's messages.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,7 +13,7 @@ use crate::stats::disk::{DiskUse, PodDisk};
 
 const STORAGE: &str = "ephemeral-storage";
 
-/// What a node can be short of.
+/// The resource under pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Starved {
     Memory,
@@ -24,7 +22,7 @@ pub(crate) enum Starved {
 }
 
 impl Starved {
-    /// The name that users know.
+    /// Its name in messages.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -34,7 +32,7 @@ impl Starved {
     }
 }
 
-/// A pod that may have to go, with what it uses of what is missing: by container, or as a whole.
+/// A pod with its usage of the starved resource.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) pod: Arc<Pod>,
@@ -62,7 +60,7 @@ pub(crate) fn may_go(pod: &Pod) -> bool {
     !is_critical(pod) && pod.metadata.deletion_timestamp.is_none() && !has_ended(pod)
 }
 
-/// The pod that goes first: one that uses more than it asked for, the least important, the greediest.
+/// Ranks by whether usage exceeds the request, then by priority, then by usage.
 pub(crate) fn first_to_go(candidates: Vec<Candidate>, starved: Starved) -> Option<Candidate> {
     let mut candidates: Vec<_> = candidates.into_iter().filter(|it| may_go(&it.pod)).collect();
     candidates.sort_by_key(|it| {
@@ -77,7 +75,7 @@ pub(crate) fn first_to_go(candidates: Vec<Candidate>, starved: Starved) -> Optio
     candidates.into_iter().next()
 }
 
-/// Why a pod has to go when the node is short. `left` is what is wanted and what there is.
+/// The eviction message. `left` is the threshold and the available amount.
 pub(crate) fn message(one: &Candidate, starved: Starved, left: Option<(i64, i64)>) -> String {
     let name = starved.name();
     let mut text = format!("The node was low on resource: {name}. ");
@@ -99,7 +97,7 @@ pub(crate) fn message(one: &Candidate, starved: Starved, left: Option<(i64, i64)
     text
 }
 
-/// Whether a pod has a limit for what it writes to the disk.
+/// Whether a pod has an ephemeral storage or `emptyDir` limit.
 pub(crate) fn has_storage_limit(pod: &Pod) -> bool {
     let volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
     let mut empty = volumes.filter_map(|it| it.empty_dir.as_ref());
@@ -107,7 +105,7 @@ pub(crate) fn has_storage_limit(pod: &Pod) -> bool {
         || containers(pod).any(|it| amount(it, true, STORAGE).is_some())
 }
 
-/// Why a pod has to go that has written more than it may: the kubelet's signal, and its message.
+/// The kubelet's signal and message, if a pod exceeds a storage limit.
 pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<(&'static str, String)> {
     let exceeds = |used: DiskUse, limit: &Quantity| {
         units(limit).is_some_and(|limit| limit > 0 && used.bytes > limit as u64)
@@ -130,7 +128,7 @@ pub(crate) fn over_limit(pod: &Pod, disk: &PodDisk) -> Option<(&'static str, Str
     let limits: Vec<i64> = own().chain(sidecars).filter_map(limit).collect();
     let sum = limits.iter().copied().fold(0, i64::saturating_add);
     let sum = sum.max(inits().filter_map(limit).max().unwrap_or(0));
-    // Kubernetes adds up what there is: a container without a limit has none to add.
+    // As in Kubernetes, containers without a limit add nothing to the pod's.
     if !limits.is_empty() && disk.total().bytes > sum as u64 {
         let sum = binary(sum);
         let why = format!(

@@ -1,8 +1,7 @@
-//! Simulated nodes: the agent's own code on a runtime that only pretends.
+//! Hollow nodes, for scheduling and scale tests on one machine.
 //!
-//! For scheduling and scale tests on one machine. Must not know: what a pod does. A newcomer's
-//! trap: everything but the runtime, the volumes and the node server is the real agent; pods become
-//! Ready with addresses of 198.18.0.0/15 that nothing answers on.
+//! They run the real agent with a simulated runtime, and without volumes or a server. Pods become
+//! ready with unreachable addresses in 198.18.0.0/15.
 
 mod usage;
 
@@ -34,7 +33,8 @@ use crate::stats::Stats;
 /// Most simulated nodes in one process.
 pub const NODES_MAX: u32 = 10_000;
 
-/// Nodes that register at a time. All at once would open a connection each and beat in step.
+/// Concurrent registrations. Without a limit, each node would open a connection and all heartbeats
+/// would coincide.
 const REGISTERING_MAX: usize = 8;
 
 /// Simulated nodes to be run.
@@ -50,11 +50,11 @@ pub struct Config {
     pub labels: BTreeMap<String, String>,
     /// Taints on every node.
     pub taints: Vec<Taint>,
-    /// Most pods a node.
+    /// The pod capacity of each node.
     pub pods_max: u32,
     /// Whether each node also has the watches of a real node's network.
     pub watches_network: bool,
-    /// Where the nodes' usage can be asked for.
+    /// Serves the nodes' simulated usage.
     pub summaries: Summaries,
 }
 

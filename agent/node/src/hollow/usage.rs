@@ -1,7 +1,5 @@
-//! What simulated pods would use, in the form of a node's `/stats/summary`.
-//!
-//! Nothing runs that could be measured. The figures follow from what the pods ask for, or from an
-//! annotation with which a test lets the load rise and fall.
+//! A simulated `/stats/summary`. Usage is derived from the pods' requests, or from an annotation
+//! with which tests vary the load.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -19,7 +17,7 @@ use crate::pod_spec::{app_containers, init_containers};
 const CPU: &str = "hollow.kijabi.io/cpu";
 /// Bytes that a container without a request uses.
 const MEMORY_BYTES: u64 = 16 << 20;
-/// Billionths of a CPU that a container without a request uses.
+/// The nanocores that a container without a request uses.
 const NANO_CORES: u64 = 1_000_000;
 
 /// The simulated nodes of this process, for an API server in it. Clones share them.
@@ -59,7 +57,7 @@ fn summary(pods: &[Arc<Pod>]) -> Value {
     json!({"node": figures(node), "pods": all})
 }
 
-/// Billionths of a CPU and bytes of memory: half of what the container asks for.
+/// Nanocores and bytes of memory: half of the container's requests.
 fn used_by(pod: &Pod, container: &Container) -> (u64, u64) {
     let nanos = |text: &str| parse_nanos(text).map(i128::unsigned_abs);
     let whole = |amount: u128| u64::try_from(amount).unwrap_or(u64::MAX);

@@ -66,7 +66,7 @@ pub async fn import_from(
         Error::Command { command: command.to_owned(), reason }
     };
     match (fed, unpacked) {
-        // A program that stops reading says why itself.
+        // If the program stops reading, its own error explains why.
         (Err(error), _) if error.kind() != std::io::ErrorKind::BrokenPipe => {
             Err(Error::file("the archive")(error))
         }

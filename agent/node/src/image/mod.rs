@@ -1,8 +1,7 @@
-//! OCI images assembled from files, without a registry or a build tool.
+//! Builds OCI image archives from files, without a registry or a build tool.
 //!
-//! Owns: the archive format ("OCI image layout" in a tar) and the names images go by. Must not
-//! know what the images are for. A newcomer's trap: two digests are in play. The layer's digest is
-//! of the compressed bytes, its `diff_id` of the uncompressed ones; containerd checks both.
+//! A layer's digest is of its compressed bytes and its `diff_id` of the uncompressed ones;
+//! containerd checks both.
 
 pub mod access;
 pub mod busybox;
@@ -20,14 +19,14 @@ use serde_json::json;
 
 use crate::digest::hex_sha256;
 
-/// What stands at one path of the image.
+/// The type and content of an entry.
 #[derive(Clone, Debug)]
 pub enum Content {
     /// A regular file.
     Bytes(Vec<u8>),
     /// A symbolic link to this target.
     Link(String),
-    /// A folder.
+    /// A directory.
     Folder,
 }
 
@@ -53,7 +52,7 @@ impl File {
         Self { path: path.into(), mode: 0o777, content: Content::Link(target.into()) }
     }
 
-    /// A folder.
+    /// A directory.
     pub fn folder(path: impl Into<String>, mode: u32) -> Self {
         Self { path: path.into(), mode, content: Content::Folder }
     }
@@ -64,7 +63,7 @@ impl File {
 pub struct Spec {
     /// Full name with tag, as containerd will list it: `docker.io/library/echo:1`.
     pub name: String,
-    /// The files, folders before what is in them.
+    /// The files, directories before what is in them.
     pub files: Vec<File>,
     /// The image's entrypoint.
     pub entrypoint: Vec<String>,
@@ -76,7 +75,7 @@ pub struct Spec {
     pub labels: BTreeMap<String, String>,
     /// Ports the image says it serves, as `8080/tcp`.
     pub exposed_ports: Vec<String>,
-    /// Working folder.
+    /// Working directory.
     pub working_dir: Option<String>,
 }
 

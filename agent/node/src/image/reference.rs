@@ -1,7 +1,6 @@
-//! Image names: defaults and shape (`docker.io/library`, `latest`), as the kubelet applies them.
+//! Validates and normalizes image references, with the kubelet's defaults.
 //!
-//! Pure. A newcomer's trap: `localhost/x` and `host:5000/x` name a registry, `team/x` does not;
-//! the first part is a host only if it has a dot or a colon or is `localhost`.
+//! The first component is a registry only if it has a dot or a colon, or is `localhost`.
 
 /// The full name of an image: registry, repository and tag or digest. `None` if it is no valid
 /// reference (the pod then waits with `InvalidImageName`).

@@ -1,6 +1,5 @@
-//! The pods of this node as they were last seen and reported, for all but their workers.
-//!
-//! Must not know: who asks. A newcomer's trap: it is a copy for readers; workers never read it.
+//! A snapshot of this node's pods and their latest status, like the kubelet's pod manager. The pod
+//! workers write it for the rest of the agent.
 
 pub(crate) mod addons;
 pub(crate) mod mirrors;
@@ -38,12 +37,11 @@ pub(crate) type Noted = (Arc<Pod>, Option<Arc<PodStatus>>);
 type ProbeCounts = BTreeMap<(String, &'static str, bool), u64>;
 
 impl Known {
-    /// Notes a pod's newest state.
+    /// Records a pod's latest state.
     pub(crate) fn note(&self, uid: &str, pod: Arc<Pod>, status: Option<Arc<PodStatus>>) {
         self.pods.send_modify(|all| drop(all.insert(uid.to_owned(), (pod, status))));
     }
 
-    /// Forgets a pod.
     pub(crate) fn forget(&self, uid: &str) {
         self.pods.send_modify(|all| drop(all.remove(uid)));
         self.probes.lock().remove(uid);

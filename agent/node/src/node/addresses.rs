@@ -1,4 +1,4 @@
-//! What a node with an address of each family shows: on its Node, and on its pods. Pure.
+//! The addresses in the status of a dual-stack Node and its pods.
 
 use std::net::IpAddr;
 

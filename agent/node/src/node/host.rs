@@ -35,7 +35,7 @@ pub struct Host {
     pub(crate) add_ons: crate::AddOns,
     /// The runtime's socket, if the agent runs it.
     pub(crate) own_containerd: Option<PathBuf>,
-    /// The agent's own folder.
+    /// The agent's own directory.
     pub(crate) data_dir: PathBuf,
     /// The kubelet's root directory, which holds seccomp profiles and plugin sockets.
     pub(crate) kubelet_dir: PathBuf,
@@ -76,7 +76,8 @@ impl Host {
         )
     }
 
-    /// What the machine is short of, or its pods within their share. `data` is on the watched disk.
+    /// The current pressure on the machine and on allocatable memory. `data` is on the monitored
+    /// disk.
     pub(crate) fn pressure(&self, data: &Path) -> Pressure {
         let mut pressure = Pressure::read(data, &self.settings);
         pressure.disk |= self.full_disks().any();
@@ -90,8 +91,8 @@ impl Host {
         pressure
     }
 
-    /// What the Node's conditions say. They outlast a shortage, so that evicted pods do not come back
-    /// as soon as there is room. As with the kubelet, a restart ends that.
+    /// The pressure for the Node's conditions. It lasts for the transition period, so that evicted
+    /// pods do not return at once. As in the kubelet, a restart clears it.
     pub(crate) fn recent_pressure(&self) -> Pressure {
         let (now, period) = (clock::now(), self.settings.eviction_pressure_transition_period);
         let last_short = *self.last_short.lock();

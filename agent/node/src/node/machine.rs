@@ -1,7 +1,5 @@
-//! What this machine is: sizes, versions, addresses, read from /proc and the kernel.
-//!
-//! Must not know: Kubernetes objects. A newcomer's trap: a simulated node gets a made-up machine
-//! from [`Machine::hollow`], so nothing else in the agent reads /proc for a Node's fields.
+//! Reads the machine's capacity, versions, address and resource pressure from the kernel. Simulated
+//! nodes use [`Machine::hollow`], so a Node's fields should come from here.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -18,7 +16,7 @@ pub struct Machine {
     pub cpus: u64,
     /// Bytes of memory.
     pub memory_bytes: u64,
-    /// Bytes of the file system under the data folder.
+    /// Bytes of the file system under the data directory.
     pub disk_bytes: u64,
     /// Bytes of preallocated huge pages, by page size in bytes.
     pub huge_pages: BTreeMap<u64, u64>,
@@ -54,7 +52,8 @@ impl Machine {
         }
     }
 
-    /// The machine of a simulated node: 32 CPUs and 256 GiB, so that pods count before anything.
+    /// A simulated machine with 32 CPUs and 256 GiB, so that the pod count is the first limit
+    /// reached.
     pub fn hollow(name: &str) -> Self {
         let id = &crate::digest::hex_sha256(name.as_bytes())[..32];
         Self {
@@ -124,7 +123,7 @@ pub(super) fn is_in_user_namespace() -> bool {
     map.is_ok_and(|map| map.split_whitespace().ne(["0", "0", "4294967295"]))
 }
 
-/// How short the machine is of something, for the pressure conditions.
+/// The inputs of the Node's pressure conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
     /// `memory.available` is below its threshold.
@@ -157,7 +156,7 @@ impl Pressure {
     }
 }
 
-/// What is kept back for root is no part of what can be used, as `df` counts it.
+/// Excludes the blocks reserved for root, as `df` does.
 pub(super) fn usable_bytes(disk: &StatVfs) -> u64 {
     (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail).saturating_mul(disk.f_frsize)
 }

@@ -1,8 +1,5 @@
-//! Keeps this node's Node and Lease objects true.
-//!
-//! Owns: registration, the status loop, the lease loop. Must not know: pods. A newcomer's trap:
-//! the Lease is what keeps a node alive in the cluster's eyes; the status is sent only when it
-//! changed, or every five minutes.
+//! Registers the Node and maintains its status and Lease. The Lease is the heartbeat; the status is
+//! sent only when it changes, or every five minutes.
 
 pub(crate) mod addresses;
 pub(crate) mod disks;
@@ -34,7 +31,7 @@ use crate::time;
 
 /// How long to wait after a failed call before the next try.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
-/// How long the runtime may be away before the node is not ready (the kubelet's).
+/// How long the runtime may be down before the node is NotReady (the kubelet's).
 const RUNTIME_DOWN_MAX: Duration = Duration::from_secs(30);
 /// How long a status waits for the list of images.
 const IMAGES_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -43,11 +40,11 @@ const IMAGES_WAIT_MAX: Duration = Duration::from_secs(2);
 pub struct Heartbeat {
     /// The API.
     pub client: kube::Client,
-    /// What the Node says.
+    /// The static inputs of the Node object.
     pub facts: Facts,
     /// The runtime whose health decides whether the node is ready.
     pub runtime: Arc<dyn Runtime>,
-    /// The folder whose file system is watched for space; none for a simulated node.
+    /// The directory whose file system is watched for space; none for a simulated node.
     pub data: Option<PathBuf>,
     /// Settings, devices and shutdown state of the machine.
     pub host: Arc<Host>,
@@ -115,7 +112,7 @@ impl Heartbeat {
                     RETRY_EVERY
                 }
             };
-            // A node that is not ready is looked at often: its pods wait for it.
+            // Poll faster while NotReady, because pods are waiting.
             let ready = last.as_ref().is_some_and(|(status, _)| is_ready(status));
             let wait = jittered(if ready { wait } else { RETRY_EVERY });
             let _ = tokio::time::timeout(wait, self.host.status_changed.notified()).await;
@@ -137,7 +134,7 @@ impl Heartbeat {
         Err("node is shutting down".to_owned())
     }
 
-    /// Sends the status if it changed or is due. Gives back what was sent.
+    /// Sends the status if it changed or is due, and returns what was sent.
     async fn report(
         &self,
         last: Option<&(NodeStatus, kijabi_common::clock::Instant)>,
@@ -152,7 +149,7 @@ impl Heartbeat {
         }
         let pressure = self.host.recent_pressure();
         let nodes: Api<Node> = Api::all(self.client.clone());
-        // The periodic look is served by the API server's cache, unless that may lack the last write.
+        // Periodic reads use the API server's watch cache, unless that may lack our last write.
         let is_settled = last.is_some_and(|(_, sent)| sent.elapsed() >= NODE_STATUS_EVERY / 2);
         let params = if is_settled { GetParams::any() } else { GetParams::default() };
         // As with the kubelet, a Node that somebody deleted is registered again only when the
@@ -256,7 +253,7 @@ impl Heartbeat {
             Err(error) if is_reason(&error, "NotFound") => {}
             other => return other.map(drop),
         }
-        // A Lease without its Node would never go away, so there is none without.
+        // A Lease without an owner would never be garbage-collected.
         let Some(owner) = self.owner().await else { return Ok(()) };
         let lease = Lease {
             metadata: ObjectMeta {

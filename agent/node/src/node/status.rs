@@ -1,7 +1,5 @@
-//! The Node object, computed. Pure: the machine, the runtime's health and the time come in.
-//!
-//! A newcomer's trap: a condition's `lastTransitionTime` changes only with its status, so the
-//! previous conditions are an input.
+//! Builds the Node object and its status. The previous conditions are an input, because
+//! `lastTransitionTime` changes only with a condition's status.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,7 +30,7 @@ pub struct Facts {
     pub address: IpAddr,
     /// The machine.
     pub machine: Machine,
-    /// Most pods.
+    /// The pod capacity.
     pub pods_max: u32,
     /// The runtime.
     pub runtime: Version,
@@ -259,7 +257,7 @@ pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
     without_heartbeats(a) != without_heartbeats(b)
 }
 
-/// What the node has come to be short of, in the words of its conditions.
+/// The pressure conditions that have just become true.
 pub fn new_pressures<'a>(
     before: &'a [NodeCondition],
     status: &'a NodeStatus,
@@ -270,8 +268,8 @@ pub fn new_pressures<'a>(
         .filter_map(|it| it.message.as_deref())
 }
 
-/// Whether the API's conditions say something else than the status: another has written them, such
-/// as the node controller when it had not heard of the node for a while.
+/// Whether another writer has changed the conditions, as the node lifecycle controller does after
+/// missed heartbeats.
 pub fn contradicts(api: &[NodeCondition], status: &NodeStatus) -> bool {
     status
         .conditions

@@ -1,8 +1,5 @@
-//! Whether this node takes a pod. PURE: the pod, what is used already, what there is.
-//!
-//! Owns: the reasons a pod is refused for good. Must
-//! not know: how a refusal is reported. A newcomer's trap: the scheduler has said yes already; this
-//! is the last look, for pods bound by hand and for what only the node can know.
+//! Kubelet admission, whose rejections are final. It catches pods that bypassed the scheduler, and
+//! what only the node can know.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -13,7 +10,7 @@ use crate::pod_spec::all_containers;
 use crate::pod_state::is_critical;
 use crate::runtime::Profile;
 
-/// Kernel parameters a pod may set: those that are its own and harm nobody else (Kubernetes' list).
+/// Kubernetes' safe sysctls, which are namespaced and cannot affect other pods.
 const SAFE_SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -31,7 +28,7 @@ const SAFE_SYSCTLS: [&str; 14] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// What pods need, or a node has: how many, CPU in thousandths, bytes of memory.
+/// A pod count, millicores and bytes of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Amount {
     pub(super) pods: i64,
@@ -52,7 +49,7 @@ impl std::ops::Add for Amount {
 }
 
 impl Amount {
-    /// What a pod needs at its peak, by its requests.
+    /// A pod's effective requests.
     pub(super) fn of(pod: &Pod) -> Self {
         Self {
             pods: 1,

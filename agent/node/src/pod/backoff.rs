@@ -1,8 +1,8 @@
-//! Growing waits before a crashed container or a failed pull is tried again. Pure.
+//! Exponential back-off for container restarts and image pulls.
 //!
-//! A newcomer's trap: the first retry is immediate. Only when it is made does the wait of ten
-//! seconds begin to apply, counted from the *next* failure, as the kubelet counts. Containers end by
-//! the wall clock, which may be set back: what lies in the future then is not waited for.
+//! As in the kubelet, the first retry is immediate, and the ten-second delay applies from the next
+//! failure. Exit times come from the wall clock, which may be set back, so implausibly distant
+//! deadlines are ignored.
 
 use std::time::Duration;
 
@@ -16,22 +16,22 @@ const WAITS: backoff::Backoff = backoff::Backoff { min: BACKOFF_FIRST, max: BACK
 /// Milliseconds since the epoch, as the wall clock shows them.
 pub type Millis = i64;
 
-/// One growing wait.
+/// The back-off of one container or image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backoff {
-    /// The present wait and when it was set; none: nothing failed yet.
+    /// The current delay and when it was set.
     current: Option<(Duration, Millis)>,
 }
 
 impl Backoff {
-    /// How much longer to wait after a failure at `failed_at`; none: not at all.
+    /// The time left to wait after a failure at `failed_at`, if any.
     pub fn remaining(&self, failed_at: Millis, now: Millis) -> Option<Duration> {
         let (wait, _) = self.current.filter(|(_, set)| !expired(*set, failed_at))?;
         let end = failed_at + wait.as_millis() as i64;
         left(end, now).filter(|_| failed_at <= now)
     }
 
-    /// The whole present wait, for messages.
+    /// The full current delay, for messages.
     pub fn wait(&self) -> Duration {
         self.current.map_or(BACKOFF_FIRST, |(wait, _)| wait)
     }
@@ -41,7 +41,7 @@ impl Backoff {
         self.current = self.current.map(|(wait, set)| (wait.min(max), set));
     }
 
-    /// Notes that another try is made now, after a failure at `failed_at`.
+    /// Records a retry after a failure at `failed_at`.
     pub fn tried(&mut self, failed_at: Millis, now: Millis) {
         let wait = match self.current.filter(|(_, set)| !expired(*set, failed_at)) {
             Some((wait, _)) => WAITS.after(wait),
@@ -57,7 +57,7 @@ pub fn left(at: Millis, now: Millis) -> Option<Duration> {
     (left > Duration::ZERO && left <= BACKOFF_MAX).then_some(left)
 }
 
-/// Whether what was tried at `set` held long enough to start over.
+/// Whether the attempt at `set` lasted long enough to reset the back-off.
 fn expired(set: Millis, failed_at: Millis) -> bool {
     failed_at - set > BACKOFF_RESET_AFTER.as_millis() as i64
 }

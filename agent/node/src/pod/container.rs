@@ -146,7 +146,7 @@ impl Launcher {
             PodError::new("CreateContainerConfigError", error.to_string())
         };
         let links = pod.spec.as_ref().and_then(|it| it.enable_service_links).unwrap_or(true);
-        // The API's own service is always announced; the others only if the pod wants links.
+        // The `kubernetes` Service is always included, the others only with `enableServiceLinks`.
         let mut services = self.shared.source.services("default").await.map_err(failed)?;
         services.retain(|it| it.metadata.name.as_deref() == Some("kubernetes"));
         if links {

@@ -1,8 +1,8 @@
-//! Hands each change of a pod to its worker, and finds what belongs to no pod any more.
+//! The sync loop: admits pods, dispatches their changes to workers, relists the runtime and cleans
+//! up orphans.
 //!
-//! Owns: the workers' tasks, the relist, admission to the node. Must not know: what a worker does.
-//! A newcomer's trap: a pod that only the runtime knows gets a worker, too, and that worker's only
-//! task is to remove it; but not before the API's full list has been seen once.
+//! A pod that only the runtime knows gets a worker to remove it, but only after a full list from
+//! the API server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,14 +32,13 @@ use crate::pod_state::{is_mirror, is_static, is_static_uid};
 use crate::runtime::{PodRecord, Runtime, RuntimeError};
 use crate::static_pods;
 
-/// Relists between two looks for folders of pods that are no more.
+/// Relists between scans for orphaned pod directories.
 const FOLDER_CHECK_RELISTS: u32 = 60;
 
 struct Handle {
     updates: watch::Sender<Update>,
     poke: Arc<Notify>,
     task: JoinHandle<()>,
-    /// Whether the node had room for it.
     admitted: bool,
     /// The pod as the API has it, while its resize is pending.
     desired: Option<Box<Pod>>,
@@ -124,9 +123,9 @@ struct Dispatch {
     rejections: BTreeMap<String, AbortOnDropHandle<()>>,
     /// The tasks that tear down the volumes of unknown pods, by uid.
     removals: BTreeMap<String, JoinHandle<()>>,
-    /// What the runtime had at the last look.
+    /// The result of the last relist.
     seen: Arc<BTreeMap<String, PodRecord>>,
-    /// Whether the API's full list has come.
+    /// Whether the API server's initial list has arrived.
     changes_seen: bool,
     relists: u32,
     /// Pods that exist but cannot be decoded, by UID. They are no orphans.
@@ -157,7 +156,7 @@ impl Dispatch {
             PodChange::Listed(mut pods) => {
                 self.changes_seen = true;
                 self.undecodable.clear();
-                // Pods that run already keep their place; then the older ones come first.
+                // Admit running pods first, then the oldest.
                 pods.sort_by_key(|pod| {
                     let started = pod.status.as_ref().is_some_and(|it| it.start_time.is_some());
                     let created = pod.metadata.creation_timestamp.as_ref().map(|it| it.0);
@@ -202,7 +201,7 @@ impl Dispatch {
             return;
         }
         if is_addon(&pod) {
-            // If its image was another before, that container has to go.
+            // If the pod had another image before, that container must be removed.
             return self.gone(&uid, None);
         }
         if self.workers.get(&uid).is_some_and(|it| !it.task.is_finished()) {
@@ -314,7 +313,7 @@ impl Dispatch {
         let Some(handle) = self.workers.get(uid) else { return };
         handle.updates.send_modify(|update| {
             update.gone = true;
-            // The last state tells the grace period; a cut-down one must not replace it.
+            // Keep the last full state, which has the grace period.
             if let Some(pod) = pod.filter(|pod| pod.spec.is_some()) {
                 update.pod = Arc::new(pod);
             }
@@ -354,7 +353,7 @@ impl Dispatch {
         Amount { pods: i64::from(self.shared.node.pods_max), cpu, memory }
     }
 
-    /// Why the node does not take a pod.
+    /// Runs admission.
     fn refusal(&self, pod: &Pod) -> Option<Refusal> {
         let others: Vec<_> = self.active("").collect();
         admit::under_pressure(pod, self.shared.host.recent_pressure())
@@ -410,13 +409,13 @@ impl Dispatch {
         }
     }
 
-    /// Whether nobody can tell yet what is to become of this pod.
+    /// Whether the pod's desired state is not known yet.
     fn is_unknown(&self, uid: &str) -> bool {
         self.undecodable.contains(uid) || (is_static_uid(uid) && !self.has_manifests)
     }
 
-    /// Removes folders of pods that neither the API nor the runtime knows, each in a task of its
-    /// own: a CSI driver may take minutes to answer.
+    /// Removes directories of pods that neither the API nor the runtime knows, each in a task of
+    /// its own: a CSI driver may take minutes to answer.
     fn remove_folders(&mut self, listed: &BTreeMap<String, PodRecord>) {
         let Some(volumes) = &self.shared.volumes else { return };
         let components = self.shared.known.without_containers();

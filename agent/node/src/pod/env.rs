@@ -1,7 +1,7 @@
-//! A container's environment: declared variables, references, service variables, `$(VAR)`.
+//! Builds a container's environment: `env`, `envFrom`, Service variables and `$(VAR)` expansion.
 //!
-//! Pure: ConfigMaps, Secrets and services come in. A newcomer's trap: `$(VAR)` sees only what was
-//! declared before it, unknown names stay as they are written, and `$$` is one dollar.
+//! `$(VAR)` sees only earlier variables, unknown references stay literal, and `$$` escapes a
+//! dollar.
 // Differs from Kubernetes: the size of an environment and of a command line is bounded.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,7 @@ pub struct Objects {
     pub services: Vec<Arc<Service>>,
 }
 
-/// The environment, later values of a name in the place of earlier ones.
+/// A later definition of a name replaces an earlier one.
 pub(crate) fn build(
     pod: &Pod,
     wanted: &Wanted,
@@ -292,7 +292,7 @@ pub(super) fn expand_strictly(text: &str, env: &Lookup<'_>) -> Result<String, St
     Err(format!("missing value for {}", Vec::from_iter(missing).join(", ")))
 }
 
-/// The variables that tell where services are, as Kubernetes and Docker links name them.
+/// The Service variables, in Kubernetes' and Docker links' formats.
 fn service_variables(services: &[Arc<Service>]) -> Vec<(String, String)> {
     let mut list = Vec::new();
     for service in services {

@@ -19,7 +19,7 @@ use super::steps::{Job, Outcome};
 use crate::pod_spec::all_containers;
 use crate::runtime::{Container, Observed, RunState};
 
-/// Wait after something failed: long enough to show why, before the back-off shows itself.
+/// The pause after a failure, so that the status shows the error before the back-off.
 pub(super) const AFTER_FAILURE: Duration = Duration::from_secs(2);
 
 /// Steps that are done in order.

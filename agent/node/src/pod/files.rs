@@ -1,7 +1,7 @@
-//! The texts of a pod's /etc/hosts and resolv.conf, and its names. Pure.
+//! A pod's hostname, /etc/hosts and resolv.conf.
 //!
-//! A newcomer's trap: dnsPolicy `ClusterFirst` without a cluster DNS falls back to the node's
-//! resolv.conf, and so does every pod on the host's network unless it says otherwise.
+//! `ClusterFirst` falls back to the node's resolv.conf if there is no cluster DNS, or the pod uses
+//! the host network.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
@@ -15,7 +15,7 @@ const SERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_BYTES_MAX: usize = 2_048;
 
-/// The name the kernel shows in the pod: its hostname, or its full DNS name if it asks for that.
+/// The hostname, or the FQDN with `setHostnameAsFQDN`.
 pub(super) fn kernel_hostname(pod: &Pod, cluster_domain: &str) -> String {
     let full = pod.spec.as_ref().and_then(|it| it.set_hostname_as_fqdn).unwrap_or_default();
     let host = hostname(pod);
@@ -37,7 +37,7 @@ pub(super) fn check_hostname(name: &str) -> Result<(), String> {
     ))
 }
 
-/// The pod's hostname: its own wish, or its name cut to what Linux takes.
+/// The hostname from the spec, or else the pod's name, truncated.
 pub(super) fn hostname(pod: &Pod) -> String {
     let spec = pod.spec.as_ref();
     let name = spec

@@ -1,7 +1,5 @@
-//! The gRPC health check (`grpc.health.v1.Health/Check`) for probes.
-//!
-//! Its two messages are small enough to be written down here. A newcomer's trap: only the answer
-//! SERVING is healthy; NOT_FOUND means the server does not know the service, and that is a failure.
+//! The gRPC probe (`grpc.health.v1.Health/Check`). Only SERVING succeeds; NOT_FOUND for an unknown
+//! service is a failure.
 
 use std::time::Duration;
 
@@ -22,7 +20,7 @@ struct HealthCheckResponse {
 /// `HealthCheckResponse.SERVING`.
 const SERVING: i32 = 1;
 
-/// Asks once. The error is what the probe's event tells.
+/// The error is the message for the probe's event.
 pub(super) async fn check(
     ip: &str,
     port: i32,

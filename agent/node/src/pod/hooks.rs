@@ -1,8 +1,7 @@
-//! Lifecycle hooks: postStart and preStop.
+//! The postStart and preStop hooks.
 //!
-//! Must not know: what follows. A newcomer's trap: a hook that fails is told as an event without
-//! its output, which may hold secrets; after a failed postStart the container is killed, a failed
-//! preStop changes nothing.
+//! A failed postStart kills the container, and a failed preStop is only reported. Events omit a
+//! hook's output, which may contain secrets.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::events::EventType;
 
 /// Time for an HTTP hook.
 const HTTP_HOOK_MAX: Duration = Duration::from_secs(30);
-/// Time for a postStart hook. Nothing but the pod's end is to cut it short.
+/// Effectively unlimited: only the pod's termination should interrupt a postStart hook.
 const POST_START_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 impl Shared {

@@ -1,7 +1,4 @@
-//! One HTTP GET into a pod, for probes and hooks.
-//!
-//! Must not know: what the answer means. A newcomer's trap: as in Kubernetes, HTTPS here checks no
-//! certificate: it asks whether the container answers, not who it is.
+//! The HTTP client of probes and hooks. As in Kubernetes, it does not verify certificates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +14,9 @@ use tokio::net::TcpStream;
 
 use crate::limits::{PROBE_BODY_BYTES, PROBE_REDIRECTS_MAX};
 
-/// Header fields of an answer.
+/// The most header fields in a response.
 const HEADERS_MAX: usize = 1_000;
 
-/// What to ask for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) host: String,
@@ -66,7 +62,7 @@ impl Request {
     }
 }
 
-/// A port by number, or by the name a container gives it.
+/// Resolves a numeric or named container port.
 pub(super) fn port(port: &IntOrString, wanted: &Wanted) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
@@ -86,7 +82,6 @@ pub(super) fn port(port: &IntOrString, wanted: &Wanted) -> Result<u16, String> {
     )
 }
 
-/// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Answer {
     pub(super) status: u16,
@@ -94,7 +89,7 @@ pub(super) struct Answer {
     location: Option<String>,
 }
 
-/// Asks, and waits for the answer no longer than `patience`.
+/// Sends the request. `patience` includes redirects.
 pub(super) async fn get(request: &Request, patience: Duration) -> Result<Answer, String> {
     let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
     let answer = tokio::time::timeout(patience, follow(request.clone())).await;
@@ -148,7 +143,7 @@ async fn speak<S>(request: &Request, stream: S) -> Result<Answer, String>
 where
     S: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
 {
-    // Go's client takes these.
+    // Go's client accepts these.
     let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
         .allow_obsolete_multiline_headers_in_responses(true)
         .allow_spaces_after_header_name_in_responses(true)

@@ -1,8 +1,7 @@
-//! Makes sure that a container's image is in the runtime's store.
+//! Pulls a container's image according to its pull policy.
 //!
-//! Owns: pull policy, credentials, the events about images. Must not know: containers. A newcomer's
-//! trap: a pull that failed is an error (`ErrImagePull`) only until the next look; from then on the
-//! status says `ImagePullBackOff`, with the error in its message.
+//! A failed pull shows as `ErrImagePull` until the next sync, and then as `ImagePullBackOff` with
+//! the error in its message.
 
 use std::collections::BTreeMap;
 
@@ -19,11 +18,9 @@ use crate::volume::is_mounted;
 
 const DISK_CHECK_EVERY: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// An image that is not there, and what to show until the next try.
+/// The error to show now, and the state to show until the retry.
 pub(super) struct Absent {
-    /// The error now.
     pub(super) error: PodError,
-    /// What to do about it.
     pub(super) failure: Failure,
 }
 
@@ -92,7 +89,7 @@ async fn ensure(
     let policy = wanted.image_pull_policy.as_deref().unwrap_or_else(|| {
         if reference::pulls_always_by_default(&named) { "Always" } else { "IfNotPresent" }
     });
-    // To a pod that may not use it, an image is not there.
+    // An image that the pod may not use counts as absent.
     let present = match present {
         Some(image)
             if policy != "Always" && logins::may_use(launcher, pod, &full, &image).await =>
@@ -120,7 +117,7 @@ async fn ensure(
     }
 }
 
-/// An error that stays what it is until something changes; looked at again every ten seconds.
+/// An error without back-off, retried every ten seconds.
 fn steady(reason: &'static str, message: String, now: Millis) -> Absent {
     let held = Waiting { reason: reason.to_owned(), message: message.clone() };
     let failure = Failure { retry_at: now + 10_000, held };

@@ -1,4 +1,4 @@
-//! What the steps of one pod work with.
+//! The per-pod state that starting sandboxes and containers needs.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::Pod;
 use super::Shared;
 use crate::volume::{Mounted, Places};
 
-/// What a start needs beside the pod.
 #[derive(Clone)]
 pub(super) struct Launcher {
     pub(super) shared: Arc<Shared>,

@@ -1,9 +1,8 @@
-//! The pods of one node: one worker a pod, and who tells them that something changed.
+//! The pod workers, one per pod, and the state that they share. [`plan`] decides what a worker
+//! does, and [`status`] what it reports.
 //!
-//! Owns: the workers, the relist of the runtime, the removal of what no pod needs any more. Must
-//! not know: how a pod is brought forward ([`plan`]) or reported ([`status`]). A newcomer's trap: a
-//! pod is known by its uid. A deleted and re-created pod of the same name is another one, and both
-//! may have a worker at the same time.
+//! Pods are identified by UID, so a deleted pod and its replacement of the same name may both have
+//! a worker.
 
 mod admit;
 pub mod backoff;
@@ -70,9 +69,9 @@ fn now() -> Millis {
 /// Why a container waits, as its status shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Waiting {
-    /// One word.
+    /// The reason, in CamelCase.
     pub reason: String,
-    /// A sentence.
+    /// The message for users.
     pub message: String,
 }
 
@@ -85,20 +84,20 @@ pub struct Failure {
     pub held: Waiting,
 }
 
-/// What a container's probes have found so far.
+/// A container's probe results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProbeState {
     /// The startup probe has succeeded.
     pub started: bool,
     /// The readiness probe succeeds.
     pub ready: bool,
-    /// The startup probe has failed for good.
+    /// The startup probe has reached its failure threshold.
     pub startup_failed: bool,
-    /// The liveness probe has failed for good.
+    /// The liveness probe has reached its failure threshold.
     pub liveness_failed: bool,
 }
 
-/// What a worker remembers of its pod beside what the API and the runtime know.
+/// A worker's in-memory state, which neither the API nor the runtime has.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Local {
     /// The resources in force, by container id.
@@ -111,17 +110,17 @@ pub struct Local {
     pub pulls: BTreeMap<String, Backoff>,
     /// When to try for a sandbox again.
     pub sandbox_retry_at: Millis,
-    /// Probes' findings, by container id.
+    /// Probe results, by container ID.
     pub probes: BTreeMap<String, ProbeState>,
-    /// The runs that are followed by another whatever their exit code, by container id.
+    /// The IDs of containers that are restarted whatever their exit code.
     pub to_restart: BTreeSet<String>,
     /// What `recursiveReadOnly: IfPossible` comes to, once that is known.
     pub recursive_read_only: Option<bool>,
 }
 
 impl Local {
-    /// Takes over what an earlier agent had found out about containers that still run, so that a
-    /// pod that serves does not stop serving because its agent was started again.
+    /// Restores probe results from the pod's status, so that a restart of the agent does not make a
+    /// pod unready.
     pub fn adopt(&mut self, pod: &Pod, observed: &Observed) {
         let Some(status) = &pod.status else { return };
         let init = status.init_container_statuses.iter().flatten();
@@ -162,7 +161,7 @@ impl Local {
     }
 }
 
-/// What of the node its pods' workers need.
+/// The properties of the node that pod workers need.
 #[derive(Clone, Debug)]
 pub struct NodeContext {
     /// Its name.
@@ -171,7 +170,7 @@ pub struct NodeContext {
     pub ip: IpAddr,
     /// The runtime's name, for container ids (`containerd://…`).
     pub runtime_name: String,
-    /// Most pods.
+    /// The pod capacity.
     pub pods_max: u32,
     /// CPU in thousandths and bytes of memory, for resourceFieldRef without a limit.
     pub allocatable: (i64, i64),
@@ -186,7 +185,7 @@ pub struct NodeContext {
 }
 
 impl Shared {
-    /// What fields of a pod may be asked for.
+    /// The inputs of the downward API.
     pub(crate) fn around(&self, pod: &Pod, observed: &Observed) -> Around {
         let host_network = pod.spec.as_ref().and_then(|it| it.host_network).unwrap_or_default();
         let pod_ips = match observed.sandboxes.first() {
@@ -202,7 +201,6 @@ impl Shared {
         }
     }
 
-    /// The node's.
     pub(crate) fn addresses(&self) -> Dual<IpAddr> {
         Dual::new(self.node.ip, self.host.add_ons.second_node_ip)
     }
@@ -226,16 +224,16 @@ pub struct Shared {
     pub pulls: tokio::sync::Semaphore,
     /// The pods as the node server shows them.
     pub known: Known,
-    /// What they use.
+    /// Their resource usage.
     pub stats: Stats,
-    /// Which of them have to go.
+    /// Requests to kill pods.
     pub orders: Orders,
-    /// What keeps connections from the pods; none where the network is somebody else's.
+    /// Enforces NetworkPolicies, unless another network plugin does.
     pub isolation: Option<Arc<Isolation>>,
 }
 
 impl Shared {
-    /// What statistics are taken of.
+    /// The sources of statistics.
     pub(crate) fn measured(&self) -> Measured<'_> {
         Measured {
             runtime: self.runtime.as_ref(),
@@ -250,14 +248,14 @@ impl Shared {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PodError {
-    /// One word for the status, such as `CreateContainerConfigError`.
+    /// The reason for the status, such as `CreateContainerConfigError`.
     pub reason: &'static str,
-    /// A sentence.
+    /// The message for users.
     pub message: String,
 }
 
 impl PodError {
-    /// An error with its word.
+    /// An error with this reason and message.
     pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }

@@ -15,7 +15,7 @@ use crate::events::EventType;
 use crate::runtime::Observed;
 use crate::volume::Places;
 
-/// How often volumes are brought up to date though nothing changed: tokens grow old.
+/// The refresh period without changes, which renews tokens.
 const REFRESH_EVERY: Duration = Duration::from_secs(60);
 /// Longest wait between two tries to set volumes up (the kubelet's).
 const MOUNT_RETRY: Backoff =
@@ -93,7 +93,7 @@ async fn run(
     }
 }
 
-/// Whether a pod's volumes may look different after a change: by any but one of its status.
+/// Whether a change may affect the pod's volumes. Status changes do not.
 fn asks_for_other_files(before: &Pod, after: &Pod) -> bool {
     let (old, new) = (&before.metadata, &after.metadata);
     old.labels != new.labels || old.annotations != new.annotations || before.spec != after.spec

@@ -1,8 +1,7 @@
-//! What to do next for a pod. PURE: all the thinking of a pod worker is here.
+//! Computes a pod's next actions as a pure function, like the kubelet's `computePodActions`.
 //!
-//! In: the pod, what the runtime runs of it, what the worker remembers, the time. Out: steps in
-//! order. A newcomer's trap: a plan is one short move, not the whole way. After its steps are done
-//! the worker looks again and plans again, so a step never relies on the result of another.
+//! The worker observes the runtime and plans again after the steps, so no step depends on another's
+//! result.
 // Differs from Kubernetes: a container that a probe killed is restarted even if it exits with 0 and a
 // back-off is due.
 
@@ -18,28 +17,28 @@ use super::{Local, Waiting};
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, Observed, RunState, Sandbox};
 
-/// The annotation that tells whether a container still is what the pod asks for.
+/// The annotation with the hash of a container's spec.
 pub const HASH: &str = "io.kubernetes.container.hash";
 
-/// One thing to do.
+/// One action on the runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SyncStep {
-    /// Make a sandbox.
+    /// Create a sandbox.
     RunSandbox {
         /// Its number, from 0.
         attempt: u32,
     },
-    /// End a sandbox with all containers in it.
+    /// Stop a sandbox and its containers.
     StopSandbox {
-        /// Which.
+        /// The sandbox's ID.
         id: String,
     },
-    /// Forget an ended sandbox.
+    /// Remove a stopped sandbox.
     RemoveSandbox {
-        /// Which.
+        /// The sandbox's ID.
         id: String,
     },
-    /// Make and start a container.
+    /// Create and start a container.
     Start {
         /// Its name in the pod.
         name: String,
@@ -48,23 +47,23 @@ pub enum SyncStep {
         /// When the run before ended, if there was one: the start counts against the back-off.
         after: Option<Millis>,
     },
-    /// End a container.
+    /// Stop a container.
     Kill {
-        /// Which.
+        /// The container's ID.
         id: String,
         /// Its name in the pod.
         name: String,
         /// The event's text.
         message: String,
     },
-    /// Forget an ended container.
+    /// Remove an exited container.
     RemoveContainer {
-        /// Which.
+        /// The container's ID.
         id: String,
     },
 }
 
-/// What to do now, and when to look again at the latest.
+/// The actions of one sync, and when the next is due.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// In order; the first that fails ends the round.
@@ -73,16 +72,16 @@ pub struct Plan {
     pub held: BTreeMap<String, Waiting>,
     /// The earliest end of a back-off.
     pub wake: Option<Duration>,
-    /// The pod has come to its end by itself (Succeeded or Failed).
+    /// The pod has reached `Succeeded` or `Failed`.
     pub finished: bool,
 }
 
-/// What a plan is made from.
+/// The inputs of a plan.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The pod as the API has it.
     pub pod: &'a Pod,
-    /// What the runtime has of it.
+    /// Its state in the runtime.
     pub observed: &'a Observed,
     /// What the worker remembers.
     pub local: &'a Local,
@@ -98,7 +97,7 @@ impl View<'_> {
         apps.any(|app| self.observed.all(&app.name).any(|it| it.sandbox == sandbox.id))
     }
 
-    /// Whether a run that has ended is followed by another.
+    /// Whether an exited container is restarted.
     pub(super) fn restarts(self, policy: Policy, wanted: &Wanted, run: &Container) -> bool {
         self.local.to_restart.contains(&run.id) || policy.restarts_container(wanted, run.exit_code)
     }
@@ -109,7 +108,7 @@ pub(super) fn restarts_unhealthy(pod: &Pod, wanted: &Wanted) -> bool {
     wanted.restart_policy.as_deref().map_or(Policy::of(pod), Policy::named) != Policy::Never
 }
 
-/// When a container that ended is started again.
+/// A restart policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     /// Always.
@@ -127,8 +126,8 @@ impl Policy {
         Self::named(name.unwrap_or_default())
     }
 
-    /// Whether a container's run that ended with this code is followed by another: by the
-    /// container's own rules, then its own policy, then the pod's.
+    /// Whether a container with this exit code is restarted: by its own rules, then its own policy,
+    /// then the pod's.
     pub fn restarts_container(self, wanted: &Wanted, exit_code: i32) -> bool {
         let rules = wanted.restart_policy_rules.iter().flatten();
         let applies = rules.filter(|rule| rule.action == "Restart").any(|rule| {
@@ -149,7 +148,7 @@ impl Policy {
         }
     }
 
-    /// Whether a run that ended with this code is followed by another.
+    /// Whether a container with this exit code is restarted.
     pub fn restarts(self, exit_code: i32) -> bool {
         match self {
             Self::Always => true,
@@ -167,7 +166,7 @@ pub fn runs_again(pod: &Pod, wanted: &Wanted, exit_code: i32) -> bool {
     !is_done && Policy::of(pod).restarts_container(wanted, exit_code)
 }
 
-/// The plan for a pod that shall run.
+/// The plan for a pod that is not terminating.
 pub fn plan(view: View<'_>) -> Plan {
     let mut plan = Plan::default();
     if finished(view) {
@@ -191,8 +190,8 @@ pub fn current_sandbox(view: View<'_>) -> Option<&Sandbox> {
     (newest.ready && (host_network || !newest.ips.is_empty())).then_some(newest)
 }
 
-/// Whether nothing of the pod will run (again): all containers ended for good, or an init
-/// container failed for good.
+/// Whether the pod is terminal: all containers have exited, or an init container has failed,
+/// without a restart to come.
 pub fn finished(view: View<'_>) -> bool {
     let policy = Policy::of(view.pod);
     let ended_for_good = |container: &Wanted| {
@@ -229,8 +228,8 @@ pub(super) fn stop_all(observed: &Observed) -> Vec<SyncStep> {
 
 fn new_sandbox(view: View<'_>, plan: &mut Plan) {
     plan.wake = left(view.local.sandbox_retry_at, view.now);
-    // What is left of the old sandbox goes first: two sandboxes of a pod must not run together.
-    // Also one that is down: after a reboot only a stop gives its address back.
+    // Stop old sandboxes first, since a pod must never have two running. That includes a dead one:
+    // after a reboot, only a stop releases its IP.
     for (index, sandbox) in view.observed.sandboxes.iter().enumerate() {
         if sandbox.ready || (index == 0 && plan.wake.is_none()) {
             plan.steps.push(SyncStep::StopSandbox { id: sandbox.id.clone() });
@@ -249,7 +248,7 @@ fn containers(view: View<'_>, sandbox: &Sandbox, plan: &mut Plan) {
             app(view, sandbox, wanted, Policy::of(view.pod), plan);
         }
     }
-    // They may be there to find out why the others do not start.
+    // Ephemeral containers do not wait: they may be there to debug the others.
     for wanted in &ephemeral_containers(view.pod) {
         if view.observed.latest(&wanted.name).is_none_or(|it| it.sandbox == sandbox.id) {
             app(view, sandbox, wanted, Policy::Never, plan);
@@ -257,7 +256,7 @@ fn containers(view: View<'_>, sandbox: &Sandbox, plan: &mut Plan) {
     }
 }
 
-/// Brings the init containers forward. True once the app containers may run.
+/// Plans the init containers. Returns true once the app containers may run.
 fn init(view: View<'_>, sandbox: &Sandbox, plan: &mut Plan) -> bool {
     let initialized = view.is_initialized(sandbox);
     // Those before it were done, even if they have been removed since.
@@ -293,15 +292,14 @@ fn init(view: View<'_>, sandbox: &Sandbox, plan: &mut Plan) -> bool {
     true
 }
 
-/// Brings one container to where it should be.
+/// Plans one container.
 fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan: &mut Plan) {
     let name = &wanted.name;
     let Some(latest) = view.observed.latest(name) else {
         return start(view, wanted, 0, None, plan);
     };
     if latest.sandbox != sandbox.id {
-        // It ran in a sandbox that is no more. An init container runs anew; others as their
-        // policy has it.
+        // It ran in an earlier sandbox. Init containers run again; others follow their policy.
         let is_init = init_containers(view.pod).iter().any(|it| it.name == *name);
         if is_init || latest.state != RunState::Exited || view.restarts(policy, wanted, latest) {
             start(view, wanted, latest.attempt + 1, None, plan);
@@ -327,7 +325,7 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
                     name: name.clone(),
                     message,
                 });
-                // In the same move: the restart policy does not apply to this exit.
+                // In the same plan, because the restart policy does not apply to this exit.
                 start(view, wanted, latest.attempt + 1, None, plan);
             }
         }
@@ -337,7 +335,7 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
                 start(view, wanted, latest.attempt + 1, Some(ended), plan);
             }
         }
-        // Made but never started: the agent stopped in between. It is made again.
+        // The agent stopped between create and start, so create it again.
         RunState::Created => {
             plan.steps.push(SyncStep::RemoveContainer { id: latest.id.clone() });
             start(view, wanted, latest.attempt, None, plan);
@@ -366,7 +364,7 @@ fn reason_to_kill(view: View<'_>, wanted: &Wanted, latest: &Container) -> Option
         .then(|| format!("Container {name} failed {probe} probe{then}"))
 }
 
-/// What of a container, when changed, makes a new one necessary: its image, all that may change.
+/// Hashes the name and the image, the only mutable field that requires a new container.
 pub fn hash_of(wanted: &Wanted) -> String {
     let image = wanted.image.as_deref().unwrap_or_default();
     crate::digest::hex_sha256(format!("{}\0{image}", wanted.name).as_bytes())[..16].to_owned()
@@ -414,7 +412,7 @@ pub fn pod_id(pod: &Pod) -> String {
     )
 }
 
-/// Dead containers beyond the newest of each name, and empty old sandboxes, are forgotten.
+/// Removes empty old sandboxes, and all but the newest dead container of each name.
 fn collect_garbage(view: View<'_>, plan: &mut Plan) {
     let mut kept = Vec::new();
     let mut seen: BTreeMap<&str, u32> = BTreeMap::new();

@@ -1,8 +1,8 @@
-//! Startup, readiness and liveness probes: one task a probe, findings to the pod's worker.
+//! Runs startup, readiness and liveness probes, each in its own task, and sends the results to the
+//! pod's worker.
 //!
-//! Owns: thresholds and periods. Must not know: what a finding leads to. A newcomer's trap: until
-//! the startup probe has succeeded the other two do not run, and a readiness probe that has not
-//! run yet means "not ready".
+//! Readiness and liveness probes wait for the startup probe, and a container is unready until its
+//! readiness probe succeeds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,17 +18,13 @@ use crate::events::EventType;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Observed, RunState, RuntimeError};
 
-/// Findings waiting for the worker.
+/// The capacity of the result channel.
 const FINDINGS_MAX: usize = 64;
 
-/// Which probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ProbeKind {
-    /// Has it come up?
     Startup,
-    /// Does it serve?
     Readiness,
-    /// Is it still sound?
     Liveness,
 }
 
@@ -71,7 +67,6 @@ impl Drop for Probes {
 }
 
 impl Probes {
-    /// Ends all probes.
     pub(super) fn stop(&mut self) {
         for task in std::mem::take(&mut self.tasks).into_values() {
             task.abort();
@@ -82,7 +77,6 @@ impl Probes {
         self.tasks.is_empty()
     }
 
-    /// The next finding.
     pub(super) async fn next(&mut self) -> Finding {
         match self.findings.recv().await {
             Some(finding) => finding,
@@ -90,8 +84,8 @@ impl Probes {
         }
     }
 
-    /// Starts the probes that are due and ends those whose container is no more. In a pod that is
-    /// being stopped only readiness is of interest: nothing is started again there.
+    /// Starts and stops probes to match the running containers. A terminating pod keeps only
+    /// readiness probes, since nothing is restarted.
     pub(super) fn follow(
         &mut self,
         shared: &Arc<Shared>,
@@ -174,11 +168,11 @@ impl Finding {
     }
 }
 
-/// A try that did not succeed.
+/// An unsuccessful attempt.
 enum Miss {
     /// The container gave the wrong answer, or none.
     Failed(String),
-    /// It could not be asked. As in the kubelet, that counts neither for it nor against it.
+    /// The probe could not be run. As in the kubelet, this is neither success nor failure.
     Errored(String),
 }
 
@@ -228,7 +222,7 @@ impl Prober {
                 self.shared.known.count_probe(uid, &self.wanted.name, self.kind.name(), good);
                 run = if run.0 == good { (good, run.1.saturating_add(1)) } else { (good, 1) };
             }
-            // A first failure of a readiness probe changes nothing: not ready is how it begins.
+            // A container starts unready, so an initial readiness failure changes nothing.
             let reached = counts && run.1 >= wanted_runs(good) && verdict != Some(good);
             if let Err(miss) = result {
                 let (name, kind) = (&self.wanted.name, self.kind.name());
@@ -264,7 +258,7 @@ impl Prober {
     }
 
     async fn exec(&self, command: &[String], timeout: Duration) -> Result<(), Miss> {
-        // Only the values that the pod spells out.
+        // Only literal `value`s are expanded.
         let variables = self.wanted.env.iter().flatten();
         let literal: env::Lookup<'_> = variables
             .map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or_default()))
@@ -306,7 +300,6 @@ impl Prober {
         }
     }
 
-    /// One try.
     async fn probe_once(&self, timeout: Duration) -> Result<(), Miss> {
         // Nothing listens behind a simulated container; its probes succeed as its containers run.
         if self.shared.volumes.is_none() {

@@ -1,6 +1,5 @@
-//! Completes what the runtime has of a pod by the pod's last status. Pure.
-//!
-//! A container that somebody has removed has still run, and one whose start was cut off has not.
+//! Corrects the runtime's view of a pod with the pod's last status: a removed container has still
+//! run, and one whose start was interrupted has not.
 // Differs from Kubernetes: neither a removal nor a restart of the agent changes how often a container runs.
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};

@@ -1,7 +1,7 @@
-//! Tells the API that this node does not take a pod, and checks what needs the Node object.
+//! Reports admission failures, and runs the checks that need the Node object.
 //!
-//! The scheduler has checked a pod's node selector and affinity, but not those of a pod that names its
-//! node itself. Labels are read when the pod arrives, so a pod that runs is never rejected for them.
+//! The scheduler has not checked the node selector and affinity of a pod that sets `nodeName`. They
+//! are checked only when the pod arrives, so a running pod is never rejected for them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

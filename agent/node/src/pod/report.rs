@@ -76,7 +76,7 @@ impl Reporter {
         status
     }
 
-    /// Sends a status unless the API has it already. False: the API did not take it.
+    /// Sends a status if it changed. Returns false if the write failed.
     pub(super) async fn send(&mut self, pod: &Pod, status: PodStatus) -> bool {
         self.publish(pod, status);
         self.writer.flush(&self.shared.source, pod).await
@@ -97,7 +97,7 @@ impl Reporter {
         self.shared.known.note(&self.uid, watched, self.latest.clone());
     }
 
-    /// Reads what ended containers left behind as their last words.
+    /// Reads the termination messages of exited containers.
     fn read_messages(&mut self, pod: &Pod, observed: &Observed) {
         let Some(volumes) = self.shared.volumes.clone() else { return };
         let meta = &pod.metadata;

@@ -1,7 +1,5 @@
-//! Requests and limits as the kernel's numbers. Pure.
-//!
-//! A newcomer's trap: a limit without a request counts as a request of the same size, and a CPU
-//! request of nothing still gets two shares.
+//! Converts requests and limits to cgroup settings. A missing request defaults to the limit, and no
+//! CPU request means two shares.
 
 use std::collections::BTreeMap;
 
@@ -98,7 +96,7 @@ pub(crate) fn overhead(pod: &Pod) -> Option<Resources> {
     })
 }
 
-/// Kubernetes' scale: guaranteed and node-critical pods go last, those without requests first.
+/// As in Kubernetes, BestEffort pods are killed first, and Guaranteed and node-critical ones last.
 fn oom_score_adj(pod: &Pod, request: i64, total: i64) -> i64 {
     let priority = pod.spec.as_ref().and_then(|it| it.priority_class_name.as_deref());
     match (qos_class(pod), priority) {

@@ -1,4 +1,4 @@
-//! What a container does on a simulated node, which has no image to tell. Pure.
+//! Chooses the outcome of a container on a simulated node.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::ResourceExt as _;

@@ -1,8 +1,5 @@
-//! From a pod to what the runtime is asked to make: sandbox and container specifications.
-//!
-//! Must not know: when they are made. Pure but for what comes in prepared (volumes' places, the
-//! image, the environment). A newcomer's trap: a container's security context overrides the pod's
-//! field by field, not as a whole.
+//! Builds the runtime's sandbox and container specifications from a pod. A container's security
+//! context overrides the pod's field by field.
 
 use std::collections::BTreeMap;
 
@@ -32,8 +29,9 @@ fn labels(pod: &Pod) -> BTreeMap<String, String> {
     .into()
 }
 
-/// Whether no container may write to this volume: the pod says so, or the agent itself rewrites it, as
-/// root. Who could write there could make it delete or write anything on the node (CVE-2017-1002102).
+/// Whether the volume must be mounted read-only: the pod says so, or the agent rewrites it as root.
+/// A container with write access could make the agent write or delete anything on the node
+/// (CVE-2017-1002102).
 pub(super) fn is_read_only(pod: &Pod, volume: &str) -> bool {
     let volumes = pod.spec.as_ref().and_then(|it| it.volumes.as_deref()).unwrap_or_default();
     let mut named = volumes.iter().filter(|it| it.name == volume);
@@ -47,7 +45,6 @@ pub(super) fn is_written_by_agent(volume: &Volume) -> bool {
         || volume.downward_api.is_some()
 }
 
-/// The sandbox of a pod.
 pub(super) fn sandbox(
     pod: &Pod,
     node: &NodeContext,
@@ -65,7 +62,7 @@ pub(super) fn sandbox(
         namespace: pod.metadata.namespace.clone().unwrap_or_default(),
         uid: pod.metadata.uid.clone().unwrap_or_default(),
         attempt,
-        // With the host's network the host's name is kept: an empty one leaves it alone.
+        // An empty hostname keeps the host's.
         hostname: if host_network {
             String::new()
         } else {
@@ -91,7 +88,7 @@ pub(super) fn sandbox(
         privileged: app_containers(pod).iter().chain(init_containers(pod)).any(|it| {
             it.security_context.as_ref().and_then(|it| it.privileged).unwrap_or_default()
         }),
-        // Its class is looked up when the sandbox is made.
+        // Resolved from the RuntimeClass when the sandbox is created.
         handler: String::new(),
         overhead: resources::overhead(pod),
     }
@@ -142,7 +139,6 @@ fn groups(security: Option<&PodSecurityContext>) -> Vec<i64> {
 pub(super) struct Prepared<'a> {
     /// The image, in the runtime's store.
     pub(super) image: &'a Image,
-    /// The environment.
     pub(super) env: Vec<(String, String)>,
     /// Mounts of volumes and of the pod's own files.
     pub(super) mounts: Vec<Mount>,
@@ -152,7 +148,6 @@ pub(super) struct Prepared<'a> {
     pub(super) memory_total: i64,
 }
 
-/// One container of a pod.
 pub(super) fn container(
     pod: &Pod,
     wanted: &Wanted,
@@ -268,7 +263,7 @@ fn check_non_root(
     }
 }
 
-/// How a volume mount passes mounts on.
+/// Parses `mountPropagation`.
 pub(super) fn propagation(name: Option<&str>) -> Propagation {
     match name {
         Some("HostToContainer") => Propagation::HostToContainer,

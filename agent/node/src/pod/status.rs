@@ -1,7 +1,6 @@
-//! A pod's status, computed. PURE: the pod, the runtime's view, the worker's memory, the time.
+//! Computes a pod's status from the runtime's and the worker's state, as a pure function.
 //!
-//! Must not know: how a status is sent. A newcomer's trap: phase Pending is kept while any
-//! container has never run (a bad image tag), even if others run.
+//! The phase stays Pending while any container has never run, even if others are running.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -44,7 +43,7 @@ pub fn compute(view: View<'_>, context: Context<'_>) -> PodStatus {
     compute_after(Reported::of(view.pod, None), view, context)
 }
 
-/// The same where the status before is not that of the pod in `view`.
+/// Like `compute`, with the previous status given separately.
 pub(super) fn compute_after(
     reported: Reported<'_>,
     view: View<'_>,
@@ -60,7 +59,7 @@ pub(super) fn compute_after(
     let mut ephemeral =
         statuses(view, context, &ephemeral, before.ephemeral_container_statuses.as_ref());
     for it in &mut ephemeral {
-        // Nobody waits for them.
+        // Ephemeral containers are never ready.
         (it.ready, it.started) = (false, None);
     }
     let phase = phase(view, &init, &apps, before.phase.as_deref());
@@ -93,7 +92,7 @@ pub(super) fn compute_after(
     }
 }
 
-/// The status of a pod that this node does not take.
+/// The status of a pod that failed admission.
 pub fn rejected(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PodStatus {
     let before = pod.status.clone().unwrap_or_default();
     PodStatus {
@@ -183,9 +182,9 @@ fn container(
         }
         RunState::Exited => {
             let state = terminated(latest, context);
-            // An init container that did its work counts as ready.
+            // A successful init container counts as ready.
             status.ready = latest.exit_code == 0 && is_plain_init;
-            // Only what will be started again waits; any other end is the last word.
+            // An exited container shows as waiting only if it will be restarted.
             match awaited_restart(view, context, wanted, latest) {
                 Some(why) => {
                     status.last_state = Some(state);
@@ -229,7 +228,7 @@ fn ended_unseen(before: &ContainerStatus) -> ContainerStatus {
     status
 }
 
-/// Gives a container whose end nobody saw the end that Kubernetes assumes.
+/// Marks a container whose exit was not observed as `ContainerStatusUnknown`.
 fn end_unseen(status: &mut ContainerStatus) {
     if status.state.as_ref().is_some_and(|it| it.terminated.is_some()) {
         return;
@@ -285,7 +284,7 @@ fn terminated(container: &Container, context: Context<'_>) -> ContainerState {
     }
 }
 
-/// The exit code of a container's end; for one that waits to be restarted, of its last end.
+/// The exit code of the current state, or of the last one while waiting for a restart.
 fn exit_code(status: &ContainerStatus) -> Option<i32> {
     let ended = |state: &Option<ContainerState>| {
         state.as_ref().and_then(|it| it.terminated.as_ref()).map(|it| it.exit_code)
@@ -303,7 +302,7 @@ fn phase(
     apps: &[ContainerStatus],
     before: Option<&str>,
 ) -> String {
-    // An end is an end: nothing leads back from it.
+    // Terminal phases are final.
     if let Some(end @ ("Succeeded" | "Failed")) = before {
         return end.to_owned();
     }
@@ -336,7 +335,7 @@ fn phase(
         latest.is_some_and(|run| view.local.to_restart.contains(&run.id))
             || exit_code(status).is_some_and(|code| policy.restarts_container(wanted, code))
     });
-    // While anything still runs (a sidecar being stopped), the pod has not come to its end.
+    // The pod is not terminal while anything runs, such as a sidecar that is being stopped.
     let lingers = view.observed.containers.iter().any(|it| it.state == RunState::Running);
     let phase = if running > 0 || restarts || (lingers && !ended.is_empty()) {
         "Running"
@@ -350,8 +349,8 @@ fn phase(
     phase.to_owned()
 }
 
-/// Makes a status the last one of a pod whose containers were all stopped, because it is deleted or
-/// over its deadline: each container that may have run has an end, and so has the pod.
+/// Makes the status terminal after all containers were stopped for a deletion or a deadline. Every
+/// container that may have run gets a terminated state.
 pub fn end(pod: &Pod, status: &mut PodStatus) {
     let has_begun = |it: &ContainerStatus| {
         let waits = it.state.as_ref().is_none_or(|it| it.waiting.is_some());
@@ -419,7 +418,7 @@ fn conditions(
     list
 }
 
-/// None: the condition holds. Else why it does not.
+/// The reason and message if the condition is false.
 type Verdict = Option<(String, String)>;
 
 fn unready(

@@ -1,7 +1,7 @@
-//! Writes one pod's status to the API as patches, one at a time and in order.
+//! The status manager of one pod: writes patches one at a time, in order.
 //!
-//! The node knows best: as with the kubelet's `needsReconcile`, a status is written again when the
-//! API's copy differs, because somebody has changed it or the store was restored.
+//! As with the kubelet's `needsReconcile`, a status is written again if the API's copy differs,
+//! because it was edited or the store was restored.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ impl StatusWriter {
                 self.written = status;
                 self.version = version.parse().ok().map(|version| (version, clock::now()));
             }
-            // Deleted, or another pod by this name: the watch will tell; nothing to write to.
+            // Deleted or recreated, which the watch will report.
             Err(ApiError::NotFound(_) | ApiError::Conflict(_)) => {}
             Err(ApiError::Other(error)) => {
                 tracing::warn!(pod = %Key::of(pod), %error, "cannot update the pod status");
@@ -169,7 +169,7 @@ fn patch(uid: &str, pod: &Pod, written: Option<&PodStatus>, after: &PodStatus) -
         if known(&it.type_).next().is_some() && !is_own_condition(&it.type_) {
             continue;
         }
-        // What is not named stays, and would explain a state that is over.
+        // Omitted fields would keep their stale values.
         for (key, was, is) in [
             ("reason", known(&it.type_).any(|it| it.reason.is_some()), it.reason.is_some()),
             ("message", known(&it.type_).any(|it| it.message.is_some()), it.message.is_some()),

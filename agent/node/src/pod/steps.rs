@@ -1,4 +1,4 @@
-//! Does steps of a plan: the calls to the runtime, with their events and failures.
+//! Executes a plan's steps: the runtime calls, with their events and failures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::runtime::{Image, Observed, RunState, RuntimeError};
 const RETRY_MILLIS: i64 = 10_000;
 const CANCELED: &str = "Canceled";
 
-/// What the worker is to remember of a job.
+/// The changes to the worker's state that result from a job.
 #[derive(Default)]
 pub(super) struct Outcome {
     pub(super) failed: bool,
@@ -216,8 +216,8 @@ impl Job {
         if error.reason != "PostStartHookError" {
             self.event(name, EventType::Warning, "Failed", &format!("Error: {}", error.message));
         }
-        // A container that the runtime has as ended is one that crashed: the pod's policy says
-        // whether it is started again, and the back-off of restarts when.
+        // If the runtime shows the container as exited, treat it as a crash, subject to the restart
+        // policy and back-off.
         let has_crashed = matches!(error.reason, "RunContainerError" | "PostStartHookError")
             && (self.launcher.shared.runtime.observe(&self.launcher.uid).await)
                 .is_ok_and(|pod| pod.latest(name).is_some_and(|it| it.state == RunState::Exited));
@@ -240,7 +240,7 @@ impl Job {
         let hook = launcher.shared.post_start(pod, wanted, &id, &around);
         let Err(error) = self.unless_canceled(Box::pin(hook)).await? else { return Ok(()) };
         self.event(&wanted.name, EventType::Warning, "FailedPostStartHook", "PostStartHook failed");
-        // Should this fail, the container runs on, and the next look finds it so.
+        // If this fails, the next sync finds the container still running.
         let _ = self.kill(&id, &wanted.name, "FailedPostStartHook").await;
         Err(error)
     }

@@ -10,13 +10,12 @@ use crate::events::EventType;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Container, Observed, RunState, RuntimeError};
 
-/// Least time a container has to end by itself, however short its grace period is and whatever its
-/// hook used up of it (the kubelet's).
+/// The kubelet's minimum grace period, which applies even if a hook used up the pod's.
 const GRACE_MIN: Duration = Duration::from_secs(2);
 
 impl Shared {
-    /// Stops the containers of a pod that run: first all but the sidecars, which serve the others to
-    /// the end, then those, the last one first. All hooks begin at once.
+    /// Stops a pod's running containers, and then its sidecars in reverse order. All preStop hooks
+    /// start at once.
     pub(super) async fn stop_containers(
         &self,
         uid: &str,

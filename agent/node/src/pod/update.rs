@@ -1,4 +1,4 @@
-//! What the dispatcher tells the tasks of a pod.
+//! The pod state that the dispatcher sends to a worker.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! One pod's worker: it looks, plans, hands the steps to the executor, and reports.
+//! A pod's worker: observes the runtime, plans, hands the steps to the executor and reports the
+//! status.
 //!
-//! It may be dropped at any await when the agent stops, so nothing important is kept only here. While it
-//! waits for the runtime, it goes on publishing what the probes find.
+//! It may be dropped at any await when the agent stops, so it holds no essential state. It keeps
+//! publishing probe results while it waits for the runtime.
 
 mod terminate;
 
@@ -37,10 +38,9 @@ use crate::volume::Mounted;
 
 /// Wait before a failed resize is tried again.
 const RESIZE_RETRY: Duration = Duration::from_secs(10);
-/// How long the end of a pod's containers goes unreported while its volumes are given back.
+/// How long the final status is held back while volumes are torn down.
 const TEARDOWN_QUIET: Duration = Duration::from_secs(2);
 
-/// The worker of one pod.
 pub(super) struct Worker {
     shared: Arc<Shared>,
     uid: String,
@@ -53,7 +53,7 @@ pub(super) struct Worker {
     mounter: Option<Mounter>,
     resize: resize::Progress,
     pending_resize: Option<Refusal>,
-    /// What an earlier agent had found out has been taken over.
+    /// Whether probe results have been restored from the pod's status.
     adopted: bool,
     /// Why containers could not be started just now, by name.
     errors: BTreeMap<String, Waiting>,
@@ -69,7 +69,6 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// A worker that knows nothing yet but where to hear of its pod.
     pub(super) fn new(
         shared: Arc<Shared>,
         uid: String,
@@ -98,7 +97,7 @@ impl Worker {
         }
     }
 
-    /// Keeps the pod as it should be until it is gone.
+    /// Syncs the pod until it is gone.
     pub(super) async fn run(mut self) {
         self.shared.orders.register(&self.uid, &self.poke);
         let mut cause = "create";
@@ -115,7 +114,7 @@ impl Worker {
             let own = self.reporter.latest.as_deref().filter(|_| is_static(&update.pod));
             let pod = with_status(&update.pod, own);
             let began = kijabi_common::clock::now();
-            // Boxed, so that an idle worker holds no room for it.
+            // Boxed to keep an idle worker small.
             let mut wait = Box::pin(self.sync(&pod)).await;
             drop(pod);
             crate::metrics::pod_synced(std::mem::replace(&mut cause, "sync"), began.elapsed());
@@ -142,7 +141,7 @@ impl Worker {
         }
     }
 
-    /// Makes one move. Gives the longest time to the next look.
+    /// One sync. Returns the longest delay until the next.
     async fn sync(&mut self, pod: &Arc<Pod>) -> Duration {
         if self.executor.has_whole_pod() {
             return RESYNC_EVERY;
@@ -250,7 +249,7 @@ impl Worker {
         (self.resize, self.local.actuated) = (resize, local.actuated);
     }
 
-    /// Has the probes of what runs going.
+    /// Starts and stops probes to match the running containers.
     fn follow_probes(&mut self, pod: &Pod, observed: &Observed, stopping: bool) {
         if !std::mem::replace(&mut self.adopted, true) {
             self.local.adopt(pod, observed);
@@ -267,7 +266,7 @@ impl Worker {
         let Some(seen) = self.seen.take().filter(|_| is_probed) else { return };
         self.follow_probes(pod, &seen, false);
         let status = self.status(pod, &seen, false);
-        // An end is reported by the sync, which gives the volumes back first.
+        // The sync reports a terminal phase, after tearing down the volumes.
         if !is_terminal(status.phase.as_deref()) {
             self.reporter.publish(pod, status);
         }
@@ -285,8 +284,8 @@ impl Worker {
         status
     }
 
-    /// Whoever hears of a pod's end detaches its volumes, so the phase changes only once they have been
-    /// given back. The rest of the status does not wait for that.
+    /// Controllers detach the volumes of a terminal pod, so the phase changes only after they are
+    /// unmounted. The rest of the status does not wait.
     async fn publish_end(&mut self, pod: &Pod, status: PodStatus) {
         let mut teardown = Box::pin(self.give_back_volumes());
         if self.attend(pod, tokio::time::timeout(TEARDOWN_QUIET, &mut teardown)).await.is_err() {
@@ -309,7 +308,7 @@ impl Worker {
             return AFTER_FAILURE;
         };
         let mut steps = plan::stop_all(&observed);
-        // What an evicted pod has written must not cost others their place.
+        // Free an evicted pod's disk space, or other pods would be evicted for it.
         if pod.status.as_ref().and_then(|it| it.reason.as_deref()) == Some("Evicted") {
             let all = observed.containers.iter();
             steps.extend(all.map(|it| SyncStep::RemoveContainer { id: it.id.clone() }));
@@ -398,7 +397,7 @@ impl Worker {
         }
     }
 
-    /// Has the pod's objects watched and its volumes kept. False while those are not set up.
+    /// Starts the pod's object watches and volume setup. Returns whether the volumes are ready.
     fn prepare(&mut self, pod: &Pod) -> bool {
         let Some(volumes) = &self.shared.volumes else { return true };
         if self.objects.is_none() && !is_static(pod) {

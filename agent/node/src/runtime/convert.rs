@@ -1,7 +1,7 @@
-//! Between CRI's wire types and the agent's own.
+//! Converts between CRI's protobuf types and the agent's.
 //!
-//! A newcomer's trap: absent messages mean defaults that differ from ours (no security context at
-//! all means "all namespaces of the pod"), so every nested message is always sent.
+//! Nested messages are always sent, because their defaults differ from ours: without a security
+//! context, a container shares all of the pod's namespaces.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,5 @@
-//! A real runtime: CRI v1 over a Unix socket.
-//!
-//! Owns: the connection and the deadline of each call. Must not know: why a call is made. Wire
-//! types stop here and in `convert`. A newcomer's trap: the channel connects lazily and again by
-//! itself, so a restarted containerd needs no new client.
+//! The CRI v1 client, with a timeout on every call. The channel connects lazily and reconnects, so
+//! it survives a restart of the runtime.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -139,7 +136,7 @@ impl Cri {
 
 type Labels = std::collections::HashMap<String, String>;
 
-/// Waits for an answer, but not longer than `patience`. `operation` is the kubelet's name for the call.
+/// Awaits a call for at most `patience`. `operation` is the kubelet's metric label.
 async fn call<T>(
     operation: &'static str,
     patience: Duration,
@@ -191,7 +188,7 @@ fn uses_systemd_cgroups(config: &str) -> bool {
     all[if has_option { name } else { "runc" }]["options"]["SystemdCgroup"] == true
 }
 
-/// Gone already is as good as done.
+/// Treats NotFound as success.
 fn done(result: Result<()>) -> Result<()> {
     match result {
         Err(error) if error.is_not_found() => Ok(()),

@@ -1,11 +1,11 @@
 //! An amount of disk space.
 
-/// Room on a disk.
+/// Disk usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUse {
     /// Bytes.
     pub bytes: u64,
-    /// Files and folders.
+    /// Files and directories.
     pub inodes: u64,
 }
 

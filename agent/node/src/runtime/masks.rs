@@ -1,4 +1,4 @@
-//! Paths of /proc and /sys that tell or change the host; Kubernetes hides them by default.
+//! The paths in /proc and /sys that Kubernetes masks or makes read-only by default.
 
 const MASKED: [&str; 12] = [
     "/proc/asound",

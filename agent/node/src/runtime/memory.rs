@@ -1,9 +1,8 @@
-//! A runtime that only pretends: containers are entries in a map, and run until they are stopped. Only
-//! those with the command `true` or `false` end by themselves, so that Jobs can be simulated, too.
+//! The in-memory runtime of hollow nodes. Containers run until stopped, except that the commands
+//! `true` and `false` exit at once, to simulate Jobs.
 //!
-//! It stands behind `--hollow`: the same agent code runs on it for scheduling and scale tests.
-//! Must not know: Kubernetes objects. A newcomer's trap: all nodes of a process draw addresses from
-//! one counter, in 198.18.0.0/15, the range set aside for benchmarks; nothing answers there.
+//! All nodes of a process allocate pod IPs from one counter in 198.18.0.0/15, the range reserved
+//! for benchmarks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -105,7 +104,7 @@ fn end(container: &mut Container) {
     }
 }
 
-/// How a container with this command ends as soon as it is started, if it does.
+/// The exit code and reason, if this command exits at once.
 pub(crate) fn ending(command: &[String]) -> Option<(i32, &'static str)> {
     let [command] = command else { return None };
     match command.as_str() {
@@ -199,7 +198,7 @@ impl Runtime for Memory {
             .filter(|pod| pod.observed.sandboxes.iter().any(|it| it.id == sandbox))
             .ok_or_else(|| not_found("sandbox", sandbox))?;
         debug_assert!(spec.labels.contains_key(label::POD_UID));
-        // Written down before it is started.
+        // Stored now, and reported once the container has started.
         let (exit_code, reason) = ending(&spec.command).unwrap_or_default();
         pod.observed.containers.push(Container {
             id: id.clone(),

@@ -1,8 +1,6 @@
-//! What the agent asks of a container runtime, and what it learns back, in the agent's own words.
+//! The container runtime interface, implemented by [`cri`] and, for simulated nodes, [`memory`].
 //!
-//! Two implementations: [`cri`] (a real runtime behind a socket) and [`memory`] (simulated nodes).
-//! Must not know: Kubernetes objects. A newcomer's trap: `list` is cheap and knows no addresses and
-//! exit codes; `observe` asks for one pod in full.
+//! `list` is cheap but omits IPs and exit codes; `observe` returns one pod in full.
 
 mod convert;
 pub mod cri;
@@ -32,7 +30,7 @@ pub mod label {
     pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 }
 
-/// Why the runtime did not do what it was asked.
+/// A failed runtime call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeError {
     /// The runtime answered with an error; the text is the one Kubernetes shows.
@@ -49,7 +47,7 @@ pub enum RuntimeError {
 }
 
 impl RuntimeError {
-    /// What went wrong, without the call's code: so the status of a container says it.
+    /// The message without the gRPC code, as a container status shows it.
     pub fn text(&self) -> &str {
         match self {
             Self::Refused { message, .. } => message,
@@ -156,14 +154,14 @@ pub struct Sandbox {
     pub ips: Vec<String>,
 }
 
-/// How far a container's life has come.
+/// A container's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RunState {
-    /// Made, not started.
+    /// Created, but not started.
     Created,
     /// Running.
     Running,
-    /// Ended.
+    /// Exited.
     Exited,
     /// The runtime lost track.
     #[default]
@@ -181,7 +179,7 @@ pub struct Container {
     pub name: String,
     /// How many runs there were before: the restart count.
     pub attempt: u32,
-    /// How far it is.
+    /// Its state.
     pub state: RunState,
     /// Nanoseconds since the epoch.
     pub created_at: i64,
@@ -191,7 +189,7 @@ pub struct Container {
     pub finished_at: i64,
     /// Its exit code.
     pub exit_code: i32,
-    /// The runtime's word for why it ended: `Completed`, `Error`, `OOMKilled`.
+    /// Why it exited: `Completed`, `Error` or `OOMKilled`.
     pub reason: String,
     /// The runtime's message, if any.
     pub message: String,
@@ -199,7 +197,7 @@ pub struct Container {
     pub image: String,
     /// The image's digest reference.
     pub image_id: String,
-    /// What the agent noted at creation.
+    /// The annotations set at creation.
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -239,7 +237,7 @@ pub struct Auth {
     pub registry_token: String,
 }
 
-/// What a command run in a container gave.
+/// The result of `ExecSync`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExecOutput {
     /// Exit code.
@@ -267,13 +265,13 @@ pub trait Runtime: Send + Sync + 'static {
     }
     /// One pod in full.
     async fn observe(&self, uid: &str) -> Result<Observed>;
-    /// Makes and starts a sandbox.
+    /// Creates and starts a sandbox.
     async fn run_sandbox(&self, spec: &SandboxSpec) -> Result<String>;
-    /// Ends all containers of a sandbox and gives its address back.
+    /// Stops a sandbox's containers and releases its IP.
     async fn stop_sandbox(&self, id: &str) -> Result<()>;
-    /// Forgets a stopped sandbox and its containers.
+    /// Removes a stopped sandbox and its containers.
     async fn remove_sandbox(&self, id: &str) -> Result<()>;
-    /// Makes a container, not started.
+    /// Creates a container without starting it.
     async fn create_container(
         &self,
         sandbox: &str,
@@ -284,13 +282,13 @@ pub trait Runtime: Send + Sync + 'static {
     async fn start_container(&self, id: &str) -> Result<()>;
     /// Changes its limits while it runs.
     async fn update_container(&self, id: &str, resources: &Resources) -> Result<()>;
-    /// Asks it to end, and kills it after `grace`.
+    /// Sends the stop signal, and kills it after `grace`.
     async fn stop_container(&self, id: &str, grace: Duration) -> Result<()>;
-    /// Forgets an ended container.
+    /// Removes an exited container.
     async fn remove_container(&self, id: &str) -> Result<()>;
     /// Runs a command in a container and waits for it.
     async fn exec(&self, id: &str, command: &[String], timeout: Duration) -> Result<ExecOutput>;
-    /// The URL at which the runtime serves a conversation with a container, once.
+    /// A single-use URL of the runtime's streaming server.
     async fn stream(&self, what: &stream::Request) -> Result<String>;
     /// Tells the runtime that a container's log was moved away.
     async fn reopen_log(&self, id: &str) -> Result<()>;
@@ -298,10 +296,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn image(&self, name: &str) -> Result<Option<Image>>;
     /// All images in the store.
     async fn images(&self) -> Result<Vec<Image>>;
-    /// Fetches an image; gives its id.
+    /// Pulls an image and returns its ID.
     async fn pull(&self, name: &str, auth: Option<&Auth>) -> Result<String>;
-    /// Forgets an image.
+    /// Removes an image.
     async fn remove_image(&self, id: &str) -> Result<()>;
-    /// What running containers have written to their own file systems, by id.
+    /// The usage of containers' writable layers, by ID.
     async fn written(&self) -> Result<BTreeMap<String, DiskUse>>;
 }

@@ -44,7 +44,7 @@ pub struct Sharing {
     pub user_namespace: Option<u32>,
 }
 
-/// A sandbox to be made.
+/// The configuration of a sandbox.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SandboxSpec {
     /// The pod's name.
@@ -57,7 +57,7 @@ pub struct SandboxSpec {
     pub attempt: u32,
     /// Hostname in the pod.
     pub hostname: String,
-    /// Folder of the pod's logs.
+    /// Directory of the pod's logs.
     pub log_dir: String,
     /// resolv.conf.
     pub dns: Option<Dns>,
@@ -81,13 +81,13 @@ pub struct SandboxSpec {
     pub sysctls: BTreeMap<String, String>,
     /// Whether a privileged container may follow.
     pub privileged: bool,
-    /// Which of its ways to run pods the runtime takes; empty for its default.
+    /// The runtime handler; empty for the default.
     pub handler: String,
-    /// What the sandbox itself may use beside the containers.
+    /// The pod overhead of its RuntimeClass.
     pub overhead: Option<Resources>,
 }
 
-/// How a mount passes mounts on.
+/// Mount propagation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Propagation {
     /// Not at all.
@@ -136,7 +136,7 @@ pub struct Resources {
     pub cpu_period: i64,
     /// Bytes; 0: no limit.
     pub memory_bytes: i64,
-    /// Who goes first when memory is short.
+    /// The OOM killer's score adjustment.
     pub oom_score_adj: i64,
 }
 
@@ -185,7 +185,7 @@ pub struct Security {
     pub unmasked_proc: bool,
 }
 
-/// A container to be made.
+/// The configuration of a container.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainerSpec {
     /// Name in the pod.
@@ -200,7 +200,7 @@ pub struct ContainerSpec {
     pub command: Vec<String>,
     /// Replaces the image's arguments, unless empty.
     pub args: Vec<String>,
-    /// Working folder; empty: the image's.
+    /// Working directory; empty: the image's.
     pub working_dir: String,
     /// Environment, in order.
     pub env: Vec<(String, String)>,
@@ -218,7 +218,7 @@ pub struct ContainerSpec {
     pub labels: BTreeMap<String, String>,
     /// Annotations.
     pub annotations: BTreeMap<String, String>,
-    /// Log file, relative to the sandbox's log folder.
+    /// Log file, relative to the sandbox's log directory.
     pub log_path: String,
     /// Keep standard input open.
     pub stdin: bool,

@@ -1,8 +1,6 @@
-//! Conversations with containers that last: commands with their streams, attached terminals, ports.
-//!
-//! Must not know: how they are carried. The runtime serves each one itself, at a URL.
+//! Streaming requests: exec, attach and port-forward. The runtime serves each at a URL of its own.
 
-/// What a conversation is to be.
+/// A streaming request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// A command that is run in a container.
@@ -14,7 +12,7 @@ pub enum Request {
         /// Its streams.
         streams: Streams,
     },
-    /// What a container says, and is told.
+    /// Attaches to a container's main process.
     Attach {
         /// The container's id.
         container: String,
@@ -39,6 +37,6 @@ pub struct Streams {
     pub stdout: bool,
     /// Standard error; with a terminal it is part of the output.
     pub stderr: bool,
-    /// All of them are a terminal.
+    /// Whether to allocate a terminal.
     pub tty: bool,
 }

@@ -1,6 +1,4 @@
-//! The paths under which the node says what it and its pods use.
-//!
-//! Owns: which path gives which document. Must not know: how anything is counted.
+//! The handlers of the resource usage endpoints.
 
 use http::{HeaderValue, StatusCode, header};
 use hyper::Response;

@@ -1,8 +1,7 @@
-//! The node's HTTPS server: container logs, the pods of the node, what they use, health.
+//! The kubelet API: container logs, streaming, pods, statistics and health.
 //!
-//! Owns: TLS, who may ask, the paths. Must not know: how pods are run. A newcomer's trap: the TLS
-//! handshake lets clients without a certificate in, so that they get a 401 they can read; a
-//! certificate of another CA already fails in the handshake.
+//! The TLS handshake accepts clients without a certificate, so that they get a readable 401. A
+//! certificate from another CA fails the handshake.
 // Differs from Kubernetes: connections and streams are bounded, with a share for each source and namespace.
 
 mod admin;
@@ -48,7 +47,7 @@ use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::{Container, Observed, RunState};
 use crate::{Error, ServerConfig, components, time};
 
-/// Pieces of a log on their way to a client.
+/// Log chunks that are buffered per client.
 const LOG_PIECES_MAX: usize = 64;
 /// How long a followed log believes the pod's status that its container runs. Many followers would
 /// overload the runtime if each kept asking it, but the status lags while the pod's worker is busy.
@@ -99,11 +98,11 @@ impl Bound {
                 accepted = self.listener.accept() => accepted,
             };
             let Ok((stream, peer)) = accepted else {
-                // Out of file descriptors, say: others end meanwhile.
+                // Probably out of file descriptors: wait for connections to close.
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 continue;
             };
-            // A silent connection from a machine without power would keep its place for ever.
+            // Without keepalive, a dead peer would hold its slot forever.
             let _ = set_socket_keepalive(&stream, true);
             let _ = set_tcp_keepidle(&stream, HEADER_MAX);
             let (acceptor, shared, auth) = (self.acceptor.clone(), shared.clone(), auth.clone());
@@ -148,7 +147,7 @@ where
         .keep_alive_interval(HEADER_MAX)
         .keep_alive_timeout(HEADER_MAX);
     tokio::select! {
-        // How it ended is the client's business.
+        // Connection errors concern only the client.
         _ = builder.serve_connection_with_upgrades(TokioIo::new(stream), service) => {}
         () = heard.silent_for(HEADER_MAX) => {}
     }

@@ -1,8 +1,6 @@
-//! Keeps container logs from filling the disk: a file that grew too large is moved aside.
-//!
-//! Must not know: who reads them. A newcomer's trap: after the move the runtime still writes to the
-//! old file until it is told to open the log again, so nothing is lost between the two.
-// Differs from Kubernetes: files moved aside are not compressed.
+//! Rotates container logs. The runtime keeps writing to the renamed file until it is told to reopen
+//! the log, so no output is lost.
+// Differs from Kubernetes: rotated files are not compressed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -107,7 +105,7 @@ fn move_aside(path: &Path, now_ms: u64, files_max: usize) -> std::io::Result<Pat
     Ok(moved)
 }
 
-/// The files moved aside, the oldest first.
+/// The rotated files, oldest first.
 fn rotated(path: &Path) -> Vec<PathBuf> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name().and_then(|it| it.to_str()))
     else {
@@ -127,8 +125,8 @@ fn rotated(path: &Path) -> Vec<PathBuf> {
     files.into_iter().map(|(_, path)| path).collect()
 }
 
-/// Deletes the oldest files as long as all together are larger than they may be: one that grew by
-/// gigabytes between two looks must not stay for its turn.
+/// Deletes the oldest files while their total exceeds `all_max`. One file can grow by gigabytes
+/// between two checks.
 fn drop_excess(path: &Path, all_max: u64) {
     // Each is measured once: the runtime may still be writing to the newest.
     let mut sum = 0_u64;

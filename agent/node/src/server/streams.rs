@@ -1,7 +1,5 @@
-//! Commands, terminals and ports of containers, for the API server.
-//!
-//! Owns: what a request means, and the way to the runtime's own server, which speaks with the client from
-//! then on. Must not know: what is said, or in which protocol.
+//! Exec, attach and port-forward: proxies the upgraded connection to the runtime's streaming
+//! server, which speaks the protocol.
 
 use std::sync::Arc;
 
@@ -22,7 +20,7 @@ use crate::pod_spec::{app_containers, init_containers};
 use crate::runtime::stream::{self, Streams};
 use crate::runtime::{Observed, RunState, RuntimeError};
 
-/// Headers that are about this connection only; the runtime's gets its own.
+/// Headers that are not forwarded.
 const OF_CONNECTION: [HeaderName; 3] =
     [header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
 
@@ -138,7 +136,7 @@ fn refused(error: &RuntimeError) -> Response<Body> {
     text(status, error.to_string())
 }
 
-/// Asks the runtime for a conversation, and joins the client's connection with the one to its server.
+/// Gets a streaming URL from the runtime, and proxies the client's connection to it.
 async fn connect(
     shared: &Shared,
     wanted: &stream::Request,
@@ -175,7 +173,7 @@ async fn connect(
     answer.map(|_| Full::new(Bytes::new()).boxed())
 }
 
-/// The client's request, made at the runtime's server.
+/// Forwards the client's request to the streaming server.
 async fn ask(
     url: &str,
     request: &Request<Incoming>,

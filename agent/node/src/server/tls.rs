@@ -1,7 +1,5 @@
-//! TLS of the node server, and who its clients are.
-//!
-//! Must not know: paths. A newcomer's trap: a name in a certificate counts only because rustls has
-//! checked the certificate against the cluster's CA before.
+//! The node server's TLS configuration and client identities. A certificate's subject is trusted
+//! only because rustls has verified it against the cluster CA.
 
 use std::sync::Arc;
 
@@ -10,7 +8,6 @@ use kijabi_net::tls::{self, Identity};
 
 use crate::{Error, ServerConfig};
 
-/// The server's side of TLS.
 pub(super) fn acceptor(config: &ServerConfig) -> Result<tokio_rustls::TlsAcceptor, Error> {
     let bad = |error: tls::Error| Error::Server(error.to_string());
     let ca = &config.client_ca;

@@ -1,8 +1,4 @@
-//! What the kernel counts for a cgroup, of version 1 and of version 2.
-//!
-//! Owns: the names of the files and their units. Must not know: pods. Version 1 has a folder for each
-//! controller and version 2 one for all; a group that is gone, or a file that an older kernel does not
-//! have, counts as nothing.
+//! Reads usage counters from cgroup v1 and v2. A counter that an older kernel lacks reads as zero.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +9,7 @@ use super::pressure::Pressure;
 const ROOT: &str = "/sys/fs/cgroup";
 /// Nanoseconds of one tick in `cpuacct.stat`.
 const TICK_NANOS: u64 = 10_000_000;
-/// From here on a limit of version 1 means that there is none.
+/// In v1, a limit of at least this means unlimited.
 const NO_LIMIT_V1: u64 = 1 << 62;
 
 /// What a cgroup and all below it have used.
@@ -21,25 +17,25 @@ const NO_LIMIT_V1: u64 = 1 << 62;
 pub struct Usage {
     /// Nanoseconds of CPU since the group was made.
     pub cpu_nanos: u64,
-    /// Those spent in programs.
+    /// User time.
     pub cpu_user_nanos: u64,
-    /// Those spent in the kernel.
+    /// System time.
     pub cpu_system_nanos: u64,
     /// Periods of the CPU quota in which the group ran.
     pub periods: u64,
-    /// Those in which it had to wait for the next one.
+    /// Periods in which it was throttled.
     pub throttled_periods: u64,
-    /// For how long it had to.
+    /// The total time throttled.
     pub throttled_nanos: u64,
-    /// Bytes of memory, caches of files included.
+    /// Bytes of memory, including the page cache.
     pub memory_bytes: u64,
-    /// Those that are not easily given back.
+    /// The working set: memory that is not easily reclaimed.
     pub working_set_bytes: u64,
-    /// Those that belong to no file.
+    /// Anonymous memory.
     pub rss_bytes: u64,
-    /// Those that cache files.
+    /// The page cache.
     pub cache_bytes: u64,
-    /// Those of files that are mapped.
+    /// Mapped files.
     pub mapped_bytes: u64,
     /// Bytes that were swapped out.
     pub swap_bytes: u64,
@@ -51,9 +47,9 @@ pub struct Usage {
     pub major_page_faults: u64,
     /// Processes and threads.
     pub tasks: u64,
-    /// Processes that were killed for want of memory.
+    /// OOM kills.
     pub oom_kills: u64,
-    /// How long its tasks waited.
+    /// Pressure stall information.
     pub(super) pressure: Pressure,
 }
 

@@ -1,7 +1,5 @@
-//! What pods have written to the node's disk: in their containers, their volumes and their logs.
-//!
-//! Owns: counting the blocks of folders. Must not know: limits. Files are counted as `du` counts them:
-//! by the room they take, hard links once, and not beyond the file system on which a folder is.
+//! Measures pods' ephemeral storage: writable layers, volumes and logs. Like `du -x`, it counts
+//! allocated blocks, counts hard links once and stays on one file system.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -39,7 +37,7 @@ impl PodDisk {
     }
 }
 
-/// The folders of a pod that are counted.
+/// The directories of a pod that are counted.
 struct Folders {
     uid: String,
     volumes: PathBuf,
@@ -76,7 +74,7 @@ pub(super) async fn measure(node: Measured<'_>) -> Disks {
     disks
 }
 
-/// The folders in a folder, each counted on its own, but for those in memory.
+/// The usage of each subdirectory, except those in memory.
 fn each(folder: &Path) -> BTreeMap<String, DiskUse> {
     let Ok(device) = std::fs::metadata(folder).map(|it| it.dev()) else {
         return BTreeMap::new();
@@ -88,7 +86,7 @@ fn each(folder: &Path) -> BTreeMap<String, DiskUse> {
         .collect()
 }
 
-/// The room that a file or folder takes with all below it.
+/// The disk usage of a file or directory tree.
 pub fn usage(path: &Path) -> DiskUse {
     let Ok(top) = std::fs::symlink_metadata(path) else { return DiskUse::default() };
     let mut sum = DiskUse { bytes: top.blocks() * BLOCK, inodes: 1 };

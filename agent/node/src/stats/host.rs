@@ -1,7 +1,5 @@
-//! What the machine as a whole uses, and what goes over its network interfaces.
-//!
-//! Owns: the files of /proc that say so. Must not know: pods. A process sees the interfaces of its own
-//! network under /proc, so any process of a pod tells of the pod's.
+//! Reads the machine's usage and network counters from /proc. Those of a pod's network namespace
+//! are read through any of its processes.
 
 use super::cgroup::Usage;
 use super::pressure::Pressure;
@@ -9,7 +7,7 @@ use super::pressure::Pressure;
 /// Nanoseconds of one tick in /proc/stat.
 const TICK_NANOS: u64 = 10_000_000;
 
-/// What went over one network interface.
+/// The counters of one network interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Interface {
     pub(crate) name: String,
@@ -31,7 +29,7 @@ fn of_texts(stat: &str, meminfo: &str, vmstat: &str) -> Usage {
     let ticks: Vec<u64> =
         cpu.split_whitespace().skip(1).map(|it| it.parse().unwrap_or(0)).collect();
     let tick = |at: usize| ticks.get(at).copied().unwrap_or(0) * TICK_NANOS;
-    // user, nice; then system, idle, waiting for disks, interrupts, soft ones, taken by the host.
+    // The columns: user, nice, system, idle, iowait, irq, softirq and steal.
     let (user, system) = (tick(0) + tick(1), tick(2) + tick(5) + tick(6) + tick(7));
     let number = |text: &str, key: &str| {
         let mut fields = text.lines().map(str::split_whitespace);

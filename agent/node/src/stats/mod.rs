@@ -1,8 +1,6 @@
-//! What the node, its pods and their containers use of the machine.
+//! Resource usage of the node, its pods and their containers.
 //!
-//! Owns: samples of the kernel's counters and the rates between them. Must not know: who asks, and in
-//! which form. Nothing is counted while nobody asks: a sample is taken for a request, unless there is a
-//! fresh one, and rates are those since the sample before.
+//! Samples are taken on demand and cached briefly. Rates are computed from the previous sample.
 
 mod block_io;
 pub mod cgroup;
@@ -30,7 +28,7 @@ use crate::runtime::{PodRecord, RunState, Runtime, RuntimeError};
 use crate::volume::Volumes;
 use crate::{pod_resources, time};
 
-/// How long a sample is given to whoever asks.
+/// How long a sample is cached.
 const FRESH: Duration = Duration::from_secs(5);
 /// The oldest sample that a rate is counted from.
 const BEFORE_MAX: Duration = Duration::from_secs(120);
@@ -39,12 +37,11 @@ const FIRST_RATE: Duration = Duration::from_millis(500);
 /// The longest time for which disk usage is cached.
 const DISK_FRESH: Duration = Duration::from_secs(60);
 
-/// Something whose CPU time is counted.
+/// Usage counters with the CPU rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
-    /// What the kernel has counted.
     pub(crate) usage: Usage,
-    /// Billionths of a CPU that were in use lately.
+    /// CPU usage since the previous sample.
     pub(crate) nano_cores: Option<u64>,
 }
 
@@ -55,7 +52,6 @@ pub(crate) struct ContainerSample {
     pub(crate) name: String,
     pub(crate) id: String,
     pub(crate) image: String,
-    /// Its cgroup.
     pub(crate) group: String,
     /// Nanoseconds since the epoch.
     pub(crate) created_at: i64,
@@ -68,7 +64,6 @@ pub(crate) struct PodSample {
     pub(crate) uid: String,
     pub(crate) name: String,
     pub(crate) namespace: String,
-    /// Its cgroup.
     pub(crate) group: String,
     /// Nanoseconds since the epoch.
     pub(crate) created_at: i64,
@@ -79,7 +74,7 @@ pub(crate) struct PodSample {
     pub(crate) containers: Vec<ContainerSample>,
 }
 
-/// Everything at one moment.
+/// All counters at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
     pub(crate) at: Timestamp,
@@ -114,9 +109,9 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// How things are, at most a few seconds ago.
+    /// A sample that is at most a few seconds old.
     pub(crate) async fn sample(&self, node: Measured<'_>) -> Result<Arc<Sample>, RuntimeError> {
-        // Whoever comes meanwhile waits here and gets the same.
+        // Concurrent callers wait here and share the result.
         let mut last = self.last.lock().await;
         if let Some(sample) = last.as_ref().filter(|it| it.taken.elapsed() < FRESH) {
             return Ok(sample.clone());
@@ -172,7 +167,7 @@ impl Stats {
         disks
     }
 
-    /// How things are now, with rates if there is a sample `before`.
+    /// Takes a new sample, with rates if there is one `before`.
     pub(crate) async fn take(
         &self,
         node: Measured<'_>,
@@ -197,7 +192,7 @@ impl Stats {
     }
 }
 
-/// A pod and its running containers, without figures.
+/// A pod and its running containers, without usage.
 fn named(uid: &str, group: String, record: &PodRecord) -> PodSample {
     let sandboxes = record.observed.sandboxes.iter().filter(|it| it.ready);
     let sandboxes = sandboxes.map(|it| ContainerSample {
@@ -236,7 +231,7 @@ fn name_images(sample: &mut PodSample, pod: &Pod) {
     }
 }
 
-/// Fills in the figures. Pods without a cgroup are gone.
+/// Reads the counters, and drops pods whose cgroup is gone.
 fn count(groups: &Groups, mut pods: Vec<PodSample>, before: Option<&Sample>) -> Sample {
     let (at, taken) = (time::now(), clock::now());
     let since = before.map(|it| (taken.duration_since(it.taken), times_of(it)));
@@ -283,7 +278,7 @@ fn times_of(sample: &Sample) -> BTreeMap<&str, u64> {
     times
 }
 
-/// Billionths of a CPU, from CPU time used in `elapsed` nanoseconds.
+/// Nanocores, from the CPU time used in `elapsed` nanoseconds.
 fn rate(before: u64, now: u64, elapsed: u64) -> Option<u64> {
     let used = u128::from(now.checked_sub(before)?);
     let rate = (used * 1_000_000_000).checked_div(u128::from(elapsed))?;

@@ -1,13 +1,10 @@
-//! The figures as Prometheus reads them, at `/metrics/resource` and `/metrics/cadvisor`.
-//!
-//! Owns: the names and labels of the series, which are Kubernetes'. Must not know: where the figures
-//! come from. Each table has a line a series, so that a series is added by a line.
+//! Renders `/metrics/resource` and `/metrics/cadvisor`, with Kubernetes' series names and labels.
 
 use std::fmt::Write as _;
 
 use super::{ContainerSample, Counted, PodSample, Sample, Transfers};
 
-/// A series: its name, its type, what it means, and its value in one sample.
+/// A series' name, type, help text and value.
 type Series = (&'static str, &'static str, &'static str, fn(&Counted) -> f64);
 
 const NANO: f64 = 1e-9;
@@ -70,11 +67,10 @@ const CADVISOR: &[Series] = &[
     }),
 ];
 
-/// What went over a pod's interfaces: the figure's place, its name, received or sent.
+/// The index and name of each network counter.
 const NETWORK: [(usize, &str); 4] =
     [(0, "bytes"), (1, "packets"), (2, "errors"), (3, "packets_dropped")];
 
-/// A text in the format of Prometheus.
 struct Text(String);
 
 impl Text {

@@ -1,6 +1,4 @@
-//! The figures as `/stats/summary` shows them.
-//!
-//! Owns: the form, which is Kubernetes' `stats/v1alpha1`. Must not know: where the figures come from.
+//! Renders `/stats/summary` in Kubernetes' `stats/v1alpha1` format.
 
 use std::path::Path;
 
@@ -11,7 +9,7 @@ use super::disk::{DiskUse, PodDisk};
 use super::{Counted, Disks, Interface, PodSample, Sample};
 use crate::time;
 
-/// The room on the file system of the node's own folder.
+/// The capacity and usage of a file system.
 struct Room {
     available: u64,
     capacity: u64,
@@ -32,7 +30,7 @@ impl Room {
         })
     }
 
-    /// The file system, with what is used of it by somebody in particular.
+    /// The file system's statistics with one consumer's usage.
     fn with(&self, at: &str, used: DiskUse) -> Value {
         json!({
             "time": at,

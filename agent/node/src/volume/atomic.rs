@@ -1,8 +1,7 @@
-//! Writes the files of a volume so that a reader sees all of the old or all of the new ones.
+//! Kubernetes' `AtomicWriter`: readers see either all old or all new files.
 //!
-//! The layout is Kubernetes': `name -> ..data/name`, `..data -> ..<time>`; one rename of `..data`
-//! switches everything. A newcomer's trap: a reader that keeps a file open keeps the old one, and
-//! that is wanted.
+//! The layout is `name -> ..data/name` and `..data -> ..<time>`, so one rename switches everything.
+//! A file that is already open keeps its old content.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::{
@@ -20,11 +19,11 @@ pub(super) fn write(folder: &Path, files: &Payload, group: Option<u32>) -> io::R
     let found = std::fs::metadata(folder)?;
     // The kubelet's mode, sticky on a tmpfs. Containers mount the volume read-only.
     let mode = folder_mode(group) | 0o777 | (found.mode() & 0o1000);
-    // Only if it must: whoever watches the folder is told of each change of its mode.
+    // Only if needed, since every chmod wakes inotify watchers.
     if found.mode() & 0o7777 != mode || group.is_some_and(|it| it != found.gid()) {
         set_mode(folder, mode, None, group)?;
     }
-    // Only a folder of our own making is believed, whatever the link says: this runs as root.
+    // This runs as root, so follow the link only to one of our timestamped directories.
     let current = std::fs::read_link(folder.join(DATA)).ok();
     if let Some(current) = current.filter(|to| to.to_str().is_some_and(is_stamp))
         && holds(&folder.join(current), files, group)
@@ -34,7 +33,7 @@ pub(super) fn write(folder: &Path, files: &Payload, group: Option<u32>) -> io::R
     let name = unused_stamp(folder);
     let outcome = switch(folder, &name, files, group);
     let shown = std::fs::read_link(folder.join(DATA)).ok();
-    // What is not shown is of no use to anybody: an earlier version, a try that failed or died.
+    // Remove earlier versions and the remains of failed attempts.
     for entry in std::fs::read_dir(folder)?.flatten() {
         let Ok(other) = entry.file_name().into_string() else { continue };
         if is_stamp(&other) && shown.as_deref() != Some(Path::new(&other)) {
@@ -54,7 +53,7 @@ pub(super) fn read(folder: &Path, path: &str) -> Option<Vec<u8>> {
     (file.starts_with(version) && file.is_file()).then(|| std::fs::read(file).ok())?
 }
 
-/// Whether a name is one that [`write`] gives its folders: two dots and a time.
+/// Whether a name is one that [`write`] gives its directories: two dots and a time.
 fn is_stamp(name: &str) -> bool {
     let time = name.strip_prefix("..").unwrap_or_default();
     time.starts_with(|it: char| it.is_ascii_digit())
@@ -70,10 +69,10 @@ fn unused_stamp(folder: &Path) -> String {
     format!("..{time}.{suffix:09}")
 }
 
-/// Writes the files into the new folder `name`, then shows it in the old one's place.
+/// Writes the files to the new directory `name`, then points `..data` at it.
 fn switch(folder: &Path, name: &str, files: &Payload, group: Option<u32>) -> io::Result<()> {
     let next = folder.join(name);
-    // Never through something that stood there before.
+    // Fails rather than write through an existing path.
     make_folder(&next, group)?;
     for (path, file) in files {
         let mut parent = next.clone();
@@ -96,7 +95,7 @@ fn switch(folder: &Path, name: &str, files: &Payload, group: Option<u32>) -> io:
     link_names(folder, files)
 }
 
-/// A new folder that everybody in the pod can read, whatever the umask.
+/// A new directory that everybody in the pod can read, whatever the umask.
 fn make_folder(path: &Path, group: Option<u32>) -> io::Result<()> {
     std::fs::create_dir(path)?;
     set_mode(path, folder_mode(group), None, group)
@@ -117,7 +116,7 @@ fn set_mode(path: &Path, mode: u32, owner: Option<u32>, group: Option<u32>) -> i
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
 }
 
-/// The names users see: one link for the first part of each path; links of gone files go.
+/// Links the first component of each path into `..data`, and removes stale links.
 fn link_names(folder: &Path, files: &Payload) -> io::Result<()> {
     let first = |path: &str| path.split('/').next().unwrap_or_default().to_owned();
     let names: std::collections::BTreeSet<String> = files.keys().map(|path| first(path)).collect();
@@ -137,7 +136,7 @@ fn link_names(folder: &Path, files: &Payload) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a written folder has exactly these files, each with its owner, group and mode.
+/// Whether a written directory has exactly these files, each with its owner, group and mode.
 fn holds(folder: &Path, files: &Payload, group: Option<u32>) -> bool {
     let same = files.iter().all(|(path, file)| {
         let path = folder.join(path);
@@ -258,7 +257,7 @@ mod tests {
     fn a_write_that_fails_leaves_nothing_behind() {
         let folder = tempfile::tempdir().unwrap();
         for _ in 0..3 {
-            // A file cannot also be a folder.
+            // A file cannot also be a directory.
             write(folder.path(), &payload(&[("a", "1"), ("a/b", "2")]), None).unwrap_err();
         }
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);

@@ -1,4 +1,4 @@
-//! Which volumes the pods of this node want, and which of them are set up: for metrics only.
+//! Tracks the desired and the mounted volumes of this node's pods, for metrics only.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

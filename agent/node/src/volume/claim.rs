@@ -1,7 +1,4 @@
-//! Volumes that outlive their pods: those of claims, and of NFS servers.
-//!
-//! Owns: finding out what is behind a claim, and making it ready for a pod once. Must not know: how
-//! claims and volumes come together, or who made a volume.
+//! Resolves claims to their volumes, and sets up persistent, NFS and CSI volumes once per pod.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileTypeExt as _;
@@ -25,14 +22,14 @@ use crate::csi::Drivers;
 use crate::limits::{NFS_MOUNT_MAX, OBJECT_SYNC_MAX};
 use crate::pod_dirs::{DISK_IMAGES, LOCAL, NFS, PodDir};
 
-/// Wait before the API is asked again. A node may read a claim only once the API server knows that a pod
-/// there uses it, which can be a moment later.
+/// The retry delay. The node authorizer allows reading a claim only once it has seen a pod here
+/// that uses it.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// Has a mark for each volume that was given to the pod's group, relative to a pod's directory.
+/// Holds a marker for each volume whose `fsGroup` was applied. Relative to a pod's directory.
 const OWNED: &str = "owned-volumes";
 
-/// What is ready for which pod, by its uid and the volume's name.
+/// The volumes that are set up, by pod UID and volume name.
 #[derive(Clone)]
 pub(super) struct Claims {
     ready: Arc<Mutex<BTreeMap<(String, String), Ready>>>,
@@ -50,7 +47,7 @@ enum Ready {
     Csi(Arc<csi::Published>, Option<i64>),
 }
 
-/// What stands behind a pod's volume.
+/// The storage that backs a volume.
 enum Behind {
     Folder(PathBuf),
     /// A `local-path` volume with a size, and its claim.
@@ -82,7 +79,7 @@ impl Claims {
         Self { ready: Arc::default(), local_path, drivers, census: Arc::default() }
     }
 
-    /// Whether a volume is one of those that are made ready here.
+    /// Whether this module handles the volume.
     pub(super) fn has(volume: &Volume) -> bool {
         volume.persistent_volume_claim.is_some()
             || volume.ephemeral.is_some()
@@ -100,14 +97,14 @@ impl Claims {
         Some(published.space(&driver).await)
     }
 
-    /// Ends the use of a pod's volumes.
+    /// Tears down a pod's volumes.
     pub(super) async fn give_back(&self, uid: &str) -> Result<(), String> {
         csi::unmount(&self.drivers, uid).await?;
         self.ready.lock().retain(|(of, _), _| of != uid);
         Ok(())
     }
 
-    /// The place of a pod's volume on this node, made ready if it is not yet. `folder` is the pod's own.
+    /// The volume's host path, after setting it up if necessary.
     pub(super) async fn place(
         &self,
         pod: &Pod,
@@ -309,7 +306,7 @@ fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, String> {
     bound.ok_or_else(|| format!("PVC {name:?} is not bound"))
 }
 
-/// Asks until there is an answer, for a moment.
+/// Retries a failing read for a short time.
 async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<Option<T>, String>
 where
     F: Future<Output = Result<Option<T>, ApiError>>,
@@ -330,8 +327,7 @@ fn group_of(pod: &Pod) -> Option<u32> {
     context.and_then(|it| it.fs_group).and_then(|id| u32::try_from(id).ok())
 }
 
-/// Gives a volume to the pod's group, once for each pod: an empty folder among the pod's own remembers
-/// that, also over a restart of the agent.
+/// Applies `fsGroup` once per pod. A marker directory records that across restarts of the agent.
 async fn give_to_group(
     pod: &Pod,
     volume: &Volume,
@@ -389,7 +385,7 @@ async fn mount_nfs(
     if !options.is_empty() {
         command.arg("-o").arg(options.join(","));
     }
-    // What comes from the API is never taken for an option of the program.
+    // `--` keeps values from the API from being parsed as options.
     command.arg("--").arg(kijabi_common::ip::host_port(&server, &nfs.path)).arg(&target);
     let output = tokio::time::timeout(NFS_MOUNT_MAX, command.output()).await;
     let output = output.map_err(|_| format!("mount: {server} does not respond"))?;

@@ -1,6 +1,4 @@
 //! CSI volumes: staged for the node, published for each pod, and released in reverse order.
-//!
-//! Owns: the requests to a driver and their order. Must not know: who attaches volumes to nodes.
 
 // Differs from Kubernetes: there are no SELinux mount options.
 
@@ -27,7 +25,7 @@ use crate::csi::{Driver, Drivers};
 use crate::digest::hex_sha256;
 use crate::limits::ATTACH_MAX;
 
-/// How often it is asked whether a volume is attached.
+/// The poll interval for a VolumeAttachment.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
@@ -44,7 +42,7 @@ pub(super) struct Published {
 /// A volume as a pod needs it.
 #[derive(Clone)]
 pub(super) struct Wanted {
-    /// The name of its folder among the pod's.
+    /// The name of its directory among the pod's.
     pub(super) name: String,
     pub(super) source: CSIPersistentVolumeSource,
     access_modes: Vec<String>,
@@ -54,7 +52,7 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// The volume that stands behind a claim.
+    /// For a PersistentVolume.
     pub(super) fn persistent(
         name: String,
         source: CSIPersistentVolumeSource,
@@ -70,12 +68,12 @@ impl Wanted {
         }
     }
 
-    /// A volume that a pod has for itself.
+    /// For an inline ephemeral volume.
     pub(super) fn inline(pod: &Pod, name: &str, inline: &CSIVolumeSource) -> Self {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let place = pod.metadata.namespace.clone();
         let secret = inline.node_publish_secret_ref.as_ref();
-        // The same in each try, and another one for each pod.
+        // Stable across retries, and unique per pod.
         let id = hex(&[uid, name]);
         let source = CSIPersistentVolumeSource {
             driver: inline.driver.clone(),
@@ -318,7 +316,7 @@ fn has_run(pod: &Pod) -> bool {
     lists.flatten().flatten().any(|it| it.container_id.is_some())
 }
 
-/// Whether the agent gives the volume's files to the pod's group.
+/// Whether the driver's `fsGroupPolicy` has the agent apply `fsGroup`.
 fn is_given(about: &CSIDriverSpec, wanted: &Wanted) -> bool {
     let is_for_one = wanted.access_modes.iter().all(|mode| mode.starts_with("ReadWriteOnce"));
     let has_type = wanted.source.fs_type.as_ref().is_some_and(|it| !it.is_empty());
@@ -330,7 +328,7 @@ fn is_given(about: &CSIDriverSpec, wanted: &Wanted) -> bool {
     }
 }
 
-/// Waits until a volume is attached to this node. The answer is for the driver.
+/// Waits until a volume is attached to this node, and returns the publish context.
 async fn attached(
     drivers: &Drivers,
     csi: &CSIPersistentVolumeSource,
@@ -369,7 +367,7 @@ async fn secrets(
     Ok(secret.data.unwrap_or_default().into_iter().map(|(key, it)| (key, text(it.0))).collect())
 }
 
-/// What a driver wants to know of the pod.
+/// The volume context for `podInfoOnMount` and `tokenRequests`.
 async fn about_pod(
     pod: &Pod,
     driver: &CSIDriverSpec,

@@ -111,7 +111,7 @@ impl DiskImage {
         allocate(&file, bytes)
     }
 
-    /// The trash gives way, but not to a volume that would not fit anyway.
+    /// Frees space in the trash, unless the volume would not fit anyway.
     fn make_room(&self, file: &File, bytes: u64) -> io::Result<()> {
         if let Some(trash) = self.path.parent().map(Trash::of)
             && check_room(file, bytes.saturating_sub(trash.bytes())).is_ok()

@@ -1,8 +1,8 @@
-//! This node's volumes of the provisioner `kijabi/local-path`: disk images, or plain directories.
+//! Creates and deletes the data of this node's `kijabi/local-path` volumes: disk images or plain
+//! directories.
 //!
-//! Owns: creating them, and discarding them when their volume is deleted. Must not know: claims. The
-//! volume's finalizer goes last, so that a volume is only gone when its data is; while the agent is
-//! down, both stay.
+//! The finalizer is removed last, so a PersistentVolume outlives its data. While the agent is down,
+//! both remain.
 
 mod discard;
 
@@ -56,7 +56,7 @@ impl LocalPath {
         let is_own = annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
             && of(NODE_LABEL) == Some(&*self.node);
         let path = PathBuf::from(&volume.spec.as_ref()?.local.as_ref()?.path);
-        // Whoever writes volumes must not be able to have other folders made or deleted.
+        // Write access to PersistentVolumes must not allow creating or deleting other directories.
         let (directory, name) = (path.parent()?, path.file_name()?);
         // The data directory may have been moved, with a link left in its place.
         let is_moved = || {
@@ -112,7 +112,8 @@ impl LocalPath {
         Ok(Some(path))
     }
 
-    /// Says where the folders are, and takes those away whose volumes are deleted, until `shutdown`.
+    /// Publishes the volume root on the Node, and removes the data of deleted volumes until
+    /// `shutdown`.
     pub(crate) async fn run(self, client: kube::Client, measure: Measure, shutdown: Shutdown) {
         let (cache, queue) = (Cache::<PersistentVolume>::new(&[]), Arc::new(WorkQueue::new()));
         cache.feed(&queue);
@@ -199,7 +200,7 @@ impl LocalPath {
         let mut freed = volume.clone();
         freed.metadata.finalizers.get_or_insert_default().retain(|one| one != FINALIZER);
         match volumes.replace(name, &PostParams::default(), &freed).await {
-            // Gone or changed: then the watch brings it back here.
+            // Deleted or modified: the watch requeues it.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
             outcome => outcome.map(drop).map_err(|error| error.to_string()),
         }

@@ -1,8 +1,7 @@
-//! A pod's volumes and files on this node, in the pod's directory.
+//! The volume manager: a pod's directory, with its volumes and mounts.
 //!
-//! Owns: everything in that folder, and its mounts. Must not know: containers' states. A newcomer's
-//! trap: setting up is done again and again (it also refreshes configMaps, secrets and tokens), so
-//! every kind must be idempotent and must never empty what a container may be using.
+//! Setup is repeated to refresh ConfigMaps, Secrets and tokens, so it must be idempotent and never
+//! clear what a container may be using.
 
 pub mod atomic;
 mod census;
@@ -57,7 +56,7 @@ pub(crate) use crate::mounts::is_mounted;
 use crate::pod_dirs::{self, PodDir};
 use crate::quantity::units;
 
-/// Where volumes are, and what is remembered for their refresh. Clones share it.
+/// The volumes of one node. Clones share their state.
 #[derive(Clone)]
 pub struct Volumes {
     pods: PathBuf,
@@ -147,22 +146,22 @@ impl Volumes {
         self.objects.of(pod, crate::pod_spec::start_references(pod), source)
     }
 
-    /// The folder of all pods, whose file system is the one that they fill.
+    /// The directory of all pods, whose file system is the one that they fill.
     pub fn folder(&self) -> &Path {
         &self.pods
     }
 
-    /// The folder of a pod.
+    /// The directory of a pod.
     pub fn pod_folder(&self, uid: &str) -> PathBuf {
         pod_dirs::resolve(&self.pods.join(uid))
     }
 
-    /// The folder of a pod's logs.
+    /// The directory of a pod's logs.
     pub fn log_folder(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         self.logs.join(format!("{namespace}_{name}_{uid}"))
     }
 
-    /// The pods that have a folder.
+    /// The pods that have a directory.
     pub fn uids(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.pods).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
@@ -173,8 +172,8 @@ impl Volumes {
         PodDir::make(&self.pods, self.claims.drivers.root(), uid)
     }
 
-    /// Makes all volumes of a pod, or brings them up to date. One that fails does not keep the
-    /// others from it; the error is that of the first.
+    /// Sets up or refreshes all of a pod's volumes. Continues after a failure, and returns the
+    /// first error.
     pub(crate) async fn set_up(
         &self,
         pod: &Pod,
@@ -342,14 +341,14 @@ fn is_used(pod: &Pod, volume: &str) -> bool {
     })
 }
 
-/// The field of a volume that says what it is.
+/// The name of the volume's source field.
 fn kind_of(volume: &Volume) -> String {
     let value = serde_json::to_value(volume).unwrap_or_default();
     let fields = value.as_object().into_iter().flat_map(|map| map.keys());
     fields.filter(|key| *key != "name").map(String::as_str).next().unwrap_or("such").to_owned()
 }
 
-/// Everybody in the pod may write to it; with a group, what is made there belongs to that group.
+/// World-writable, and setgid if there is an `fsGroup`.
 fn empty_dir(
     empty: &EmptyDirVolumeSource,
     place: PathBuf,
@@ -378,7 +377,7 @@ fn empty_dir(
     Ok(place)
 }
 
-/// Makes a folder that has its mode and group from the moment it can be seen under its name.
+/// Creates a directory atomically with its mode and group.
 fn make_open_folder(place: &Path, mode: u32, group: Option<u32>) -> std::io::Result<()> {
     // No volume has a dot in its name.
     let aside = place.with_extension("new");

@@ -1,8 +1,8 @@
-//! The ConfigMaps and Secrets that pods of this node use: one watch an object, shared by all its pods.
-//! A change reaches their volumes at once, and containers restart while the API server is away.
+//! Watches the ConfigMaps and Secrets that this node's pods use, with one shared watch per object.
+//! Changes reach volumes at once, and containers can restart while the API server is down.
 //!
-//! An object that says it is immutable is watched only until it has been seen. Whoever mounts it
-//! later looks anew, because it may have been deleted and made again in between.
+//! The watch of an immutable object ends after its first event. A later pod reads it again, since
+//! it may have been recreated.
 // Differs from Kubernetes: the number of watches is bounded. Further objects are read whenever the
 // volumes are refreshed.
 
@@ -34,11 +34,10 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// What is known of an object.
 enum Sight<K> {
-    /// Nothing, so far.
     Pending,
-    /// The API does not tell, and why.
+    /// The watch failed with this message.
     Refused(String),
-    /// The object, or that there is none.
+    /// `None` if the object does not exist.
     Known(Option<Arc<K>>),
 }
 
@@ -116,7 +115,7 @@ async fn follow<K>(
     }
 }
 
-/// What is known stays: no answer does not mean that the object is gone.
+/// Keeps a known state: an error does not mean that the object is gone.
 fn refuse<K>(sight: &watch::Sender<Sight<K>>, why: String) {
     sight.send_if_modified(|sight| {
         let is_news = !matches!(sight, Sight::Known(_));
@@ -346,7 +345,7 @@ impl Mounted {
         Ok(handle.get("PodCertificateRequest").await?.unwrap_or_default())
     }
 
-    /// Resolves once one of them is another than when it was last read.
+    /// Resolves once any of them has changed since it was last read.
     pub(crate) async fn changed(&mut self) {
         let config_maps = self.config_maps.values_mut().map(|it| it.changed().boxed());
         let secrets = self.secrets.values_mut().map(|it| it.changed().boxed());
@@ -429,7 +428,7 @@ mod tests {
         assert_eq!(value(&mut two).await, Ok(Some("changed".to_owned())));
         assert!(one.changed().now_or_never().is_none());
         assert!(two.changed().now_or_never().is_none());
-        // An API that does not answer takes nothing back; a deletion does.
+        // An API error keeps the cached object; a deletion removes it.
         api.tell(Err(ApiError::Other("down".to_owned())));
         api.tell(Ok(None));
         two.changed().await;
@@ -460,7 +459,7 @@ mod tests {
         while !api.feeds.lock()[0].is_closed() {
             tokio::task::yield_now().await;
         }
-        // Deleted and made again: who comes later sees the new one, the first keeps what it has.
+        // After a recreation, a new pod sees the new object and the first keeps the old one.
         let mut second = api.mount(&shelf);
         api.tell(Ok(Some(map("new", true))));
         assert_eq!(value(&mut second).await, Ok(Some("new".to_owned())));

@@ -1,4 +1,4 @@
-//! Who is to use a pod's volumes, by its security contexts. Pure.
+//! Derives the owner of a pod's volume files from its security contexts.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -12,7 +12,6 @@ pub(super) struct Owners {
 }
 
 impl Owners {
-    /// The owners that a pod asks for.
     pub(super) fn of(pod: &Pod) -> Self {
         let context = pod.spec.as_ref().and_then(|it| it.security_context.as_ref());
         let group = context.and_then(|it| it.fs_group);
@@ -20,7 +19,7 @@ impl Owners {
     }
 }
 
-/// What an image runs as is not known here, so each container must be told its user by the pod.
+/// An image's default user is unknown here, so every container must have an explicit one.
 fn common_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
     let of_pod = spec.security_context.as_ref().and_then(|it| it.run_as_user);

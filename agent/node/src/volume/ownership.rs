@@ -1,7 +1,7 @@
-//! Gives what is in a volume to a pod's group (`fsGroup`).
+//! Applies `fsGroup` to a volume recursively.
 //!
-//! Other pods may be writing to the volume meanwhile and put symlinks where folders were. So no name is
-//! looked up from the top: each folder is opened in its parent, and links are never followed.
+//! Other pods may be replacing directories with symlinks meanwhile, so each entry is opened
+//! relative to its parent, and links are never followed.
 
 use std::ffi::OsString;
 use std::fs::Permissions;
@@ -16,13 +16,13 @@ use crate::limits::VOLUME_DEPTH_MAX;
 const FILE: u32 = 0o660;
 const FOLDER: u32 = 0o2770;
 
-/// Whether a volume's top is as a pod of this group needs it. With `fsGroupChangePolicy:
-/// OnRootMismatch` the rest is then believed to be so, too.
+/// Whether the volume's root has the right group and mode, for `fsGroupChangePolicy:
+/// OnRootMismatch`.
 pub(super) fn is_fine(root: &Path, group: u32) -> bool {
     std::fs::metadata(root).is_ok_and(|it| it.gid() == group && it.mode() & FOLDER == FOLDER)
 }
 
-/// Gives a volume with all that is in it to a group. Blocking.
+/// Sets the group and mode of everything in a volume. Blocks.
 pub(super) fn give(root: &Path, group: u32) -> Result<(), String> {
     let shown = root.display();
     let failed = |error: std::io::Error| format!("applyFSGroup failed for {shown}: {error}");
@@ -72,7 +72,7 @@ fn names(folder: &OwnedFd) -> std::io::Result<Vec<OsString>> {
     entries.map(|entry| entry.map(|entry| entry.file_name())).collect()
 }
 
-/// Sets group and mode of one file, and tells whether it is a folder.
+/// Sets group and mode of one file, and tells whether it is a directory.
 fn set(opened: &OwnedFd, group: u32) -> std::io::Result<bool> {
     let path = place(opened);
     let before = std::fs::metadata(&path)?;

@@ -1,7 +1,7 @@
-//! What is in a configMap, secret, downwardAPI or projected volume: paths, bytes, modes.
+//! Collects the files of configMap, secret, downwardAPI and projected volumes.
 //!
-//! Must not know: how files are written. A newcomer's trap: in a projected volume later sources
-//! overwrite earlier ones, and an item that is listed but missing is an error unless optional.
+//! Later projected sources overwrite earlier ones, and a missing item is an error unless it is
+//! optional.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +19,7 @@ use crate::api::ObjectSource;
 use crate::downward::{self, Around};
 use crate::limits::{POD_PAYLOAD_BYTES, VOLUME_PAYLOAD_BYTES};
 
-/// Mode of a file when nothing says otherwise.
+/// The default of `defaultMode`.
 const MODE: i32 = 0o644;
 /// The least space that a file takes.
 const PAGE_BYTES: usize = 4_096;
@@ -140,8 +140,8 @@ async fn add_projected(
     Ok(())
 }
 
-/// A token or key is for its pod's user only, or its group (which the writer lets read), if the pod says
-/// who they are. Else anybody may have to read it.
+/// Restricts a token or key to the pod's user or `fsGroup`, if it has either. Otherwise any user
+/// may need to read it.
 fn guard(token: &mut PayloadFile, owners: Owners) {
     token.owner = owners.user;
     if owners != Owners::default() {

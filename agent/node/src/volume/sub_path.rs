@@ -1,9 +1,8 @@
-//! `subPath` and `subPathExpr`: a part of a volume mounted into a container, safely.
+//! Mounts `subPath` and `subPathExpr` safely.
 //!
-//! A container may write to the volume while this runs and put symlinks where folders were
-//! (CVE-2017-1002101, CVE-2021-25741). A newcomer's trap: checking a path and then mounting it is
-//! the bug. Here the kernel resolves the path beneath the volume (`RESOLVE_BENEATH`), and what is
-//! mounted is the opened file descriptor, never a name.
+//! A container may replace directories with symlinks between a check and the mount
+//! (CVE-2017-1002101, CVE-2021-25741). So the kernel resolves the path with `RESOLVE_BENEATH`, and
+//! the open file descriptor is mounted, never a name.
 
 use std::ffi::OsStr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -41,7 +40,7 @@ pub(crate) fn bind(found: &OwnedFd, target: &Path, is_bidirectional: bool) -> Re
     Ok(())
 }
 
-/// Opens a path beneath a volume, making missing folders on the way.
+/// Opens a path beneath a volume, making missing directories on the way.
 pub(crate) fn open(volume: &Path, sub_path: &str) -> Result<OwnedFd, String> {
     let parts = parts(sub_path)?;
     let refuse = |error: rustix::io::Errno| match error {
@@ -65,8 +64,9 @@ pub(crate) fn open(volume: &Path, sub_path: &str) -> Result<OwnedFd, String> {
         path.push(&part);
         found = match rustix::fs::openat2(&root, &path, anything, Mode::empty(), beneath) {
             Err(rustix::io::Errno::NOENT) => {
-                // `found` is the parent, opened beneath the volume: the new folder is there, too.
-                // It is as open as the volume itself, or a user other than root could not write to it.
+                // `found` is the parent, opened beneath the volume: the new directory is there,
+                // too. It is as open as the volume itself, or a user other than root could not
+                // write to it.
                 make_folder(&found, &part, mode).map_err(refuse)?
             }
             other => other.map_err(refuse)?,

@@ -1,7 +1,5 @@
-//! Service account tokens in use, so that each is asked for again in time and not before.
-//!
-//! Must not know: where they are written. A newcomer's trap: a token is bound to its pod, so it
-//! dies with the pod in the API, whatever its expiry says.
+//! Caches projected service account tokens, and renews them in time. A token is bound to its pod,
+//! so it becomes invalid when the pod is deleted, whatever its expiry.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +30,7 @@ struct Token {
 pub(super) struct Tokens(Mutex<BTreeMap<Key, Token>>);
 
 impl Tokens {
-    /// The token for this place: the one in use, or a new one if that is old.
+    /// The cached token, or a new one if it is due for renewal.
     pub(super) async fn get(
         &self,
         pod: &Pod,
@@ -86,7 +84,6 @@ impl Tokens {
         Ok(text)
     }
 
-    /// Forgets the tokens of a pod.
     pub(super) fn forget(&self, uid: &str) {
         self.0.lock().retain(|(owner, ..), _| owner != uid);
     }

@@ -1,4 +1,4 @@
-//! How full mounted volumes are, although the server of one may never answer.
+//! Measures the usage of mounted volumes, without hanging on an unresponsive file server.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

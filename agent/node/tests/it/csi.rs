@@ -1,4 +1,4 @@
-//! A CSI driver, small but real: it registers as drivers do, and mounts folders into pods.
+//! Tests with a minimal CSI driver that registers and bind-mounts directories into pods.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -174,7 +174,7 @@ async fn a_driver_mounts_volumes_and_gets_them_back() {
     let running = world.wait(&first, "running", support::is_ready).await;
     let script = "cat /kept/pod /own/pod; echo data > /kept/data";
     assert_eq!(world.exec(&running, "c", script).await, "firstfirst");
-    // What one agent has mounted, the next one gives back.
+    // A restarted agent unmounts what the previous one mounted.
     let world = world.restart_agent().await;
     world.api().delete(&first, 0);
     support::eventually("the first pod is gone", || async { world.api().pod(&first).is_none() })

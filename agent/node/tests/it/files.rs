@@ -1,4 +1,4 @@
-//! What containers find in their volumes: whose files they are, and how soon a change arrives.
+//! Tests the ownership of volume files, and how quickly updates reach containers.
 
 use crate::support;
 
@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use support::World;
 
-/// Waits for a command's output, for less than the minute after which volumes are looked at anyway.
+/// Waits for a command's output, for less than the volumes' periodic refresh.
 async fn soon(world: &World, pod: &Value, script: &str, wanted: &str) {
     let deadline = kijabi_common::clock::now() + Duration::from_secs(40);
     loop {
@@ -57,7 +57,7 @@ async fn a_changed_config_map_or_annotation_reaches_the_volumes_of_running_pods(
     }
     world.api().annotate(&uids[0], "a", "2");
     soon(&world, &pods[0], read, "two2new\n").await;
-    // What is deleted stays where it is needed, does not keep others from changing, and comes back.
+    // A deleted ConfigMap keeps its files, does not block other updates, and can be recreated.
     world.api().delete_config_map("conf");
     world.api().delete_config_map("later");
     soon(&world, &pods[1], read, "two1").await;

@@ -1,4 +1,4 @@
-//! Simulated pods: the agent's workers on the runtime that only pretends. Needs no privileges.
+//! Tests the pod workers on the in-memory runtime. Needs no privileges.
 
 use crate::support;
 

@@ -1,5 +1,6 @@
-//! Real pods: a private containerd in a temporary folder, the agent's own workers, and an API that
-//! is a map in this test. Needs root, containerd, runc and the CNI plugins; fails without them.
+//! Real pods: a private containerd in a temporary directory, the agent's own workers, and an API
+//! that is a map in this test. Needs root, containerd, runc and the CNI plugins; fails without
+//! them.
 
 use crate::support;
 

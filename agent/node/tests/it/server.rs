@@ -1,4 +1,4 @@
-//! The node's HTTPS server as its clients see it: who may ask, and logs of a real container.
+//! Tests the node server's authentication, and the logs of a real container.
 
 use crate::support;
 

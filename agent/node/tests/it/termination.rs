@@ -1,4 +1,4 @@
-//! A pod on its way out: it says truly whether it still serves, and a shorter time counts.
+//! Tests that a terminating pod reports its readiness, and honours a shortened grace period.
 
 use crate::support;
 
@@ -16,7 +16,7 @@ fn draining(world: &World, name: &str) -> Value {
             "name": "c", "image": world.image(), "command": ["busybox", "sh", "-c", serve],
             "readinessProbe": {"periodSeconds": 1, "failureThreshold": 1, "timeoutSeconds": 10,
                 "exec": {"command": ["busybox", "test", "!", "-e", "/tmp/draining"]}},
-            // It fails as well, but a pod on its way out is not started again for it.
+            // This fails too, but a terminating pod is not restarted.
             "livenessProbe": {"periodSeconds": 1, "failureThreshold": 3, "timeoutSeconds": 10,
                 "exec": {"command": ["busybox", "test", "!", "-e", "/tmp/draining"]}},
             "lifecycle": {"preStop": {"exec": {"command": ["busybox", "sh", "-c", stop]}}}}]},
@@ -35,7 +35,7 @@ async fn a_pod_that_is_being_deleted_is_ready_for_as_long_as_its_probe_says_so()
     assert!(status["state"]["running"].is_object(), "{status}");
     assert_eq!((&status["ready"], &status["restartCount"]), (&json!(false), &json!(0)));
 
-    // A new agent in the middle of it goes on with it.
+    // A restarted agent resumes the termination.
     let world = world.restart_agent().await;
     world.exec(&pod, "c", "busybox touch /tmp/over").await;
     eventually("gone", || async { world.pod(&uid).is_none() }).await;

@@ -1,8 +1,8 @@
-//! The end of a pod: hooks, signals, the last status, and nothing left behind.
+//! Pod termination: stops the containers, reports the final status and cleans up.
 //!
-//! Must not know: why the pod ends. A newcomer's trap: the grace period may be shortened while we
-//! wait (`kubectl delete --now`); then the wait starts again with what is asked for now. Until its
-//! containers have ended the pod may still serve, so its readiness is probed and reported.
+//! If the grace period is shortened meanwhile (`kubectl delete --now`), the stop restarts with the
+//! new one. A terminating pod may still serve, so its readiness is probed and reported until its
+//! containers exit.
 // Differs from Kubernetes: an evicted pod has failed, whatever its containers exit with.
 
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::pod::{resources, status};
 use crate::pod_spec::grace_of;
 use crate::pod_state::is_final;
 
-/// Wait before a step of the end that failed is tried again.
+/// The delay before a failed step is retried.
 const RETRY: Duration = Duration::from_secs(1);
 /// Attempts to write the last status. One that is always refused must not keep the pod.
 const END_REPORTS_MAX: usize = 120;
 
-/// How a pod that ends before its time is reported.
+/// The status of a pod that is killed before it completes.
 struct Ending<'a> {
     reason: &'static str,
     message: &'a str,
@@ -65,7 +65,7 @@ impl Worker {
             .await
     }
 
-    /// Ends a pod that has to go from this node. It stays in the API.
+    /// Kills a pod for an eviction or a node shutdown. It stays in the API.
     pub(super) async fn end_by_order(&mut self, pod: &Pod, order: &Order) -> Duration {
         let now = crate::time::time(crate::time::now());
         let condition = order.is_disruption.then(|| PodCondition {
@@ -101,7 +101,7 @@ impl Worker {
         Duration::ZERO
     }
 
-    /// Stops containers, then sandboxes. False: something newer is wanted.
+    /// Stops containers, then sandboxes. Returns false if the grace period was shortened.
     async fn stop_all(&mut self, update: &Update) -> Result<bool, String> {
         let grace = grace(update);
         let pod = &update.pod;
@@ -121,7 +121,7 @@ impl Worker {
                 () = self.poke.notified() => {}
                 () = tokio::time::sleep(RETRY), if !reported => {}
             }
-            // An API that does not answer must not hold the containers' end up.
+            // An unresponsive API server must not delay the stop.
             tokio::select! {
                 stopped = &mut stopping => break stopped?,
                 () = shortened(&mut updates, grace) => return Ok(false),
@@ -142,7 +142,7 @@ impl Worker {
         let Ok(observed) = self.observe(pod).await else { return false };
         self.follow_probes(pod, &observed, true);
         let status = self.status(pod, &observed, true);
-        // The end is for the caller to report, with its reason: exit code 0 is no success here.
+        // The caller reports the terminal phase with its reason: exit code 0 is no success here.
         is_terminal(status.phase.as_deref()) || self.reporter.send(pod, status).await
     }
 
@@ -201,7 +201,7 @@ impl Worker {
     async fn try_remove(&self, pod: &Pod) -> Result<(), String> {
         let observed = self.shared.runtime.observe(&self.uid).await.map_err(|it| it.to_string())?;
         for sandbox in &observed.sandboxes {
-            // Also when it is down already: only a stop gives its address back for sure.
+            // Even if it is already down: only a stop reliably releases its IP.
             self.shared.runtime.stop_sandbox(&sandbox.id).await.map_err(|it| it.to_string())?;
             self.shared.runtime.remove_sandbox(&sandbox.id).await.map_err(|it| it.to_string())?;
         }
@@ -270,7 +270,7 @@ fn unready(status: &mut PodStatus) {
     }
 }
 
-/// How long containers have to end by themselves: never nothing, so that hooks are run.
+/// The grace period. It is never zero, so that hooks run.
 fn grace(update: &Update) -> Duration {
     let asked = update.pod.metadata.deletion_grace_period_seconds;
     let asked = asked.map(|seconds| Duration::from_secs(seconds.max(0) as u64));

@@ -62,7 +62,7 @@ impl LocalPath {
         .await
     }
 
-    /// Gives a volume that exists again its data back.
+    /// Restores the data of a recreated volume.
     pub(super) async fn take_back(&self, volume: &PersistentVolume) -> Result<(), String> {
         let place = self.own(volume).filter(|_| volume.metadata.deletion_timestamp.is_none());
         let Some((place, name)) = place.zip(volume.metadata.name.clone()) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! The API as far as a node needs it: a map of pods that tells of its changes.
+//! An in-memory API with the objects and watches that a node needs.
 
 #![allow(clippy::unwrap_used, reason = "tests may")]
 
@@ -28,11 +28,10 @@ struct Objects {
     counter: u64,
 }
 
-/// The API, as far as a node needs it.
 pub(crate) struct FakeApi {
     objects: Mutex<Objects>,
     changes: broadcast::Sender<PodChange>,
-    /// Tells that a ConfigMap is another one.
+    /// Signals a changed ConfigMap.
     map_changes: watch::Sender<()>,
     itself: std::sync::Weak<Self>,
     /// Counts status patches; they wait while a test holds the lock.
@@ -53,17 +52,14 @@ impl FakeApi {
         })
     }
 
-    /// All pods.
     pub(crate) fn pods(&self) -> Vec<Value> {
         self.objects.lock().pods.values().cloned().collect()
     }
 
-    /// A pod.
     pub(crate) fn pod(&self, uid: &str) -> Option<Value> {
         self.objects.lock().pods.get(uid).cloned()
     }
 
-    /// All events.
     pub(crate) fn events(&self) -> Vec<Event> {
         self.objects.lock().events.clone()
     }

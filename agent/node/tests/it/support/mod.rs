@@ -36,7 +36,7 @@ pub(crate) async fn eventually<F: Future<Output = bool>>(what: &str, mut holds: 
     }
 }
 
-/// A node's folder. A test that fails leaves no containers behind either.
+/// A node's directory. A test that fails leaves no containers behind either.
 struct Folder(tempfile::TempDir, u8);
 
 impl Drop for Folder {
@@ -139,7 +139,7 @@ impl World {
         Self { folder, paths, api, runtime, shutdown, agent, shared, server: None }
     }
 
-    /// Stops the agent, not its containers, and starts another on the same folder.
+    /// Stops the agent, not its containers, and starts another on the same directory.
     pub(crate) async fn restart_agent(self) -> Self {
         self.shutdown.trigger();
         self.agent.await.unwrap();
@@ -334,18 +334,15 @@ pub(crate) fn is_ready(pod: &Value) -> bool {
     conditions.into_iter().flatten().any(|it| it["type"] == "Ready" && it["status"] == "True")
 }
 
-/// A container's status.
 pub(crate) fn status<'a>(pod: &'a Value, name: &str) -> &'a Value {
     let statuses = pod["status"]["containerStatuses"].as_array().unwrap();
     statuses.iter().find(|it| it["name"] == name).unwrap()
 }
 
-/// A container's id.
 pub(crate) fn container_id(pod: &Value, name: &str) -> String {
     status(pod, name)["containerID"].as_str().unwrap().to_owned()
 }
 
-/// A container's restart count.
 pub(crate) fn restarts(pod: &Value, name: &str) -> i64 {
     let statuses = pod["status"]["containerStatuses"].as_array();
     let mut statuses = statuses.into_iter().flatten();
