@@ -45,20 +45,6 @@ const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 const STARTS_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
-pub async fn run(config: Config, shutdown: Shutdown) -> Result<(), Error> {
-    run_with_admin(config, None, shutdown).await
-}
-
-/// The same, with a handler for the administrator's requests to the node's server.
-pub async fn run_with_admin(
-    config: Config,
-    admin: Option<AdminHandler>,
-    shutdown: Shutdown,
-) -> Result<(), Error> {
-    run_with_add_ons(config, AddOns::default(), admin, shutdown).await
-}
-
-/// Runs the agent of one node until `shutdown`. Containers keep running afterwards.
 pub async fn run_with_add_ons(
     config: Config,
     add_ons: AddOns,

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::anyhow;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -19,10 +20,10 @@ const MOUNT_THREADS_MAX: usize = 16;
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// Runs file work where it may block.
-pub(crate) async fn blocking<T, F>(work: F) -> Result<T, String>
+pub(crate) async fn blocking<T, F>(work: F) -> anyhow::Result<T>
 where
     T: Send + 'static,
-    F: FnOnce() -> Result<T, String> + Send + 'static,
+    F: FnOnce() -> anyhow::Result<T> + Send + 'static,
 {
     static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
     holding(THREADS.acquire().await, work).await
@@ -30,15 +31,15 @@ where
 
 /// Makes a short call on a user's path, and gives up if it hangs. The call may still complete later.
 /// A path takes one thread, however many pods ask for it, and a mount leaves threads for the others.
-pub(crate) async fn on_user_path<T, F>(path: PathBuf, work: F) -> Result<T, String>
+pub(crate) async fn on_user_path<T, F>(path: PathBuf, work: F) -> anyhow::Result<T>
 where
     T: Send + 'static,
-    F: FnOnce(&Path) -> Result<T, String> + Send + 'static,
+    F: FnOnce(&Path) -> anyhow::Result<T> + Send + 'static,
 {
     static THREADS: Semaphore = Semaphore::const_new(THREADS_MAX);
     static BY_PATH: Shares = Shares(Mutex::new(BTreeMap::new()));
     static BY_MOUNT: Shares = Shares(Mutex::new(BTreeMap::new()));
-    let mount = crate::mounts::point_above(&path).map_err(|error| error.to_string())?;
+    let mount = crate::mounts::point_above(&path)?;
     // Links on the root file system may lead to any other.
     let threads = if mount.parent().is_none() { THREADS_MAX } else { MOUNT_THREADS_MAX };
     let (turn, share) = (BY_PATH.of(path.clone(), 1), BY_MOUNT.of(mount, threads));
@@ -48,7 +49,7 @@ where
             (turn.acquire_owned().await, share.acquire_owned().await, THREADS.acquire().await);
         holding(permits, move || work(&path)).await
     };
-    tokio::time::timeout(ANSWER_MAX, call).await.map_err(|_| late)?
+    tokio::time::timeout(ANSWER_MAX, call).await.map_err(|_| anyhow!(late))?
 }
 
 /// A semaphore for each path that is in use.
@@ -65,12 +66,12 @@ impl Shares {
 /// The thread keeps the permits, also when its caller has given up.
 async fn holding<T: Send + 'static>(
     permits: impl Send + 'static,
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
     let thread = kijabi_common::tasks::blocking(move || {
         let outcome = work();
         drop(permits);
         outcome
     });
-    thread.await.map_err(|error| error.to_string())?
+    thread.await?
 }

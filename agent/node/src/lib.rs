@@ -10,6 +10,7 @@ mod cgroup_names;
 mod cgroups;
 mod cloud;
 mod command;
+mod compat;
 pub mod components;
 pub mod containerd;
 mod csi;
@@ -60,9 +61,10 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::Taint;
 
-pub use agent::{run, run_with_add_ons, run_with_admin};
+pub use agent::run_with_add_ons;
 pub use cgroups::missing_controllers;
 pub use cloud::Cloud;
+pub use compat::{run, run_with_admin};
 pub use containerd::external_cni::ExternalCni;
 pub use containerd::teardown::teardown;
 pub use error::Error;

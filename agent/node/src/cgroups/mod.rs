@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
+
 /// The CFS period, in microseconds.
 pub(crate) const CPU_PERIOD_MICROS: i64 = 100_000;
 const MOVE_ROUNDS_MAX: usize = 10;
@@ -72,7 +74,7 @@ impl Cgroups {
     }
 
     /// Creates `group` if needed and sets its limits. The error names the file that failed.
-    pub(crate) fn apply(&self, group: &str, limits: &Limits) -> Result<(), String> {
+    pub(crate) fn apply(&self, group: &str, limits: &Limits) -> anyhow::Result<()> {
         let Some(any) = self.0.get("cpu").or(self.0.values().next()) else { return Ok(()) };
         let exists = any.root.join(group.trim_start_matches('/')).is_dir();
         let began = kijabi_common::clock::now();
@@ -84,7 +86,7 @@ impl Cgroups {
         written
     }
 
-    fn write(&self, group: &str, limits: &Limits) -> Result<(), String> {
+    fn write(&self, group: &str, limits: &Limits) -> anyhow::Result<()> {
         for (controller, hierarchy) in &self.0 {
             let files = files(controller, hierarchy.is_v2, limits);
             if files.is_empty() {
@@ -92,10 +94,10 @@ impl Cgroups {
             }
             let directory = hierarchy
                 .create(controller, group)
-                .map_err(|error| format!("creating the {controller} cgroup {group}: {error}"))?;
+                .map_err(|error| anyhow!("creating the {controller} cgroup {group}: {error}"))?;
             for (file, value) in files {
                 std::fs::write(directory.join(&file), &value)
-                    .map_err(|error| format!("writing {value} to {group}/{file}: {error}"))?;
+                    .map_err(|error| anyhow!("writing {value} to {group}/{file}: {error}"))?;
             }
         }
         let [min, low] = limits.protection.files();
@@ -112,12 +114,12 @@ impl Cgroups {
         &self,
         group: &str,
         files: &[(String, String)],
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Some(memory) = self.0.get("memory").filter(|it| it.is_v2) else { return Ok(()) };
         let directory = memory.root.join(group.trim_start_matches('/'));
         for (file, value) in files.iter().filter(|it| directory.join(&it.0).exists()) {
             std::fs::write(directory.join(file), value)
-                .map_err(|error| format!("writing {value} to {group}/{file}: {error}"))?;
+                .map_err(|error| anyhow!("writing {value} to {group}/{file}: {error}"))?;
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 
 use std::process::Stdio;
 
+use anyhow::{anyhow, bail};
+
 use super::{CPU_PERIOD_MICROS, Limits, cpu_weight};
 
 const MANAGER: [&str; 3] =
@@ -9,7 +11,7 @@ const MANAGER: [&str; 3] =
 
 /// Starts the slice, or updates one that runs. systemd writes its limits again at each reload, so it
 /// has to know them.
-pub(super) fn apply(unit: &str, limits: &Limits, is_v2: bool) -> Result<(), String> {
+pub(super) fn apply(unit: &str, limits: &Limits, is_v2: bool) -> anyhow::Result<()> {
     let properties = properties(limits, is_v2);
     let with = |head: [&str; 4], tail: &[&str]| {
         let list = properties.iter().map(String::as_str);
@@ -17,13 +19,13 @@ pub(super) fn apply(unit: &str, limits: &Limits, is_v2: bool) -> Result<(), Stri
     };
     with(["StartTransientUnit", "ssa(sv)a(sa(sv))", unit, "replace"], &["0"])
         .or_else(|_| with(["SetUnitProperties", "sba(sv)", unit, "true"], &[]))
-        .map_err(|why| format!("creating the systemd slice {unit}: {why}"))
+        .map_err(|why| anyhow!("creating the systemd slice {unit}: {why}"))
 }
 
 /// Stops the slice and its children, if it exists.
 pub(crate) fn stop(unit: &str) {
     if let Err(why) = call(&["StopUnit", "ss", unit, "replace"]) {
-        tracing::debug!(unit, why, "cannot stop a slice");
+        tracing::debug!(unit, why = why.to_string(), "cannot stop a slice");
     }
 }
 
@@ -54,10 +56,10 @@ fn properties(limits: &Limits, is_v2: bool) -> Vec<String> {
     std::iter::once(count).chain(numbers.chain(counted).flatten()).collect()
 }
 
-fn call(arguments: &[&str]) -> Result<(), String> {
+fn call(arguments: &[&str]) -> anyhow::Result<()> {
     let mut command = crate::command::command("busctl").into_std();
     command.args(["call", "--system"]).args(MANAGER).args(arguments).stdin(Stdio::null());
-    let output = command.output().map_err(|error| format!("cannot run busctl: {error}"))?;
+    let output = command.output().map_err(|error| anyhow!("cannot run busctl: {error}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(said.trim().to_owned()) }
+    if output.status.success() { Ok(()) } else { bail!("{}", said.trim()) }
 }

@@ -9,7 +9,7 @@ use super::wire::{
     Capabilities, EXPANDS, ExpandVolume, HAS_STATS, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo,
     Nothing, PublishVolume, STAGES, Stage, Stats, StatsRequest, Undo,
 };
-use crate::plugins::call;
+use crate::plugins::{CallError, call};
 
 /// A driver that has registered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Queries the driver's node info and capabilities.
-    pub(crate) async fn meet(name: String, socket: PathBuf) -> Result<Self, String> {
+    pub(crate) async fn meet(name: String, socket: PathBuf) -> Result<Self, CallError> {
         let info: NodeInfo = call(&socket, "/csi.v1.Node/NodeGetInfo", Nothing {}).await?;
         let path = "/csi.v1.Node/NodeGetCapabilities";
         let answer: Capabilities = call(&socket, path, Nothing {}).await?;
@@ -62,31 +62,31 @@ impl Driver {
         self.can.contains(&HAS_STATS)
     }
 
-    pub(crate) async fn stats(&self, request: StatsRequest) -> Result<Stats, String> {
+    pub(crate) async fn stats(&self, request: StatsRequest) -> Result<Stats, CallError> {
         call(&self.socket, "/csi.v1.Node/NodeGetVolumeStats", request).await
     }
 
-    pub(crate) async fn expand(&self, request: ExpandVolume) -> Result<(), String> {
+    pub(crate) async fn expand(&self, request: ExpandVolume) -> Result<(), CallError> {
         self.ask("/csi.v1.Node/NodeExpandVolume", request).await
     }
 
-    pub(crate) async fn stage(&self, request: Stage) -> Result<(), String> {
+    pub(crate) async fn stage(&self, request: Stage) -> Result<(), CallError> {
         self.ask("/csi.v1.Node/NodeStageVolume", request).await
     }
 
-    pub(crate) async fn unstage(&self, request: Undo) -> Result<(), String> {
+    pub(crate) async fn unstage(&self, request: Undo) -> Result<(), CallError> {
         self.ask("/csi.v1.Node/NodeUnstageVolume", request).await
     }
 
-    pub(crate) async fn publish(&self, request: PublishVolume) -> Result<(), String> {
+    pub(crate) async fn publish(&self, request: PublishVolume) -> Result<(), CallError> {
         self.ask("/csi.v1.Node/NodePublishVolume", request).await
     }
 
-    pub(crate) async fn unpublish(&self, request: Undo) -> Result<(), String> {
+    pub(crate) async fn unpublish(&self, request: Undo) -> Result<(), CallError> {
         self.ask("/csi.v1.Node/NodeUnpublishVolume", request).await
     }
 
-    async fn ask<Q>(&self, path: &'static str, request: Q) -> Result<(), String>
+    async fn ask<Q>(&self, path: &'static str, request: Q) -> Result<(), CallError>
     where
         Q: Message + Default + 'static,
     {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -81,10 +82,10 @@ impl Drivers {
         &self.node
     }
 
-    pub(crate) fn get(&self, name: &str) -> Result<Arc<Driver>, String> {
+    pub(crate) fn get(&self, name: &str) -> anyhow::Result<Arc<Driver>> {
         let found = self.known.read().get(name).cloned();
         found.ok_or_else(|| {
-            format!("driver name {name} not found in the list of registered CSI drivers")
+            anyhow!("driver name {name} not found in the list of registered CSI drivers")
         })
     }
 
@@ -101,12 +102,11 @@ impl Drivers {
 
     /// Brings the Node's `status.volumesInUse` in line with the records on disk. The attach/detach
     /// controller leaves those volumes attached. A failed write is retried in the background.
-    pub(crate) async fn report_in_use(&self) -> Result<(), String> {
+    pub(crate) async fn report_in_use(&self) -> anyhow::Result<()> {
         let Some(client) = self.client.get() else { return Ok(()) };
         let mut reported = self.in_use.lock().await;
         let before = reported.take();
-        let names: BTreeSet<String> = record::all(&self.root)
-            .map_err(|it| it.to_string())?
+        let names: BTreeSet<String> = record::all(&self.root)?
             .iter()
             .filter(|it| it.attached_to.as_deref() == Some(self.node()))
             .map(|it| format!("kubernetes.io/csi/{}^{}", it.driver_name, it.volume_handle))
@@ -115,7 +115,7 @@ impl Drivers {
             let patch = Patch::Merge(json!({"status": {"volumesInUse": names}}));
             let nodes: Api<Node> = Api::all(client.clone());
             let written = nodes.patch_status(&self.node, &PatchParams::default(), &patch).await;
-            written.map_err(|error| format!("cannot report the volumes in use: {error}"))?;
+            written.map_err(|error| anyhow!("cannot report the volumes in use: {error}"))?;
         }
         *reported = Some(names);
         Ok(())
@@ -146,7 +146,10 @@ impl Drivers {
                 }
                 let is_stale = self.in_use.lock().await.is_none();
                 if is_stale && let Err(error) = self.report_in_use().await {
-                    tracing::debug!(error, "the node's status is not up to date");
+                    tracing::debug!(
+                        error = error.to_string(),
+                        "the node's status is not up to date"
+                    );
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
@@ -188,7 +191,7 @@ impl Drivers {
             let driver = match self.register(&path).await {
                 Ok(driver) => driver,
                 Err(error) => {
-                    tracing::warn!(socket = %path.display(), error, "plugin registration failed");
+                    tracing::warn!(socket = %path.display(), error = error.to_string(), "plugin registration failed");
                     None
                 }
             };
@@ -199,7 +202,7 @@ impl Drivers {
     }
 
     /// Registers what is behind a socket, if it is a CSI or DRA driver.
-    async fn register(&self, socket: &Path) -> Result<Option<String>, String> {
+    async fn register(&self, socket: &Path) -> anyhow::Result<Option<String>> {
         let info: PluginInfo =
             call(socket, "/pluginregistration.Registration/GetInfo", Nothing {}).await?;
         let outcome = match info.kind.as_str() {
@@ -209,21 +212,21 @@ impl Drivers {
         };
         let status = RegistrationStatus {
             plugin_registered: outcome.is_ok(),
-            error: outcome.clone().err().unwrap_or_default(),
+            error: outcome.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         };
         let path = "/pluginregistration.Registration/NotifyRegistrationStatus";
         call::<_, Nothing>(socket, path, status).await?;
         outcome.map(|()| Some(info.name))
     }
 
-    async fn meet(&self, socket: &Path, info: &PluginInfo) -> Result<(), String> {
+    async fn meet(&self, socket: &Path, info: &PluginInfo) -> anyhow::Result<()> {
         if !info
             .supported_versions
             .iter()
             .any(|version| version.trim_start_matches('v').starts_with("1."))
         {
             let versions = info.supported_versions.join(", ");
-            return Err(format!("the versions {versions} of CSI are not supported by this node"));
+            bail!("the versions {versions} of CSI are not supported by this node");
         }
         let endpoint = if info.endpoint.is_empty() {
             socket.to_owned()

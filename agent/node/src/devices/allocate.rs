@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use http::uri::PathAndQuery;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use prost::Message;
@@ -36,7 +37,7 @@ impl Devices {
         pod: &Pod,
         container: &Container,
         spec: &mut ContainerSpec,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Some(limits) = container.resources.as_ref().and_then(|it| it.limits.as_ref()) else {
             return Ok(());
         };
@@ -51,7 +52,7 @@ impl Devices {
                 None => call(&resource, GET_OPTIONS, ()).await?,
             };
             self.resources.lock().entry(name.clone()).or_default().options = Some(options);
-            let mut checkpoint = load(&directory).map_err(|it| it.to_string())?;
+            let mut checkpoint = load(&directory)?;
             let is_own = |it: &&Assignment| it.container == container.name && it.resource == *name;
             let assignment = match checkpoint.assignments.iter().find(is_own).cloned() {
                 Some(assignment) => assignment,
@@ -64,7 +65,7 @@ impl Devices {
                     let assignment =
                         Assignment { container, resource, ids, edits: response.containers };
                     checkpoint.assignments.push(assignment.clone());
-                    store(&directory, &checkpoint).map_err(|error| error.to_string())?;
+                    store(&directory, &checkpoint)?;
                     assignment
                 }
             };
@@ -87,10 +88,10 @@ fn candidates(
     name: &str,
     resource: &Resource,
     count: usize,
-) -> Result<Choice, String> {
+) -> anyhow::Result<Choice> {
     let (mut taken, mut reusable) = (BTreeSet::new(), BTreeSet::new());
     for uid in volumes.uids() {
-        let assignments = load(&volumes.pod_folder(&uid)).map_err(|it| it.to_string())?.assignments;
+        let assignments = load(&volumes.pod_folder(&uid))?.assignments;
         for assignment in assignments.into_iter().filter(|it| it.resource == name) {
             let has_finished = pod.metadata.uid.as_ref() == Some(&uid)
                 && init_containers(pod)
@@ -103,10 +104,10 @@ fn candidates(
     let free = resource.health.iter().filter(|(id, healthy)| **healthy && !taken.contains(*id));
     let available: Vec<String> = free.map(|(id, _)| id.clone()).collect();
     if available.len() < count {
-        return Err(format!(
+        bail!(
             "requested number of devices unavailable for {name}. Requested: {count}, Available: {}",
             available.len()
-        ));
+        );
     }
     let must_include =
         available.iter().filter(|id| reusable.contains(*id)).take(count).cloned().collect();
@@ -117,7 +118,7 @@ async fn choose(
     resource: &Resource,
     options: &Options,
     mut choice: Choice,
-) -> Result<Vec<String>, String> {
+) -> anyhow::Result<Vec<String>> {
     let mut preferred = Vec::new();
     if options.has_preferred_allocation {
         let request = PreferenceRequest { containers: vec![choice.clone()] };
@@ -158,7 +159,7 @@ fn store(directory: &Path, checkpoint: &Checkpoint) -> std::io::Result<()> {
     kijabi_files::replace(&directory.join(CHECKPOINT), &checkpoint.encode_to_vec(), 0o644)
 }
 
-async fn call<Q, A>(resource: &Resource, method: &'static str, request: Q) -> Result<A, String>
+async fn call<Q, A>(resource: &Resource, method: &'static str, request: Q) -> anyhow::Result<A>
 where
     Q: Message + 'static,
     A: Message + Default + 'static,
@@ -169,7 +170,7 @@ where
     };
     match tokio::time::timeout(DEVICE_CALL_MAX, calling).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(format!("device plugin call {method} failed: {}", status.message())),
-        Err(_) => Err(format!("device plugin call {method} timed out")),
+        Ok(Err(status)) => Err(anyhow!("device plugin call {method} failed: {}", status.message())),
+        Err(_) => Err(anyhow!("device plugin call {method} timed out")),
     }
 }

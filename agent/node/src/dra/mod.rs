@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod, PodExtendedResourceClaimStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kijabi_client::Key;
@@ -44,29 +45,27 @@ impl ResourceClaims<'_> {
     }
 
     /// Prepares all claims of a pod. Drivers are idempotent, so this is done for each new sandbox.
-    pub(crate) async fn prepare(&self, pod: &Pod, source: &dyn ObjectSource) -> Result<(), String> {
+    pub(crate) async fn prepare(&self, pod: &Pod, source: &dyn ObjectSource) -> anyhow::Result<()> {
         let (key, uid) = (Key::of(pod), pod.metadata.uid.as_deref().unwrap_or_default());
         let extended =
             extended_claim(pod).map(|it| ClaimName::Generated(it.resource_claim_name.clone()));
         let names: Vec<_> = claims_of(pod).map(|(_, name)| name).chain(extended).collect();
         for reference in names {
-            let name = reference.get().ok_or("ResourceClaim not created yet")?;
+            let name = reference.get().context("ResourceClaim not created yet")?;
             let claim = source.resource_claim(&key.namespace, name).await;
-            let claim = claim.map_err(|error| format!("fetch ResourceClaim {name}: {error}"))?;
+            let claim = claim.map_err(|error| anyhow!("fetch ResourceClaim {name}: {error}"))?;
             if matches!(reference, ClaimName::Generated(_)) {
-                check_owner(&claim, &key, uid)?;
+                check_owner(&claim, &key, uid).map_err(anyhow::Error::msg)?;
             }
             if !is_reserved_for(&claim, uid) {
-                return Err(format!(
-                    "pod {key} ({uid}) is not allowed to use ResourceClaim {name}"
-                ));
+                bail!("pod {key} ({uid}) is not allowed to use ResourceClaim {name}");
             }
             self.prepare_claim(uid, &claim).await?;
         }
         Ok(())
     }
 
-    async fn prepare_claim(&self, pod_uid: &str, object: &ResourceClaim) -> Result<(), String> {
+    async fn prepare_claim(&self, pod_uid: &str, object: &ResourceClaim) -> anyhow::Result<()> {
         let results = allocation_of(object).and_then(|it| it.devices.as_ref()?.results.as_ref());
         let drivers: BTreeSet<_> =
             results.into_iter().flatten().map(|it| it.driver.clone()).collect();
@@ -81,7 +80,7 @@ impl ResourceClaims<'_> {
         for plugin in plugins {
             let name = &checkpoint.claim.name;
             let failed =
-                |error| format!("NodePrepareResources failed for ResourceClaim {name}: {error}");
+                |error| anyhow!("NodePrepareResources failed for ResourceClaim {name}: {error}");
             checkpoint.devices.extend(plugin.prepare(&checkpoint.claim).await.map_err(failed)?);
         }
         checkpoint.save(&path).await
@@ -92,7 +91,7 @@ impl ResourceClaims<'_> {
         &self,
         pod: &Pod,
         container: &Container,
-    ) -> Result<Vec<String>, String> {
+    ) -> anyhow::Result<Vec<String>> {
         let uses =
             container.resources.as_ref().and_then(|it| it.claims.as_deref()).unwrap_or_default();
         if uses.is_empty() && extended_claim(pod).is_none() {
@@ -103,7 +102,7 @@ impl ResourceClaims<'_> {
         for (entry, name) in claims_of(pod) {
             let checkpoint = checkpoints.iter().find(|it| Some(&*it.claim.name) == name.get());
             let checkpoint = checkpoint
-                .ok_or_else(|| format!("resource claim {} is not prepared", entry.name))?;
+                .ok_or_else(|| anyhow!("resource claim {} is not prepared", entry.name))?;
             for used in uses.iter().filter(|used| used.name == entry.name) {
                 ids.extend(checkpoint.cdi_devices(used.request.as_deref()));
             }
@@ -112,7 +111,7 @@ impl ResourceClaims<'_> {
             let name = &extended.resource_claim_name;
             let checkpoint = checkpoints.iter().find(|it| it.claim.name == *name);
             let checkpoint =
-                checkpoint.ok_or_else(|| format!("resource claim {name} is not prepared"))?;
+                checkpoint.ok_or_else(|| anyhow!("resource claim {name} is not prepared"))?;
             for used in
                 extended.request_mappings.iter().filter(|it| it.container_name == container.name)
             {
@@ -123,10 +122,10 @@ impl ResourceClaims<'_> {
     }
 
     /// Releases the claims of a pod whose containers have ended.
-    pub(crate) async fn unprepare(&self, pod_uid: &str) -> Result<(), String> {
+    pub(crate) async fn unprepare(&self, pod_uid: &str) -> anyhow::Result<()> {
         for Checkpoint { claim, drivers, .. } in self.checkpoints(pod_uid)? {
             let _turn = self.registry.turn(&claim.uid).await;
-            let pods = std::fs::read_dir(self.pods).map_err(|error| error.to_string())?;
+            let pods = std::fs::read_dir(self.pods)?;
             let is_shared = pods.flatten().any(|pod| {
                 pod.file_name() != pod_uid && pod.path().join(CHECKPOINTS).join(&claim.uid).exists()
             });
@@ -134,17 +133,17 @@ impl ResourceClaims<'_> {
                 for driver in &drivers {
                     self.registry.dra.get(driver)?.unprepare(&claim).await.map_err(|error| {
                         let name = &claim.name;
-                        format!("NodeUnprepareResources failed for ResourceClaim {name}: {error}")
+                        anyhow!("NodeUnprepareResources failed for ResourceClaim {name}: {error}")
                     })?;
                 }
             }
             let path = self.directory(pod_uid).join(&claim.uid);
-            std::fs::remove_file(path).map_err(|error| error.to_string())?;
+            std::fs::remove_file(path)?;
         }
         Ok(())
     }
 
-    fn checkpoints(&self, pod_uid: &str) -> Result<Vec<Checkpoint>, String> {
+    fn checkpoints(&self, pod_uid: &str) -> anyhow::Result<Vec<Checkpoint>> {
         let read = || -> std::io::Result<_> {
             let mut files = crate::records::children(&self.directory(pod_uid))?;
             // Left by a write that was cut off.
@@ -153,7 +152,7 @@ impl ResourceClaims<'_> {
             });
             files.iter().map(|file| Ok(serde_json::from_slice(&std::fs::read(file)?)?)).collect()
         };
-        read().map_err(|error| format!("read resource claim checkpoints: {error}"))
+        read().map_err(|error| anyhow!("read resource claim checkpoints: {error}"))
     }
 }
 
@@ -169,7 +168,7 @@ pub(crate) fn provides(pod: &Pod, resource: &str) -> bool {
 }
 
 impl Checkpoint {
-    async fn save(&self, path: &Path) -> Result<(), String> {
+    async fn save(&self, path: &Path) -> anyhow::Result<()> {
         use std::os::unix::fs::DirBuilderExt as _;
 
         let (path, content) = (path.to_owned(), serde_json::to_vec(self));
@@ -178,7 +177,7 @@ impl Checkpoint {
             std::fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
             kijabi_files::replace(&path, &content?, 0o644)
         };
-        blocking(|| write().map_err(|error| format!("write resource claim checkpoint: {error}")))
+        blocking(|| write().map_err(|error| anyhow!("write resource claim checkpoint: {error}")))
             .await
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail};
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use kijabi_common::clock::{self, Instant};
 use kube::api::{Api, DeleteParams, ListParams};
@@ -58,10 +59,10 @@ impl Default for Plugins {
 
 impl Plugins {
     /// Registers the plugin behind a socket of the plugin registry.
-    pub(crate) fn register(&self, socket: &Path, info: &PluginInfo) -> Result<(), String> {
+    pub(crate) fn register(&self, socket: &Path, info: &PluginInfo) -> anyhow::Result<()> {
         let versions = &info.supported_versions;
         let service = SERVICES.iter().find(|it| versions.iter().any(|one| one == it.name));
-        let service = service.ok_or_else(|| format!("none of {versions:?} is supported"))?;
+        let service = service.ok_or_else(|| anyhow!("none of {versions:?} is supported"))?;
         let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
         let (driver, endpoint) = (info.name.clone(), endpoint.to_owned());
         tracing::info!(driver, "a DRA driver has registered");
@@ -79,9 +80,9 @@ impl Plugins {
         true
     }
 
-    pub(crate) fn get(&self, driver: &str) -> Result<Plugin, String> {
+    pub(crate) fn get(&self, driver: &str) -> anyhow::Result<Plugin> {
         let found = self.all.lock().iter().rfind(|plugin| plugin.driver == driver).cloned();
-        found.ok_or_else(|| format!("DRA driver {driver} is not registered"))
+        found.ok_or_else(|| anyhow!("DRA driver {driver} is not registered"))
     }
 
     /// Deletes the node's ResourceSlices of drivers that are gone, so that no pod is sent to them.
@@ -108,19 +109,19 @@ impl Plugins {
 }
 
 impl Plugin {
-    pub(crate) async fn prepare(&self, claim: &Claim) -> Result<Vec<Device>, String> {
+    pub(crate) async fn prepare(&self, claim: &Claim) -> anyhow::Result<Vec<Device>> {
         let request = Request { claims: vec![claim.clone()] };
         let mut response: PrepareResponse =
             call(&self.endpoint, self.service.prepare, request).await?;
-        let result = response.claims.remove(&claim.uid).ok_or("the driver skipped the claim")?;
-        if result.error.is_empty() { Ok(result.devices) } else { Err(result.error) }
+        let result = response.claims.remove(&claim.uid).context("the driver skipped the claim")?;
+        if result.error.is_empty() { Ok(result.devices) } else { bail!(result.error) }
     }
 
-    pub(crate) async fn unprepare(&self, claim: &Claim) -> Result<(), String> {
+    pub(crate) async fn unprepare(&self, claim: &Claim) -> anyhow::Result<()> {
         let request = Request { claims: vec![claim.clone()] };
         let mut response: UnprepareResponse =
             call(&self.endpoint, self.service.unprepare, request).await?;
-        let result = response.claims.remove(&claim.uid).ok_or("the driver skipped the claim")?;
-        if result.error.is_empty() { Ok(()) } else { Err(result.error) }
+        let result = response.claims.remove(&claim.uid).context("the driver skipped the claim")?;
+        if result.error.is_empty() { Ok(()) } else { bail!(result.error) }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::os::unix::fs::FileTypeExt as _;
 
+use anyhow::anyhow;
 use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Container as Wanted, Pod, Secret, VolumeMount};
 
@@ -13,6 +14,10 @@ use crate::limits::ENV_SOURCES_BYTES_MAX;
 use crate::pod_spec::effective;
 use crate::runtime::{ContainerSpec, Device, Image, Mount};
 use crate::volume::{Places, blocking, nested, on_user_path, sub_path};
+
+fn config_error(error: impl std::fmt::Display) -> PodError {
+    PodError::new("CreateContainerConfigError", error.to_string())
+}
 
 /// Counts an object or a file that an environment refers to.
 fn count(budget: &mut Budget, bytes: usize) -> Result<(), PodError> {
@@ -32,41 +37,40 @@ impl Launcher {
         around: &Around,
         image: &Image,
     ) -> Result<ContainerSpec, PodError> {
-        let failed = |message: String| PodError::new("CreateContainerConfigError", message);
         let host = &self.shared.host;
         let mut budget = Budget::new(ENV_SOURCES_BYTES_MAX);
         let mut objects = self.objects(pod, wanted, &mut budget).await?;
         for variable in wanted.env.as_deref().unwrap_or_default() {
             let selector = variable.value_from.as_ref().and_then(|it| it.file_key_ref.as_ref());
             if let (Some(selector), Some(_)) = (selector, &self.shared.volumes) {
-                let value = super::env_file::value(&self.places, selector).map_err(failed)?;
+                let value = super::env_file::value(&self.places, selector).map_err(config_error)?;
                 count(&mut budget, value.as_ref().map_or(0, String::len))?;
                 objects.from_files.extend(value.map(|value| (variable.name.clone(), value)));
             }
         }
         let env = env::build(pod, wanted, around, &objects)?;
         let mounts = self.mounts(pod, wanted, attempt, around, &env::lookup(&env)).await?;
-        self.make_mount_points(pod, &mounts).await.map_err(failed)?;
+        self.make_mount_points(pod, &mounts).await.map_err(config_error)?;
         let memory_total = host.machine.memory_bytes as i64;
         let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
         let mut spec = spec::container(pod, wanted, prepared)?;
         if self.shared.volumes.is_none() {
-            spec.command = super::simulated::command(pod, wanted).map_err(failed)?;
+            spec.command = super::simulated::command(pod, wanted).map_err(config_error)?;
         }
         spec.huge_pages =
             resources::huge_pages(host, |name| effective(pod, wanted, name).1.unwrap_or(0));
-        self.confine(pod, wanted, &mut spec).await.map_err(failed)?;
+        self.confine(pod, wanted, &mut spec).await.map_err(config_error)?;
         spec.cgroup_files.extend(resources::memory_qos(pod, wanted, host));
         if let Some(volumes) = &self.shared.volumes {
             spec.cdi_devices =
-                volumes.resource_claims().cdi_devices(pod, wanted).map_err(failed)?;
-            spec.devices = self.block_devices(pod, wanted).map_err(failed)?;
-            host.devices.attach(volumes, pod, wanted, &mut spec).await.map_err(failed)?;
+                volumes.resource_claims().cdi_devices(pod, wanted).map_err(config_error)?;
+            spec.devices = self.block_devices(pod, wanted).map_err(config_error)?;
+            host.devices.attach(volumes, pod, wanted, &mut spec).await.map_err(config_error)?;
         }
         Ok(spec)
     }
 
-    async fn make_mount_points(&self, pod: &Pod, mounts: &[Mount]) -> Result<(), String> {
+    async fn make_mount_points(&self, pod: &Pod, mounts: &[Mount]) -> anyhow::Result<()> {
         let volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
         let written = volumes.filter(|it| spec::is_written_by_agent(it));
         let places: Vec<_> = written.filter_map(|it| self.places.get(&it.name).cloned()).collect();
@@ -78,7 +82,7 @@ impl Launcher {
     }
 
     /// The container's raw block volumes.
-    fn block_devices(&self, pod: &Pod, wanted: &Wanted) -> Result<Vec<Device>, String> {
+    fn block_devices(&self, pod: &Pod, wanted: &Wanted) -> anyhow::Result<Vec<Device>> {
         let devices = wanted.volume_devices.iter().flatten().map(|device| {
             let name = &device.name;
             // Given a directory, the runtime would pass on every device node in it.
@@ -86,7 +90,7 @@ impl Launcher {
                 .places
                 .get(name)
                 .filter(|path| path.metadata().is_ok_and(|it| it.file_type().is_block_device()));
-            let path = path.ok_or_else(|| format!("volume {name:?} is not a block device"))?;
+            let path = path.ok_or_else(|| anyhow!("volume {name:?} is not a block device"))?;
             Ok(Device {
                 container: device.device_path.clone(),
                 host: path.display().to_string(),
@@ -115,12 +119,12 @@ impl Launcher {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let source = self.shared.source.as_ref();
         let (config_maps, secrets) = env::references(wanted);
-        let failed = |error: crate::api::ApiError| {
-            PodError::new("CreateContainerConfigError", error.to_string())
-        };
         for name in config_maps {
-            let found =
-                self.objects.last_config_map((namespace, &name), source).await.map_err(failed)?;
+            let found = self
+                .objects
+                .last_config_map((namespace, &name), source)
+                .await
+                .map_err(config_error)?;
             let found = found.map(|it| ConfigMap { data: it.data.clone(), ..ConfigMap::default() });
             let data = found.iter().flat_map(|it| it.data.iter().flatten());
             count(budget, data.map(|(key, value)| key.len() + value.len()).sum())?;
@@ -128,7 +132,7 @@ impl Launcher {
         }
         for name in secrets {
             let found =
-                self.objects.last_secret((namespace, &name), source).await.map_err(failed)?;
+                self.objects.last_secret((namespace, &name), source).await.map_err(config_error)?;
             let found = found.map(|it| Secret { data: it.data.clone(), ..Secret::default() });
             let data = found.iter().flat_map(|it| it.data.iter().flatten());
             count(budget, data.map(|(key, value)| key.len() + value.0.len()).sum())?;
@@ -142,15 +146,12 @@ impl Launcher {
         pod: &Pod,
     ) -> Result<Vec<std::sync::Arc<k8s_openapi::api::core::v1::Service>>, PodError> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let failed = |error: crate::api::ApiError| {
-            PodError::new("CreateContainerConfigError", error.to_string())
-        };
         let links = pod.spec.as_ref().and_then(|it| it.enable_service_links).unwrap_or(true);
         // The `kubernetes` Service is always included, the others only with `enableServiceLinks`.
-        let mut services = self.shared.source.services("default").await.map_err(failed)?;
+        let mut services = self.shared.source.services("default").await.map_err(config_error)?;
         services.retain(|it| it.metadata.name.as_deref() == Some("kubernetes"));
         if links {
-            let own = self.shared.source.services(namespace).await.map_err(failed)?;
+            let own = self.shared.source.services(namespace).await.map_err(config_error)?;
             if namespace == "default" {
                 services.clear();
             }
@@ -169,11 +170,10 @@ impl Launcher {
         env: &Lookup<'_>,
     ) -> Result<Vec<Mount>, PodError> {
         let Some(volumes) = &self.shared.volumes else { return Ok(Vec::new()) };
-        let failed = |message: String| PodError::new("CreateContainerConfigError", message);
         let mut mounts = Vec::new();
         for (index, mount) in wanted.volume_mounts.iter().flatten().enumerate() {
             let host = self.mount_source(&wanted.name, index, mount, &self.places, env).await;
-            let host = host.map_err(failed)?;
+            let host = host.map_err(config_error)?;
             mounts.push(Mount {
                 container: mount.mount_path.clone(),
                 host: host.display().to_string(),
@@ -185,7 +185,7 @@ impl Launcher {
         }
         let file = |name: String, content: &str, mode: u32| {
             let written = volumes.write_file(&self.uid, &name, content, mode);
-            written.map(|path| path.display().to_string()).map_err(|it| failed(it.to_string()))
+            written.map(|path| path.display().to_string()).map_err(config_error)
         };
         let mut own = |path: &str, host: String| {
             if !mounts.iter().any(|mount| mount.container == path) {
@@ -217,14 +217,16 @@ impl Launcher {
         mount: &VolumeMount,
         places: &Places,
         env: &Lookup<'_>,
-    ) -> Result<std::path::PathBuf, String> {
+    ) -> anyhow::Result<std::path::PathBuf> {
         let place = places
             .get(&mount.name)
-            .ok_or_else(|| format!("volume {:?} is not mounted", mount.name))?
+            .ok_or_else(|| anyhow!("volume {:?} is not mounted", mount.name))?
             .clone();
         let expression = mount.sub_path_expr.as_deref().filter(|it| !it.is_empty());
         let sub = match expression {
-            Some(expression) => Some(env::expand_strictly(expression, env)?),
+            Some(expression) => {
+                Some(env::expand_strictly(expression, env).map_err(anyhow::Error::msg)?)
+            }
             None => mount.sub_path.clone().filter(|it| !it.is_empty()),
         };
         let (Some(sub), Some(volumes)) = (sub, &self.shared.volumes) else { return Ok(place) };

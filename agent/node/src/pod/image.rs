@@ -51,7 +51,7 @@ pub(super) async fn ensure_all(
         };
         let image = ensure(launcher, pod, &as_container, pulls, now).await?;
         let mounted = shared.host.image_mounter.mount(&image.id, place).await;
-        mounted.map_err(|error| steady("ImageVolumeMountFailed", error, now))?;
+        mounted.map_err(|error| steady("ImageVolumeMountFailed", error.to_string(), now))?;
     }
     ensure(launcher, pod, wanted, pulls, now).await
 }

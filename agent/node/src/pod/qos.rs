@@ -29,7 +29,7 @@ pub(super) async fn keep(shared: Arc<Shared>, mut requests: watch::Receiver<Requ
         let (shared, wanted) = (shared.clone(), *requests.borrow_and_update());
         let written = blocking(move || write(&shared, wanted)).await;
         if let Err(error) = &written {
-            tracing::warn!(error, "cannot update a QoS cgroup");
+            tracing::warn!(error = error.to_string(), "cannot update a QoS cgroup");
         }
         tokio::select! {
             changed = requests.changed() => if changed.is_err() { return },
@@ -38,7 +38,7 @@ pub(super) async fn keep(shared: Arc<Shared>, mut requests: watch::Receiver<Requ
     }
 }
 
-fn write(shared: &Shared, (cpu, kept): Requests) -> Result<(), String> {
+fn write(shared: &Shared, (cpu, kept): Requests) -> anyhow::Result<()> {
     let (node, host) = (&shared.node, &shared.host);
     // Above allocatable by the threshold, so that eviction can act before the OOM killer.
     let memory = node.allocatable.1

@@ -4,6 +4,7 @@
 //! the dispatcher; workers only ever see this spec) and *actuated* (in force in the kernel and
 //! shown in the status). A restarted agent recovers the last two from the pod's status.
 
+use anyhow::anyhow;
 use k8s_openapi::api::core::v1::{
     Container as Wanted, ContainerStatus, Pod, PodCondition, PodStatus, ResourceRequirements,
 };
@@ -150,11 +151,11 @@ impl Progress {
             Err(error) if self.error.is_none() => {
                 let reason =
                     if self.is_active { "ResizeError" } else { "FailedCreatePodContainer" };
-                shared.events.pod(pod, EventType::Warning, reason, error);
+                shared.events.pod(pod, EventType::Warning, reason, error.to_string());
             }
             _ => {}
         }
-        self.error = result.err();
+        self.error = result.err().map(|error| error.to_string());
     }
 
     /// Returns false if a container still has to be restarted, which the plan does.
@@ -165,7 +166,7 @@ impl Progress {
         pod: &Pod,
         outdated: &[(&Wanted, &str)],
         target: Limits,
-    ) -> Result<bool, String> {
+    ) -> anyhow::Result<bool> {
         let group = resources::cgroup(&shared.node.cgroup, pod);
         if !outdated.is_empty() {
             // Until all containers are resized the pod cgroup must fit both their old and new limits.
@@ -189,7 +190,7 @@ impl Progress {
                 check_usage(&own, actuated.memory.1, &what)?;
             }
             let limits = resources::limits(pod, wanted, shared.host.machine.memory_bytes as i64);
-            shared.runtime.update_container(id, &limits).await.map_err(|it| it.to_string())?;
+            shared.runtime.update_container(id, &limits).await?;
             let files = resources::memory_qos(pod, wanted, &shared.host);
             if !files.is_empty() {
                 let (host, own) =
@@ -214,7 +215,7 @@ impl Progress {
         shared: &Shared,
         group: &str,
         limits: Limits,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         if shared.volumes.is_some() && self.cgroup.as_ref() != Some(&limits) {
             let (host, group, limits) = (shared.host.clone(), group.to_owned(), limits.clone());
             // Lowering a memory limit blocks while the kernel reclaims pages.
@@ -257,11 +258,11 @@ impl Progress {
 }
 
 /// Refuses a memory limit that would get the cgroup's processes OOM-killed right away.
-fn check_usage(group: &str, limit: Option<i64>, what: &str) -> Result<(), String> {
+fn check_usage(group: &str, limit: Option<i64>, what: &str) -> anyhow::Result<()> {
     let used = Groups::default().usage(group).map_or(0, |it| it.working_set_bytes as i64);
     match limit {
         // The usage is left out: a message that changes would be written to the API on each retry.
-        Some(limit) if limit < used => Err(format!(
+        Some(limit) if limit < used => Err(anyhow!(
             "cannot decrease memory limits: attempting to set {what} memory limit ({limit}) below current usage"
         )),
         _ => Ok(()),

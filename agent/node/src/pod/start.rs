@@ -23,7 +23,7 @@ impl Launcher {
             let reason = "FailedPrepareDynamicResources";
             let text = format!("Failed to prepare dynamic resources: {error}");
             events.pod(pod, EventType::Warning, reason, text);
-            return Err(PodError::new(reason, error));
+            return Err(PodError::new(reason, error.to_string()));
         }
         let (mut spec, warnings) = self.sandbox_spec(pod, attempt);
         for warning in warnings {

@@ -22,7 +22,7 @@ impl Shared {
         pod: &Pod,
         observed: &Observed,
         grace: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), RuntimeError> {
         let begun = kijabi_common::clock::now();
         let find = |it: &Container| {
             let mut sidecars = init_containers(pod).iter().enumerate();
@@ -42,12 +42,11 @@ impl Shared {
         });
         // One failure must not cancel the hooks and grace periods of the others.
         let (stopped, _) = join(join_all(apps), join_all(hooks)).await;
-        stopped.into_iter().collect::<Result<(), _>>().map_err(|error| error.to_string())?;
+        stopped.into_iter().collect::<Result<(), _>>()?;
         sidecars.sort_by_key(|it| std::cmp::Reverse(find(it).map(|(index, _)| index)));
         for it in sidecars {
             let left = grace.saturating_sub(begun.elapsed()).max(GRACE_MIN);
-            let stopped = self.runtime.stop_container(&it.id, left).await;
-            stopped.map_err(|error| error.to_string())?;
+            self.runtime.stop_container(&it.id, left).await?;
         }
         Ok(())
     }

@@ -69,12 +69,11 @@ fn is_full(log: &Path, settings: &Settings) -> bool {
 }
 
 /// A missing log is reopened, too: after an interrupted rotation the runtime writes to the moved file.
-async fn rotate(shared: &Shared, container_id: &str, log: &Path) -> Result<(), String> {
+async fn rotate(shared: &Shared, container_id: &str, log: &Path) -> anyhow::Result<()> {
     let settings = &shared.host.settings;
     let moved = is_full(log, settings)
         .then(|| move_aside(log, clock::wall_ms(), settings.log_files_max()))
-        .transpose()
-        .map_err(|error| error.to_string())?;
+        .transpose()?;
     if (moved.is_some() || !log.exists())
         && let Err(error) = shared.runtime.reopen_log(container_id).await
     {
@@ -82,7 +81,7 @@ async fn rotate(shared: &Shared, container_id: &str, log: &Path) -> Result<(), S
         if let Some(moved) = moved.filter(|_| !log.exists()) {
             let _ = std::fs::rename(moved, log);
         }
-        return Err(error.to_string());
+        return Err(error.into());
     }
     // Also without a rotation: a moved file can grow after the log has been reopened.
     let log = log.to_owned();
@@ -91,7 +90,7 @@ async fn rotate(shared: &Shared, container_id: &str, log: &Path) -> Result<(), S
         .log_bytes_max()
         .max(crate::limits::LOG_BYTES_MAX)
         .saturating_mul(settings.log_files_max() as u64);
-    tasks::blocking(move || drop_excess(&log, all_max)).await.map_err(|error| error.to_string())
+    Ok(tasks::blocking(move || drop_excess(&log, all_max)).await?)
 }
 
 /// Moves a log aside, deletes the oldest ones and returns its new path.

@@ -9,6 +9,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::bail;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -69,24 +70,26 @@ impl Manifests {
         if read.is_ok() && *known != bytes {
             match decode(&bytes).and_then(|text| parse(&text, node)) {
                 Ok(parsed) => *pod = Some(Arc::new(parsed)),
-                Err(error) => tracing::error!(file = %path.display(), error, "invalid static pod"),
+                Err(error) => {
+                    tracing::error!(file = %path.display(), error = error.to_string(), "invalid static pod")
+                }
             }
             *known = bytes;
         }
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
+fn decode(bytes: &[u8]) -> anyhow::Result<String> {
     if bytes.len() as u64 >= MANIFEST_BYTES_MAX {
-        return Err("the file is too large".to_owned());
+        bail!("the file is too large");
     }
-    kijabi_common::config_text::decode(bytes)
+    kijabi_common::config_text::decode(bytes).map_err(anyhow::Error::msg)
 }
 
-fn parse(text: &str, node: &str) -> Result<Pod, String> {
-    let mut value: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+fn parse(text: &str, node: &str) -> anyhow::Result<Pod> {
+    let mut value: Value = serde_saphyr::from_str(text)?;
     quote_quantities(&mut value, false);
-    let pod: Pod = kijabi_client::json::decode(&value).map_err(|error| error.to_string())?;
+    let pod: Pod = kijabi_client::json::decode(&value)?;
     validate(&pod)?;
     Ok(bind(pod, node))
 }
@@ -107,9 +110,9 @@ fn quote_quantities(value: &mut Value, is_quantity: bool) {
 }
 
 /// Checks what the agent relies on. The API server validates the rest on the mirror pod.
-fn validate(pod: &Pod) -> Result<(), String> {
+fn validate(pod: &Pod) -> anyhow::Result<()> {
     if app_containers(pod).is_empty() {
-        return Err("spec.containers: Required value".to_owned());
+        bail!("spec.containers: Required value");
     }
     let mut volumes = pod.spec.iter().flat_map(|it| it.volumes.iter().flatten());
     let names = [pod.metadata.name.as_deref().unwrap_or_default()]
@@ -121,7 +124,7 @@ fn validate(pod: &Pod) -> Result<(), String> {
         let is_plain = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
         if !name.starts_with(is_plain) || !name.chars().all(|it| is_plain(it) || "-.".contains(it))
         {
-            return Err(format!("{name:?} is not a lowercase RFC 1123 name"));
+            bail!("{name:?} is not a lowercase RFC 1123 name");
         }
     }
     let mut from_env = all_containers(pod).map(references);
@@ -131,7 +134,7 @@ fn validate(pod: &Pod) -> Result<(), String> {
             it.secret.is_some() || it.config_map.is_some() || it.persistent_volume_claim.is_some()
         })
     {
-        return Err("static pods may not reference API objects".to_owned());
+        bail!("static pods may not reference API objects");
     }
     Ok(())
 }

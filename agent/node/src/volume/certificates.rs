@@ -108,11 +108,11 @@ impl Issuer {
             let (turn, key_type) = (GENERATING.acquire().await, self.projection.key_type.clone());
             let generate = move || {
                 let _turn = turn;
-                PodKey::generate(&key_type)
+                PodKey::generate(&key_type).map_err(anyhow::Error::msg)
             };
             match blocking(generate).await {
                 Ok(key) => break key,
-                Err(why) => failed(why),
+                Err(why) => failed(why.to_string()),
             }
             sleep(PATIENCE).await;
         };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
@@ -88,7 +89,7 @@ impl Claims {
     }
 
     /// The usage of a volume as its CSI driver reports it; `None` if it has no driver that does.
-    pub(super) async fn ask_driver(&self, volume: &InUse) -> Option<Result<Space, String>> {
+    pub(super) async fn ask_driver(&self, volume: &InUse) -> Option<anyhow::Result<Space>> {
         let key = (volume.pod_uid.clone(), volume.name.clone());
         let ready = self.ready.lock().get(&key).cloned();
         let Some(Ready::Csi(published, _)) = ready else { return None };
@@ -98,7 +99,7 @@ impl Claims {
     }
 
     /// Tears down a pod's volumes.
-    pub(super) async fn give_back(&self, uid: &str) -> Result<(), String> {
+    pub(super) async fn give_back(&self, uid: &str) -> anyhow::Result<()> {
         csi::unmount(&self.drivers, uid).await?;
         self.ready.lock().retain(|(of, _), _| of != uid);
         Ok(())
@@ -111,7 +112,7 @@ impl Claims {
         volume: &Volume,
         folder: &PodDir,
         source: &dyn ObjectSource,
-    ) -> Result<PathBuf, String> {
+    ) -> anyhow::Result<PathBuf> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let key = (uid, volume.name.clone());
         let known = self.ready.lock().get(&key).cloned();
@@ -149,7 +150,7 @@ impl Claims {
         volume: &Volume,
         folder: &PodDir,
         source: &dyn ObjectSource,
-    ) -> Result<Ready, String> {
+    ) -> anyhow::Result<Ready> {
         let own = volume.name.clone();
         let (name, behind) = match volume {
             Volume { nfs: Some(nfs), .. } => (own, Behind::Nfs(nfs.clone(), Vec::new())),
@@ -199,24 +200,24 @@ impl Claims {
         pod: &Pod,
         volume: &Volume,
         source: &dyn ObjectSource,
-    ) -> Result<(String, Behind), String> {
+    ) -> anyhow::Result<(String, Behind)> {
         let part = |part: &Option<String>| part.clone().unwrap_or_default();
         let (namespace, name) = (part(&pod.metadata.namespace), part(&pod.metadata.name));
         let claim = claim_name(&name, volume).unwrap_or_default();
         let found = patiently(|| source.claim(&namespace, &claim)).await?;
-        let found = found.ok_or_else(|| format!("persistentvolumeclaim {claim:?} not found"))?;
+        let found = found.ok_or_else(|| anyhow!("persistentvolumeclaim {claim:?} not found"))?;
         if volume.ephemeral.is_some() && !is_made_for(&found, pod) {
-            return Err(format!(
+            bail!(
                 "PVC {namespace}/{claim} was not created for pod {namespace}/{name} \
                  (pod is not owner)"
-            ));
+            );
         }
         let bound = bound_volume(&found)?;
         let persistent = patiently(|| source.volume(bound)).await?;
         let persistent =
-            persistent.ok_or_else(|| format!("persistentvolume {bound:?} not found"))?;
+            persistent.ok_or_else(|| anyhow!("persistentvolume {bound:?} not found"))?;
         if !is_bound_to(&persistent, &found) {
-            return Err(format!("volume {bound:?} is not bound to claim {claim:?}"));
+            bail!("volume {bound:?} is not bound to claim {claim:?}");
         }
         check_mode(pod, &volume.name, is_block(&persistent))?;
         let behind = match self.local_path.make_own(&persistent, self.drivers.client.get()).await? {
@@ -228,7 +229,7 @@ impl Claims {
         Ok((bound.to_owned(), behind))
     }
 
-    async fn behind(volume: PersistentVolume, read_only: bool) -> Result<Behind, String> {
+    async fn behind(volume: PersistentVolume, read_only: bool) -> anyhow::Result<Behind> {
         let name = volume.metadata.name.clone().unwrap_or_default();
         let is_block = is_block(&volume);
         let mut spec = volume.spec.unwrap_or_default();
@@ -237,14 +238,14 @@ impl Claims {
             let shown = path.display().to_string();
             let found = on_user_path(path.clone(), |path| Ok(path.metadata())).await?;
             let found = found.map_err(|error| match error.kind() {
-                std::io::ErrorKind::NotFound => format!("path {shown:?} does not exist"),
-                _ => format!("path {shown:?}: {error}"),
+                std::io::ErrorKind::NotFound => anyhow!("path {shown:?} does not exist"),
+                _ => anyhow!("path {shown:?}: {error}"),
             })?;
             return match (is_block, found.file_type().is_block_device()) {
                 (true, true) => Ok(Behind::Device(path)),
                 (false, false) => Ok(Behind::Folder(path)),
-                (true, false) => Err(format!("path {shown:?} is not a block device")),
-                (false, true) => Err(format!("path {shown:?} is a block device; mount it first")),
+                (true, false) => Err(anyhow!("path {shown:?} is not a block device")),
+                (false, true) => Err(anyhow!("path {shown:?} is a block device; mount it first")),
             };
         }
         if let Some(host) = spec.host_path {
@@ -258,11 +259,11 @@ impl Claims {
             let wanted = csi::Wanted::persistent(name, csi, spec);
             return Ok(Behind::Csi(Box::new(wanted)));
         }
-        Err(format!("the kind of persistent volume {name:?} is not supported by this node"))
+        Err(anyhow!("the kind of persistent volume {name:?} is not supported by this node"))
     }
 }
 
-async fn show(folder: &PodDir, place: PathBuf, relative: PathBuf) -> Result<PathBuf, String> {
+async fn show(folder: &PodDir, place: PathBuf, relative: PathBuf) -> anyhow::Result<PathBuf> {
     let folder = folder.clone();
     blocking(move || {
         folder.show(&place, &relative);
@@ -276,7 +277,7 @@ fn is_block(volume: &PersistentVolume) -> bool {
 }
 
 /// Checks that containers use a raw block volume as a device, and any other as a mount.
-fn check_mode(pod: &Pod, name: &str, is_block: bool) -> Result<(), String> {
+fn check_mode(pod: &Pod, name: &str, is_block: bool) -> anyhow::Result<()> {
     let mut containers =
         pod.spec.iter().flat_map(|it| it.init_containers.iter().flatten().chain(&it.containers));
     let (mode, field, is_misused) = if is_block {
@@ -293,21 +294,21 @@ fn check_mode(pod: &Pod, name: &str, is_block: bool) -> Result<(), String> {
         )
     };
     if is_misused {
-        return Err(format!("volume {name} has volumeMode {mode}, but is specified in {field}"));
+        bail!("volume {name} has volumeMode {mode}, but is specified in {field}");
     }
     Ok(())
 }
 
 /// The volume of a claim whose binding is complete.
-fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, String> {
+fn bound_volume(claim: &PersistentVolumeClaim) -> anyhow::Result<&str> {
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let bound = volume_of(claim).filter(|_| phase == Some("Bound"));
-    bound.ok_or_else(|| format!("PVC {name:?} is not bound"))
+    bound.ok_or_else(|| anyhow!("PVC {name:?} is not bound"))
 }
 
 /// Retries a failing read for a short time.
-async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<Option<T>, String>
+async fn patiently<T, F>(ask: impl Fn() -> F) -> anyhow::Result<Option<T>>
 where
     F: Future<Output = Result<Option<T>, ApiError>>,
 {
@@ -315,7 +316,7 @@ where
     loop {
         match ask().await {
             Ok(found) => return Ok(found),
-            Err(error) if start.elapsed() > OBJECT_SYNC_MAX => return Err(error.to_string()),
+            Err(error) if start.elapsed() > OBJECT_SYNC_MAX => return Err(error.into()),
             Err(_) => tokio::time::sleep(ASK_AGAIN).await,
         }
     }
@@ -333,7 +334,7 @@ async fn give_to_group(
     volume: &Volume,
     path: PathBuf,
     folder: &PodDir,
-) -> Result<PathBuf, String> {
+) -> anyhow::Result<PathBuf> {
     let mark = folder.path.join(OWNED).join(&volume.name);
     // Where earlier releases put it.
     let former = folder.path.join(LOCAL).join(&volume.name);
@@ -344,12 +345,12 @@ async fn give_to_group(
     blocking(move || {
         if let Some(group) = group
             && !mark.exists()
-            && (!former.exists() || is_mounted(&former).map_err(|it| it.to_string())?)
+            && (!former.exists() || is_mounted(&former)?)
             && !(only_top && ownership::is_fine(&path, group))
         {
             ownership::give(&path, group)?;
         }
-        std::fs::create_dir_all(&mark).map_err(|error| error.to_string())?;
+        std::fs::create_dir_all(&mark)?;
         Ok(path)
     })
     .await
@@ -367,11 +368,11 @@ async fn mount_nfs(
     nfs: &NFSVolumeSource,
     mut options: Vec<String>,
     target: PathBuf,
-) -> Result<PathBuf, String> {
-    if is_mounted(&target).map_err(|it| it.to_string())? {
+) -> anyhow::Result<PathBuf> {
+    if is_mounted(&target)? {
         return Ok(target);
     }
-    std::fs::create_dir_all(&target).map_err(|error| error.to_string())?;
+    std::fs::create_dir_all(&target)?;
     if nfs.read_only.unwrap_or_default() {
         options.push("ro".to_owned());
     }
@@ -388,11 +389,11 @@ async fn mount_nfs(
     // `--` keeps values from the API from being parsed as options.
     command.arg("--").arg(kijabi_common::ip::host_port(&server, &nfs.path)).arg(&target);
     let output = tokio::time::timeout(NFS_MOUNT_MAX, command.output()).await;
-    let output = output.map_err(|_| format!("mount: {server} does not respond"))?;
-    let output = output.map_err(|error| format!("mount: {error}"))?;
+    let output = output.map_err(|_| anyhow!("mount: {server} does not respond"))?;
+    let output = output.map_err(|error| anyhow!("mount: {error}"))?;
     if output.status.success() {
         return Ok(target);
     }
     let why = String::from_utf8_lossy(&output.stderr);
-    Err(format!("mount failed: {}\nOutput: {}", output.status, why.trim()))
+    Err(anyhow!("mount failed: {}\nOutput: {}", output.status, why.trim()))
 }

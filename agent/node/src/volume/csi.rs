@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, CSIVolumeSource, PersistentVolumeSpec, Pod, SecretReference,
@@ -155,7 +156,7 @@ impl Published {
         self.wanted.source.volume_attributes.clone().unwrap_or_default().into_iter().collect()
     }
 
-    async fn stage(&self, driver: &Driver, source: &dyn ObjectSource) -> Result<(), String> {
+    async fn stage(&self, driver: &Driver, source: &dyn ObjectSource) -> anyhow::Result<()> {
         let request = Stage {
             volume_id: self.record.volume_handle.clone(),
             publish_context: self.publish_context.clone(),
@@ -164,7 +165,7 @@ impl Published {
             secrets: secrets(self.wanted.source.node_stage_secret_ref.as_ref(), source).await?,
             volume_context: self.attributes(),
         };
-        driver.stage(request).await
+        Ok(driver.stage(request).await?)
     }
 
     async fn publish(
@@ -172,7 +173,7 @@ impl Published {
         driver: &Driver,
         pod: &Pod,
         source: &dyn ObjectSource,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let csi = &self.wanted.source;
         let mut request = PublishVolume {
             volume_id: csi.volume_handle.clone(),
@@ -189,7 +190,7 @@ impl Published {
             request.secrets.extend(pod_info.remove_entry(TOKENS_KEY));
         }
         request.volume_context.extend(pod_info);
-        driver.publish(request).await
+        Ok(driver.publish(request).await?)
     }
 
     /// Publishes the volume again, with fresh tokens, if its driver has `requiresRepublish`.
@@ -198,7 +199,7 @@ impl Published {
         drivers: &Drivers,
         pod: &Pod,
         source: &dyn ObjectSource,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         if self.about.requires_republish != Some(true) {
             return Ok(());
         }
@@ -208,14 +209,12 @@ impl Published {
     }
 
     /// Calls `NodeGetVolumeStats`.
-    pub(super) async fn space(&self, driver: &Driver) -> Result<Space, String> {
+    pub(super) async fn space(&self, driver: &Driver) -> anyhow::Result<Space> {
         let request = StatsRequest {
             volume_id: self.record.volume_handle.clone(),
             volume_path: self.record.target().display().to_string(),
         };
-        let stats = tokio::time::timeout(WAIT_MAX, driver.stats(request))
-            .await
-            .map_err(|late| late.to_string())??;
+        let stats = tokio::time::timeout(WAIT_MAX, driver.stats(request)).await??;
         let amount = |unit| {
             let it = stats.usage.iter().find(|it| it.unit == unit).copied().unwrap_or_default();
             let [total, available, used] =
@@ -231,7 +230,7 @@ impl Published {
         driver: &Driver,
         bytes: i64,
         source: &dyn ObjectSource,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let request = ExpandVolume {
             volume_id: self.record.volume_handle.clone(),
             volume_path: self.record.target().display().to_string(),
@@ -240,7 +239,7 @@ impl Published {
             volume_capability: Some(self.capability.clone()),
             secrets: secrets(self.wanted.source.node_expand_secret_ref.as_ref(), source).await?,
         };
-        driver.expand(request).await
+        Ok(driver.expand(request).await?)
     }
 }
 
@@ -256,22 +255,22 @@ pub(super) async fn mount(
     wanted: &Wanted,
     group: Option<u32>,
     source: &dyn ObjectSource,
-) -> Result<Published, String> {
+) -> anyhow::Result<Published> {
     let csi = &wanted.source;
     let driver = drivers.get(&csi.driver)?;
-    let about = source.csi_driver(&csi.driver).await.map_err(|error| error.to_string())?;
+    let about = source.csi_driver(&csi.driver).await?;
     let about = about.map(|driver| driver.spec).unwrap_or_default();
     let modes = about.volume_lifecycle_modes.as_deref().unwrap_or_default();
     if wanted.is_ephemeral && !modes.iter().any(|mode| mode == "Ephemeral") {
         let name = &csi.driver;
-        return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}"));
+        bail!("volume mode \"Ephemeral\" not supported by driver {name}");
     }
     let record =
         wanted.record(drivers, &driver, &about, pod.metadata.uid.as_deref().unwrap_or_default());
     let _turn = drivers.turn(&csi.volume_handle).await;
     let copy = record.clone();
     super::blocking(move || {
-        copy.write().map_err(|it| format!("{}: {it}", copy.directory.display()))
+        copy.write().map_err(|it| anyhow!("{}: {it}", copy.directory.display()))
     })
     .await?;
     let mut publish_context = HashMap::new();
@@ -284,9 +283,7 @@ pub(super) async fn mount(
     let group =
         group.filter(|_| mounts_group.is_none() && !wanted.is_block && is_given(&about, wanted));
     // After a restart of the agent, the modes that the containers have set since must stay.
-    let is_in_use = group.is_some()
-        && has_run(pod)
-        && super::is_mounted(&record.target()).map_err(|it| it.to_string())?;
+    let is_in_use = group.is_some() && has_run(pod) && super::is_mounted(&record.target())?;
     let capability = wanted.capability(&driver, mounts_group);
     let volume = Published { wanted: wanted.clone(), record, about, capability, publish_context };
     if volume.record.staging_path.is_some() {
@@ -333,7 +330,7 @@ async fn attached(
     drivers: &Drivers,
     csi: &CSIPersistentVolumeSource,
     source: &dyn ObjectSource,
-) -> Result<HashMap<String, String>, String> {
+) -> anyhow::Result<HashMap<String, String>> {
     let name = format!("csi-{}", hex(&[&csi.volume_handle, &csi.driver, drivers.node()]));
     let start = kijabi_common::clock::now();
     loop {
@@ -348,7 +345,7 @@ async fn attached(
         }
         if start.elapsed() >= ATTACH_MAX {
             let why = failure.unwrap_or_else(|| "timed out waiting for the condition".to_owned());
-            return Err(format!("volume {} is not attached: {why}", csi.volume_handle));
+            bail!("volume {} is not attached: {why}", csi.volume_handle);
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
@@ -357,12 +354,12 @@ async fn attached(
 async fn secrets(
     reference: Option<&SecretReference>,
     source: &dyn ObjectSource,
-) -> Result<HashMap<String, String>, String> {
+) -> anyhow::Result<HashMap<String, String>> {
     let Some(reference) = reference else { return Ok(HashMap::new()) };
     let part = |part: &Option<String>| part.clone().unwrap_or_default();
     let (namespace, name) = (part(&reference.namespace), part(&reference.name));
-    let secret = source.secret(&namespace, &name).await.map_err(|error| error.to_string())?;
-    let secret = secret.ok_or_else(|| format!("secret {namespace}/{name} not found"))?;
+    let secret = source.secret(&namespace, &name).await?;
+    let secret = secret.ok_or_else(|| anyhow!("secret {namespace}/{name} not found"))?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     Ok(secret.data.unwrap_or_default().into_iter().map(|(key, it)| (key, text(it.0))).collect())
 }
@@ -373,7 +370,7 @@ async fn about_pod(
     driver: &CSIDriverSpec,
     is_ephemeral: bool,
     source: &dyn ObjectSource,
-) -> Result<HashMap<String, String>, String> {
+) -> anyhow::Result<HashMap<String, String>> {
     let mut about = HashMap::new();
     let meta = &pod.metadata;
     let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.clone());
@@ -401,7 +398,7 @@ async fn about_pod(
         };
         let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
         let token = source.token(&namespace, &account, &request).await;
-        let token = token.map_err(|error| error.to_string())?;
+        let token = token?;
         tokens.insert(wanted.audience.clone(), json!(token));
     }
     if !tokens.is_empty() {
@@ -411,22 +408,22 @@ async fn about_pod(
 }
 
 /// Unpublishes a pod's volumes, and unstages those that no other pod uses.
-pub(super) async fn unmount(drivers: &Drivers, uid: &str) -> Result<(), String> {
-    for record in record::of_pod(drivers.root(), uid).map_err(|it| it.to_string())? {
+pub(super) async fn unmount(drivers: &Drivers, uid: &str) -> anyhow::Result<()> {
+    for record in record::of_pod(drivers.root(), uid)? {
         let driver = drivers.get(&record.driver_name)?;
         let _turn = drivers.turn(&record.volume_handle).await;
         let undo = |path: &Path| Undo {
             volume_id: record.volume_handle.clone(),
             path: path.display().to_string(),
         };
-        let io = |error: std::io::Error| format!("{}: {error}", record.directory.display());
+        let io = |error: std::io::Error| anyhow!("{}: {error}", record.directory.display());
         driver.unpublish(undo(&record.target())).await?;
         record.remove_target().map_err(io)?;
         let shares_staging = |it: &Record| {
             it.directory != record.directory && it.staging_path == record.staging_path
         };
         if let Some(staging) = &record.staging_path
-            && !record::all(drivers.root()).map_err(|it| it.to_string())?.iter().any(shares_staging)
+            && !record::all(drivers.root())?.iter().any(shares_staging)
         {
             driver.unstage(undo(staging)).await?;
             let _ = std::fs::remove_dir(staging);

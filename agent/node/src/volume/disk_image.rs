@@ -9,6 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
 use rustix::fs::{FallocateFlags, FlockOperation, StatVfs};
 use rustix::io::Errno;
 
@@ -21,9 +22,9 @@ use crate::limits::{DISK_IMAGE_BYTES_MIN, DISK_MARGIN_BYTES_MAX};
 const FSCK_UNREPAIRED: i32 = 4;
 
 /// Checks that this machine has the programs and the kernel driver for disk images.
-pub(super) fn check_support() -> Result<(), String> {
-    require("mkfs.ext4", "apt-get install e2fsprogs").map_err(|error| error.to_string())?;
-    File::open("/dev/loop-control").map(drop).map_err(|error| format!("no loop devices: {error}"))
+pub(super) fn check_support() -> anyhow::Result<()> {
+    require("mkfs.ext4", "apt-get install e2fsprogs")?;
+    File::open("/dev/loop-control").map(drop).map_err(|error| anyhow!("no loop devices: {error}"))
 }
 
 /// An image file, which need not exist, and the exclusive right to work on its directory.

@@ -3,6 +3,7 @@
 //! A resizer grows the disk and the PersistentVolume, and marks the claim. The node then grows the file
 //! system and records the new capacity in the claim's status.
 
+use anyhow::{Context as _, anyhow};
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimStatus as Status,
 };
@@ -31,11 +32,11 @@ pub(super) async fn reconcile(
     key: &Key,
     known_bytes: &mut Option<i64>,
     source: &dyn ObjectSource,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let driver = drivers.get(&volume.record.driver_name).ok().filter(|it| it.expands());
     let (Some(driver), Some(client)) = (driver, drivers.client.get()) else { return Ok(()) };
     let _turn = drivers.turn(&volume.record.volume_handle).await;
-    let claim = source.claim(&key.namespace, &key.name).await.map_err(|it| it.to_string())?;
+    let claim = source.claim(&key.namespace, &key.name).await?;
     let Some(mut claim) = claim else { return Ok(()) };
     let status = claim.status.get_or_insert_default();
     if !is_pending(status) {
@@ -55,29 +56,26 @@ pub(super) async fn reconcile(
 
 /// Has `grow` bring the file system to the PersistentVolume's size in bytes, which is returned, and
 /// records the outcome in the claim.
-pub(super) async fn finish<F: Future<Output = Result<(), String>>>(
+pub(super) async fn finish<F: Future<Output = anyhow::Result<()>>>(
     client: &kube::Client,
     mut claim: PersistentVolumeClaim,
     source: &dyn ObjectSource,
     grow: impl FnOnce(i64) -> F,
-) -> Result<i64, String> {
-    let name = volume_of(&claim).ok_or("the claim is not bound")?;
-    let persistent = source.volume(name).await.map_err(|it| it.to_string())?;
+) -> anyhow::Result<i64> {
+    let name = volume_of(&claim).context("the claim is not bound")?;
+    let persistent = source.volume(name).await?;
     let size = persistent.and_then(|it| it.spec?.capacity?.remove(STORAGE));
-    let size = size.ok_or_else(|| format!("persistentvolume {name:?} not found"))?;
+    let size = size.ok_or_else(|| anyhow!("persistentvolume {name:?} not found"))?;
     let bytes = whole(&size);
     let outcome = grow(bytes).await;
     let status = claim.status.get_or_insert_default();
     match &outcome {
         Ok(()) => mark_finished(status, size),
-        Err(error) => mark_failed(status, error),
+        Err(error) => mark_failed(status, &error.to_string()),
     }
     let key = Key::of(&claim);
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &key.namespace);
-    claims
-        .replace_status(&key.name, &PostParams::default(), &claim)
-        .await
-        .map_err(|it| it.to_string())?;
+    claims.replace_status(&key.name, &PostParams::default(), &claim).await?;
     outcome.map(|()| bytes)
 }
 

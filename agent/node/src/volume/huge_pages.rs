@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ffi::CString;
 use std::path::Path;
 
+use anyhow::{anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use rustix::mount::MountFlags;
@@ -12,8 +13,8 @@ use crate::pod_spec::all_containers;
 use crate::quantity::units;
 
 /// Mounts a hugetlbfs at `place` unless one is there. The pod must request pages of that size.
-pub(super) fn mount(pod: &Pod, medium: &str, place: &Path) -> Result<(), String> {
-    if super::is_mounted(place).map_err(|it| it.to_string())? {
+pub(super) fn mount(pod: &Pod, medium: &str, place: &Path) -> anyhow::Result<()> {
+    if super::is_mounted(place)? {
         return Ok(());
     }
     let bytes = |text: &str| units(&Quantity(text.to_owned()));
@@ -26,14 +27,11 @@ pub(super) fn mount(pod: &Pod, medium: &str, place: &Path) -> Result<(), String>
         .filter(|size| named.is_none_or(|named| named == Some(*size)))
         .collect();
     let (Some(size), 1) = (sizes.first(), sizes.len()) else {
-        return Err(format!(
-            "medium {medium}: the pod must request huge pages of exactly one matching size"
-        ));
+        bail!("medium {medium}: the pod must request huge pages of exactly one matching size");
     };
-    let options =
-        CString::new(format!("mode=0777,pagesize={size}")).map_err(|it| it.to_string())?;
-    std::fs::create_dir_all(place).map_err(|error| error.to_string())?;
+    let options = CString::new(format!("mode=0777,pagesize={size}"))?;
+    std::fs::create_dir_all(place)?;
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     rustix::mount::mount("nodev", place, "hugetlbfs", flags, options.as_c_str())
-        .map_err(|error| format!("mounting a hugetlbfs at {}: {error}", place.display()))
+        .map_err(|error| anyhow!("mounting a hugetlbfs at {}: {error}", place.display()))
 }

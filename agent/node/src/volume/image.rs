@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::anyhow;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::RUNTIME_CALL_MAX;
@@ -26,13 +27,13 @@ pub(super) fn directory(pod_folder: &Path) -> PathBuf {
 
 impl Mounter {
     /// Mounts the image with this id at `place`.
-    pub(crate) async fn mount(&self, image: &str, place: &Path) -> Result<(), String> {
+    pub(crate) async fn mount(&self, image: &str, place: &Path) -> anyhow::Result<()> {
         let record = serde_json::json!(self).to_string();
         std::fs::create_dir_all(place)
             .and_then(|()| {
                 kijabi_files::replace(&place.with_extension(RECORD), record.as_bytes(), 0o644)
             })
-            .map_err(|error| format!("{}: {error}", place.display()))?;
+            .map_err(|error| anyhow!("{}: {error}", place.display()))?;
         let (key, snapshotter) = (place.to_string_lossy(), self.snapshotter.as_str());
         self.ctr(&["images", "mount", "--snapshotter", snapshotter, image, &key]).await?;
         // The lease that `ctr` takes expires after a day. As a root of containerd's garbage
@@ -41,12 +42,12 @@ impl Mounter {
         self.ctr(&["snapshots", "--snapshotter", snapshotter, "label", &key, root]).await
     }
 
-    async fn ctr(&self, arguments: &[&str]) -> Result<(), String> {
+    async fn ctr(&self, arguments: &[&str]) -> anyhow::Result<()> {
         let all =
             [&["--address", self.socket.as_str(), "--namespace", "k8s.io"], arguments].concat();
         let run =
             tokio::time::timeout(RUNTIME_CALL_MAX, crate::command::with_input("ctr", &all, ""));
-        run.await.map_err(|error| format!("ctr: {error}"))?.map_err(|error| error.to_string())
+        Ok(run.await.map_err(|error| anyhow!("ctr: {error}"))??)
     }
 }
 
@@ -60,7 +61,10 @@ pub(super) async fn release(pod_folder: &Path) {
         let key = path.with_extension("").display().to_string();
         let arguments = ["images", "unmount", "--snapshotter", &mounter.snapshotter, "--rm", &key];
         if let Err(error) = mounter.ctr(&arguments).await {
-            tracing::warn!(error, "cannot release the snapshot of an image volume");
+            tracing::warn!(
+                error = error.to_string(),
+                "cannot release the snapshot of an image volume"
+            );
         }
     }
 }

@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::cache::spawn_watch;
@@ -84,25 +85,25 @@ impl LocalPath {
         &self,
         volume: &PersistentVolume,
         client: Option<&kube::Client>,
-    ) -> Result<Option<PathBuf>, String> {
+    ) -> anyhow::Result<Option<PathBuf>> {
         let Some(path) = self.own(volume) else { return Ok(None) };
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         self.take_back(volume).await?;
         if !self.is_new(volume) {
             return match on_user_path(path.clone(), |it| Ok(it.try_exists())).await? {
                 Ok(true) => Ok(Some(path)),
-                Ok(false) => Err(format!(
+                Ok(false) => Err(anyhow!(
                     "the data of volume {name} is missing from {}: restore it, or start with an \
                      empty volume: kubectl annotate --overwrite pv {name} {DATA}={PENDING}",
                     path.display()
                 )),
-                Err(error) => Err(format!("{}: {error}", path.display())),
+                Err(error) => Err(anyhow!("{}: {error}", path.display())),
             };
         }
         let (root, bytes) = (self.root.clone(), enforced_bytes(volume));
         let path = blocking(move || match make(&root, &path, bytes) {
             Ok(()) => Ok(path),
-            Err(error) => Err(format!("{}: {error}", path.display())),
+            Err(error) => Err(anyhow!("{}: {error}", path.display())),
         })
         .await?;
         // Before any pod writes to it.
@@ -169,7 +170,7 @@ impl LocalPath {
         volumes: &Api<PersistentVolume>,
         volume: &PersistentVolume,
         measure: Measure,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let finalizers = volume.metadata.finalizers.as_deref().unwrap_or_default();
         let is_due = volume.metadata.deletion_timestamp.is_some()
             && finalizers.iter().any(|one| one == FINALIZER)
@@ -189,7 +190,7 @@ impl LocalPath {
         let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         if let Some(path) = self.own(volume).filter(|_| policy == Some("Delete")) {
             // The cache may lack a change to `Retain`, or a new claim.
-            let live = volumes.get_opt(name).await.map_err(|error| error.to_string())?;
+            let live = volumes.get_opt(name).await?;
             if live
                 .is_none_or(|it| it.metadata.resource_version != volume.metadata.resource_version)
             {
@@ -202,7 +203,7 @@ impl LocalPath {
         match volumes.replace(name, &PostParams::default(), &freed).await {
             // Deleted or modified: the watch requeues it.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
-            outcome => outcome.map(drop).map_err(|error| error.to_string()),
+            outcome => Ok(outcome.map(drop)?),
         }
     }
 }
@@ -210,11 +211,11 @@ impl LocalPath {
 async fn note_created(
     volumes: &Api<PersistentVolume>,
     volume: &PersistentVolume,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let (name, uid) = (volume.metadata.name.as_deref().unwrap_or_default(), &volume.metadata.uid);
     let patch = Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {DATA: CREATED}}}));
     let patched = volumes.patch(name, &PatchParams::default(), &patch).await;
-    patched.map(drop).map_err(|error| format!("cannot annotate volume {name}: {error}"))
+    patched.map(drop).map_err(|error| anyhow!("cannot annotate volume {name}: {error}"))
 }
 
 /// The size of a volume that is to have a file system of its own.
@@ -234,7 +235,7 @@ fn make(root: &Path, path: &Path, bytes: Option<u64>) -> std::io::Result<()> {
         match disk_image::check_support() {
             Ok(()) => return DiskImage::lock(path)?.create(bytes),
             Err(reason) => {
-                tracing::warn!(path = %path.display(), reason, "the volume's size is not enforced");
+                tracing::warn!(path = %path.display(), reason = reason.to_string(), "the volume's size is not enforced");
             }
         }
     }
@@ -293,7 +294,7 @@ mod tests {
         older.metadata.creation_timestamp =
             serde_json::from_value(json!("2020-01-01T00:00:00Z")).unwrap();
         for lost in [noted, older] {
-            let error = folders.make_own(&lost, None).await.unwrap_err();
+            let error = folders.make_own(&lost, None).await.unwrap_err().to_string();
             assert!(error.contains("is missing from") && !made.exists(), "{error}");
         }
     }

@@ -30,6 +30,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::{anyhow, bail};
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, HostPathVolumeSource, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_common::tasks::Shutdown;
@@ -202,9 +203,9 @@ impl Volumes {
                 Ok(place) => drop(places.insert(volume.name.clone(), place)),
                 // The kubelet does not mount it at all.
                 Err(_) if !is_used(pod, &volume.name) => {}
-                Err(message) => {
+                Err(error) => {
                     let volume = volume.name.clone();
-                    failed.get_or_insert(VolumeError { volume, message });
+                    failed.get_or_insert(VolumeError { volume, message: error.to_string() });
                 }
             }
         }
@@ -217,13 +218,13 @@ impl Volumes {
         mounted: &mut Mounted,
         uid: &str,
         volume: &Volume,
-    ) -> Result<PathBuf, String> {
+    ) -> anyhow::Result<PathBuf> {
         if let Some(host) = &volume.host_path {
             let host = host.clone();
             return on_user_path(host.path.clone().into(), move |_| host_path(&host)).await;
         }
         let group = from.owners.group;
-        let folder = self.make_pod_folder(uid).map_err(|error| error.to_string())?;
+        let folder = self.make_pod_folder(uid)?;
         if Claims::has(volume) {
             return self.claims.place(from.pod, volume, &folder, from.source).await;
         }
@@ -261,21 +262,18 @@ impl Volumes {
             Volume { downward_api: Some(_), .. } => ("downward-api", true),
             Volume { secret: Some(_), .. } => ("secret", true),
             Volume { projected: Some(_), .. } => ("projected", true),
-            _ => return Err(format!("{} volumes are not supported by this node", kind_of(volume))),
+            _ => bail!("{} volumes are not supported by this node", kind_of(volume)),
         };
-        let files = payload::of_volume(from, mounted, volume).await?;
+        let files = payload::of_volume(from, mounted, volume).await.map_err(anyhow::Error::msg)?;
         let place = place(kind);
         blocking(move || {
-            std::fs::create_dir_all(&place).map_err(|error| error.to_string())?;
+            std::fs::create_dir_all(&place)?;
             // Secrets and tokens are kept in memory: they must not reach the disk.
             // A volume that an earlier version wrote to disk stays there: containers have it mounted.
-            if in_memory
-                && !is_mounted(&place).map_err(|it| it.to_string())?
-                && !place.join("..data").exists()
-            {
+            if in_memory && !is_mounted(&place)? && !place.join("..data").exists() {
                 mount_tmpfs(&place, "mode=1777")?;
             }
-            atomic::write(&place, &files, group).map_err(|error| error.to_string())?;
+            atomic::write(&place, &files, group)?;
             folder.show_own(&place);
             Ok(place)
         })
@@ -305,10 +303,10 @@ impl Volumes {
         let began = kijabi_common::clock::now();
         let removed = self.remove_all(uid).await;
         self.claims.census.torn_down(uid, removed.is_ok(), began.elapsed());
-        removed
+        removed.map_err(|error| error.to_string())
     }
 
-    async fn remove_all(&self, uid: &str) -> Result<(), String> {
+    async fn remove_all(&self, uid: &str) -> anyhow::Result<()> {
         self.resource_claims().unprepare(uid).await?;
         self.tokens.forget(uid);
         image::release(&self.pod_folder(uid)).await;
@@ -318,9 +316,9 @@ impl Volumes {
         }
         // subPath mounts go before their CSI volumes.
         let mounted = entry.clone();
-        blocking(move || pod_dirs::unmount(&mounted).map_err(|error| error.to_string())).await?;
+        blocking(move || Ok(pod_dirs::unmount(&mounted)?)).await?;
         self.claims.give_back(uid).await?;
-        blocking(move || pod_dirs::remove(&entry).map_err(|error| error.to_string())).await
+        blocking(move || Ok(pod_dirs::remove(&entry)?)).await
     }
 
     /// Deletes a pod's logs.
@@ -353,26 +351,26 @@ fn empty_dir(
     empty: &EmptyDirVolumeSource,
     place: PathBuf,
     group: Option<u32>,
-) -> Result<PathBuf, String> {
+) -> anyhow::Result<PathBuf> {
     let mode = if group.is_some() { 0o2777 } else { 0o777 };
     match empty.medium.as_deref().unwrap_or_default() {
         "" => {
             // Containers may have changed its mode since, so that is set once.
             if !place.exists() {
                 let made = make_open_folder(&place, mode, group);
-                made.map_err(|error| format!("{}: {error}", place.display()))?;
+                made.map_err(|error| anyhow!("{}: {error}", place.display()))?;
             }
         }
         "Memory" => {
-            std::fs::create_dir_all(&place).map_err(|error| error.to_string())?;
-            if !is_mounted(&place).map_err(|it| it.to_string())? {
+            std::fs::create_dir_all(&place)?;
+            if !is_mounted(&place)? {
                 let group = group.map(|it| format!(",gid={it}")).unwrap_or_default();
                 let size = empty.size_limit.as_ref().and_then(units);
                 let size = size.map(|it| format!(",size={it}")).unwrap_or_default();
                 mount_tmpfs(&place, &format!("mode={:04o}{group}{size}", mode | 0o1000))?;
             }
         }
-        other => return Err(format!("unknown storage medium {other:?}")),
+        other => bail!("unknown storage medium {other:?}"),
     }
     Ok(place)
 }
@@ -387,15 +385,15 @@ fn make_open_folder(place: &Path, mode: u32, group: Option<u32>) -> std::io::Res
     std::fs::rename(&aside, place)
 }
 
-fn host_path(host: &HostPathVolumeSource) -> Result<PathBuf, String> {
+fn host_path(host: &HostPathVolumeSource) -> anyhow::Result<PathBuf> {
     use std::os::unix::fs::FileTypeExt as _;
 
     let path = PathBuf::from(&host.path);
     if path.components().any(|part| part == std::path::Component::ParentDir) {
-        return Err(format!("hostPath {:?} must not contain '..'", host.path));
+        bail!("hostPath {:?} must not contain '..'", host.path);
     }
     let kind = host.type_.as_deref().unwrap_or_default();
-    let io = |error: std::io::Error| format!("{}: {error}", host.path);
+    let io = |error: std::io::Error| anyhow!("{}: {error}", host.path);
     match kind {
         "DirectoryOrCreate" if !path.exists() => {
             std::fs::DirBuilder::new().recursive(true).mode(0o755).create(&path).map_err(io)?;
@@ -415,16 +413,16 @@ fn host_path(host: &HostPathVolumeSource) -> Result<PathBuf, String> {
         "Socket" => (is(|it| it.is_socket()), "a socket file"),
         "CharDevice" => (is(|it| it.is_char_device()), "a character device"),
         "BlockDevice" => (is(|it| it.is_block_device()), "a block device"),
-        other => return Err(format!("{other} is an invalid volume type")),
+        other => bail!("{other} is an invalid volume type"),
     };
     if !fits {
-        return Err(format!("hostPath type check failed: {} is not {what}", host.path));
+        bail!("hostPath type check failed: {} is not {what}", host.path);
     }
     Ok(path)
 }
 
 /// Mounts a tmpfs that is never swapped out, where the kernel can do that.
-fn mount_tmpfs(place: &Path, options: &str) -> Result<(), String> {
+fn mount_tmpfs(place: &Path, options: &str) -> anyhow::Result<()> {
     static WARNING: std::sync::Once = std::sync::Once::new();
     let mount = |options: &str| {
         let options = std::ffi::CString::new(options).map_err(|_| Errno::INVAL)?;
@@ -441,7 +439,7 @@ fn mount_tmpfs(place: &Path, options: &str) -> Result<(), String> {
             });
         }
     }
-    mounted.map_err(|error| format!("mounting a tmpfs at {}: {error}", place.display()))
+    mounted.map_err(|error| anyhow!("mounting a tmpfs at {}: {error}", place.display()))
 }
 
 #[cfg(test)]
@@ -456,6 +454,7 @@ mod tests {
         let path = |name: &str| folder.path().join(name).display().to_string();
         let check = |path: String, kind: &str| {
             host_path(&HostPathVolumeSource { path, type_: Some(kind.to_owned()) })
+                .map_err(|error| error.to_string())
         };
         assert!(check(path("new"), "Directory").unwrap_err().ends_with("is not a directory"));
         assert!(check(path("new"), "DirectoryOrCreate").is_ok());

@@ -9,11 +9,13 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use anyhow::anyhow;
+
 use crate::runtime::Mount;
 
 /// Makes the mount points of those `mounts` of a container that lie directly in one of `volumes`,
 /// which are paths on the host that only the agent writes to. Blocking.
-pub(crate) fn make_mount_points(mounts: &[Mount], volumes: &[PathBuf]) -> Result<(), String> {
+pub(crate) fn make_mount_points(mounts: &[Mount], volumes: &[PathBuf]) -> anyhow::Result<()> {
     let by_path: std::collections::BTreeMap<_, _> =
         mounts.iter().map(|mount| (cleaned(&mount.container), Path::new(&mount.host))).collect();
     for (path, source) in &by_path {
@@ -24,7 +26,7 @@ pub(crate) fn make_mount_points(mounts: &[Mount], volumes: &[PathBuf]) -> Result
         {
             let is_directory = !source.metadata().is_ok_and(|it| !it.is_dir());
             make(volume, relative, is_directory).map_err(|error| {
-                format!("unable to create nested volume mountpoints: {}: {error}", path.display())
+                anyhow!("unable to create nested volume mountpoints: {}: {error}", path.display())
             })?;
         }
     }

@@ -9,6 +9,7 @@ use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use rustix::fs::{Mode, OFlags};
 
 use crate::limits::VOLUME_DEPTH_MAX;
@@ -23,9 +24,9 @@ pub(super) fn is_fine(root: &Path, group: u32) -> bool {
 }
 
 /// Sets the group and mode of everything in a volume. Blocks.
-pub(super) fn give(root: &Path, group: u32) -> Result<(), String> {
+pub(super) fn give(root: &Path, group: u32) -> anyhow::Result<()> {
     let shown = root.display();
-    let failed = |error: std::io::Error| format!("applyFSGroup failed for {shown}: {error}");
+    let failed = |error: std::io::Error| anyhow!("applyFSGroup failed for {shown}: {error}");
     let top = open(rustix::fs::CWD, root).map_err(|error| failed(error.into()))?;
     set(&top, group).map_err(failed)?;
     let mut open_folders = vec![(names(&top).map_err(failed)?, top)];
@@ -42,9 +43,7 @@ pub(super) fn give(root: &Path, group: u32) -> Result<(), String> {
         };
         if set(&entry, group).map_err(failed)? {
             if open_folders.len() >= VOLUME_DEPTH_MAX {
-                return Err(format!(
-                    "{shown} has more than {VOLUME_DEPTH_MAX} levels of directories"
-                ));
+                bail!("{shown} has more than {VOLUME_DEPTH_MAX} levels of directories");
             }
             open_folders.push((names(&entry).map_err(failed)?, entry));
         }

@@ -33,7 +33,7 @@ impl SizedVolume {
         &self,
         client: Option<&kube::Client>,
         source: &dyn ObjectSource,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         // An online resize is journaled and therefore preferred, but it needs this capability.
         if !has_sys_resource() {
             self.expand(client, source).await;
@@ -62,8 +62,7 @@ impl SizedVolume {
 async fn with_image(
     path: Option<&Path>,
     work: impl FnOnce(&DiskImage) -> std::io::Result<()> + Send + 'static,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let Some(path) = path.map(Path::to_owned) else { return Ok(()) };
-    blocking(move || DiskImage::lock(&path).and_then(|it| work(&it)).map_err(|it| it.to_string()))
-        .await
+    blocking(move || Ok(work(&DiskImage::lock(&path)?)?)).await
 }

@@ -8,17 +8,16 @@ use std::ffi::OsStr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
+use anyhow::{anyhow, bail};
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount_change};
 
 use crate::limits::SUB_PATH_PARTS_MAX;
 
 /// Binds what [`open`] has found to `target`. Blocking.
-pub(crate) fn bind(found: &OwnedFd, target: &Path, is_bidirectional: bool) -> Result<(), String> {
-    let io = |error: std::io::Error| format!("{}: {error}", target.display());
-    let kind = rustix::fs::fstat(found)
-        .map(|stat| FileType::from_raw_mode(stat.st_mode))
-        .map_err(|error| error.to_string())?;
+pub(crate) fn bind(found: &OwnedFd, target: &Path, is_bidirectional: bool) -> anyhow::Result<()> {
+    let io = |error: std::io::Error| anyhow!("{}: {error}", target.display());
+    let kind = rustix::fs::fstat(found).map(|stat| FileType::from_raw_mode(stat.st_mode))?;
     // A mount of an earlier container run is replaced: the volume's file may be another by now.
     crate::mounts::detach(target);
     if kind == FileType::Directory {
@@ -30,7 +29,7 @@ pub(crate) fn bind(found: &OwnedFd, target: &Path, is_bidirectional: bool) -> Re
         std::fs::OpenOptions::new().create(true).append(true).open(target).map_err(io)?;
     }
     let source = format!("/proc/self/fd/{}", found.as_raw_fd());
-    let failed = |error| format!("binding a subPath to {}: {error}", target.display());
+    let failed = |error| anyhow!("binding a subPath to {}: {error}", target.display());
     rustix::mount::mount(source.as_str(), target, "", MountFlags::BIND, None).map_err(failed)?;
     if !is_bidirectional {
         // It gets the host's mounts and passes them on, but no unmount goes back to the host.
@@ -41,16 +40,16 @@ pub(crate) fn bind(found: &OwnedFd, target: &Path, is_bidirectional: bool) -> Re
 }
 
 /// Opens a path beneath a volume, making missing directories on the way.
-pub(crate) fn open(volume: &Path, sub_path: &str) -> Result<OwnedFd, String> {
+pub(crate) fn open(volume: &Path, sub_path: &str) -> anyhow::Result<OwnedFd> {
     let parts = parts(sub_path)?;
     let refuse = |error: rustix::io::Errno| match error {
         rustix::io::Errno::XDEV | rustix::io::Errno::LOOP => {
-            format!(
+            anyhow!(
                 "subpath {sub_path:?} not within volume path {:?}",
                 volume.display().to_string()
             )
         }
-        other => format!("failed to open subpath {sub_path:?}: {other}"),
+        other => anyhow!("failed to open subpath {sub_path:?}: {other}"),
     };
     let folder = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(volume, folder, Mode::empty()).map_err(refuse)?;
@@ -86,24 +85,22 @@ fn make_folder(parent: &OwnedFd, name: &OsStr, mode: u32) -> rustix::io::Result<
     Ok(made)
 }
 
-fn parts(sub_path: &str) -> Result<Vec<std::ffi::OsString>, String> {
+fn parts(sub_path: &str) -> anyhow::Result<Vec<std::ffi::OsString>> {
     let mut parts = Vec::new();
     for part in Path::new(sub_path).components() {
         match part {
             Component::Normal(name) => parts.push(name.to_owned()),
             Component::CurDir => {}
             Component::RootDir | Component::Prefix(_) => {
-                return Err(format!("error SubPath `{sub_path}` must not be an absolute path"));
+                bail!("error SubPath `{sub_path}` must not be an absolute path");
             }
             Component::ParentDir => {
-                return Err(format!(
-                    "unable to provision SubPath `{sub_path}`: must not contain '..'"
-                ));
+                bail!("unable to provision SubPath `{sub_path}`: must not contain '..'");
             }
         }
     }
     if parts.len() > SUB_PATH_PARTS_MAX {
-        return Err(format!("a subPath of {} parts is too deep", parts.len()));
+        bail!("a subPath of {} parts is too deep", parts.len());
     }
     Ok(parts)
 }

@@ -42,7 +42,7 @@ impl Worker {
                 // The grace period was shortened.
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::warn!(pod = %self.uid, error, "cannot stop the pod, retrying");
+                    tracing::warn!(pod = %self.uid, error = error.to_string(), "cannot stop the pod, retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }
@@ -102,11 +102,11 @@ impl Worker {
     }
 
     /// Stops containers, then sandboxes. Returns false if the grace period was shortened.
-    async fn stop_all(&mut self, update: &Update) -> Result<bool, String> {
+    async fn stop_all(&mut self, update: &Update) -> crate::runtime::Result<bool> {
         let grace = grace(update);
         let pod = &update.pod;
         self.halt(pod).await;
-        let observed = self.observe(pod).await.map_err(|it| it.to_string())?;
+        let observed = self.observe(pod).await?;
         self.follow_probes(pod, &observed, true);
         let (shared, uid) = (self.shared.clone(), self.uid.clone());
         let mut stopping = std::pin::pin!(shared.stop_containers(&uid, pod, &observed, grace));
@@ -129,7 +129,7 @@ impl Worker {
             }
         }
         for sandbox in observed.sandboxes.iter().filter(|it| it.ready) {
-            self.shared.runtime.stop_sandbox(&sandbox.id).await.map_err(|it| it.to_string())?;
+            self.shared.runtime.stop_sandbox(&sandbox.id).await?;
         }
         Ok(true)
     }
@@ -191,22 +191,22 @@ impl Worker {
             match self.try_remove(pod).await {
                 Ok(()) => return,
                 Err(error) => {
-                    tracing::warn!(pod = %self.uid, error, "cannot remove the pod, retrying");
+                    tracing::warn!(pod = %self.uid, error = error.to_string(), "cannot remove the pod, retrying");
                     tokio::time::sleep(RETRY).await;
                 }
             }
         }
     }
 
-    async fn try_remove(&self, pod: &Pod) -> Result<(), String> {
-        let observed = self.shared.runtime.observe(&self.uid).await.map_err(|it| it.to_string())?;
+    async fn try_remove(&self, pod: &Pod) -> anyhow::Result<()> {
+        let observed = self.shared.runtime.observe(&self.uid).await?;
         for sandbox in &observed.sandboxes {
             // Even if it is already down: only a stop reliably releases its IP.
-            self.shared.runtime.stop_sandbox(&sandbox.id).await.map_err(|it| it.to_string())?;
-            self.shared.runtime.remove_sandbox(&sandbox.id).await.map_err(|it| it.to_string())?;
+            self.shared.runtime.stop_sandbox(&sandbox.id).await?;
+            self.shared.runtime.remove_sandbox(&sandbox.id).await?;
         }
         let Some(volumes) = &self.shared.volumes else { return Ok(()) };
-        volumes.tear_down(&self.uid).await?;
+        volumes.tear_down(&self.uid).await.map_err(anyhow::Error::msg)?;
         let text = |value: &Option<String>| value.clone().unwrap_or_default();
         let meta = &pod.metadata;
         volumes.remove_logs(&text(&meta.namespace), &text(&meta.name), &self.uid);

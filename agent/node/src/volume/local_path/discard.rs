@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::anyhow;
 use http::Method;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
@@ -21,21 +22,21 @@ impl LocalPath {
         client: &kube::Client,
         method: Method,
         query: &str,
-    ) -> Result<Value, String> {
+    ) -> anyhow::Result<Value> {
         let path = format!("/history/trash?node={}&{query}", self.node);
         let request = http::Request::builder().method(method).uri(path).body(Vec::new());
-        match client.request(request.map_err(|error| error.to_string())?).await {
+        match client.request(request?).await {
             Err(kube::Error::Api(status)) if matches!(status.code, 403..=405) => Ok(Value::Null),
-            answer => answer.map_err(|error| format!("cannot reach the trash: {error}")),
+            answer => answer.map_err(|error| anyhow!("cannot reach the trash: {error}")),
         }
     }
 
     async fn on_disk(
         &self,
         work: impl FnOnce(Trash) -> std::io::Result<()> + Send + 'static,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let root = self.root.clone();
-        blocking(move || work(Trash::of(&root)).map_err(|it| format!("{}: {it}", root.display())))
+        blocking(move || work(Trash::of(&root)).map_err(|it| anyhow!("{}: {it}", root.display())))
             .await
     }
 
@@ -46,12 +47,12 @@ impl LocalPath {
         name: &str,
         path: PathBuf,
         measure: Measure,
-    ) -> Result<(), String> {
-        if !path.try_exists().map_err(|error| error.to_string())? {
+    ) -> anyhow::Result<()> {
+        if !path.try_exists()? {
             return Ok(());
         }
         let (measured, volume) = (path.clone(), name.to_owned());
-        let bytes = blocking(move || Ok::<_, String>(measure(&measured))).await?;
+        let bytes = blocking(move || Ok(measure(&measured))).await?;
         let kept = self.ask(client, Method::POST, &format!("name={name}&bytes={bytes}")).await?;
         let expires = kept["expires"].as_str().and_then(|time| time.parse::<Timestamp>().ok());
         tracing::info!(path = %path.display(), kept_until = ?expires, "discarding a deleted volume's data");
@@ -63,14 +64,14 @@ impl LocalPath {
     }
 
     /// Restores the data of a recreated volume.
-    pub(super) async fn take_back(&self, volume: &PersistentVolume) -> Result<(), String> {
+    pub(super) async fn take_back(&self, volume: &PersistentVolume) -> anyhow::Result<()> {
         let place = self.own(volume).filter(|_| volume.metadata.deletion_timestamp.is_none());
         let Some((place, name)) = place.zip(volume.metadata.name.clone()) else { return Ok(()) };
         self.on_disk(move |trash| trash.take_back(&name, &place)).await
     }
 
     /// Removes data that the server no longer lists, and items whose data is no longer here.
-    pub(super) async fn sync_trash(&self, client: &kube::Client) -> Result<(), String> {
+    pub(super) async fn sync_trash(&self, client: &kube::Client) -> anyhow::Result<()> {
         let trash = Trash::of(&self.root);
         if !trash.exists() {
             return Ok(());
@@ -99,7 +100,7 @@ impl LocalPath {
             // A restored backup has the volume and no item, and the cache may not show that yet.
             let own = ListParams::default().labels(&format!("{NODE_LABEL}={}", self.node));
             let volumes = Api::<PersistentVolume>::all(client.clone()).list(&own).await;
-            for volume in volumes.map_err(|error| error.to_string())? {
+            for volume in volumes? {
                 self.take_back(&volume).await?;
             }
         }
