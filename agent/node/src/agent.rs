@@ -38,7 +38,7 @@ use crate::volume::local_path::LocalPath;
 use crate::{AddOns, Config, Error};
 
 /// How often the managed containerd is checked.
-const RUNTIME_LOOK_EVERY: Duration = Duration::from_secs(2);
+const RUNTIME_CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// How long pods wait for the proxy's first sync.
 const SERVICES_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a stopping agent waits for containers that are being started.
@@ -91,21 +91,21 @@ pub async fn run_with_add_ons(
         let serving = server.with_admin(admin).serve(shared.clone(), shutdown.clone());
         tasks::spawn("node-server", serving);
     }
-    keep_room(&shared, &paths, &shutdown);
+    start_eviction_and_rotation(&shared, &paths, &shutdown);
     manage_host(&config, &shared, &shutdown);
-    follow_volumes(&config, &shared, &paths, &shutdown);
+    start_volume_managers(&config, &shared, &paths, &shutdown);
     // The heartbeat does not wait for the network, so that it can report what is missing.
     let (heart, beating) = (heartbeat, shutdown.clone());
     let heart = tasks::spawn("heartbeat", async move { heart.run(beating).await });
     let proxy = network.start(node, dns).await?;
-    let (ready, services_are_there) = oneshot::channel();
+    let (ready, services_synced) = oneshot::channel();
     let proxy = if shared.host.add_ons.service_proxy {
         tasks::spawn("dns-proxy", proxy.run_for_dns(ready, shutdown.clone()))
     } else {
         tasks::spawn("service-proxy", proxy.run(ready, shutdown.clone()))
     };
     // Many programs call the API at startup, and exit if its Service does not work yet.
-    let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_are_there).await;
+    let _ = tokio::time::timeout(SERVICES_WAIT_MAX, services_synced).await;
     let _ = node_ready.send(());
     // A node whose pod dispatcher has failed must not go on reporting itself as ready.
     pods.await.map_err(|error| Error::config(format!("the pod dispatcher failed: {error}")))?;
@@ -241,7 +241,12 @@ fn manage_host(config: &Config, shared: &Arc<Shared>, shutdown: &Shutdown) {
 }
 
 /// Starts the CSI plugin manager and the `local-path` volume manager.
-fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
+fn start_volume_managers(
+    config: &Config,
+    shared: &Arc<Shared>,
+    paths: &Paths,
+    shutdown: &Shutdown,
+) {
     if let Some(volumes) = &shared.volumes {
         let registry = volumes.follow_drivers(Some(config.client.clone()), shutdown.clone());
         tasks::spawn("csi-drivers", registry);
@@ -258,7 +263,7 @@ fn follow_volumes(config: &Config, shared: &Arc<Shared>, paths: &Paths, shutdown
 }
 
 /// Starts log rotation and the eviction manager.
-fn keep_room(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
+fn start_eviction_and_rotation(shared: &Arc<Shared>, paths: &Paths, shutdown: &Shutdown) {
     tasks::spawn("log-rotation", rotate_logs(shared.clone(), shutdown.clone()));
     let (node, data, shutdown) = (shared.clone(), paths.data.clone(), shutdown.clone());
     let trash = crate::volume::trash::Trash::of(&paths.volumes);
@@ -313,7 +318,7 @@ fn shared(
 /// Restarts the managed containerd if it exits. Containers survive that, thanks to their shims.
 async fn watch_runtime(paths: Paths) {
     loop {
-        tokio::time::sleep(RUNTIME_LOOK_EVERY).await;
+        tokio::time::sleep(RUNTIME_CHECK_PERIOD).await;
         if let Err(error) = containerd::log::rotate(&paths.log_file()) {
             tracing::warn!(%error, "cannot rotate containerd's log");
         }

@@ -17,7 +17,7 @@ const THREADS_MAX: usize = 128;
 /// Those that one mounted file system can take.
 const MOUNT_THREADS_MAX: usize = 16;
 /// Time for a user's file system to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs file work where it may block.
 pub(crate) async fn blocking<T, F>(work: F) -> anyhow::Result<T>
@@ -49,7 +49,7 @@ where
             (turn.acquire_owned().await, share.acquire_owned().await, THREADS.acquire().await);
         holding(permits, move || work(&path)).await
     };
-    tokio::time::timeout(ANSWER_MAX, call).await.map_err(|_| anyhow!(late))?
+    tokio::time::timeout(REPLY_TIMEOUT, call).await.map_err(|_| anyhow!(late))?
 }
 
 /// A semaphore for each path that is in use.

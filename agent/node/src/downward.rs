@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod, ResourceFieldSelector};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod, ResourceFieldSelector};
 use kijabi_common::ip::Dual;
 
 use crate::pod_spec::{app_containers, effective, init_containers};
@@ -12,7 +12,7 @@ use crate::quantity::{milli, units};
 
 /// The values that are not in the Pod object.
 #[derive(Clone, Debug)]
-pub(crate) struct Around {
+pub(crate) struct DownwardContext {
     /// The pod's addresses.
     pub(crate) pod_ips: Vec<String>,
     /// The node's address.
@@ -24,7 +24,11 @@ pub(crate) struct Around {
 }
 
 /// The text of a field.
-pub(crate) fn field(pod: &Pod, around: &Around, path: &str) -> Result<String, String> {
+pub(crate) fn field(
+    pod: &Pod,
+    downward_context: &DownwardContext,
+    path: &str,
+) -> Result<String, String> {
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
     if let Some((map, key)) = subscript(path) {
@@ -45,10 +49,10 @@ pub(crate) fn field(pod: &Pod, around: &Around, path: &str) -> Result<String, St
         "spec.serviceAccountName" => {
             spec.and_then(|it| it.service_account_name.clone()).unwrap_or_default()
         }
-        "status.hostIP" => around.host_ips.first().to_string(),
-        "status.hostIPs" => around.host_ips.to_string(),
-        "status.podIP" => around.pod_ips.first().cloned().unwrap_or_default(),
-        "status.podIPs" => around.pod_ips.join(","),
+        "status.hostIP" => downward_context.host_ips.first().to_string(),
+        "status.hostIPs" => downward_context.host_ips.to_string(),
+        "status.podIP" => downward_context.pod_ips.first().cloned().unwrap_or_default(),
+        "status.podIPs" => downward_context.pod_ips.join(","),
         _ => return Err(unsupported(path)),
     })
 }
@@ -87,9 +91,9 @@ fn quoted(value: &str) -> String {
 /// The text of a resource field of a container.
 pub(crate) fn resource(
     pod: &Pod,
-    around: &Around,
+    downward_context: &DownwardContext,
     selector: &ResourceFieldSelector,
-    own: Option<&Wanted>,
+    own: Option<&ApiContainer>,
 ) -> Result<String, String> {
     let named = selector.container_name.as_deref().filter(|name| !name.is_empty());
     let container = match named {
@@ -104,9 +108,9 @@ pub(crate) fn resource(
     let unsupported = || format!("unsupported container resource : {}", selector.resource);
     let (side, name) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let of_node = match name {
-        "cpu" => around.allocatable.0,
-        "memory" => around.allocatable.1,
-        "ephemeral-storage" => around.storage_bytes,
+        "cpu" => downward_context.allocatable.0,
+        "memory" => downward_context.allocatable.1,
+        "ephemeral-storage" => downward_context.storage_bytes,
         _ if name.starts_with("hugepages-") => 0,
         _ => return Err(unsupported()),
     };
@@ -135,19 +139,19 @@ mod tests {
                 {"name": "web", "resources": {"limits": {"cpu": "1500m"}}}]},
         }))
         .unwrap();
-        let around = Around {
+        let downward_context = DownwardContext {
             storage_bytes: 1 << 30,
             pod_ips: vec!["172.16.0.2".to_owned()],
             host_ips: "10.0.0.1".parse().unwrap(),
             allocatable: (4_000, 1 << 30),
         };
-        let field = |path| field(&pod, &around, path).unwrap();
+        let field = |path| field(&pod, &downward_context, path).unwrap();
         assert_eq!(field("metadata.name"), "p");
         assert_eq!(field("metadata.labels['b']"), "2");
         assert_eq!(field("metadata.labels['none']"), "");
         assert_eq!(field("metadata.labels"), "a=\"x\\\"y\"\nb=\"2\"");
         assert_eq!(field("status.podIP"), "172.16.0.2");
-        assert!(super::field(&pod, &around, "spec.containers").is_err());
+        assert!(super::field(&pod, &downward_context, "spec.containers").is_err());
 
         let resource = |resource: &str, divisor: &str| {
             let selector = ResourceFieldSelector {
@@ -155,7 +159,8 @@ mod tests {
                 divisor: Some(Quantity(divisor.to_owned())),
                 resource: resource.to_owned(),
             };
-            super::resource(&pod, &around, &selector, Some(&app_containers(&pod)[0])).unwrap()
+            super::resource(&pod, &downward_context, &selector, Some(&app_containers(&pod)[0]))
+                .unwrap()
         };
         assert_eq!(resource("limits.cpu", "0"), "2", "rounded up");
         assert_eq!(resource("limits.cpu", "1m"), "1500");

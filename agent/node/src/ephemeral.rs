@@ -1,7 +1,7 @@
 //! Converts ephemeral containers to ordinary ones for the rest of the agent. They are never
 //! restarted.
 
-use k8s_openapi::api::core::v1::{Container as Wanted, EphemeralContainer, Pod};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, EphemeralContainer, Pod};
 
 fn all(pod: &Pod) -> &[EphemeralContainer] {
     let spec = pod.spec.as_ref();
@@ -9,7 +9,7 @@ fn all(pod: &Pod) -> &[EphemeralContainer] {
 }
 
 /// The pod's ephemeral containers.
-pub fn ephemeral_containers(pod: &Pod) -> Vec<Wanted> {
+pub fn ephemeral_containers(pod: &Pod) -> Vec<ApiContainer> {
     all(pod).iter().cloned().map(plain).collect()
 }
 
@@ -20,8 +20,8 @@ pub(crate) fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
 }
 
 /// Copies the fields that an ephemeral container may set.
-fn plain(it: EphemeralContainer) -> Wanted {
-    Wanted {
+fn plain(it: EphemeralContainer) -> ApiContainer {
+    ApiContainer {
         args: it.args,
         command: it.command,
         env: it.env,
@@ -38,6 +38,6 @@ fn plain(it: EphemeralContainer) -> Wanted {
         volume_devices: it.volume_devices,
         volume_mounts: it.volume_mounts,
         working_dir: it.working_dir,
-        ..Wanted::default()
+        ..ApiContainer::default()
     }
 }

@@ -28,14 +28,14 @@ pub(crate) fn point_above(path: &Path) -> io::Result<PathBuf> {
     Ok(points.filter(|it| path.starts_with(it)).max().unwrap_or_default())
 }
 
-/// Detaches the mounts at and below `folder`, and checks that none is left. `stays` is asked with
+/// Detaches the mounts at and below `dir`, and checks that none is left. `stays` is asked with
 /// each mount point, relative to the directory.
-pub(crate) fn unmount_below(folder: &Path, stays: impl Fn(&Path) -> bool) -> io::Result<()> {
-    let folder = as_in_table(folder)?;
+pub(crate) fn unmount_below(dir: &Path, stays: impl Fn(&Path) -> bool) -> io::Result<()> {
+    let dir = as_in_table(dir)?;
     let mut tries = 0..3;
     loop {
         let mut points: Vec<_> = table()?.into_iter().map(|it| it.point).collect();
-        points.retain(|it| it.strip_prefix(&folder).is_ok_and(|relative| !stays(relative)));
+        points.retain(|it| it.strip_prefix(&dir).is_ok_and(|relative| !stays(relative)));
         // The outermost first: see `detach`.
         points.sort();
         points.dedup_by(|inner, outer| inner.starts_with(outer));

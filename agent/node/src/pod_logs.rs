@@ -15,7 +15,7 @@ use crate::runtime::Runtime;
 /// Longest name of a link without its `.log`.
 const NAME_BYTES_MAX: usize = 251;
 
-/// A directory with `pods` and `containers`. `folder` is always a pod's entry in the agent's `log/pods`.
+/// A directory with `pods` and `containers`. `dir` is always a pod's entry in the agent's `log/pods`.
 pub(crate) struct PodLogs<'a>(&'a str);
 
 /// The machine's.
@@ -27,8 +27,8 @@ impl PodLogs<'_> {
         Path::new(self.0).join("pods")
     }
 
-    fn public(&self, folder: &Path) -> PathBuf {
-        self.directory().join(folder.file_name().unwrap_or_default())
+    fn public(&self, dir: &Path) -> PathBuf {
+        self.directory().join(dir.file_name().unwrap_or_default())
     }
 
     fn links(&self) -> PathBuf {
@@ -36,34 +36,34 @@ impl PodLogs<'_> {
     }
 
     /// The pod's directory in `pods`, if this agent has made it.
-    fn own(&self, folder: &Path) -> Option<PathBuf> {
-        std::fs::read_link(folder).ok().filter(|target| *target == self.public(folder))
+    fn own(&self, dir: &Path) -> Option<PathBuf> {
+        std::fs::read_link(dir).ok().filter(|target| *target == self.public(dir))
     }
 
-    /// Makes sure that `folder` leads to a directory.
-    pub(crate) fn create(&self, folder: &Path) -> io::Result<()> {
-        if let Some(own) = self.own(folder) {
+    /// Makes sure that `dir` leads to a directory.
+    pub(crate) fn create(&self, dir: &Path) -> io::Result<()> {
+        if let Some(own) = self.own(dir) {
             // /var/log may have been emptied.
             return std::fs::create_dir_all(own);
         }
-        if !folder.exists() {
-            let public = self.public(folder);
+        if !dir.exists() {
+            let public = self.public(dir);
             let made = std::fs::create_dir_all(self.directory())
                 .and_then(|()| std::fs::create_dir(&public));
             match made {
-                Ok(()) if symlink(&public, folder).is_err() => std::fs::remove_dir(&public)?,
+                Ok(()) if symlink(&public, dir).is_err() => std::fs::remove_dir(&public)?,
                 Ok(()) => {}
                 Err(error) => {
                     tracing::warn!(%error, "{} is not used for a pod's logs", public.display());
                 }
             }
         }
-        std::fs::create_dir_all(folder)
+        std::fs::create_dir_all(dir)
     }
 
     /// Links to the log of a container's run.
-    pub(crate) fn link(&self, folder: &Path, container: &str, attempt: u32, id: &str) {
-        let Some(own) = self.own(folder) else { return };
+    pub(crate) fn link(&self, dir: &Path, container: &str, attempt: u32, id: &str) {
+        let Some(own) = self.own(dir) else { return };
         let directory = own.file_name().unwrap_or_default().to_string_lossy();
         let [namespace, pod, _] = directory.splitn(3, '_').collect::<Vec<_>>()[..] else { return };
         let name = format!("{pod}_{namespace}_{container}-{id}");
@@ -77,8 +77,8 @@ impl PodLogs<'_> {
     }
 
     /// Removes the link to the log of a container's run.
-    pub(crate) fn unlink(&self, folder: &Path, container: &str, attempt: u32) {
-        if let Some(own) = self.own(folder) {
+    pub(crate) fn unlink(&self, dir: &Path, container: &str, attempt: u32) {
+        if let Some(own) = self.own(dir) {
             self.remove_links_into(&own.join(container).join(format!("{attempt}.log")));
         }
     }
@@ -92,35 +92,35 @@ impl PodLogs<'_> {
     }
 
     /// Deletes a pod's logs and the links to them.
-    pub(crate) fn remove(&self, folder: &Path) {
-        if let Some(own) = self.own(folder) {
+    pub(crate) fn remove(&self, dir: &Path) {
+        if let Some(own) = self.own(dir) {
             self.remove_links_into(&own);
             let _ = kijabi_files::remove_tree(&own);
         }
-        let _ = kijabi_files::remove_tree(folder);
+        let _ = kijabi_files::remove_tree(dir);
     }
 
     /// Moves a directory from the agent's own to `pods`, if both are on one file system. The runtime's
     /// open files move with it.
-    fn publish(&self, folder: &Path) -> io::Result<()> {
-        let public = self.public(folder);
-        if !folder.symlink_metadata()?.is_dir() || public.exists() {
+    fn publish(&self, dir: &Path) -> io::Result<()> {
+        let public = self.public(dir);
+        if !dir.symlink_metadata()?.is_dir() || public.exists() {
             return Ok(());
         }
         std::fs::create_dir_all(self.directory())?;
-        std::fs::rename(folder, &public)?;
-        symlink(&public, folder).or_else(|_| std::fs::rename(&public, folder))
+        std::fs::rename(dir, &public)?;
+        symlink(&public, dir).or_else(|_| std::fs::rename(&public, dir))
     }
 
     /// Gives the pods that are already running the same layout. `logs` is the agent's `log/pods`.
     pub(crate) async fn adopt(&self, logs: &Path, runtime: &dyn Runtime) {
         for (uid, pod) in runtime.list().await.unwrap_or_default() {
-            let folder = logs.join(format!("{}_{}_{uid}", pod.namespace, pod.name));
-            if let Err(error) = self.publish(&folder) {
-                tracing::debug!(folder = %folder.display(), %error, "logs stay where they are");
+            let dir = logs.join(format!("{}_{}_{uid}", pod.namespace, pod.name));
+            if let Err(error) = self.publish(&dir) {
+                tracing::debug!(folder = %dir.display(), %error, "logs stay where they are");
             }
             for it in &pod.observed.containers {
-                self.link(&folder, &it.name, it.attempt, &it.id);
+                self.link(&dir, &it.name, it.attempt, &it.id);
             }
         }
     }
@@ -136,39 +136,39 @@ mod tests {
         test(&PodLogs(root.path().to_str().unwrap()), root.path(), &agent.path().join("ns_web_1"));
     }
 
-    fn write_log(folder: &Path) {
-        std::fs::create_dir_all(folder.join("app")).unwrap();
-        std::fs::write(folder.join("app/0.log"), "line").unwrap();
+    fn write_log(dir: &Path) {
+        std::fs::create_dir_all(dir.join("app")).unwrap();
+        std::fs::write(dir.join("app/0.log"), "line").unwrap();
     }
 
     #[test]
     fn logs_from_before_move_and_are_removed_with_their_links() {
-        with_logs(|logs, root, folder| {
-            write_log(folder);
-            logs.publish(folder).unwrap();
-            logs.create(folder).unwrap();
-            logs.link(folder, "app", 0, "abc");
-            logs.link(folder, "app", 1, "def");
-            for log in [root.join("containers/web_ns_app-abc.log"), folder.join("app/0.log")] {
+        with_logs(|logs, root, dir| {
+            write_log(dir);
+            logs.publish(dir).unwrap();
+            logs.create(dir).unwrap();
+            logs.link(dir, "app", 0, "abc");
+            logs.link(dir, "app", 1, "def");
+            for log in [root.join("containers/web_ns_app-abc.log"), dir.join("app/0.log")] {
                 assert_eq!(log.canonicalize().unwrap(), root.join("pods/ns_web_1/app/0.log"));
             }
             let count = |name: &str| std::fs::read_dir(root.join(name)).unwrap().count();
-            logs.unlink(folder, "app", 0);
+            logs.unlink(dir, "app", 0);
             assert_eq!(count("containers"), 1);
-            logs.remove(folder);
-            assert_eq!((count("containers"), count("pods"), folder.is_symlink()), (0, 0, false));
+            logs.remove(dir);
+            assert_eq!((count("containers"), count("pods"), dir.is_symlink()), (0, 0, false));
         });
     }
 
     #[test]
     fn somebody_elses_directory_is_neither_used_nor_removed() {
-        with_logs(|logs, root, folder| {
+        with_logs(|logs, root, dir| {
             write_log(&root.join("pods/ns_web_1"));
-            logs.create(folder).unwrap();
-            logs.publish(folder).unwrap();
-            assert!(folder.is_dir() && !folder.is_symlink());
-            logs.remove(folder);
-            assert!(root.join("pods/ns_web_1/app/0.log").exists() && !folder.exists());
+            logs.create(dir).unwrap();
+            logs.publish(dir).unwrap();
+            assert!(dir.is_dir() && !dir.is_symlink());
+            logs.remove(dir);
+            assert!(root.join("pods/ns_web_1/app/0.log").exists() && !dir.exists());
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Limits how fast an owner replaces its pods. Pure.
+//! Limits how fast an owner replaces its pods.
 //!
 //! Differs from Kubernetes: there, the client's rate limit slows all owners of a kind alike. Here a
 //! rollout runs at full speed, and only an owner whose pods keep disappearing is slowed down: because

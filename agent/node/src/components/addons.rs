@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::{DNS, PROXY, Run, status};
 use crate::api::{ApiError, ObjectSource};
-use crate::known::addons::{Addons, NAMESPACE};
+use crate::pod_manager::addons::{Addons, NAMESPACE};
 use crate::pod_spec::app_containers;
 use crate::pod_state::{has_ended, is_ready};
 use crate::time;
@@ -189,7 +189,7 @@ mod tests {
     use k8s_openapi::jiff::Timestamp;
 
     use super::*;
-    use crate::known::addons::{ADDON_IMAGE, is_addon};
+    use crate::pod_manager::addons::{ADDON_IMAGE, is_addon};
 
     fn pod(namespace: &str, container: &str, image: &str) -> Pod {
         serde_json::from_value(json!({

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use crate::limits::LOG_BYTES_MAX;
 
-const FOLDER: &str = "log/components";
+const LOG_DIR: &str = "log/components";
 
 /// The current log of a component, or the one that the previous process left, in an agent's
 /// directory.
 pub(crate) fn log_path(data_dir: &Path, component: &str, previous: bool) -> PathBuf {
     let ending = if previous { "previous.log" } else { "log" };
-    data_dir.join(FOLDER).join(format!("{component}.{ending}"))
+    data_dir.join(LOG_DIR).join(format!("{component}.{ending}"))
 }
 
 /// Writes the logs that `kubectl logs` shows for pods without a container.
@@ -31,8 +31,8 @@ impl Logs {
         data_dir: &Path,
         components: impl IntoIterator<Item = &'static str>,
     ) -> io::Result<Self> {
-        fs::create_dir_all(data_dir.join(FOLDER))?;
-        fs::set_permissions(data_dir.join(FOLDER), Permissions::from_mode(0o700))?;
+        fs::create_dir_all(data_dir.join(LOG_DIR))?;
+        fs::set_permissions(data_dir.join(LOG_DIR), Permissions::from_mode(0o700))?;
         let mut files = BTreeMap::new();
         for component in components {
             let path = log_path(data_dir, component, false);

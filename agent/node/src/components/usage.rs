@@ -10,7 +10,7 @@ use kijabi_common::clock;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
-use crate::known::Known;
+use crate::pod_manager::Known;
 use crate::pod_spec::app_containers;
 use crate::time;
 

@@ -17,7 +17,7 @@ use crate::image::registries::Registries;
 use crate::packages::Package;
 
 /// Where CNI plugins are looked for: the places of Debian, upstream, and Fedora, SUSE and Alpine.
-const CNI_FOLDERS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
+const CNI_DIRS: [&str; 3] = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
 /// The plugins that the built-in pod network needs.
 const CNI_PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
 /// The variables that containerd reads once, when it starts.
@@ -141,7 +141,7 @@ disabled_plugins = [
 /// The first directory that has all of the CNI plugins.
 pub fn cni_folder() -> Result<PathBuf, Error> {
     let has_all = |dir: &PathBuf| CNI_PLUGINS.iter().all(|plugin| dir.join(plugin).exists());
-    CNI_FOLDERS.iter().map(PathBuf::from).find(has_all).ok_or_else(|| {
+    CNI_DIRS.iter().map(PathBuf::from).find(has_all).ok_or_else(|| {
         Error::missing(
             "the set of CNI plugins (bridge, host-local, loopback, portmap)",
             Package::Cni.hint(),

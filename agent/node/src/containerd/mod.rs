@@ -161,7 +161,7 @@ async fn run_with(paths: &Paths, wanted: String) -> Result<Start, Error> {
     let file = paths.config_file();
     let unchanged = std::fs::read_to_string(&file).is_ok_and(|old| old == wanted);
     if let Some(process) = running(paths) {
-        if unchanged && answers(paths, CONTAINERD_START_MAX).await.is_ok() {
+        if unchanged && wait_until_ready(paths, CONTAINERD_START_MAX).await.is_ok() {
             return additions::write_config(paths, &wanted).map(|()| Start::Adopted);
         }
         stop(process).await;
@@ -221,7 +221,7 @@ async fn start(paths: &Paths) -> Result<(), Error> {
             Ok(status) => format!("it ended with {status}"),
             Err(error) => error.to_string(),
         }),
-        answer = answers(paths, RECOVERY_MAX) => answer,
+        answer = wait_until_ready(paths, RECOVERY_MAX) => answer,
     };
     // From here on a task waits for it, so that it does not stay a zombie if it ends before us.
     kijabi_common::tasks::spawn("containerd-reaper", async move {
@@ -249,10 +249,10 @@ fn with_huge_pages<T>(spawn: impl FnOnce() -> T) -> T {
 }
 
 /// Waits until containerd answers a CRI call.
-async fn answers(paths: &Paths, patience: Duration) -> Result<(), String> {
+async fn wait_until_ready(paths: &Paths, time_limit: Duration) -> Result<(), String> {
     use crate::runtime::Runtime as _;
 
-    let deadline = kijabi_common::clock::now() + patience;
+    let deadline = kijabi_common::clock::now() + time_limit;
     loop {
         let runtime = crate::runtime::cri::Cri::connect(&paths.socket);
         let reason = match runtime.version().await {
@@ -280,9 +280,9 @@ pub(crate) fn running(paths: &Paths) -> Option<OwnedFd> {
 
 /// Sends SIGTERM, then SIGKILL after ten seconds.
 pub(crate) async fn stop(process: OwnedFd) {
-    for (signal, patience) in [(Signal::TERM, 10), (Signal::KILL, 5)] {
+    for (signal, time_limit) in [(Signal::TERM, 10), (Signal::KILL, 5)] {
         let _ = rustix::process::pidfd_send_signal(&process, signal);
-        let deadline = kijabi_common::clock::now() + Duration::from_secs(patience);
+        let deadline = kijabi_common::clock::now() + Duration::from_secs(time_limit);
         while kijabi_common::clock::now() < deadline {
             // Signal 0 is not offered by the safe call; a dead process's pidfd is readable instead.
             if is_dead(&process) {

@@ -196,8 +196,8 @@ async fn remove_host_port_chains(iptables: &str) {
 /// Whether somebody else on this machine has CNI networks: another agent's bridge (it is there
 /// before any port mapping is made), or a recorded attachment.
 fn others_use_cni() -> bool {
-    let names = |folder: &str| {
-        let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let names = |dir: &str| {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect::<Vec<_>>()
     };
     let is_bridge = |name: &String| {
@@ -238,15 +238,15 @@ pub(crate) fn remove_cgroups(group: &str) {
     }
 }
 
-fn remove_cgroup(folder: &Path) {
+fn remove_cgroup(dir: &Path) {
     // A killed process leaves its cgroup a moment later; a few tries are enough.
     for _ in 0..50 {
-        for child in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        for child in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             if child.file_type().is_ok_and(|kind| kind.is_dir()) {
                 remove_cgroup(&child.path());
             }
         }
-        match std::fs::remove_dir(folder) {
+        match std::fs::remove_dir(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {
                 std::thread::sleep(std::time::Duration::from_millis(10));
             }

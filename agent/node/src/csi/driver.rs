@@ -6,8 +6,9 @@ use std::path::PathBuf;
 use prost::Message;
 
 use super::wire::{
-    Capabilities, EXPANDS, ExpandVolume, HAS_STATS, KNOWS_ONE_POD, MOUNTS_FOR_GROUP, NodeInfo,
-    Nothing, PublishVolume, STAGES, Stage, Stats, StatsRequest, Undo,
+    Capabilities, EXPAND_VOLUME, ExpandVolume, GET_VOLUME_STATS, NodeInfo, Nothing, PublishVolume,
+    SINGLE_NODE_MULTI_WRITER, STAGE_UNSTAGE_VOLUME, Stage, Stats, StatsRequest, Undo,
+    VOLUME_MOUNT_GROUP,
 };
 use crate::plugins::{CallError, call};
 
@@ -27,7 +28,7 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Queries the driver's node info and capabilities.
-    pub(crate) async fn meet(name: String, socket: PathBuf) -> Result<Self, CallError> {
+    pub(crate) async fn connect(name: String, socket: PathBuf) -> Result<Self, CallError> {
         let info: NodeInfo = call(&socket, "/csi.v1.Node/NodeGetInfo", Nothing {}).await?;
         let path = "/csi.v1.Node/NodeGetCapabilities";
         let answer: Capabilities = call(&socket, path, Nothing {}).await?;
@@ -39,27 +40,27 @@ impl Driver {
 
     /// Whether it implements `NodeStageVolume`.
     pub(crate) fn stages(&self) -> bool {
-        self.can.contains(&STAGES)
+        self.can.contains(&STAGE_UNSTAGE_VOLUME)
     }
 
     /// Whether it applies `fsGroup` itself.
-    pub(crate) fn mounts_for_group(&self) -> bool {
-        self.can.contains(&MOUNTS_FOR_GROUP)
+    pub(crate) fn applies_fs_group(&self) -> bool {
+        self.can.contains(&VOLUME_MOUNT_GROUP)
     }
 
     /// Whether it distinguishes `ReadWriteOncePod` from `ReadWriteOnce`.
-    pub(crate) fn knows_one_pod(&self) -> bool {
-        self.can.contains(&KNOWS_ONE_POD)
+    pub(crate) fn has_single_node_modes(&self) -> bool {
+        self.can.contains(&SINGLE_NODE_MULTI_WRITER)
     }
 
     /// Whether it implements `NodeExpandVolume`.
     pub(crate) fn expands(&self) -> bool {
-        self.can.contains(&EXPANDS)
+        self.can.contains(&EXPAND_VOLUME)
     }
 
     /// Whether it implements `NodeGetVolumeStats`.
     pub(crate) fn has_stats(&self) -> bool {
-        self.can.contains(&HAS_STATS)
+        self.can.contains(&GET_VOLUME_STATS)
     }
 
     pub(crate) async fn stats(&self, request: StatsRequest) -> Result<Stats, CallError> {
@@ -67,26 +68,26 @@ impl Driver {
     }
 
     pub(crate) async fn expand(&self, request: ExpandVolume) -> Result<(), CallError> {
-        self.ask("/csi.v1.Node/NodeExpandVolume", request).await
+        self.invoke("/csi.v1.Node/NodeExpandVolume", request).await
     }
 
     pub(crate) async fn stage(&self, request: Stage) -> Result<(), CallError> {
-        self.ask("/csi.v1.Node/NodeStageVolume", request).await
+        self.invoke("/csi.v1.Node/NodeStageVolume", request).await
     }
 
     pub(crate) async fn unstage(&self, request: Undo) -> Result<(), CallError> {
-        self.ask("/csi.v1.Node/NodeUnstageVolume", request).await
+        self.invoke("/csi.v1.Node/NodeUnstageVolume", request).await
     }
 
     pub(crate) async fn publish(&self, request: PublishVolume) -> Result<(), CallError> {
-        self.ask("/csi.v1.Node/NodePublishVolume", request).await
+        self.invoke("/csi.v1.Node/NodePublishVolume", request).await
     }
 
     pub(crate) async fn unpublish(&self, request: Undo) -> Result<(), CallError> {
-        self.ask("/csi.v1.Node/NodeUnpublishVolume", request).await
+        self.invoke("/csi.v1.Node/NodeUnpublishVolume", request).await
     }
 
-    async fn ask<Q>(&self, path: &'static str, request: Q) -> Result<(), CallError>
+    async fn invoke<Q>(&self, path: &'static str, request: Q) -> Result<(), CallError>
     where
         Q: Message + Default + 'static,
     {

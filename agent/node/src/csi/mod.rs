@@ -29,10 +29,10 @@ use crate::limits::CSI_DRIVERS_MAX;
 use crate::plugins::{PluginInfo, call};
 
 /// How often the registry is scanned.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The delay before a failed registration is retried.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
-const NODE_ID_NOTE: &str = "csi.volume.kubernetes.io/nodeid";
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 
 /// The drivers of a node. Clones share them.
 #[derive(Clone)]
@@ -42,7 +42,7 @@ pub(crate) struct Drivers {
     /// DRA drivers, which use the same plugin registry.
     pub(crate) dra: Arc<crate::plugins::dra::Plugins>,
     known: Arc<RwLock<BTreeMap<String, Arc<Driver>>>>,
-    turns: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
+    locks: Arc<Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>>,
     /// Unset if the agent runs without an API server.
     pub(crate) client: Arc<OnceLock<kube::Client>>,
     /// The Node's `status.volumesInUse`; `None` until a write has succeeded, and after one has failed.
@@ -50,14 +50,14 @@ pub(crate) struct Drivers {
 }
 
 /// A socket's timestamp, in seconds and nanoseconds.
-type Made = (i64, i64);
+type SocketTime = (i64, i64);
 
 /// A socket in the registry.
 struct Plugin {
-    made: Made,
+    made: SocketTime,
     /// The driver behind it, once it is registered.
     driver: Option<String>,
-    ask_at: Instant,
+    retry_at: Instant,
 }
 
 impl Drivers {
@@ -68,7 +68,7 @@ impl Drivers {
             node: node.into(),
             dra: Arc::default(),
             known: Arc::default(),
-            turns: Arc::default(),
+            locks: Arc::default(),
             client: Arc::default(),
             in_use: Arc::default(),
         }
@@ -91,13 +91,13 @@ impl Drivers {
 
     /// Serializes the operations on a volume. Otherwise one pod could unstage it just after another
     /// found it staged.
-    pub(crate) async fn turn(&self, volume: &str) -> tokio::sync::OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, it| Arc::strong_count(it) > 1);
-            turns.entry(volume.to_owned()).or_default().clone()
+    pub(crate) async fn operation_lock(&self, volume: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        let operation_lock = {
+            let mut locks = self.locks.lock();
+            locks.retain(|_, it| Arc::strong_count(it) > 1);
+            locks.entry(volume.to_owned()).or_default().clone()
         };
-        turn.lock_owned().await
+        operation_lock.lock_owned().await
     }
 
     /// Brings the Node's `status.volumesInUse` in line with the records on disk. The attach/detach
@@ -131,13 +131,13 @@ impl Drivers {
             }
         }
         let mut plugins = BTreeMap::new();
-        let mut is_told = false;
+        let mut is_published = false;
         let work = async {
             loop {
-                is_told &= !self.look(&mut plugins).await;
-                if let Some(client) = self.client.get().filter(|_| !is_told) {
-                    match self.tell(client).await {
-                        Ok(()) => is_told = true,
+                is_published &= !self.scan(&mut plugins).await;
+                if let Some(client) = self.client.get().filter(|_| !is_published) {
+                    match self.update_csi_node(client).await {
+                        Ok(()) => is_published = true,
                         Err(error) => tracing::debug!(%error, "the CSINode is not up to date"),
                     }
                 }
@@ -151,7 +151,7 @@ impl Drivers {
                         "the node's status is not up to date"
                     );
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_PERIOD).await;
             }
         };
         tokio::select! {
@@ -161,7 +161,7 @@ impl Drivers {
     }
 
     /// Handles new and removed sockets. Returns whether the set of drivers changed.
-    async fn look(&self, plugins: &mut BTreeMap<PathBuf, Plugin>) -> bool {
+    async fn scan(&self, plugins: &mut BTreeMap<PathBuf, Plugin>) -> bool {
         let sockets = sockets(&self.root.join("plugins_registry"));
         let is_gone = |path: &PathBuf, plugin: &Plugin| sockets.get(path) != Some(&plugin.made);
         let gone: Vec<_> = plugins
@@ -184,7 +184,7 @@ impl Drivers {
         for (path, made) in sockets {
             let now = clock::now();
             let is_due =
-                plugins.get(&path).is_none_or(|one| one.driver.is_none() && one.ask_at <= now);
+                plugins.get(&path).is_none_or(|one| one.driver.is_none() && one.retry_at <= now);
             if !is_due || plugins.len() >= CSI_DRIVERS_MAX {
                 continue;
             }
@@ -196,7 +196,7 @@ impl Drivers {
                 }
             };
             is_changed |= driver.is_some();
-            plugins.insert(path, Plugin { made, driver, ask_at: now + ASK_AGAIN });
+            plugins.insert(path, Plugin { made, driver, retry_at: now + RETRY_DELAY });
         }
         is_changed
     }
@@ -206,7 +206,7 @@ impl Drivers {
         let info: PluginInfo =
             call(socket, "/pluginregistration.Registration/GetInfo", Nothing {}).await?;
         let outcome = match info.kind.as_str() {
-            "CSIPlugin" => self.meet(socket, &info).await,
+            "CSIPlugin" => self.connect(socket, &info).await,
             "DRAPlugin" => self.dra.register(socket, &info),
             _ => return Ok(None),
         };
@@ -219,7 +219,7 @@ impl Drivers {
         outcome.map(|()| Some(info.name))
     }
 
-    async fn meet(&self, socket: &Path, info: &PluginInfo) -> anyhow::Result<()> {
+    async fn connect(&self, socket: &Path, info: &PluginInfo) -> anyhow::Result<()> {
         if !info
             .supported_versions
             .iter()
@@ -233,22 +233,23 @@ impl Drivers {
         } else {
             PathBuf::from(&info.endpoint)
         };
-        let driver = Driver::meet(info.name.clone(), endpoint).await?;
+        let driver = Driver::connect(info.name.clone(), endpoint).await?;
         tracing::info!(driver = info.name, node = driver.node_id, "a CSI driver has registered");
         self.known.write().insert(info.name.clone(), Arc::new(driver));
         Ok(())
     }
 
     /// Updates the CSINode, and the Node's driver IDs and topology.
-    async fn tell(&self, client: &kube::Client) -> kube::Result<()> {
+    async fn update_csi_node(&self, client: &kube::Client) -> kube::Result<()> {
         let known: Vec<_> = self.known.read().values().cloned().collect();
         let nodes: Api<Node> = Api::all(client.clone());
         let ids: BTreeMap<_, _> = known.iter().map(|one| (&one.name, &one.node_id)).collect();
         let labels: BTreeMap<_, _> = known.iter().flat_map(|one| one.topology.clone()).collect();
         let note = if ids.is_empty() { json!(null) } else { json!(json!(ids).to_string()) };
-        let patch = json!({"metadata": {"labels": labels, "annotations": {NODE_ID_NOTE: note}}});
+        let patch =
+            json!({"metadata": {"labels": labels, "annotations": {NODE_ID_ANNOTATION: note}}});
         let node = nodes.patch(&self.node, &PatchParams::default(), &Patch::Merge(patch)).await?;
-        let spec = CSINodeSpec { drivers: known.iter().map(|one| described(one)).collect() };
+        let spec = CSINodeSpec { drivers: known.iter().map(|one| csi_node_driver(one)).collect() };
         let all: Api<CSINode> = Api::all(client.clone());
         match all.get_opt(&self.node).await? {
             Some(there) if there.spec == spec => Ok(()),
@@ -285,7 +286,7 @@ impl Drivers {
     }
 }
 
-fn described(driver: &Driver) -> CSINodeDriver {
+fn csi_node_driver(driver: &Driver) -> CSINodeDriver {
     let count = i32::try_from(driver.volumes_max).ok().filter(|count| *count > 0);
     let keys: Vec<_> = driver.topology.keys().cloned().collect();
     CSINodeDriver {
@@ -297,7 +298,7 @@ fn described(driver: &Driver) -> CSINodeDriver {
 }
 
 /// The sockets in a directory, with their timestamps.
-fn sockets(folder: &Path) -> BTreeMap<PathBuf, Made> {
+fn sockets(folder: &Path) -> BTreeMap<PathBuf, SocketTime> {
     use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();

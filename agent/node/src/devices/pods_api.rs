@@ -16,14 +16,14 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use super::grpc;
-use crate::known::Noted;
-use crate::known::reported::with_status;
+use crate::pod_manager::PodEntry;
+use crate::pod_manager::reported::with_status;
 use crate::proto::pods::{
     EventType, GetPodRequest, GetPodResponse, ListPodsResponse, WatchPodsEvent,
 };
 
 /// By uid.
-type Pods = BTreeMap<String, Noted>;
+type Pods = BTreeMap<String, PodEntry>;
 
 /// Serves `pods-api.sock` in `directory` until dropped.
 pub(crate) async fn run(pods: Receiver<Pods>, directory: PathBuf, shutdown: Shutdown) {
@@ -70,11 +70,11 @@ fn changes(before: &Pods, after: &Pods) -> Vec<Vec<u8>> {
     gone.map(|(_, pod)| event(EventType::Deleted, Some(pod))).chain(changed).collect()
 }
 
-fn event(kind: EventType, pod: Option<&Noted>) -> Vec<u8> {
+fn event(kind: EventType, pod: Option<&PodEntry>) -> Vec<u8> {
     WatchPodsEvent { r#type: kind.into(), pod: pod.map(encode).unwrap_or_default() }.encode_to_vec()
 }
 
-fn encode((pod, status): &Noted) -> Vec<u8> {
+fn encode((pod, status): &PodEntry) -> Vec<u8> {
     let pod = serde_json::to_value(with_status(pod, status.as_deref())).unwrap_or_default();
     protobuf::item(&pod, type_of_kind("", "v1", "Pod").expect("the schema has pods"))
 }
@@ -85,7 +85,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::known::Known;
+    use crate::pod_manager::Known;
 
     #[test]
     fn a_watch_has_the_present_pods_then_a_marker_then_changes() {

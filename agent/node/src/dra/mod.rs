@@ -73,7 +73,7 @@ impl ResourceClaims<'_> {
             drivers.iter().map(|name| self.registry.dra.get(name)).collect::<Result<_, _>>()?;
         let Key { namespace, name } = Key::of(object);
         let claim = Claim { namespace, name, uid: object.metadata.uid.clone().unwrap_or_default() };
-        let _turn = self.registry.turn(&claim.uid).await;
+        let _guard = self.registry.operation_lock(&claim.uid).await;
         let path = self.directory(pod_uid).join(&claim.uid);
         let mut checkpoint = Checkpoint { claim, drivers, devices: Vec::new() };
         checkpoint.save(&path).await?;
@@ -124,7 +124,7 @@ impl ResourceClaims<'_> {
     /// Releases the claims of a pod whose containers have ended.
     pub(crate) async fn unprepare(&self, pod_uid: &str) -> anyhow::Result<()> {
         for Checkpoint { claim, drivers, .. } in self.checkpoints(pod_uid)? {
-            let _turn = self.registry.turn(&claim.uid).await;
+            let _guard = self.registry.operation_lock(&claim.uid).await;
             let pods = std::fs::read_dir(self.pods)?;
             let is_shared = pods.flatten().any(|pod| {
                 pod.file_name() != pod_uid && pod.path().join(CHECKPOINTS).join(&claim.uid).exists()

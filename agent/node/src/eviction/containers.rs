@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::pod_state::is_final;
 use crate::runtime::{Container, PodRecord, RunState, Runtime};
-use crate::stats::Measured;
+use crate::stats::StatsSources;
 
 /// Removes the containers and logs of pods that have ended. True if there were any.
-pub(super) async fn remove_ended(node: Measured<'_>) -> bool {
+pub(super) async fn remove_ended(node: StatsSources<'_>) -> bool {
     let Ok(mut records) = node.runtime.list().await else { return false };
     let mut any = false;
     for pod in node.known.pods() {

@@ -13,13 +13,13 @@ use crate::node::settings::ImageGc;
 use crate::runtime::{Image, PodRecord, Runtime};
 
 /// The kubelet's image GC period.
-const LOOK_EVERY: Duration = Duration::from_secs(300);
+const POLL_PERIOD: Duration = Duration::from_secs(300);
 
 /// When each image was last in use, or seen first, by id.
 #[derive(Debug)]
 pub(super) struct Images {
     used: BTreeMap<String, Instant>,
-    looked: Option<Instant>,
+    last_run: Option<Instant>,
     policy: ImageGc,
 }
 
@@ -32,15 +32,15 @@ fn excess(policy: ImageGc, used: u64, available: u64) -> Option<u64> {
 
 impl Images {
     pub(super) fn new(policy: ImageGc) -> Self {
-        Self { used: BTreeMap::new(), looked: None, policy }
+        Self { used: BTreeMap::new(), last_run: None, policy }
     }
 
     /// Runs a collection if one is due.
-    pub(super) async fn look(&mut self, runtime: &dyn Runtime, data: &Path) {
-        if self.looked.is_some_and(|at| at.elapsed() < LOOK_EVERY) {
+    pub(super) async fn collect_if_due(&mut self, runtime: &dyn Runtime, data: &Path) {
+        if self.last_run.is_some_and(|at| at.elapsed() < POLL_PERIOD) {
             return;
         }
-        self.looked = Some(clock::now());
+        self.last_run = Some(clock::now());
         let Ok(disk) = rustix::fs::statvfs(data) else { return };
         let used = disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize;
         let wanted = excess(self.policy, used, disk.f_bavail * disk.f_frsize).unwrap_or(0);
@@ -97,13 +97,13 @@ impl Images {
             }
         }
         let age = |it: &Image| self.used.get(&it.id).map_or(Duration::ZERO, |at| now - *at);
-        let may_go = |it: &Image| {
+        let is_evictable = |it: &Image| {
             !it.is_pinned
                 && !is_used(it)
                 && !it.digests.is_empty()
                 && age(it) >= self.policy.minimum_age
         };
-        let mut unused: Vec<Image> = images.into_iter().filter(may_go).collect();
+        let mut unused: Vec<Image> = images.into_iter().filter(is_evictable).collect();
         unused.sort_by_key(|it| std::cmp::Reverse(age(it)));
         unused
     }

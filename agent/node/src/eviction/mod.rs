@@ -19,23 +19,23 @@ use kijabi_common::tasks::Shutdown;
 use self::images::Images;
 use self::plan::{Candidate, Starved};
 use crate::events::{EventType, Recorder};
+pub use crate::kill_requests::{Order, Orders};
 use crate::node::disks::Disks;
 use crate::node::host::Host;
 use crate::node::machine::{Pressure, memory_left};
-pub use crate::orders::{Order, Orders};
 use crate::runtime::DiskUse;
-use crate::stats::{Measured, Stats};
+use crate::stats::{Stats, StatsSources};
 use crate::volume::trash::Trash;
 
 /// The kubelet's eviction monitoring period.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_PERIOD: Duration = Duration::from_secs(10);
 /// The grace period of evicted pods.
 const GRACE: Duration = Duration::from_secs(1);
 /// Time for a pod that has filled the disk and exited to be seen as ended.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Consecutive periods in which reclaimed space postpones an eviction. Short Jobs must not do so
 /// forever.
-const REPRIEVES_MAX: u32 = 3;
+const DEFERRALS_MAX: u32 = 3;
 /// What a pod must have on a separate disk for images or logs to be evicted for it. Others may have filled it.
 const RELIEF_MIN: DiskUse = DiskUse { bytes: 1 << 20, inodes: 1_000 };
 
@@ -43,7 +43,7 @@ const RELIEF_MIN: DiskUse = DiskUse { bytes: 1 << 20, inodes: 1_000 };
 #[derive(Clone, Copy)]
 pub(crate) struct Watched<'a> {
     pub(crate) host: &'a Host,
-    pub(crate) pods: Measured<'a>,
+    pub(crate) pods: StatsSources<'a>,
     pub(crate) stats: &'a Stats,
     pub(crate) orders: &'a Orders,
     pub(crate) events: &'a Recorder,
@@ -52,19 +52,19 @@ pub(crate) struct Watched<'a> {
 /// Monitors the node until `shutdown`. `data` is a directory on the monitored disk.
 pub(crate) async fn run(node: Watched<'_>, data: PathBuf, trash: Trash, shutdown: Shutdown) {
     let mut images = Images::new(node.host.settings.image_gc);
-    let mut reprieves = 0;
+    let mut deferrals = 0;
     loop {
         tokio::select! {
             () = shutdown.wait() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = tokio::time::sleep(POLL_PERIOD) => {}
         }
-        images.look(node.pods.runtime, &node.host.disks.images).await;
+        images.collect_if_due(node.pods.runtime, &node.host.disks.images).await;
         let exceed = allocatable_memory_left(node) < 0;
         if node.host.pods_exceed_memory.swap(exceed, Ordering::Relaxed) != exceed {
             node.host.status_changed.notify_one();
         }
         let pods = node.pods.known.pods();
-        if end_those_over_limits(node, &pods).await {
+        if evict_over_limits(node, &pods).await {
             continue;
         }
         node.host.beside_logs.store(bytes_beside_logs(node).await, Ordering::Relaxed);
@@ -73,7 +73,7 @@ pub(crate) async fn run(node: Watched<'_>, data: PathBuf, trash: Trash, shutdown
             let (trash, disk, settings) =
                 (trash.clone(), data.join("volumes"), node.host.settings.clone());
             let is_short = move || Pressure::read(&disk, &settings).disk;
-            _ = kijabi_common::tasks::blocking(move || trash.give_way(is_short)).await;
+            _ = kijabi_common::tasks::blocking(move || trash.free_space(is_short)).await;
             pressure = node.host.pressure(&data);
             node.host.status_changed.notify_one();
         }
@@ -83,13 +83,13 @@ pub(crate) async fn run(node: Watched<'_>, data: PathBuf, trash: Trash, shutdown
             let had_images =
                 node.host.full_disks().images && images.free(node.pods.runtime, u64::MAX).await > 0;
             // The runtime deletes their files in the background.
-            if (had_containers || had_images) && reprieves < REPRIEVES_MAX {
-                reprieves += 1;
+            if (had_containers || had_images) && deferrals < DEFERRALS_MAX {
+                deferrals += 1;
                 continue;
             }
             pressure = node.host.pressure(&data);
         }
-        reprieves = 0;
+        deferrals = 0;
         let starved = [
             (pressure.memory, Starved::Memory),
             (pressure.disk, Starved::Disk),
@@ -97,7 +97,7 @@ pub(crate) async fn run(node: Watched<'_>, data: PathBuf, trash: Trash, shutdown
         ];
         if let Some((_, starved)) = starved.into_iter().find(|(is_short, _)| *is_short) {
             node.host.status_changed.notify_one();
-            relieve(node, &node.pods.known.pods(), starved).await;
+            evict_one(node, &node.pods.known.pods(), starved).await;
         }
     }
 }
@@ -109,9 +109,9 @@ fn allocatable_memory_left(node: Watched<'_>) -> i64 {
 }
 
 /// Evicts pods that exceed their storage limits. Returns whether there were any.
-async fn end_those_over_limits(node: Watched<'_>, pods: &[Arc<Pod>]) -> bool {
+async fn evict_over_limits(node: Watched<'_>, pods: &[Arc<Pod>]) -> bool {
     let limited: Vec<&Arc<Pod>> =
-        pods.iter().filter(|pod| plan::may_go(pod) && plan::has_storage_limit(pod)).collect();
+        pods.iter().filter(|pod| plan::is_evictable(pod) && plan::has_storage_limit(pod)).collect();
     if limited.is_empty() {
         return false;
     }
@@ -122,7 +122,7 @@ async fn end_those_over_limits(node: Watched<'_>, pods: &[Arc<Pod>]) -> bool {
         if let Some((signal, message)) = disks.get(uid).and_then(|disk| plan::over_limit(pod, disk))
         {
             let order = Order { reason: "Evicted", message, is_disruption: false, grace: GRACE };
-            any |= end(node, pod, signal, order);
+            any |= evict(node, pod, signal, order);
         }
     }
     any
@@ -175,7 +175,7 @@ async fn disk_users(node: Watched<'_>, pods: &[Arc<Pod>]) -> Vec<Candidate> {
 }
 
 /// Evicts the highest-ranked pod.
-async fn relieve(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
+async fn evict_one(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
     let candidates = match starved {
         Starved::Disk => disk_users(node, pods).await,
         Starved::Memory | Starved::Processes => {
@@ -202,15 +202,15 @@ async fn relieve(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
             pods.iter().filter_map(one).collect()
         }
     };
-    let told = |it: &Candidate| {
+    let is_evicting = |it: &Candidate| {
         node.orders.of(it.pod.metadata.uid.as_deref().unwrap_or_default()).is_some()
     };
     let candidates: Vec<Candidate> = candidates;
     // An eviction in progress may free enough.
-    if candidates.iter().any(|it| plan::may_go(&it.pod) && told(it)) {
+    if candidates.iter().any(|it| plan::is_evictable(&it.pod) && is_evicting(it)) {
         return;
     }
-    let Some(first) = plan::first_to_go(candidates, starved) else { return };
+    let Some(first) = plan::first_to_evict(candidates, starved) else { return };
     tracing::warn!(resource = starved.name(), "node pressure, evicting a pod");
     let threshold =
         node.host.settings.threshold("memory.available", node.host.machine.memory_bytes);
@@ -226,12 +226,12 @@ async fn relieve(node: Watched<'_>, pods: &[Arc<Pod>], starved: Starved) {
         Starved::Processes => "pid.available",
     };
     let order = Order { reason: "Evicted", message, is_disruption: true, grace: GRACE };
-    end(node, &first.pod, signal, order);
+    evict(node, &first.pod, signal, order);
 }
 
-fn end(node: Watched<'_>, pod: &Pod, signal: &str, order: Order) -> bool {
+fn evict(node: Watched<'_>, pod: &Pod, signal: &str, order: Order) -> bool {
     let message = order.message.clone();
-    let is_new = node.orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
+    let is_new = node.orders.request(pod.metadata.uid.as_deref().unwrap_or_default(), order);
     if is_new {
         crate::metrics::evicted(signal);
         node.events.pod(pod, EventType::Warning, "Evicted", message);

@@ -56,13 +56,14 @@ fn request(container: &Container, name: &str) -> i64 {
 }
 
 /// Whether a pod may be evicted at all.
-pub(crate) fn may_go(pod: &Pod) -> bool {
+pub(crate) fn is_evictable(pod: &Pod) -> bool {
     !is_critical(pod) && pod.metadata.deletion_timestamp.is_none() && !has_ended(pod)
 }
 
 /// Ranks by whether usage exceeds the request, then by priority, then by usage.
-pub(crate) fn first_to_go(candidates: Vec<Candidate>, starved: Starved) -> Option<Candidate> {
-    let mut candidates: Vec<_> = candidates.into_iter().filter(|it| may_go(&it.pod)).collect();
+pub(crate) fn first_to_evict(candidates: Vec<Candidate>, starved: Starved) -> Option<Candidate> {
+    let mut candidates: Vec<_> =
+        candidates.into_iter().filter(|it| is_evictable(&it.pod)).collect();
     candidates.sort_by_key(|it| {
         let asked = containers(&it.pod)
             .map(|one| request(one, starved.name()))
@@ -163,7 +164,7 @@ mod tests {
     #[test]
     fn who_takes_more_than_was_asked_for_goes_first() {
         let first = |them: Vec<Candidate>| {
-            first_to_go(them, Starved::Memory).map(|it| it.pod.metadata.name.clone().unwrap())
+            first_to_evict(them, Starved::Memory).map(|it| it.pod.metadata.name.clone().unwrap())
         };
         let modest = || candidate("modest", 0, "100Mi", 90 << 20);
         let greedy = || candidate("greedy", 10, "1Mi", 50 << 20);

@@ -15,8 +15,8 @@ use tokio::process::Child;
 
 use super::host::Host;
 use crate::command::command;
-use crate::known::Known;
-use crate::orders::{Order, Orders};
+use crate::kill_requests::{Order, Orders};
+use crate::pod_manager::Known;
 use crate::pod_spec::grace_of;
 use crate::pod_state::{has_ended, is_critical};
 
@@ -108,7 +108,7 @@ async fn terminate(known: &Known, orders: &Orders, period: Duration, selects: fn
             is_disruption: true,
             grace: grace_of(&pod).min(period),
         };
-        orders.give(pod.metadata.uid.as_deref().unwrap_or_default(), order);
+        orders.request(pod.metadata.uid.as_deref().unwrap_or_default(), order);
     }
     let begun = kijabi_common::clock::now();
     while begun.elapsed() < period && remaining().count() > 0 {

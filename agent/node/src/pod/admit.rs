@@ -60,10 +60,10 @@ impl Amount {
 }
 
 /// A reason and a message, in the kubelet's words.
-pub(super) type Refusal = (&'static str, String);
+pub(super) type Rejection = (&'static str, String);
 
 /// Why this machine cannot run a pod, whatever else runs on it.
-pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
+pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Rejection> {
     if host.is_shutting_down() {
         return Some(("NodeShutdown", "Pod was rejected as the node is shutting down.".to_owned()));
     }
@@ -107,7 +107,7 @@ pub(super) fn unfit(pod: &Pod, host: &Host) -> Option<Refusal> {
 }
 
 /// Refuses a pod that eviction would end. One that was admitted before the agent restarted stays.
-pub(super) fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Refusal> {
+pub(super) fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Rejection> {
     let Pressure { memory, disk, pid } = pressure;
     let mut tolerations = pod.spec.iter().flat_map(|it| it.tolerations.iter().flatten());
     let tolerates_memory_pressure = resources::qos_class(pod) != "BestEffort"
@@ -126,7 +126,7 @@ pub(super) fn under_pressure(pod: &Pod, pressure: Pressure) -> Option<Refusal> {
 }
 
 /// Refuses a pod that needs a feature which this node does not declare.
-pub(super) fn missing_features(pod: &Pod) -> Option<Refusal> {
+pub(super) fn missing_features(pod: &Pod) -> Option<Rejection> {
     let mut missing = kijabi_client::declared_features::required(pod.spec.as_ref()?);
     missing.retain(|name| !crate::DECLARED_FEATURES.contains(name));
     let message =
@@ -136,7 +136,7 @@ pub(super) fn missing_features(pod: &Pod) -> Option<Refusal> {
 
 /// Refuses a pod whose host port would divert one of the cluster's own ports.
 // Differs from Kubernetes: the kubelet forwards any host port.
-fn reserved_port(pod: &Pod, host: &Host) -> Option<Refusal> {
+fn reserved_port(pod: &Pod, host: &Host) -> Option<Rejection> {
     // On the host's network nothing is forwarded: a port that is taken cannot be bound.
     if pod.spec.as_ref()?.host_network == Some(true) {
         return None;
@@ -152,7 +152,7 @@ fn reserved_port(pod: &Pod, host: &Host) -> Option<Refusal> {
 pub(super) fn port_conflict<'a>(
     pod: &Pod,
     others: impl Iterator<Item = &'a Pod>,
-) -> Option<Refusal> {
+) -> Option<Rejection> {
     let wanted = spec::ports(pod);
     let is_any = |address: &str| matches!(address, "" | "0.0.0.0");
     let conflicts = others.flat_map(spec::ports).any(|held| {
@@ -167,11 +167,11 @@ pub(super) fn port_conflict<'a>(
 }
 
 /// Refuses a pod whose request for ephemeral storage does not fit next to those of `others`.
-pub(super) fn storage_refusal<'a>(
+pub(super) fn storage_rejection<'a>(
     pod: &Pod,
     others: impl Iterator<Item = &'a Pod>,
     capacity: i64,
-) -> Option<Refusal> {
+) -> Option<Rejection> {
     let request = |pod: &Pod| resources::pod_request(pod, "ephemeral-storage");
     let wanted = Some(request(pod)).filter(|it| *it > 0)?;
     let used = others.map(request).fold(0, i64::saturating_add);
@@ -183,7 +183,7 @@ pub(super) fn storage_refusal<'a>(
 }
 
 /// Why a resize to the requests of `pod` is `Infeasible` or `Deferred`. `used` leaves the pod out.
-pub(super) fn pending_resize(pod: &Pod, used: Amount, capacity: Amount) -> Option<Refusal> {
+pub(super) fn pending_resize(pod: &Pod, used: Amount, capacity: Amount) -> Option<Rejection> {
     let wanted = Amount::of(pod);
     for (what, wanted, capacity) in
         [("cpu", wanted.cpu, capacity.cpu), ("memory", wanted.memory, capacity.memory)]
@@ -199,7 +199,7 @@ pub(super) fn pending_resize(pod: &Pod, used: Amount, capacity: Amount) -> Optio
 }
 
 /// Refuses a pod whose requests do not fit next to what is `used`.
-pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<Refusal> {
+pub(super) fn refusal(pod: &Pod, used: Amount, capacity: Amount) -> Option<Rejection> {
     let wanted = Amount::of(pod);
     [
         ("OutOfpods", "pods", wanted.pods, used.pods, capacity.pods),

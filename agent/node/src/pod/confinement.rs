@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod, VolumeMountStatus};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod, VolumeMountStatus};
 use kijabi_client::well_known::APPARMOR as APPARMOR_ANNOTATION;
 use parking_lot::Mutex;
 
@@ -19,7 +19,7 @@ use crate::volume::Volumes;
 const RANGE_FILE: &str = "userns";
 
 /// The AppArmor profile of a container: its own, the deprecated annotation's, or the pod's.
-pub(super) fn apparmor(pod: &Pod, wanted: &Wanted) -> Option<Profile> {
+pub(super) fn apparmor(pod: &Pod, wanted: &ApiContainer) -> Option<Profile> {
     let own = wanted.security_context.as_ref().and_then(|it| it.app_armor_profile.as_ref());
     let key = format!("{APPARMOR_ANNOTATION}{}", wanted.name);
     let annotation = pod.metadata.annotations.as_ref().and_then(|it| it.get(&key));
@@ -40,7 +40,10 @@ pub(super) fn apparmor(pod: &Pod, wanted: &Wanted) -> Option<Profile> {
 }
 
 /// A container's mounts as its status shows them.
-pub(super) fn mount_statuses(wanted: &Wanted, local: &Local) -> Option<Vec<VolumeMountStatus>> {
+pub(super) fn mount_statuses(
+    wanted: &ApiContainer,
+    local: &Local,
+) -> Option<Vec<VolumeMountStatus>> {
     let statuses = wanted.volume_mounts.as_ref()?.iter().map(|mount| {
         let recursive = match mount.recursive_read_only.as_deref() {
             _ if mount.read_only != Some(true) => None,
@@ -86,7 +89,7 @@ impl Launcher {
     pub(super) async fn confine(
         &self,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         spec: &mut ContainerSpec,
     ) -> Result<(), String> {
         let host = &self.shared.host;
@@ -153,7 +156,7 @@ fn allocate_range(volumes: &Volumes, uid: &str) -> io::Result<u32> {
     let mut ranges = (1..u32::MAX / USER_NAMESPACE_IDS).map(|index| index * USER_NAMESPACE_IDS);
     let first = ranges.find(|it| !taken.contains(it));
     let first = first.ok_or_else(|| io::Error::other("no user namespace range is free"))?;
-    let file = volumes.make_pod_folder(uid)?.path.join(RANGE_FILE);
+    let file = volumes.make_pod_dir(uid)?.path.join(RANGE_FILE);
     kijabi_files::replace(&file, first.to_string().as_bytes(), 0o600)?;
     Ok(first)
 }

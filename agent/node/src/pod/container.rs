@@ -4,12 +4,12 @@ use std::os::unix::fs::FileTypeExt as _;
 
 use anyhow::anyhow;
 use futures::FutureExt as _;
-use k8s_openapi::api::core::v1::{ConfigMap, Container as Wanted, Pod, Secret, VolumeMount};
+use k8s_openapi::api::core::v1::{ConfigMap, Container as ApiContainer, Pod, Secret, VolumeMount};
 
 use super::env::{self, Budget, Lookup, Objects};
 use super::launcher::Launcher;
 use super::{PodError, files, resources, spec};
-use crate::downward::Around;
+use crate::downward::DownwardContext;
 use crate::limits::ENV_SOURCES_BYTES_MAX;
 use crate::pod_spec::effective;
 use crate::runtime::{ContainerSpec, Device, Image, Mount};
@@ -32,9 +32,9 @@ impl Launcher {
     pub(super) async fn container_spec(
         &self,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         attempt: u32,
-        around: &Around,
+        downward_context: &DownwardContext,
         image: &Image,
     ) -> Result<ContainerSpec, PodError> {
         let host = &self.shared.host;
@@ -48,8 +48,9 @@ impl Launcher {
                 objects.from_files.extend(value.map(|value| (variable.name.clone(), value)));
             }
         }
-        let env = env::build(pod, wanted, around, &objects)?;
-        let mounts = self.mounts(pod, wanted, attempt, around, &env::lookup(&env)).await?;
+        let env = env::build(pod, wanted, downward_context, &objects)?;
+        let mounts =
+            self.mounts(pod, wanted, attempt, downward_context, &env::lookup(&env)).await?;
         self.make_mount_points(pod, &mounts).await.map_err(config_error)?;
         let memory_total = host.machine.memory_bytes as i64;
         let prepared = spec::Prepared { image, env, mounts, attempt, memory_total };
@@ -82,7 +83,7 @@ impl Launcher {
     }
 
     /// The container's raw block volumes.
-    fn block_devices(&self, pod: &Pod, wanted: &Wanted) -> anyhow::Result<Vec<Device>> {
+    fn block_devices(&self, pod: &Pod, wanted: &ApiContainer) -> anyhow::Result<Vec<Device>> {
         let devices = wanted.volume_devices.iter().flatten().map(|device| {
             let name = &device.name;
             // Given a directory, the runtime would pass on every device node in it.
@@ -104,7 +105,7 @@ impl Launcher {
     async fn objects(
         &self,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         budget: &mut Budget,
     ) -> Result<Objects, PodError> {
         let mut objects = Objects::default();
@@ -164,9 +165,9 @@ impl Launcher {
     async fn mounts(
         &self,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         attempt: u32,
-        around: &Around,
+        downward_context: &DownwardContext,
         env: &Lookup<'_>,
     ) -> Result<Vec<Mount>, PodError> {
         let Some(volumes) = &self.shared.volumes else { return Ok(Vec::new()) };
@@ -200,7 +201,7 @@ impl Launcher {
                 &std::fs::read_to_string("/etc/hosts").unwrap_or_default(),
             )
         } else {
-            files::hosts(pod, &around.pod_ips, &self.shared.node)
+            files::hosts(pod, &downward_context.pod_ips, &self.shared.node)
         };
         own("/etc/hosts", file("etc-hosts".to_owned(), &hosts, 0o644)?);
         let log = wanted.termination_message_path.as_deref().unwrap_or("/dev/termination-log");

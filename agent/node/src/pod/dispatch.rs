@@ -18,7 +18,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::admit::{self, Amount, Refusal};
+use super::admit::{self, Amount, Rejection};
 use super::plan::has_ended;
 use super::reject::{check_placement, reject};
 use super::update::Update;
@@ -26,18 +26,18 @@ use super::worker::Worker;
 use super::{Shared, qos, resize};
 use crate::api::PodChange;
 use crate::events::EventType;
-use crate::known::addons::is_addon;
 use crate::limits::RELIST_EVERY;
+use crate::pod_manager::addons::is_addon;
 use crate::pod_state::{is_mirror, is_static, is_static_uid};
 use crate::runtime::{PodRecord, Runtime, RuntimeError};
 use crate::static_pods;
 
 /// Relists between scans for orphaned pod directories.
-const FOLDER_CHECK_RELISTS: u32 = 60;
+const DIR_CHECK_RELISTS: u32 = 60;
 
 struct Handle {
     updates: watch::Sender<Update>,
-    poke: Arc<Notify>,
+    wakeup: Arc<Notify>,
     task: JoinHandle<()>,
     admitted: bool,
     /// The pod as the API has it, while its resize is pending.
@@ -143,7 +143,7 @@ impl Dispatch {
         if let Some(volumes) = &self.shared.volumes {
             // Velero's agent stops if a running pod has no directory.
             for uid in self.shared.known.without_containers() {
-                let _ = volumes.make_pod_folder(&uid);
+                let _ = volumes.make_pod_dir(&uid);
             }
         }
         match change {
@@ -322,15 +322,15 @@ impl Dispatch {
 
     fn start(&mut self, uid: String, update: Update, admitted: bool) -> &mut Handle {
         let (updates, receiver) = watch::channel(update);
-        let poke = Arc::new(Notify::new());
-        let (shared, own_uid, poked) = (self.shared.clone(), uid.clone(), poke.clone());
+        let wakeup = Arc::new(Notify::new());
+        let (shared, own_uid, poked) = (self.shared.clone(), uid.clone(), wakeup.clone());
         let work = async move {
             Box::pin(check_placement(&shared, receiver.clone())).await;
-            keep_working(shared, own_uid, receiver, poked).await;
+            run_worker(shared, own_uid, receiver, poked).await;
         };
         let task = kijabi_common::tasks::spawn_isolated("pod", self.shutdown.clone(), work);
         self.workers.remove(&uid);
-        self.workers.entry(uid).or_insert(Handle { updates, poke, task, admitted, desired: None })
+        self.workers.entry(uid).or_insert(Handle { updates, wakeup, task, admitted, desired: None })
     }
 
     /// The pods that hold resources, except the one with this uid.
@@ -354,7 +354,7 @@ impl Dispatch {
     }
 
     /// Runs admission.
-    fn refusal(&self, pod: &Pod) -> Option<Refusal> {
+    fn refusal(&self, pod: &Pod) -> Option<Rejection> {
         let others: Vec<_> = self.active("").collect();
         admit::under_pressure(pod, self.shared.host.recent_pressure())
             .or_else(|| admit::unfit(pod, &self.shared.host))
@@ -364,7 +364,7 @@ impl Dispatch {
                 // A simulated node has no disk.
                 let capacity =
                     self.shared.volumes.as_ref().and(Some(self.shared.node.storage_bytes))?;
-                admit::storage_refusal(pod, others.iter().map(Arc::as_ref), capacity)
+                admit::storage_rejection(pod, others.iter().map(Arc::as_ref), capacity)
             })
             .or_else(|| admit::port_conflict(pod, others.iter().map(Arc::as_ref)))
     }
@@ -382,7 +382,7 @@ impl Dispatch {
         if let Some(listed) = listed {
             for (uid, handle) in &self.workers {
                 if self.seen.get(uid) != listed.get(uid) {
-                    handle.poke.notify_one();
+                    handle.wakeup.notify_one();
                 }
             }
             self.seen = Arc::new(listed);
@@ -402,8 +402,8 @@ impl Dispatch {
                     self.start(uid.clone(), orphan(uid, record), false);
                 }
             }
-            if self.relists.is_multiple_of(FOLDER_CHECK_RELISTS) {
-                self.remove_folders(&listed);
+            if self.relists.is_multiple_of(DIR_CHECK_RELISTS) {
+                self.remove_orphaned_dirs(&listed);
             }
             self.relists = self.relists.wrapping_add(1);
         }
@@ -416,7 +416,7 @@ impl Dispatch {
 
     /// Removes directories of pods that neither the API nor the runtime knows, each in a task of
     /// its own: a CSI driver may take minutes to answer.
-    fn remove_folders(&mut self, listed: &BTreeMap<String, PodRecord>) {
+    fn remove_orphaned_dirs(&mut self, listed: &BTreeMap<String, PodRecord>) {
         let Some(volumes) = &self.shared.volumes else { return };
         let components = self.shared.known.without_containers();
         for uid in volumes.uids() {
@@ -440,15 +440,15 @@ impl Dispatch {
 }
 
 /// Runs a pod's worker, and a new one after a panic. Without one its containers would be orphans.
-async fn keep_working(
+async fn run_worker(
     shared: Arc<Shared>,
     uid: String,
     updates: watch::Receiver<Update>,
-    poke: Arc<Notify>,
+    wakeup: Arc<Notify>,
 ) {
     let backoff = Backoff { min: RELIST_EVERY, max: crate::limits::BACKOFF_MAX };
     for earlier in 0..u32::MAX {
-        let worker = Worker::new(shared.clone(), uid.clone(), updates.clone(), poke.clone());
+        let worker = Worker::new(shared.clone(), uid.clone(), updates.clone(), wakeup.clone());
         if panics::catch_async("pod", Box::pin(worker.run())).await.is_ok() {
             return;
         }

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Container as Wanted, EnvVarSource, Pod, Secret, Service,
+    ConfigMap, Container as ApiContainer, EnvVarSource, Pod, Secret, Service,
 };
 use kijabi_common::ip::host_port;
 
 use super::PodError;
-use crate::downward::{self, Around};
+use crate::downward::{self, DownwardContext};
 use crate::limits::ENV_BYTES_MAX;
 pub use crate::pod_spec::references;
 
@@ -36,8 +36,8 @@ pub struct Objects {
 /// A later definition of a name replaces an earlier one.
 pub(crate) fn build(
     pod: &Pod,
-    wanted: &Wanted,
-    around: &Around,
+    wanted: &ApiContainer,
+    downward_context: &DownwardContext,
     objects: &Objects,
 ) -> Result<Vec<(String, String)>, PodError> {
     let mut env = Variables::default();
@@ -68,7 +68,7 @@ pub(crate) fn build(
             Some(source) if source.file_key_ref.is_some() => {
                 objects.from_files.get(&variable.name).cloned().map(String::into_bytes)
             }
-            Some(source) => from_source(pod, wanted, around, objects, source)?,
+            Some(source) => from_source(pod, wanted, downward_context, objects, source)?,
             None => {
                 let text = variable.value.as_deref().unwrap_or_default();
                 // A copy of the budget: the value is counted when it is set.
@@ -168,8 +168,8 @@ impl Variables {
 
 fn from_source(
     pod: &Pod,
-    wanted: &Wanted,
-    around: &Around,
+    wanted: &ApiContainer,
+    downward_context: &DownwardContext,
     objects: &Objects,
     source: &EnvVarSource,
 ) -> Result<Option<Vec<u8>>, PodError> {
@@ -177,10 +177,14 @@ fn from_source(
     let bad = |message: String| PodError::new(CONFIG_ERROR, message);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(reference) = &source.field_ref {
-        return downward::field(pod, around, &reference.field_path).map(text).map_err(bad);
+        return downward::field(pod, downward_context, &reference.field_path)
+            .map(text)
+            .map_err(bad);
     }
     if let Some(selector) = &source.resource_field_ref {
-        return downward::resource(pod, around, selector, Some(wanted)).map(text).map_err(bad);
+        return downward::resource(pod, downward_context, selector, Some(wanted))
+            .map(text)
+            .map_err(bad);
     }
     if let Some(reference) = &source.config_map_key_ref {
         let optional = reference.optional.unwrap_or_default();

@@ -29,8 +29,8 @@ fn dollar_parentheses_are_expanded_as_kubernetes_expands_them() {
     }
 }
 
-fn around() -> Around {
-    Around {
+fn downward_context() -> DownwardContext {
+    DownwardContext {
         pod_ips: vec!["172.16.0.2".to_owned()],
         host_ips: "10.0.0.1".parse().unwrap(),
         allocatable: (1_000, 1),
@@ -45,7 +45,7 @@ fn built(container: serde_json::Value, objects: &Objects) -> Result<Vec<String>,
     }))
     .unwrap();
     let wanted = &pod.spec.as_ref().unwrap().containers[0];
-    let env = build(&pod, wanted, &around(), objects)?;
+    let env = build(&pod, wanted, &downward_context(), objects)?;
     Ok(env.into_iter().map(|(name, value)| format!("{name}={value}")).collect())
 }
 

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, LifecycleHandler, Pod};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, LifecycleHandler, Pod};
 
 use super::plan::pod_id;
 use super::{PodError, Shared, http};
-use crate::downward::Around;
+use crate::downward::DownwardContext;
 use crate::events::EventType;
 
 /// Time for an HTTP hook.
@@ -22,13 +22,13 @@ impl Shared {
     pub(super) async fn post_start(
         &self,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         id: &str,
-        around: &Around,
+        downward_context: &DownwardContext,
     ) -> Result<(), PodError> {
         let hook = wanted.lifecycle.as_ref().and_then(|it| it.post_start.as_ref());
         let Some(hook) = hook else { return Ok(()) };
-        let ip = around.pod_ips.first().cloned().unwrap_or_default();
+        let ip = downward_context.pod_ips.first().cloned().unwrap_or_default();
         let Err(error) = self.run_hook(wanted, hook, id, &ip, POST_START_MAX).await else {
             return Ok(());
         };
@@ -57,14 +57,14 @@ impl Shared {
         &self,
         uid: &str,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         id: &str,
         grace: Duration,
     ) {
         let hook = wanted.lifecycle.as_ref().and_then(|it| it.pre_stop.as_ref());
         let Some(hook) = hook else { return };
         let observed = self.runtime.observe(uid).await.unwrap_or_default();
-        let ip = self.around(pod, &observed).pod_ips.first().cloned().unwrap_or_default();
+        let ip = self.downward_context(pod, &observed).pod_ips.first().cloned().unwrap_or_default();
         let error =
             match tokio::time::timeout(grace, self.run_hook(wanted, hook, id, &ip, grace)).await {
                 Ok(Ok(())) => return,
@@ -80,15 +80,15 @@ impl Shared {
 
     async fn run_hook(
         &self,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         hook: &LifecycleHandler,
         id: &str,
         ip: &str,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<(), String> {
         if let Some(exec) = &hook.exec {
             let command = exec.command.clone().unwrap_or_default();
-            let output = self.runtime.exec(id, &command, patience).await;
+            let output = self.runtime.exec(id, &command, time_limit).await;
             let output = output.map_err(|error| error.to_string())?;
             return match output.code {
                 0 => Ok(()),
@@ -103,7 +103,7 @@ impl Shared {
         if let Some(get) = &hook.http_get {
             let request = http::Request::new(get, wanted, ip)?;
             // As in the kubelet, any response counts as delivery, whatever its status code.
-            return http::get(&request, patience.min(HTTP_HOOK_MAX)).await.map(drop);
+            return http::get(&request, time_limit.min(HTTP_HOOK_MAX)).await.map(drop);
         }
         if let Some(sleep) = &hook.sleep {
             tokio::time::sleep(Duration::from_secs(sleep.seconds.max(0) as u64)).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::rt::TokioIo;
-use k8s_openapi::api::core::v1::{Container as Wanted, HTTPGetAction};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, HTTPGetAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kijabi_common::ip::host_port;
 use kijabi_net::tls::{self, Trust};
@@ -28,7 +28,11 @@ pub(super) struct Request {
 
 impl Request {
     /// The request a probe or hook describes, to the pod unless it names a host.
-    pub(super) fn new(get: &HTTPGetAction, wanted: &Wanted, ip: &str) -> Result<Self, String> {
+    pub(super) fn new(
+        get: &HTTPGetAction,
+        wanted: &ApiContainer,
+        ip: &str,
+    ) -> Result<Self, String> {
         let path = get.path.as_deref().unwrap_or_default();
         // Escapes what a request line cannot carry, and leaves a fragment out.
         let url = format!("http://pod/{}", path.strip_prefix('/').unwrap_or(path));
@@ -63,7 +67,7 @@ impl Request {
 }
 
 /// Resolves a numeric or named container port.
-pub(super) fn port(port: &IntOrString, wanted: &Wanted) -> Result<u16, String> {
+pub(super) fn port(port: &IntOrString, wanted: &ApiContainer) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => wanted
@@ -89,10 +93,10 @@ pub(super) struct Answer {
     location: Option<String>,
 }
 
-/// Sends the request. `patience` includes redirects.
-pub(super) async fn get(request: &Request, patience: Duration) -> Result<Answer, String> {
+/// Sends the request. `time_limit` includes redirects.
+pub(super) async fn get(request: &Request, time_limit: Duration) -> Result<Answer, String> {
     let late = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
-    let answer = tokio::time::timeout(patience, follow(request.clone())).await;
+    let answer = tokio::time::timeout(time_limit, follow(request.clone())).await;
     answer.unwrap_or_else(|_| Err(late.to_owned())).map_err(|error| {
         let scheme = if request.tls { "https" } else { "http" };
         let Request { host, port, path, .. } = request;
@@ -120,13 +124,13 @@ async fn exchange(request: &Request) -> Result<Answer, String> {
         format!("dial tcp {}: connect: {}", host_port(host, port), go_errno(&error))
     })?;
     if !request.tls {
-        return speak(request, TokioIo::new(stream)).await;
+        return send_over(request, TokioIo::new(stream)).await;
     }
     let name = ServerName::try_from(host.clone()).map_err(|error| error.to_string())?;
     let config = tls::client(Trust::Anyone, None, &[]).map_err(|error| error.to_string())?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     let stream = connector.connect(name, stream).await.map_err(|error| error.to_string())?;
-    speak(request, TokioIo::new(stream)).await
+    send_over(request, TokioIo::new(stream)).await
 }
 
 /// A connection error in Go's words, which are what users know from events.
@@ -139,7 +143,7 @@ pub(super) fn go_errno(error: &std::io::Error) -> String {
     }
 }
 
-async fn speak<S>(request: &Request, stream: S) -> Result<Answer, String>
+async fn send_over<S>(request: &Request, stream: S) -> Result<Answer, String>
 where
     S: hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
 {
@@ -204,7 +208,7 @@ mod tests {
 
     #[test]
     fn ports_are_found_by_number_and_by_name() {
-        let wanted: Wanted = serde_json::from_value(serde_json::json!({
+        let wanted: ApiContainer = serde_json::from_value(serde_json::json!({
             "name": "c", "ports": [{"name": "web", "containerPort": 8080}]}))
         .unwrap();
         assert_eq!(port(&IntOrString::Int(80), &wanted), Ok(80));

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 
 use super::backoff::{Backoff, Millis};
 use super::launcher::Launcher;
@@ -19,7 +19,7 @@ use crate::volume::is_mounted;
 const DISK_CHECK_EVERY: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// The error to show now, and the state to show until the retry.
-pub(super) struct Absent {
+pub(super) struct ImageError {
     pub(super) error: PodError,
     pub(super) failure: Failure,
 }
@@ -28,10 +28,10 @@ pub(super) struct Absent {
 pub(super) async fn ensure_all(
     launcher: &Launcher,
     pod: &Pod,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     pulls: &mut BTreeMap<String, Backoff>,
     now: Millis,
-) -> Result<Image, Absent> {
+) -> Result<Image, ImageError> {
     let shared = &launcher.shared;
     for volume in pod.spec.as_ref().and_then(|it| it.volumes.as_deref()).unwrap_or_default() {
         let (Some(source), Some(place)) = (&volume.image, launcher.places.get(&volume.name)) else {
@@ -39,19 +39,20 @@ pub(super) async fn ensure_all(
         };
         if !wanted.volume_mounts.iter().flatten().any(|it| it.name == volume.name)
             || is_mounted(place)
-                .map_err(|it| steady("ImageVolumeMountFailed", it.to_string(), now))?
+                .map_err(|it| without_backoff("ImageVolumeMountFailed", it.to_string(), now))?
         {
             continue;
         }
-        let as_container = Wanted {
+        let as_container = ApiContainer {
             name: wanted.name.clone(),
             image: source.reference.clone(),
             image_pull_policy: source.pull_policy.clone(),
-            ..Wanted::default()
+            ..ApiContainer::default()
         };
         let image = ensure(launcher, pod, &as_container, pulls, now).await?;
         let mounted = shared.host.image_mounter.mount(&image.id, place).await;
-        mounted.map_err(|error| steady("ImageVolumeMountFailed", error.to_string(), now))?;
+        mounted
+            .map_err(|error| without_backoff("ImageVolumeMountFailed", error.to_string(), now))?;
     }
     ensure(launcher, pod, wanted, pulls, now).await
 }
@@ -60,10 +61,10 @@ pub(super) async fn ensure_all(
 async fn ensure(
     launcher: &Launcher,
     pod: &Pod,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     pulls: &mut BTreeMap<String, Backoff>,
     now: Millis,
-) -> Result<Image, Absent> {
+) -> Result<Image, ImageError> {
     let shared = &launcher.shared;
     let named = wanted.image.clone().unwrap_or_default();
     let event = |kind, reason: &str, text: String| {
@@ -76,14 +77,14 @@ async fn ensure(
         );
         event(EventType::Warning, "InspectFailed", message.clone());
         event(EventType::Warning, "Failed", "Error: InvalidImageName".to_owned());
-        return Err(steady("InvalidImageName", message, now));
+        return Err(without_backoff("InvalidImageName", message, now));
     };
     let present = match shared.runtime.image(&full).await {
         Ok(present) => present,
         Err(error) => {
             let message = format!("Failed to inspect image {named:?}: {error}");
             event(EventType::Warning, "InspectFailed", message.clone());
-            return Err(steady("ImageInspectError", message, now));
+            return Err(without_backoff("ImageInspectError", message, now));
         }
     };
     let policy = wanted.image_pull_policy.as_deref().unwrap_or_else(|| {
@@ -111,27 +112,27 @@ async fn ensure(
                 format!("Container image {named:?} is not present with pull policy of Never");
             event(EventType::Warning, "ErrImageNeverPull", message.clone());
             event(EventType::Warning, "Failed", "Error: ErrImageNeverPull".to_owned());
-            Err(steady("ErrImageNeverPull", message, now))
+            Err(without_backoff("ErrImageNeverPull", message, now))
         }
         _ => pull(launcher, pod, wanted, &full, pulls, now).await,
     }
 }
 
 /// An error without back-off, retried every ten seconds.
-fn steady(reason: &'static str, message: String, now: Millis) -> Absent {
+fn without_backoff(reason: &'static str, message: String, now: Millis) -> ImageError {
     let held = Waiting { reason: reason.to_owned(), message: message.clone() };
     let failure = Failure { retry_at: now + 10_000, held };
-    Absent { error: PodError::new(reason, message), failure }
+    ImageError { error: PodError::new(reason, message), failure }
 }
 
 async fn pull(
     launcher: &Launcher,
     pod: &Pod,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     full: &str,
     pulls: &mut BTreeMap<String, Backoff>,
     now: Millis,
-) -> Result<Image, Absent> {
+) -> Result<Image, ImageError> {
     let shared = &launcher.shared;
     let named = wanted.image.as_deref().unwrap_or_default();
     let event = |kind, reason: &str, text: String| {
@@ -165,12 +166,12 @@ async fn pull(
             };
             let retry_at = now + backoff.wait().as_millis() as i64;
             let error = PodError::new("ErrImagePull", message);
-            return Err(Absent { error, failure: Failure { retry_at, held } });
+            return Err(ImageError { error, failure: Failure { retry_at, held } });
         }
     };
     let Some(image) = image else {
         let message = format!("image {named:?} was pulled but is not in the runtime's store");
-        return Err(steady("ImageInspectError", message, now));
+        return Err(without_backoff("ImageInspectError", message, now));
     };
     pulls.remove(full);
     let end = kijabi_common::clock::now();

@@ -23,7 +23,7 @@ mod mounter;
 pub mod plan;
 mod probe;
 mod qos;
-mod recall;
+mod recover;
 mod reject;
 mod report;
 mod resize;
@@ -42,7 +42,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 use kijabi_common::ip::Dual;
 
 use self::backoff::{Backoff, Millis};
@@ -50,15 +50,15 @@ pub use self::dispatch::run;
 pub(crate) use self::dispatch::run_gated;
 pub use self::resize::Actuated;
 use crate::api::ObjectSource;
-use crate::downward::Around;
+use crate::downward::DownwardContext;
 pub use crate::ephemeral;
 use crate::events::Recorder;
-pub use crate::known::Known;
+use crate::kill_requests::Orders;
 use crate::node::host::Host;
-use crate::orders::Orders;
+pub use crate::pod_manager::Known;
 use crate::policies::Isolation;
 use crate::runtime::{Observed, RunState, Runtime};
-use crate::stats::{Measured, Stats};
+use crate::stats::{Stats, StatsSources};
 use crate::volume::Volumes;
 
 /// The wall clock.
@@ -149,12 +149,12 @@ impl Local {
     }
 
     /// Whether this run of a container counts as started.
-    pub fn is_started(&self, wanted: &Wanted, id: &str) -> bool {
+    pub fn is_started(&self, wanted: &ApiContainer, id: &str) -> bool {
         wanted.startup_probe.is_none() || self.probes.get(id).is_some_and(|it| it.started)
     }
 
     /// Whether this run of a container is ready to serve.
-    pub fn is_ready(&self, wanted: &Wanted, id: &str) -> bool {
+    pub fn is_ready(&self, wanted: &ApiContainer, id: &str) -> bool {
         let ready = wanted.readiness_probe.is_none()
             || self.probes.get(id).is_some_and(|probes| probes.ready);
         ready && self.is_started(wanted, id)
@@ -186,14 +186,14 @@ pub struct NodeContext {
 
 impl Shared {
     /// The inputs of the downward API.
-    pub(crate) fn around(&self, pod: &Pod, observed: &Observed) -> Around {
+    pub(crate) fn downward_context(&self, pod: &Pod, observed: &Observed) -> DownwardContext {
         let host_network = pod.spec.as_ref().and_then(|it| it.host_network).unwrap_or_default();
         let pod_ips = match observed.sandboxes.first() {
             _ if host_network => self.addresses().iter().map(|it| it.to_string()).collect(),
             Some(sandbox) => crate::node::addresses::in_order(&sandbox.ips, self.node.ip),
             None => Vec::new(),
         };
-        Around {
+        DownwardContext {
             pod_ips,
             host_ips: self.addresses(),
             allocatable: self.node.allocatable,
@@ -234,8 +234,8 @@ pub struct Shared {
 
 impl Shared {
     /// The sources of statistics.
-    pub(crate) fn measured(&self) -> Measured<'_> {
-        Measured {
+    pub(crate) fn measured(&self) -> StatsSources<'_> {
+        StatsSources {
             runtime: self.runtime.as_ref(),
             known: &self.known,
             cgroup: &self.node.cgroup,

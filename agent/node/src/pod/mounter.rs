@@ -67,9 +67,10 @@ async fn run(
         let (pod, before) = (updates.borrow().pod.clone(), places.borrow().clone());
         let (is_first, before) = (before.is_none(), before.unwrap_or_default());
         // No volume can show the pod's addresses.
-        let around = shared.around(&pod, &Observed::default());
+        let downward_context = shared.downward_context(&pod, &Observed::default());
         let mut wait = REFRESH_EVERY;
-        match Box::pin(volumes.set_up(&pod, &around, source, &mut mounted, &before)).await {
+        match Box::pin(volumes.set_up(&pod, &downward_context, source, &mut mounted, &before)).await
+        {
             Ok(found) => {
                 places.send_replace(Some(Arc::new(found)));
                 if is_first {
@@ -87,14 +88,14 @@ async fn run(
         tokio::select! {
             () = places.closed() => {}
             () = mounted.changed() => {}
-            true = async { updates.wait_for(|it| asks_for_other_files(&pod, &it.pod)).await.is_ok() } => {}
+            true = async { updates.wait_for(|it| affects_volumes(&pod, &it.pod)).await.is_ok() } => {}
             () = tokio::time::sleep(wait) => {}
         }
     }
 }
 
 /// Whether a change may affect the pod's volumes. Status changes do not.
-fn asks_for_other_files(before: &Pod, after: &Pod) -> bool {
+fn affects_volumes(before: &Pod, after: &Pod) -> bool {
     let (old, new) = (&before.metadata, &after.metadata);
     old.labels != new.labels || old.annotations != new.annotations || before.spec != after.spec
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 pub use kijabi_client::pods::has_ended;
 
 use super::backoff::{Millis, go_duration, left};
@@ -98,13 +98,13 @@ impl View<'_> {
     }
 
     /// Whether an exited container is restarted.
-    pub(super) fn restarts(self, policy: Policy, wanted: &Wanted, run: &Container) -> bool {
+    pub(super) fn restarts(self, policy: Policy, wanted: &ApiContainer, run: &Container) -> bool {
         self.local.to_restart.contains(&run.id) || policy.restarts_container(wanted, run.exit_code)
     }
 }
 
 /// Whether a container is restarted after a failed liveness or startup probe.
-pub(super) fn restarts_unhealthy(pod: &Pod, wanted: &Wanted) -> bool {
+pub(super) fn restarts_unhealthy(pod: &Pod, wanted: &ApiContainer) -> bool {
     wanted.restart_policy.as_deref().map_or(Policy::of(pod), Policy::named) != Policy::Never
 }
 
@@ -128,7 +128,7 @@ impl Policy {
 
     /// Whether a container with this exit code is restarted: by its own rules, then its own policy,
     /// then the pod's.
-    pub fn restarts_container(self, wanted: &Wanted, exit_code: i32) -> bool {
+    pub fn restarts_container(self, wanted: &ApiContainer, exit_code: i32) -> bool {
         let rules = wanted.restart_policy_rules.iter().flatten();
         let applies = rules.filter(|rule| rule.action == "Restart").any(|rule| {
             rule.exit_codes.as_ref().is_some_and(|codes| {
@@ -159,7 +159,7 @@ impl Policy {
 }
 
 /// Whether a container whose run ended with this code is started again.
-pub fn runs_again(pod: &Pod, wanted: &Wanted, exit_code: i32) -> bool {
+pub fn runs_again(pod: &Pod, wanted: &ApiContainer, exit_code: i32) -> bool {
     let is_init = init_containers(pod).iter().any(|it| it.name == wanted.name);
     // An init container that did its work is done.
     let is_done = is_init && !is_sidecar(wanted) && exit_code == 0;
@@ -194,7 +194,7 @@ pub fn current_sandbox(view: View<'_>) -> Option<&Sandbox> {
 /// without a restart to come.
 pub fn finished(view: View<'_>) -> bool {
     let policy = Policy::of(view.pod);
-    let ended_for_good = |container: &Wanted| {
+    let ended_for_good = |container: &ApiContainer| {
         let latest = view.observed.latest(&container.name);
         latest
             .is_some_and(|it| it.state == RunState::Exited && !view.restarts(policy, container, it))
@@ -293,7 +293,7 @@ fn init(view: View<'_>, sandbox: &Sandbox, plan: &mut Plan) -> bool {
 }
 
 /// Plans one container.
-fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan: &mut Plan) {
+fn app(view: View<'_>, sandbox: &Sandbox, wanted: &ApiContainer, policy: Policy, plan: &mut Plan) {
     let name = &wanted.name;
     let Some(latest) = view.observed.latest(name) else {
         return start(view, wanted, 0, None, plan);
@@ -348,11 +348,11 @@ fn app(view: View<'_>, sandbox: &Sandbox, wanted: &Wanted, policy: Policy, plan:
     }
 }
 
-fn is_outdated(wanted: &Wanted, latest: &Container) -> bool {
+fn is_outdated(wanted: &ApiContainer, latest: &Container) -> bool {
     latest.annotations.get(HASH).is_some_and(|hash| *hash != hash_of(wanted))
 }
 
-fn reason_to_kill(view: View<'_>, wanted: &Wanted, latest: &Container) -> Option<String> {
+fn reason_to_kill(view: View<'_>, wanted: &ApiContainer, latest: &Container) -> Option<String> {
     let name = &wanted.name;
     if is_outdated(wanted, latest) {
         return Some(format!("Container {name} definition changed, will be restarted"));
@@ -365,13 +365,19 @@ fn reason_to_kill(view: View<'_>, wanted: &Wanted, latest: &Container) -> Option
 }
 
 /// Hashes the name and the image, the only mutable field that requires a new container.
-pub fn hash_of(wanted: &Wanted) -> String {
+pub fn hash_of(wanted: &ApiContainer) -> String {
     let image = wanted.image.as_deref().unwrap_or_default();
     crate::digest::hex_sha256(format!("{}\0{image}", wanted.name).as_bytes())[..16].to_owned()
 }
 
 /// Starts a container, unless its back-off, or an earlier failure to start it, says to wait.
-fn start(view: View<'_>, wanted: &Wanted, attempt: u32, ended: Option<Millis>, plan: &mut Plan) {
+fn start(
+    view: View<'_>,
+    wanted: &ApiContainer,
+    attempt: u32,
+    ended: Option<Millis>,
+    plan: &mut Plan,
+) {
     let name = wanted.name.clone();
     let wait = |plan: &mut Plan, left: Duration| {
         plan.wake = Some(plan.wake.map_or(left, |before| before.min(left)));

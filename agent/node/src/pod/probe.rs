@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod, Probe};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod, Probe};
 use kijabi_common::ip::host_port;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -19,7 +19,7 @@ use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 use crate::runtime::{Observed, RunState, RuntimeError};
 
 /// The capacity of the result channel.
-const FINDINGS_MAX: usize = 64;
+const RESULTS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ProbeKind {
@@ -40,7 +40,7 @@ impl ProbeKind {
 
 /// The verdict of a probe that has reached a threshold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Finding {
+pub(super) struct ProbeResult {
     container: String,
     kind: ProbeKind,
     good: bool,
@@ -49,14 +49,14 @@ pub(super) struct Finding {
 /// The probes of one pod.
 pub(super) struct Probes {
     tasks: BTreeMap<(String, ProbeKind), JoinHandle<()>>,
-    sender: mpsc::Sender<Finding>,
-    findings: mpsc::Receiver<Finding>,
+    sender: mpsc::Sender<ProbeResult>,
+    results: mpsc::Receiver<ProbeResult>,
 }
 
 impl Default for Probes {
     fn default() -> Self {
-        let (sender, findings) = mpsc::channel(FINDINGS_MAX);
-        Self { tasks: BTreeMap::new(), sender, findings }
+        let (sender, results) = mpsc::channel(RESULTS_MAX);
+        Self { tasks: BTreeMap::new(), sender, results }
     }
 }
 
@@ -77,9 +77,9 @@ impl Probes {
         self.tasks.is_empty()
     }
 
-    pub(super) async fn next(&mut self) -> Finding {
-        match self.findings.recv().await {
-            Some(finding) => finding,
+    pub(super) async fn next(&mut self) -> ProbeResult {
+        match self.results.recv().await {
+            Some(probe_result) => probe_result,
             None => std::future::pending().await,
         }
     }
@@ -144,7 +144,7 @@ impl Probes {
                     probe: probe.clone(),
                     ip,
                 };
-                let age = shared_age(run.started_at);
+                let age = running_time(run.started_at);
                 self.tasks.insert(key, kijabi_common::tasks::spawn("probe", prober.run(age)));
             }
         }
@@ -152,12 +152,12 @@ impl Probes {
 }
 
 /// How long a container has been running.
-fn shared_age(started_at: i64) -> Duration {
+fn running_time(started_at: i64) -> Duration {
     let now = kijabi_common::clock::wall_ms() as i64;
     Duration::from_millis((now - started_at / 1_000_000).max(0) as u64)
 }
 
-impl Finding {
+impl ProbeResult {
     pub(super) fn note(&self, local: &mut Local) {
         let state = local.probes.entry(self.container.clone()).or_default();
         match self.kind {
@@ -169,14 +169,14 @@ impl Finding {
 }
 
 /// An unsuccessful attempt.
-enum Miss {
+enum ProbeError {
     /// The container gave the wrong answer, or none.
     Failed(String),
     /// The probe could not be run. As in the kubelet, this is neither success nor failure.
     Errored(String),
 }
 
-impl From<String> for Miss {
+impl From<String> for ProbeError {
     fn from(why: String) -> Self {
         Self::Failed(why)
     }
@@ -185,9 +185,9 @@ impl From<String> for Miss {
 struct Prober {
     shared: Arc<Shared>,
     pod: Pod,
-    sender: mpsc::Sender<Finding>,
+    sender: mpsc::Sender<ProbeResult>,
     container: String,
-    wanted: Wanted,
+    wanted: ApiContainer,
     kind: ProbeKind,
     probe: Probe,
     ip: String,
@@ -216,7 +216,7 @@ impl Prober {
             let begun = kijabi_common::clock::now();
             let result = self.probe_once(timeout).await;
             let good = result.is_ok();
-            let counts = !matches!(result, Err(Miss::Errored(_)));
+            let counts = !matches!(result, Err(ProbeError::Errored(_)));
             if counts {
                 let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
                 self.shared.known.count_probe(uid, &self.wanted.name, self.kind.name(), good);
@@ -227,8 +227,8 @@ impl Prober {
             if let Err(miss) = result {
                 let (name, kind) = (&self.wanted.name, self.kind.name());
                 let text = match miss {
-                    Miss::Failed(why) => format!("{kind} probe failed: {why}"),
-                    Miss::Errored(why) => {
+                    ProbeError::Failed(why) => format!("{kind} probe failed: {why}"),
+                    ProbeError::Errored(why) => {
                         format!("{kind} probe errored and resulted in unknown state: {why}")
                     }
                 };
@@ -242,8 +242,9 @@ impl Prober {
             }
             if reached {
                 verdict = Some(good);
-                let finding = Finding { container: self.container.clone(), kind: self.kind, good };
-                if self.sender.send(finding).await.is_err() {
+                let probe_result =
+                    ProbeResult { container: self.container.clone(), kind: self.kind, good };
+                if self.sender.send(probe_result).await.is_err() {
                     return;
                 }
             }
@@ -257,13 +258,13 @@ impl Prober {
         }
     }
 
-    async fn exec(&self, command: &[String], timeout: Duration) -> Result<(), Miss> {
+    async fn exec(&self, command: &[String], timeout: Duration) -> Result<(), ProbeError> {
         // Only literal `value`s are expanded.
         let variables = self.wanted.env.iter().flatten();
         let literal: env::Lookup<'_> = variables
             .map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or_default()))
             .collect();
-        let command = env::expand_words(command, &literal).map_err(Miss::Errored)?;
+        let command = env::expand_words(command, &literal).map_err(ProbeError::Errored)?;
         let exec = self.shared.runtime.exec(&self.container, &command, timeout);
         // A timeout counts against the container only if the runtime answers other calls meanwhile.
         let mut is_answering = false;
@@ -279,7 +280,9 @@ impl Prober {
         let output = match answer {
             Ok(Ok(output)) => output,
             Err(_) if !is_answering => {
-                return Err(Miss::Errored("the container runtime does not respond".to_owned()));
+                return Err(ProbeError::Errored(
+                    "the container runtime does not respond".to_owned(),
+                ));
             }
             Err(_)
             | Ok(Err(
@@ -290,7 +293,7 @@ impl Prober {
                     format!("command timed out: {command:?} timed out after {timeout}").into()
                 );
             }
-            Ok(Err(error)) => return Err(Miss::Errored(error.to_string())),
+            Ok(Err(error)) => return Err(ProbeError::Errored(error.to_string())),
         };
         let mut text = [output.stdout, output.stderr].concat();
         text.truncate(crate::limits::PROBE_BODY_BYTES);
@@ -300,7 +303,7 @@ impl Prober {
         }
     }
 
-    async fn probe_once(&self, timeout: Duration) -> Result<(), Miss> {
+    async fn probe_once(&self, timeout: Duration) -> Result<(), ProbeError> {
         // Nothing listens behind a simulated container; its probes succeed as its containers run.
         if self.shared.volumes.is_none() {
             return Ok(());
@@ -309,7 +312,8 @@ impl Prober {
             return self.exec(exec.command.as_deref().unwrap_or_default(), timeout).await;
         }
         if let Some(get) = &self.probe.http_get {
-            let request = http::Request::new(get, &self.wanted, &self.ip).map_err(Miss::Errored)?;
+            let request =
+                http::Request::new(get, &self.wanted, &self.ip).map_err(ProbeError::Errored)?;
             let answer = http::get(&request, timeout).await?;
             return match answer.status {
                 200..300 => Ok(()),
@@ -335,7 +339,7 @@ impl Prober {
             };
         }
         if let Some(tcp) = &self.probe.tcp_socket {
-            let port = http::port(&tcp.port, &self.wanted).map_err(Miss::Errored)?;
+            let port = http::port(&tcp.port, &self.wanted).map_err(ProbeError::Errored)?;
             let host = tcp.host.clone().filter(|it| !it.is_empty()).unwrap_or(self.ip.clone());
             let connect = tokio::net::TcpStream::connect((host.as_str(), port));
             return match tokio::time::timeout(timeout, connect).await {
@@ -351,6 +355,6 @@ impl Prober {
             let service = grpc.service.clone().unwrap_or_default();
             return Ok(super::grpc::check(&self.ip, grpc.port, service, timeout).await?);
         }
-        Err(Miss::Errored("missing probe handler".to_owned()))
+        Err(ProbeError::Errored("missing probe handler".to_owned()))
     }
 }

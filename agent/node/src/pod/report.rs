@@ -18,12 +18,12 @@ use super::status_writer::StatusWriter;
 use super::update::Update;
 use super::{Shared, Waiting};
 use crate::events::EventType;
-use crate::known::reported::Reported;
 use crate::limits::{
     TERMINATION_LOG_BYTES, TERMINATION_LOG_LINES, TERMINATION_MESSAGE_BYTES,
     TERMINATION_MESSAGES_BYTES,
 };
 use crate::log_file;
+use crate::pod_manager::reported::Reported;
 use crate::pod_spec::{all_containers, app_containers, init_containers};
 use crate::runtime::{Observed, RunState};
 use crate::time;

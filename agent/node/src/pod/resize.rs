@@ -6,14 +6,14 @@
 
 use anyhow::anyhow;
 use k8s_openapi::api::core::v1::{
-    Container as Wanted, ContainerStatus, Pod, PodCondition, PodStatus, ResourceRequirements,
+    Container as ApiContainer, ContainerStatus, Pod, PodCondition, PodStatus, ResourceRequirements,
 };
 
-use super::admit::Refusal;
+use super::admit::Rejection;
 use super::{Local, Shared, resources};
 use crate::cgroups::Limits;
 use crate::events::EventType;
-use crate::known::reported::{RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported};
+use crate::pod_manager::reported::{RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported};
 use crate::pod_spec::{all_containers, effective, pod_level};
 use crate::runtime::{Observed, RunState};
 use crate::stats::cgroup::Groups;
@@ -29,7 +29,7 @@ pub struct Actuated {
 }
 
 impl Actuated {
-    pub(super) fn of(pod: &Pod, wanted: &Wanted) -> Self {
+    pub(super) fn of(pod: &Pod, wanted: &ApiContainer) -> Self {
         Self {
             declared: wanted.resources.clone().unwrap_or_default(),
             cpu: effective(pod, wanted, "cpu"),
@@ -85,7 +85,7 @@ pub(super) fn as_reported(pod: &Pod) -> Pod {
 }
 
 /// Whether the run `id` must be replaced because a resource with `RestartContainer` changed.
-pub(super) fn needs_restart(pod: &Pod, wanted: &Wanted, id: &str, local: &Local) -> bool {
+pub(super) fn needs_restart(pod: &Pod, wanted: &ApiContainer, id: &str, local: &Local) -> bool {
     let Some(actuated) = local.actuated.get(id) else { return false };
     let policies = wanted.resize_policy.iter().flatten();
     policies.filter(|it| it.restart_policy == "RestartContainer").any(|it| {
@@ -97,7 +97,7 @@ pub(super) fn needs_restart(pod: &Pod, wanted: &Wanted, id: &str, local: &Local)
 /// Fills in the resources of a container status; `running` is the id of its running instance.
 pub(super) fn describe(
     status: &mut ContainerStatus,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     running: Option<&str>,
     local: &Local,
 ) {
@@ -164,7 +164,7 @@ impl Progress {
         shared: &Shared,
         local: &mut Local,
         pod: &Pod,
-        outdated: &[(&Wanted, &str)],
+        outdated: &[(&ApiContainer, &str)],
         target: Limits,
     ) -> anyhow::Result<bool> {
         let group = resources::cgroup(&shared.node.cgroup, pod);
@@ -230,7 +230,7 @@ impl Progress {
         &self,
         pod: &Pod,
         reported: Reported<'_>,
-        pending: Option<Refusal>,
+        pending: Option<Rejection>,
         status: &mut PodStatus,
     ) {
         status.resources.clone_from(&self.pod_level);

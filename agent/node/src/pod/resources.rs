@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 
 use crate::cgroups::memory_qos::Protection;
 use crate::cgroups::{CPU_PERIOD_MICROS, Limits};
@@ -61,7 +61,7 @@ pub(super) fn protection(pod: &Pod, host: &Host) -> Protection {
 }
 
 /// The cgroup files of memory QoS for a container.
-pub(super) fn memory_qos(pod: &Pod, wanted: &Wanted, host: &Host) -> Vec<(String, String)> {
+pub(super) fn memory_qos(pod: &Pod, wanted: &ApiContainer, host: &Host) -> Vec<(String, String)> {
     if !host.cgroups.has_memory_qos() {
         return Vec::new();
     }
@@ -72,7 +72,7 @@ pub(super) fn memory_qos(pod: &Pod, wanted: &Wanted, host: &Host) -> Vec<(String
 }
 
 /// The kernel's limits for a container. `memory_total` is the node's.
-pub(crate) fn limits(pod: &Pod, wanted: &Wanted, memory_total: i64) -> Resources {
+pub(crate) fn limits(pod: &Pod, wanted: &ApiContainer, memory_total: i64) -> Resources {
     let (cpu_request, cpu_limit) = effective(pod, wanted, "cpu");
     let (memory_request, memory_limit) = effective(pod, wanted, "memory");
     Resources {

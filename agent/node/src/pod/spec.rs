@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    Container as Wanted, Pod, PodSecurityContext, SeccompProfile, SecurityContext, Volume,
+    Container as ApiContainer, Pod, PodSecurityContext, SeccompProfile, SecurityContext, Volume,
 };
 
 use super::env;
@@ -150,7 +150,7 @@ pub(super) struct Prepared<'a> {
 
 pub(super) fn container(
     pod: &Pod,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     prepared: Prepared<'_>,
 ) -> Result<ContainerSpec, PodError> {
     let lookup = env::lookup(&prepared.env);
@@ -184,7 +184,7 @@ pub(super) fn container(
     })
 }
 
-fn security(pod: &Pod, wanted: &Wanted, image: &Image) -> Result<Security, PodError> {
+fn security(pod: &Pod, wanted: &ApiContainer, image: &Image) -> Result<Security, PodError> {
     let empty = SecurityContext::default();
     let own = wanted.security_context.as_ref().unwrap_or(&empty);
     let empty = PodSecurityContext::default();
@@ -238,7 +238,7 @@ fn seccomp(profile: Option<&SeccompProfile>) -> Profile {
 
 fn check_non_root(
     pod: &Pod,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     run_as_user: Option<i64>,
     image: &Image,
 ) -> Result<(), PodError> {

@@ -1,6 +1,6 @@
 //! Creates a pod's sandbox and containers.
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod};
 
 use super::launcher::Launcher;
 use super::{PodError, Shared, ephemeral, files, spec};
@@ -75,7 +75,7 @@ impl Launcher {
     pub(super) async fn start_container(
         &self,
         pod: &Pod,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         observed: &Observed,
         sandbox: &Sandbox,
         attempt: u32,
@@ -85,8 +85,8 @@ impl Launcher {
             let isolated = isolation.isolate_all(pod, &sandbox.ips).await;
             isolated.map_err(|error| PodError::new("CreateContainerError", error))?;
         }
-        let around = self.shared.around(pod, observed);
-        let mut spec = self.container_spec(pod, wanted, attempt, &around, image).await?;
+        let downward_context = self.shared.downward_context(pod, observed);
+        let mut spec = self.container_spec(pod, wanted, attempt, &downward_context, image).await?;
         if let Some(target) = ephemeral::target(pod, &wanted.name) {
             let found = observed.latest(target).filter(|it| it.state == RunState::Running);
             let missing = || {

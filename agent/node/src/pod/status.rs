@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{
-    Container as Wanted, ContainerState, ContainerStateRunning, ContainerStateTerminated,
+    Container as ApiContainer, ContainerState, ContainerStateRunning, ContainerStateTerminated,
     ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodCondition, PodIP, PodStatus,
 };
 use k8s_openapi::jiff::Timestamp;
@@ -14,8 +14,8 @@ use k8s_openapi::jiff::Timestamp;
 use super::ephemeral::ephemeral_containers;
 use super::plan::{Policy, View, current_sandbox, runs_again};
 use super::{Waiting, resources};
-use crate::known::reported::Reported;
 use crate::node::addresses;
+use crate::pod_manager::reported::Reported;
 use crate::pod_spec::{app_containers, init_containers, is_sidecar};
 pub use crate::pod_state::is_ready;
 use crate::runtime::{Container, RunState};
@@ -110,7 +110,7 @@ pub fn rejected(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> PodSt
 fn statuses(
     view: View<'_>,
     context: Context<'_>,
-    wanted: &[Wanted],
+    wanted: &[ApiContainer],
     before: Option<&Vec<ContainerStatus>>,
 ) -> Vec<ContainerStatus> {
     wanted
@@ -134,7 +134,7 @@ fn statuses(
 fn container(
     view: View<'_>,
     context: Context<'_>,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     before: Option<&ContainerStatus>,
 ) -> ContainerStatus {
     let latest = view.observed.latest(&wanted.name);
@@ -204,7 +204,7 @@ fn container(
 fn awaited_restart(
     view: View<'_>,
     context: Context<'_>,
-    wanted: &Wanted,
+    wanted: &ApiContainer,
     run: &Container,
 ) -> Option<Waiting> {
     if context.stopping {
@@ -245,7 +245,7 @@ pub(super) fn unseen_end() -> ContainerStateTerminated {
     }
 }
 
-fn default_waiting(view: View<'_>, context: Context<'_>, wanted: &Wanted) -> Waiting {
+fn default_waiting(view: View<'_>, context: Context<'_>, wanted: &ApiContainer) -> Waiting {
     if let Some(why) = context.waiting.get(&wanted.name) {
         return why.clone();
     }

@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::{ApiError, ObjectSource};
-use crate::known::reported::{RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported, is_own_condition};
+use crate::pod_manager::reported::{
+    RESIZE_IN_PROGRESS, RESIZE_PENDING, Reported, is_own_condition,
+};
 
 /// A write that the watch has not shown after this time may have been lost in a restore.
 const WATCH_LAG_MAX: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Container as Wanted, Pod, Probe};
+use k8s_openapi::api::core::v1::{Container as ApiContainer, Pod, Probe};
 use kijabi_common::tasks::Shutdown;
 use kube::ResourceExt as _;
 
@@ -66,7 +66,7 @@ pub(super) struct Job {
 }
 
 /// The probe for whose failure a run is killed.
-fn failed_probe<'a>(wanted: &'a Wanted, id: &str, local: &Local) -> Option<&'a Probe> {
+fn failed_probe<'a>(wanted: &'a ApiContainer, id: &str, local: &Local) -> Option<&'a Probe> {
     let state = local.probes.get(id)?;
     let startup = wanted.startup_probe.as_ref().filter(|_| state.startup_failed);
     startup.or(wanted.liveness_probe.as_ref().filter(|_| state.liveness_failed))
@@ -195,7 +195,7 @@ impl Job {
             .map(|it| (it.clone(), pulls.get(it).copied()))
             .collect();
         let (error, failure) = match image {
-            Err(image::Absent { error, mut failure }) => {
+            Err(image::ImageError { error, mut failure }) => {
                 // Counted from the end of a slow pull, so that the next container gets its turn.
                 failure.retry_at += now() - began;
                 (Some(error), Some(failure))
@@ -226,7 +226,7 @@ impl Job {
 
     async fn create_and_start(
         &self,
-        wanted: &Wanted,
+        wanted: &ApiContainer,
         attempt: u32,
         image: &Image,
         outcome: &mut Outcome,
@@ -236,8 +236,8 @@ impl Job {
         let start = launcher.start_container(pod, wanted, observed, sandbox, attempt, image);
         let id = Box::pin(start).await?;
         outcome.actuated = Some((id.clone(), Actuated::of(pod, wanted)));
-        let around = launcher.shared.around(pod, observed);
-        let hook = launcher.shared.post_start(pod, wanted, &id, &around);
+        let downward_context = launcher.shared.downward_context(pod, observed);
+        let hook = launcher.shared.post_start(pod, wanted, &id, &downward_context);
         let Err(error) = self.unless_canceled(Box::pin(hook)).await? else { return Ok(()) };
         self.event(&wanted.name, EventType::Warning, "FailedPostStartHook", "PostStartHook failed");
         // If this fails, the next sync finds the container still running.

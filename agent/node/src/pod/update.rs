@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::admit::Refusal;
+use super::admit::Rejection;
 
 /// The newest known state of a pod in the API.
 #[derive(Clone, Debug)]
@@ -12,7 +12,7 @@ pub(super) struct Update {
     /// The pod, with the resources that the node has allocated to it.
     pub(super) pod: Arc<Pod>,
     /// Why those are not the resources that its spec in the API asks for.
-    pub(super) pending_resize: Option<Refusal>,
+    pub(super) pending_resize: Option<Rejection>,
     /// It is no longer in the API.
     pub(super) gone: bool,
 }

@@ -17,7 +17,7 @@ use kijabi_common::tasks;
 use tokio::sync::{Notify, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::admit::Refusal;
+use super::admit::Rejection;
 use super::backoff::go_duration;
 use super::executor::{AFTER_FAILURE, Batch, Executor, changes_sandbox};
 use super::launcher::Launcher;
@@ -27,10 +27,10 @@ use super::probe::Probes;
 use super::report::Reporter;
 use super::steps::Job;
 use super::update::Update;
-use super::{Local, Shared, Waiting, now, recall, resize};
+use super::{Local, Shared, Waiting, now, recover, resize};
 use crate::events::EventType;
-use crate::known::reported::with_status;
 use crate::limits::RESYNC_EVERY;
+use crate::pod_manager::reported::with_status;
 use crate::pod_spec::all_containers;
 use crate::pod_state::{is_final, is_static};
 use crate::runtime::{Observed, RunState, RuntimeError};
@@ -45,14 +45,14 @@ pub(super) struct Worker {
     shared: Arc<Shared>,
     uid: String,
     updates: watch::Receiver<Update>,
-    poke: Arc<Notify>,
+    wakeup: Arc<Notify>,
     local: Local,
     executor: Executor,
     reporter: Reporter,
     probes: Probes,
     mounter: Option<Mounter>,
     resize: resize::Progress,
-    pending_resize: Option<Refusal>,
+    pending_resize: Option<Rejection>,
     /// Whether probe results have been restored from the pod's status.
     adopted: bool,
     /// Why containers could not be started just now, by name.
@@ -73,14 +73,14 @@ impl Worker {
         shared: Arc<Shared>,
         uid: String,
         updates: watch::Receiver<Update>,
-        poke: Arc<Notify>,
+        wakeup: Arc<Notify>,
     ) -> Self {
         Self {
             reporter: Reporter::new(shared.clone(), uid.clone(), updates.clone()),
             shared,
             uid,
             updates,
-            poke,
+            wakeup,
             local: Local::default(),
             executor: Executor::default(),
             probes: Probes::default(),
@@ -99,7 +99,7 @@ impl Worker {
 
     /// Syncs the pod until it is gone.
     pub(super) async fn run(mut self) {
-        self.shared.orders.register(&self.uid, &self.poke);
+        self.shared.orders.register(&self.uid, &self.wakeup);
         let mut cause = "create";
         loop {
             let update = self.updates.borrow_and_update().clone();
@@ -125,9 +125,9 @@ impl Worker {
                 biased;
                 never = self.reporter.writer.run(&self.shared.source, &update.pod) => match never {},
                 outcome = self.executor.next() => outcome.note(&mut self.local, &mut self.errors),
-                finding = self.probes.next() => {
-                    finding.note(&mut self.local);
-                    self.report_findings(&update.pod);
+                probe_result = self.probes.next() => {
+                    probe_result.note(&mut self.local);
+                    self.report_probe_results(&update.pod);
                 }
                 changed = self.updates.changed() => {
                     if changed.is_err() {
@@ -135,7 +135,7 @@ impl Worker {
                     }
                     cause = "update";
                 }
-                () = self.poke.notified() => {}
+                () = self.wakeup.notified() => {}
                 () = tokio::time::sleep(wait) => {}
             }
         }
@@ -147,10 +147,10 @@ impl Worker {
             return RESYNC_EVERY;
         }
         if plan::has_ended(pod) || self.reporter.latest.as_deref().is_some_and(is_final) {
-            return self.stay_ended(pod).await;
+            return self.sync_terminal(pod).await;
         }
         if let Some(order) = self.shared.orders.of(&self.uid) {
-            return self.end_by_order(pod, &order).await;
+            return self.kill_on_request(pod, &order).await;
         }
         if deadline(pod).is_some_and(|left| left.is_zero()) {
             return self.end_over_deadline(pod).await;
@@ -162,8 +162,8 @@ impl Worker {
                 return AFTER_FAILURE;
             }
         };
-        self.follow_probes(pod, &observed, false);
-        self.follow_handler(pod, &observed);
+        self.sync_probes(pod, &observed, false);
+        self.resolve_handler(pod, &observed);
         self.actuate(pod, &observed).await;
         let mut plan =
             plan::plan(View { pod, observed: &observed, local: &self.local, now: now() });
@@ -178,7 +178,7 @@ impl Worker {
         let batches = Batch::split(pod, &observed, std::mem::take(&mut plan.steps));
         let pause = self.begin(pod, &observed, batches);
         plan.held.retain(|name, _| !self.executor.has(name));
-        self.announce_held(pod, &plan);
+        self.record_backoff_events(pod, &plan);
         let status = self.status(pod, &observed, false);
         let runs = observed.containers.iter().any(|it| it.state == RunState::Running);
         if is_terminal(status.phase.as_deref()) && !runs {
@@ -190,16 +190,16 @@ impl Worker {
     }
 
     /// Waits for `work`. Meanwhile the status is written, and follows the probes.
-    async fn attend<T>(&mut self, pod: &Pod, work: impl Future<Output = T>) -> T {
+    async fn while_reporting<T>(&mut self, pod: &Pod, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
             tokio::select! {
                 biased;
                 never = self.reporter.writer.run(&self.shared.source, pod) => match never {},
                 done = &mut work => return done,
-                finding = self.probes.next() => {
-                    finding.note(&mut self.local);
-                    self.report_findings(pod);
+                probe_result = self.probes.next() => {
+                    probe_result.note(&mut self.local);
+                    self.report_probe_results(pod);
                 }
             }
         }
@@ -208,12 +208,12 @@ impl Worker {
     /// The pod's sandboxes and containers, as plans and statuses are to see them.
     async fn observe(&mut self, pod: &Pod) -> Result<Observed, RuntimeError> {
         let (runtime, uid) = (self.shared.runtime.clone(), self.uid.clone());
-        let mut observed = self.attend(pod, runtime.observe(&uid)).await?;
+        let mut observed = self.while_reporting(pod, runtime.observe(&uid)).await?;
         // A simulated runtime forgets everything when its process ends.
         if let (Some(status), Some(_)) =
             (self.reporter.reported(pod).status(), &self.shared.volumes)
         {
-            recall::complete(&mut observed, status);
+            recover::complete(&mut observed, status);
         }
         self.executor.mask(&mut observed);
         Ok(observed)
@@ -236,7 +236,9 @@ impl Worker {
         let mut executor = std::mem::take(&mut self.executor);
         executor.cancel();
         while !executor.is_idle() {
-            self.attend(pod, executor.next()).await.note(&mut self.local, &mut self.errors);
+            self.while_reporting(pod, executor.next())
+                .await
+                .note(&mut self.local, &mut self.errors);
         }
         self.executor = executor;
     }
@@ -245,12 +247,12 @@ impl Worker {
     async fn actuate(&mut self, pod: &Pod, observed: &Observed) {
         let (shared, mut resize) = (self.shared.clone(), self.resize.clone());
         let mut local = Local { actuated: self.local.actuated.clone(), ..Local::default() };
-        self.attend(pod, resize.actuate(&shared, &mut local, pod, observed)).await;
+        self.while_reporting(pod, resize.actuate(&shared, &mut local, pod, observed)).await;
         (self.resize, self.local.actuated) = (resize, local.actuated);
     }
 
     /// Starts and stops probes to match the running containers.
-    fn follow_probes(&mut self, pod: &Pod, observed: &Observed, stopping: bool) {
+    fn sync_probes(&mut self, pod: &Pod, observed: &Observed, stopping: bool) {
         if !std::mem::replace(&mut self.adopted, true) {
             self.local.adopt(pod, observed);
         }
@@ -261,10 +263,10 @@ impl Worker {
     }
 
     /// Publishes what the probes have found, without asking the runtime.
-    fn report_findings(&mut self, pod: &Pod) {
+    fn report_probe_results(&mut self, pod: &Pod) {
         let is_probed = !plan::has_ended(pod) && !self.probes.is_empty();
         let Some(seen) = self.seen.take().filter(|_| is_probed) else { return };
-        self.follow_probes(pod, &seen, false);
+        self.sync_probes(pod, &seen, false);
         let status = self.status(pod, &seen, false);
         // The sync reports a terminal phase, after tearing down the volumes.
         if !is_terminal(status.phase.as_deref()) {
@@ -287,24 +289,28 @@ impl Worker {
     /// Controllers detach the volumes of a terminal pod, so the phase changes only after they are
     /// unmounted. The rest of the status does not wait.
     async fn publish_end(&mut self, pod: &Pod, status: PodStatus) {
-        let mut teardown = Box::pin(self.give_back_volumes());
-        if self.attend(pod, tokio::time::timeout(TEARDOWN_QUIET, &mut teardown)).await.is_err() {
+        let mut teardown = Box::pin(self.release_volumes());
+        if self
+            .while_reporting(pod, tokio::time::timeout(TEARDOWN_QUIET, &mut teardown))
+            .await
+            .is_err()
+        {
             let phase = self.reporter.reported(pod).status().and_then(|it| it.phase.clone());
             self.reporter.publish(pod, PodStatus { phase, ..status.clone() });
-            self.attend(pod, teardown).await;
+            self.while_reporting(pod, teardown).await;
         }
         self.reporter.publish(pod, status);
     }
 
     /// A pod that is Succeeded or Failed is never run again, whatever the runtime has.
-    async fn stay_ended(&mut self, pod: &Arc<Pod>) -> Duration {
+    async fn sync_terminal(&mut self, pod: &Arc<Pod>) -> Duration {
         self.probes.stop();
         self.halt(pod).await;
         if let Some(status) = self.reporter.latest.clone().filter(|_| !plan::has_ended(pod)) {
             self.reporter.writer.queue(status);
         }
         let (runtime, uid) = (self.shared.runtime.clone(), self.uid.clone());
-        let Ok(observed) = self.attend(pod, runtime.observe(&uid)).await else {
+        let Ok(observed) = self.while_reporting(pod, runtime.observe(&uid)).await else {
             return AFTER_FAILURE;
         };
         let mut steps = plan::stop_all(&observed);
@@ -316,13 +322,13 @@ impl Worker {
         let batches = if steps.is_empty() { Vec::new() } else { vec![Batch::whole(steps)] };
         let pause = self.begin(pod, &observed, batches);
         if self.executor.is_idle() {
-            let teardown = self.give_back_volumes();
-            self.attend(pod, teardown).await;
+            let teardown = self.release_volumes();
+            self.while_reporting(pod, teardown).await;
         }
         pause.unwrap_or(RESYNC_EVERY)
     }
 
-    fn give_back_volumes(&mut self) -> impl Future<Output = ()> + use<> {
+    fn release_volumes(&mut self) -> impl Future<Output = ()> + use<> {
         self.objects = None;
         let (shared, uid, mounter) = (self.shared.clone(), self.uid.clone(), self.mounter.take());
         async move {
@@ -338,7 +344,7 @@ impl Worker {
     }
 
     /// Says once that a container waits for its back-off.
-    fn announce_held(&mut self, pod: &Pod, plan: &Plan) {
+    fn record_backoff_events(&mut self, pod: &Pod, plan: &Plan) {
         let before = std::mem::replace(&mut self.held, plan.held.clone());
         for (name, why) in &plan.held {
             if before.contains_key(name) {
@@ -376,7 +382,7 @@ impl Worker {
 
     /// Finds the handler of an adopted sandbox while the API is there, and from the handler what
     /// `recursiveReadOnly: IfPossible` comes to.
-    fn follow_handler(&mut self, pod: &Arc<Pod>, observed: &Observed) {
+    fn resolve_handler(&mut self, pod: &Arc<Pod>, observed: &Observed) {
         if pod.spec.as_ref().is_none_or(|it| it.runtime_class_name.is_none()) {
             self.handler.get_or_init(String::new);
         }
@@ -386,11 +392,11 @@ impl Worker {
             self.local.recursive_read_only =
                 Some(features.is_some_and(|it| it.recursive_read_only));
         } else if self.handler_lookup.is_none() && observed.sandboxes.iter().any(|it| it.ready) {
-            let (launcher, pod, poke) = (self.launcher(), pod.clone(), self.poke.clone());
+            let (launcher, pod, wakeup) = (self.launcher(), pod.clone(), self.wakeup.clone());
             let lookup = tasks::spawn("pod-handler", async move {
                 if let Ok(handler) = launcher.runtime_handler(&pod).await {
                     launcher.handler.get_or_init(|| handler);
-                    poke.notify_one();
+                    wakeup.notify_one();
                 }
             });
             self.handler_lookup = Some(AbortOnDropHandle::new(lookup));
@@ -406,7 +412,8 @@ impl Worker {
         }
         // After a panic.
         self.mounter.take_if(|it| it.is_finished());
-        let start = || Mounter::start(self.shared.clone(), self.updates.clone(), self.poke.clone());
+        let start =
+            || Mounter::start(self.shared.clone(), self.updates.clone(), self.wakeup.clone());
         self.mounter.get_or_insert_with(start).places().is_some()
     }
 

@@ -136,14 +136,14 @@ impl Cri {
 
 type Labels = std::collections::HashMap<String, String>;
 
-/// Awaits a call for at most `patience`. `operation` is the kubelet's metric label.
+/// Awaits a call for at most `time_limit`. `operation` is the kubelet's metric label.
 async fn call<T>(
     operation: &'static str,
-    patience: Duration,
+    time_limit: Duration,
     answer: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T> {
     let began = kijabi_common::clock::now();
-    let answer = tokio::time::timeout(patience, answer).await;
+    let answer = tokio::time::timeout(time_limit, answer).await;
     crate::metrics::runtime_called(operation, began.elapsed(), !matches!(answer, Ok(Ok(_))));
     match answer {
         Ok(Ok(response)) => Ok(response.into_inner()),

@@ -7,7 +7,7 @@ use tonic::transport::Channel;
 
 use crate::limits::{PULL_MAX, RUNTIME_CALL_MAX};
 
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const POLL_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Clone, PartialEq, Message)]
 struct Downloads {
@@ -46,9 +46,9 @@ async fn downloads(channel: Channel) -> Option<Vec<(String, i64)>> {
 async fn unchanged<T: PartialEq, F: Future<Output = Option<T>>>(mut look: impl FnMut() -> F) {
     let (mut last, mut still) = (None, Duration::ZERO);
     while still < PULL_MAX {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_PERIOD).await;
         let now = look().await;
-        still = if now.is_some() && now == last { still + LOOK_EVERY } else { Duration::ZERO };
+        still = if now.is_some() && now == last { still + POLL_PERIOD } else { Duration::ZERO };
         last = now;
     }
 }

@@ -8,7 +8,7 @@ use kijabi_common::metrics::{self, Component};
 use kube::ResourceExt as _;
 use serde_json::json;
 
-use super::figures::{JSON, PROMETHEUS};
+use super::resource_usage::{JSON, PROMETHEUS};
 use super::{Body, text};
 use crate::KUBELET_VERSION;
 use crate::limits::LEASE_SECONDS;
@@ -18,7 +18,7 @@ use crate::runtime::RunState;
 use crate::volume::{Space, Volumes};
 
 /// How the names of the metrics of roles, tasks and caches begin.
-const OF_PROCESS: [&str; 3] = ["kijabi_role_", "kijabi_task_", "kijabi_client_"];
+const PROCESS_PREFIXES: [&str; 3] = ["kijabi_role_", "kijabi_task_", "kijabi_client_"];
 
 fn document(content_type: HeaderValue, body: String) -> Response<Body> {
     let mut response = text(StatusCode::OK, body);
@@ -108,7 +108,7 @@ pub(super) async fn metrics(shared: &Shared) -> Response<Body> {
     }
     let mut families = Component::Kubelet.gather();
     // A worker has no API server that would show these.
-    let is_of_process = |name: &str| OF_PROCESS.iter().any(|prefix| name.starts_with(prefix));
+    let is_of_process = |name: &str| PROCESS_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
     families.extend(prometheus::gather().into_iter().filter(|it| is_of_process(it.name())));
     out.push_str(&metrics::text(&families));
     document(PROMETHEUS, out)

@@ -6,8 +6,8 @@
 
 mod admin;
 mod auth;
-mod figures;
 mod introspection;
+mod resource_usage;
 mod rotation;
 mod slots;
 mod streams;
@@ -48,7 +48,7 @@ use crate::runtime::{Container, Observed, RunState};
 use crate::{Error, ServerConfig, components, time};
 
 /// Log chunks that are buffered per client.
-const LOG_PIECES_MAX: usize = 64;
+const LOG_CHUNKS_MAX: usize = 64;
 /// How long a followed log believes the pod's status that its container runs. Many followers would
 /// overload the runtime if each kept asking it, but the status lags while the pod's worker is busy.
 const STATUS_TRUSTED_FOR: std::time::Duration = std::time::Duration::from_secs(30);
@@ -112,7 +112,7 @@ impl Bound {
                 let handshake = tokio::time::timeout(HANDSHAKE_MAX, acceptor.accept(stream)).await;
                 let Ok(Ok(stream)) = handshake else { return };
                 let client = tls::client(stream.get_ref().1);
-                converse(stream, move |request| {
+                serve_connection(stream, move |request| {
                     let (shared, auth, client) = (shared.clone(), auth.clone(), client.clone());
                     let (connection, admin) = (connection.clone(), admin.clone());
                     async move { admit(&shared, &auth, admin, client, &connection, request).await }
@@ -127,7 +127,7 @@ impl Bound {
 }
 
 /// Answers a connection's requests until it ends, or sends none for too long.
-async fn converse<S, F, A>(stream: S, answer: F)
+async fn serve_connection<S, F, A>(stream: S, answer: F)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Fn(Request<Incoming>) -> A,
@@ -219,7 +219,7 @@ async fn answer(
             streams::ports(shared, namespace, pod, request).await
         }
         (&Method::GET, ["stats", "summary"] | ["metrics", "resource" | "cadvisor"]) => {
-            figures::answer(shared, &path, request.uri().query().unwrap_or_default()).await
+            resource_usage::answer(shared, &path, request.uri().query().unwrap_or_default()).await
         }
         (method, ["healthz" | "pods" | "containerLogs" | "stats" | "metrics", ..])
             if method != Method::GET =>
@@ -373,7 +373,7 @@ fn stream_log<E: Future<Output = bool> + Send>(
     options: LogOptions,
     ended: impl FnMut() -> E + Send + 'static,
 ) -> Response<Body> {
-    let (sender, pieces) = mpsc::channel(LOG_PIECES_MAX);
+    let (sender, pieces) = mpsc::channel(LOG_CHUNKS_MAX);
     kijabi_common::tasks::spawn("log-reader", async move {
         if let Err(error) = logs::read(path.clone(), options, sender, ended).await {
             tracing::debug!(path = %path.display(), %error, "a log could not be read");
@@ -415,7 +415,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_says_nothing_ends() {
         let (mut client, server) = tokio::io::duplex(64);
-        let serving = converse(server, |_request| async { text(StatusCode::OK, "ok") });
+        let serving = serve_connection(server, |_request| async { text(StatusCode::OK, "ok") });
         let mut got = Vec::new();
         let (read, ()) = tokio::join!(client.read_to_end(&mut got), serving);
         assert_eq!(read.unwrap(), 0);

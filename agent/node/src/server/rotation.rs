@@ -43,9 +43,9 @@ pub(crate) async fn rotate_logs(shared: Arc<Shared>, shutdown: Shutdown) {
         }
         listed_at = clock::now();
         for (uid, pod) in shared.runtime.list().await.unwrap_or_default() {
-            let folder = volumes.log_folder(&pod.namespace, &pod.name, &uid);
+            let dir = volumes.log_folder(&pod.namespace, &pod.name, &uid);
             for it in pod.observed.containers.iter().filter(|it| it.state == RunState::Running) {
-                let path = folder.join(&it.name).join(format!("{}.log", it.attempt));
+                let path = dir.join(&it.name).join(format!("{}.log", it.attempt));
                 if let Err(error) = rotate(&shared, &it.id, &path).await {
                     tracing::warn!(path = %path.display(), %error, "cannot rotate a container's log");
                 }
@@ -57,11 +57,10 @@ pub(crate) async fn rotate_logs(shared: Arc<Shared>, shutdown: Shutdown) {
 fn has_full_log(volumes: &Volumes, pod: &Pod, settings: &Settings) -> bool {
     let (Some(status), Some(uid)) = (&pod.status, &pod.metadata.uid) else { return false };
     let Key { namespace, name } = Key::of(pod);
-    let folder = volumes.log_folder(&namespace, &name, uid);
+    let dir = volumes.log_folder(&namespace, &name, uid);
     let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    all.filter(|it| it.state.as_ref().is_some_and(|state| state.running.is_some())).any(|it| {
-        is_full(&folder.join(&it.name).join(format!("{}.log", it.restart_count)), settings)
-    })
+    all.filter(|it| it.state.as_ref().is_some_and(|state| state.running.is_some()))
+        .any(|it| is_full(&dir.join(&it.name).join(format!("{}.log", it.restart_count)), settings))
 }
 
 fn is_full(log: &Path, settings: &Settings) -> bool {
@@ -106,12 +105,12 @@ fn move_aside(path: &Path, now_ms: u64, files_max: usize) -> std::io::Result<Pat
 
 /// The rotated files, oldest first.
 fn rotated(path: &Path) -> Vec<PathBuf> {
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name().and_then(|it| it.to_str()))
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name().and_then(|it| it.to_str()))
     else {
         return Vec::new();
     };
     let prefix = format!("{name}.");
-    let mut files: Vec<(u64, PathBuf)> = std::fs::read_dir(folder)
+    let mut files: Vec<(u64, PathBuf)> = std::fs::read_dir(dir)
         .into_iter()
         .flatten()
         .flatten()
@@ -143,8 +142,8 @@ mod tests {
 
     #[test]
     fn a_file_that_grew_too_much_does_not_stay() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("0.log");
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("0.log");
         for (stamp, size) in [(1, 1), (2, 10 << 30), (3, 2)] {
             let file = std::fs::File::create(&log).unwrap();
             file.set_len(size).unwrap();
@@ -157,8 +156,8 @@ mod tests {
 
     #[test]
     fn the_newest_files_are_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("0.log");
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("0.log");
         for stamp in 1..=9 {
             std::fs::write(&log, format!("{stamp}")).unwrap();
             move_aside(&log, stamp, 5).unwrap();

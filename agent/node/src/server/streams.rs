@@ -21,7 +21,7 @@ use crate::runtime::stream::{self, Streams};
 use crate::runtime::{Observed, RunState, RuntimeError};
 
 /// Headers that are not forwarded.
-const OF_CONNECTION: [HeaderName; 3] =
+const HOP_HEADERS: [HeaderName; 3] =
     [header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
 
 /// `exec` and `attach`: a process in a container and its streams.
@@ -196,7 +196,7 @@ async fn ask(
         url.path_and_query().ok_or("the runtime's URL has no path")?.as_str().parse()?;
     let headers = forwarded.headers_mut();
     headers.clone_from(request.headers());
-    for name in OF_CONNECTION {
+    for name in HOP_HEADERS {
         headers.remove(name);
     }
     headers.insert(header::HOST, authority.as_str().parse()?);

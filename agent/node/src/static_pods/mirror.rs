@@ -19,8 +19,8 @@ use serde_json::json;
 use super::bind;
 use crate::api::{ApiError, ObjectSource};
 use crate::components::{self, Run};
-use crate::known::Known;
-use crate::known::mirrors::COMPONENT_IMAGE;
+use crate::pod_manager::Known;
+use crate::pod_manager::mirrors::COMPONENT_IMAGE;
 use crate::pod_state::{is_ready, is_static};
 use crate::time;
 

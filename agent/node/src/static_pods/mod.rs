@@ -71,7 +71,7 @@ impl Manifests {
             match decode(&bytes).and_then(|text| parse(&text, node)) {
                 Ok(parsed) => *pod = Some(Arc::new(parsed)),
                 Err(error) => {
-                    tracing::error!(file = %path.display(), error = error.to_string(), "invalid static pod")
+                    tracing::error!(file = %path.display(), error = error.to_string(), "invalid static pod");
                 }
             }
             *known = bytes;

@@ -92,17 +92,17 @@ impl Groups {
 
     /// A process of a group.
     pub fn process(&self, group: &str) -> Option<u32> {
-        let folder = if self.unified { self.root.clone() } else { self.root.join("memory") };
-        let file = folder.join(group.trim_start_matches('/')).join("cgroup.procs");
+        let dir = if self.unified { self.root.clone() } else { self.root.join("memory") };
+        let file = dir.join(group.trim_start_matches('/')).join("cgroup.procs");
         std::fs::read_to_string(file).ok()?.lines().next()?.parse().ok()
     }
 
     fn usage_v2(&self, group: &str) -> Option<Usage> {
-        let folder = self.root.join(group);
-        let cpu = table(&folder.join("cpu.stat"))?;
-        let memory = table(&folder.join("memory.stat")).unwrap_or_default();
-        let events = table(&folder.join("memory.events")).unwrap_or_default();
-        let number = |file: &str| number(&folder.join(file));
+        let dir = self.root.join(group);
+        let cpu = table(&dir.join("cpu.stat"))?;
+        let memory = table(&dir.join("memory.stat")).unwrap_or_default();
+        let events = table(&dir.join("memory.events")).unwrap_or_default();
+        let number = |file: &str| number(&dir.join(file));
         let current = number("memory.current").unwrap_or_default();
         Some(Usage {
             cpu_nanos: cpu.get("usage_usec") * 1_000,
@@ -122,16 +122,16 @@ impl Groups {
             major_page_faults: memory.get("pgmajfault"),
             tasks: number("pids.current").unwrap_or_default(),
             oom_kills: events.get("oom_kill"),
-            pressure: Pressure::read(|name| folder.join(format!("{name}.pressure"))),
+            pressure: Pressure::read(|name| dir.join(format!("{name}.pressure"))),
         })
     }
 
     fn usage_v1(&self, group: &str) -> Option<Usage> {
-        let folder = |controller: &str| self.root.join(controller).join(group);
-        let (accounting, memory) = (folder("cpuacct"), folder("memory"));
+        let dir = |controller: &str| self.root.join(controller).join(group);
+        let (accounting, memory) = (dir("cpuacct"), dir("memory"));
         let cpu_nanos = number(&accounting.join("cpuacct.usage"))?;
         let ticks = table(&accounting.join("cpuacct.stat")).unwrap_or_default();
-        let quota = table(&folder("cpu").join("cpu.stat")).unwrap_or_default();
+        let quota = table(&dir("cpu").join("cpu.stat")).unwrap_or_default();
         let pages = table(&memory.join("memory.stat")).unwrap_or_default();
         let killed = table(&memory.join("memory.oom_control")).unwrap_or_default();
         let current = number(&memory.join("memory.usage_in_bytes")).unwrap_or_default();
@@ -152,7 +152,7 @@ impl Groups {
             memory_limit: limit.filter(|bytes| *bytes < NO_LIMIT_V1),
             page_faults: pages.get("total_pgfault"),
             major_page_faults: pages.get("total_pgmajfault"),
-            tasks: number(&folder("pids").join("pids.current")).unwrap_or_default(),
+            tasks: number(&dir("pids").join("pids.current")).unwrap_or_default(),
             oom_kills: killed.get("oom_kill"),
             pressure: Pressure::default(),
         })

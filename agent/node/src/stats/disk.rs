@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{Disks, Measured};
+use super::{Disks, StatsSources};
 use crate::limits::DISK_ENTRIES_MAX;
 pub use crate::runtime::DiskUse;
 use crate::runtime::RunState;
@@ -38,27 +38,27 @@ impl PodDisk {
 }
 
 /// The directories of a pod that are counted.
-struct Folders {
+struct PodDirs {
     uid: String,
     volumes: PathBuf,
     logs: PathBuf,
 }
 
 /// Counts for all pods of the node.
-pub(super) async fn measure(node: Measured<'_>) -> Disks {
+pub(super) async fn measure(node: StatsSources<'_>) -> Disks {
     let Some(volumes) = node.volumes else { return Disks::new() };
     let written = node.runtime.written().await.unwrap_or_default();
     let records = node.runtime.list().await.unwrap_or_default();
-    let folders: Vec<Folders> = records
+    let folders: Vec<PodDirs> = records
         .iter()
-        .map(|(uid, pod)| Folders {
+        .map(|(uid, pod)| PodDirs {
             uid: uid.clone(),
             volumes: volumes.pod_folder(uid).join("volumes/kubernetes.io~empty-dir"),
             logs: volumes.log_folder(&pod.namespace, &pod.name, uid),
         })
         .collect();
     let counted = kijabi_common::tasks::blocking(move || {
-        let count = |it: Folders| {
+        let count = |it: PodDirs| {
             let (volumes, logs) = (each(&it.volumes), each(&it.logs));
             (it.uid, PodDisk { volumes, logs, written: BTreeMap::new() })
         };
@@ -75,11 +75,11 @@ pub(super) async fn measure(node: Measured<'_>) -> Disks {
 }
 
 /// The usage of each subdirectory, except those in memory.
-fn each(folder: &Path) -> BTreeMap<String, DiskUse> {
-    let Ok(device) = std::fs::metadata(folder).map(|it| it.dev()) else {
+fn each(dir: &Path) -> BTreeMap<String, DiskUse> {
+    let Ok(device) = std::fs::metadata(dir).map(|it| it.dev()) else {
         return BTreeMap::new();
     };
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.metadata().is_ok_and(|it| it.dev() == device))
         .filter_map(|entry| Some((entry.file_name().into_string().ok()?, usage(&entry.path()))))
@@ -92,8 +92,8 @@ pub fn usage(path: &Path) -> DiskUse {
     let mut sum = DiskUse { bytes: top.blocks() * BLOCK, inodes: 1 };
     let mut linked = BTreeSet::new();
     let mut folders = if top.is_dir() { vec![path.to_owned()] } else { Vec::new() };
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    while let Some(dir) = folders.pop() {
+        for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
             // Of the entry itself: links are not followed.
             let Ok(found) = entry.metadata() else { continue };
             let is_known = !found.is_dir() && found.nlink() > 1 && !linked.insert(found.ino());
@@ -118,13 +118,13 @@ mod tests {
 
     #[test]
     fn hard_links_are_counted_once_and_links_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         std::fs::create_dir_all(path("a/b")).unwrap();
         std::fs::write(path("a/b/f"), vec![1; 100_000]).unwrap();
         std::fs::hard_link(path("a/b/f"), path("a/g")).unwrap();
         std::os::unix::fs::symlink("/usr", path("a/usr")).unwrap();
-        let found = each(folder.path());
+        let found = each(dir.path());
         assert_eq!(found["a"].inodes, 4);
         assert!((100_000..200_000).contains(&found["a"].bytes), "{found:?}");
         assert_eq!(usage(&path("none")), DiskUse::default());

@@ -23,23 +23,23 @@ use self::disk::PodDisk;
 pub(crate) use self::host::Interface;
 pub(crate) use self::prometheus::{cadvisor, resource};
 pub(crate) use self::summary::summary;
-use crate::known::Known;
+use crate::pod_manager::Known;
 use crate::runtime::{PodRecord, RunState, Runtime, RuntimeError};
 use crate::volume::Volumes;
 use crate::{pod_resources, time};
 
 /// How long a sample is cached.
-const FRESH: Duration = Duration::from_secs(5);
+const SAMPLE_TTL: Duration = Duration::from_secs(5);
 /// The oldest sample that a rate is counted from.
 const BEFORE_MAX: Duration = Duration::from_secs(120);
 /// How long the first rates are measured.
 const FIRST_RATE: Duration = Duration::from_millis(500);
 /// The longest time for which disk usage is cached.
-const DISK_FRESH: Duration = Duration::from_secs(60);
+const DISK_TTL: Duration = Duration::from_secs(60);
 
 /// Usage counters with the CPU rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counted {
+pub(crate) struct Counters {
     pub(crate) usage: Usage,
     /// CPU usage since the previous sample.
     pub(crate) nano_cores: Option<u64>,
@@ -55,7 +55,7 @@ pub(crate) struct ContainerSample {
     pub(crate) group: String,
     /// Nanoseconds since the epoch.
     pub(crate) created_at: i64,
-    pub(crate) counted: Counted,
+    pub(crate) counted: Counters,
 }
 
 /// One pod that runs.
@@ -67,7 +67,7 @@ pub(crate) struct PodSample {
     pub(crate) group: String,
     /// Nanoseconds since the epoch.
     pub(crate) created_at: i64,
-    pub(crate) counted: Counted,
+    pub(crate) counted: Counters,
     /// Its network interfaces; none with the host's network.
     pub(crate) network: Vec<Interface>,
     /// Its containers, the sandbox first.
@@ -79,7 +79,7 @@ pub(crate) struct PodSample {
 pub(crate) struct Sample {
     pub(crate) at: Timestamp,
     taken: Instant,
-    pub(crate) node: Counted,
+    pub(crate) node: Counters,
     pub(crate) network: Vec<Interface>,
     pub(crate) pods: Vec<PodSample>,
 }
@@ -92,7 +92,7 @@ pub(crate) type Transfers = BTreeMap<String, Vec<(String, block_io::Transfers)>>
 
 /// The node whose pods are measured.
 #[derive(Clone, Copy)]
-pub(crate) struct Measured<'a> {
+pub(crate) struct StatsSources<'a> {
     pub(crate) runtime: &'a dyn Runtime,
     pub(crate) known: &'a Known,
     /// The cgroup above all pods.
@@ -110,10 +110,10 @@ pub struct Stats {
 
 impl Stats {
     /// A sample that is at most a few seconds old.
-    pub(crate) async fn sample(&self, node: Measured<'_>) -> Result<Arc<Sample>, RuntimeError> {
+    pub(crate) async fn sample(&self, node: StatsSources<'_>) -> Result<Arc<Sample>, RuntimeError> {
         // Concurrent callers wait here and share the result.
         let mut last = self.last.lock().await;
-        if let Some(sample) = last.as_ref().filter(|it| it.taken.elapsed() < FRESH) {
+        if let Some(sample) = last.as_ref().filter(|it| it.taken.elapsed() < SAMPLE_TTL) {
             return Ok(sample.clone());
         }
         let before = last.clone().filter(|it| it.taken.elapsed() < BEFORE_MAX);
@@ -154,7 +154,7 @@ impl Stats {
     }
 
     /// What pods have written to the disk, at most a minute ago.
-    pub(crate) async fn disks(&self, node: Measured<'_>) -> Arc<Disks> {
+    pub(crate) async fn disks(&self, node: StatsSources<'_>) -> Arc<Disks> {
         let mut last = self.disks.lock().await;
         if let Some((_, disks)) = last.as_ref().filter(|(expiry, _)| clock::now() < *expiry) {
             return disks.clone();
@@ -162,7 +162,7 @@ impl Stats {
         let begun = clock::now();
         let disks = Arc::new(disk::measure(node).await);
         // Small volumes are cheap to measure, so one that fills up is noticed soon.
-        let lifetime = (begun.elapsed() * 50).clamp(FRESH, DISK_FRESH);
+        let lifetime = (begun.elapsed() * 50).clamp(SAMPLE_TTL, DISK_TTL);
         *last = Some((clock::now() + lifetime, disks.clone()));
         disks
     }
@@ -170,7 +170,7 @@ impl Stats {
     /// Takes a new sample, with rates if there is one `before`.
     pub(crate) async fn take(
         &self,
-        node: Measured<'_>,
+        node: StatsSources<'_>,
         before: Option<&Arc<Sample>>,
     ) -> Result<Sample, RuntimeError> {
         let records = node.runtime.list().await?;
@@ -244,7 +244,7 @@ fn count(groups: &Groups, mut pods: Vec<PodSample>, before: Option<&Sample>) -> 
             let elapsed = if is_new { elapsed.min(age.max(0) as u64) } else { elapsed };
             known.or(is_new.then_some(0)).map(|nanos| (nanos, elapsed))
         });
-        Counted {
+        Counters {
             usage,
             nano_cores: since.and_then(|(old, time)| rate(old, usage.cpu_nanos, time)),
         }

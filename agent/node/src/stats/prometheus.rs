@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::{ContainerSample, Counted, PodSample, Sample, Transfers};
+use super::{ContainerSample, Counters, PodSample, Sample, Transfers};
 
 /// A series' name, type, help text and value.
-type Series = (&'static str, &'static str, &'static str, fn(&Counted) -> f64);
+type Series = (&'static str, &'static str, &'static str, fn(&Counters) -> f64);
 
 const NANO: f64 = 1e-9;
 
@@ -126,7 +126,7 @@ pub(crate) fn resource(sample: &Sample) -> String {
 }
 
 /// The series of pressure, for the groups that have it.
-fn pressure<const N: usize>(text: &mut Text, groups: &[([(&str, &str); N], &Counted)], at: i64) {
+fn pressure<const N: usize>(text: &mut Text, groups: &[([(&str, &str); N], &Counters)], at: i64) {
     for (index, resource) in ["cpu", "memory", "io"].into_iter().enumerate() {
         for (word, who) in [("waiting", "some"), ("stalled", "all")] {
             let name = format!("container_pressure_{resource}_{word}_seconds_total");

@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 
 use super::cgroup::Usage;
 use super::disk::{DiskUse, PodDisk};
-use super::{Counted, Disks, Interface, PodSample, Sample};
+use super::{Counters, Disks, Interface, PodSample, Sample};
 use crate::time;
 
 /// The capacity and usage of a file system.
-struct Room {
+struct FsStats {
     available: u64,
     capacity: u64,
     used: u64,
@@ -18,7 +18,7 @@ struct Room {
     inodes: u64,
 }
 
-impl Room {
+impl FsStats {
     fn at(path: &Path) -> Option<Self> {
         let found = rustix::fs::statvfs(path).ok()?;
         Some(Self {
@@ -53,7 +53,7 @@ pub(crate) fn summary(
     disks: Option<&Disks>,
 ) -> Value {
     let at = sample.at.to_string();
-    let room = disks.and(data).and_then(Room::at);
+    let fs_stats = disks.and(data).and_then(FsStats::at);
     let mut of_node = json!({
         "nodeName": node,
         "startTime": started(0),
@@ -62,30 +62,30 @@ pub(crate) fn summary(
         "swap": swap(&at, &sample.node.usage),
     });
     add_pressure(&mut of_node, &at, &sample.node.usage);
-    if let Some(room) = &room {
-        let whole = |it: &Room| {
+    if let Some(fs_stats) = &fs_stats {
+        let whole = |it: &FsStats| {
             it.with(
                 &at,
                 DiskUse { bytes: it.used, inodes: it.inodes.saturating_sub(it.inodes_free) },
             )
         };
-        let images = whole(Room::at(images).as_ref().unwrap_or(room));
+        let images = whole(FsStats::at(images).as_ref().unwrap_or(fs_stats));
         of_node["network"] = network(&at, &sample.network);
         of_node["runtime"] = json!({"imageFs": images, "containerFs": images});
-        of_node["fs"] = whole(room);
+        of_node["fs"] = whole(fs_stats);
     }
     let pods: Vec<Value> = sample
         .pods
         .iter()
         .map(|pod| {
             let disk = disks.map(|them| them.get(&pod.uid).cloned().unwrap_or_default());
-            pod_item(&at, pod, room.as_ref().zip(disk.as_ref()))
+            pod_item(&at, pod, fs_stats.as_ref().zip(disk.as_ref()))
         })
         .collect();
     json!({"node": of_node, "pods": pods})
 }
 
-fn pod_item(at: &str, pod: &PodSample, disk: Option<(&Room, &PodDisk)>) -> Value {
+fn pod_item(at: &str, pod: &PodSample, disk: Option<(&FsStats, &PodDisk)>) -> Value {
     let containers: Vec<Value> = pod
         .containers
         .iter()
@@ -99,12 +99,12 @@ fn pod_item(at: &str, pod: &PodSample, disk: Option<(&Room, &PodDisk)>) -> Value
                 "swap": swap(at, &it.counted.usage),
             });
             add_pressure(&mut item, at, &it.counted.usage);
-            if let Some((room, disk)) = disk {
+            if let Some((fs_stats, disk)) = disk {
                 let used = |them: &std::collections::BTreeMap<String, DiskUse>| {
                     them.get(&it.name).copied().unwrap_or_default()
                 };
-                item["rootfs"] = room.with(at, used(&disk.written));
-                item["logs"] = room.with(at, used(&disk.logs));
+                item["rootfs"] = fs_stats.with(at, used(&disk.written));
+                item["logs"] = fs_stats.with(at, used(&disk.logs));
             }
             item
         })
@@ -119,17 +119,17 @@ fn pod_item(at: &str, pod: &PodSample, disk: Option<(&Room, &PodDisk)>) -> Value
         "process_stats": {"process_count": pod.counted.usage.tasks},
     });
     add_pressure(&mut item, at, &pod.counted.usage);
-    if let Some((room, disk)) = disk {
+    if let Some((fs_stats, disk)) = disk {
         if !pod.network.is_empty() {
             item["network"] = network(at, &pod.network);
         }
         let volumes = disk.volumes.iter().map(|(name, used)| {
-            let mut volume = room.with(at, *used);
+            let mut volume = fs_stats.with(at, *used);
             volume["name"] = name.as_str().into();
             volume
         });
         item["volume"] = volumes.collect();
-        item["ephemeral-storage"] = room.with(at, disk.total());
+        item["ephemeral-storage"] = fs_stats.with(at, disk.total());
     }
     item
 }
@@ -145,7 +145,7 @@ fn started(nanos: i64) -> String {
     time::time(at).0.to_string()
 }
 
-fn cpu(at: &str, counted: &Counted) -> Value {
+fn cpu(at: &str, counted: &Counters) -> Value {
     let mut cpu = json!({"time": at, "usageCoreNanoSeconds": counted.usage.cpu_nanos});
     if let Some(rate) = counted.nano_cores {
         cpu["usageNanoCores"] = rate.into();

@@ -31,9 +31,9 @@ use crate::time;
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(200), max: Duration::from_secs(60) };
 /// The wait after a refusal, and the delay from which a refresh counts as overdue.
-const PATIENCE: Duration = Duration::from_secs(600);
+const LONG_RETRY: Duration = Duration::from_secs(600);
 /// A request that is not answered in this time is replaced.
-const ANSWER_MAX: Duration = Duration::from_secs(1_800);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// How often the wall clock is compared with a certificate's times: it may jump.
 const CLOCK_POLL: Duration = Duration::from_secs(30);
 
@@ -88,7 +88,7 @@ impl Issuer {
     /// Repeats its events, which expire sooner than an outage may end.
     async fn warn_of_delay(&self, expiry: Option<Timestamp>) -> std::convert::Infallible {
         loop {
-            sleep(PATIENCE).await;
+            sleep(LONG_RETRY).await;
             match expiry {
                 Some(at) if at <= time::now() => {
                     self.warn("CertificateExpired", "PodCertificate expired");
@@ -114,15 +114,15 @@ impl Issuer {
                 Ok(key) => break key,
                 Err(why) => failed(why.to_string()),
             }
-            sleep(PATIENCE).await;
+            sleep(LONG_RETRY).await;
         };
         loop {
-            let answer = timeout(ANSWER_MAX, self.request(&key)).await;
+            let answer = timeout(REPLY_TIMEOUT, self.request(&key)).await;
             let (why, wait) =
                 match answer.unwrap_or_else(|_| Err("the signer did not answer".into())) {
                     Ok(answer) => match self.credential(&key, &answer) {
                         Ok(credential) => return (credential, answer.status.unwrap_or_default()),
-                        Err(why) => (why, PATIENCE),
+                        Err(why) => (why, LONG_RETRY),
                     },
                     Err(why) => (why, retries.failed()),
                 };

@@ -66,5 +66,5 @@ async fn rotation_goes_on_after_a_restart_a_lost_request_and_a_denial() {
     assert!(next().await.unwrap_err().contains("was denied, reason=\"Why\""));
     let denied = clock::now();
     assert_ne!(next().await.unwrap(), first, "each certificate has a key of its own");
-    assert!(denied.elapsed() >= PATIENCE);
+    assert!(denied.elapsed() >= LONG_RETRY);
 }

@@ -14,7 +14,7 @@ use kijabi_client::Key;
 use kijabi_client::volumes::{claim_name, is_bound_to, is_made_for, volume_of};
 use parking_lot::Mutex;
 
-use super::census::{Census, Found, InUse};
+use super::inventory::{Found, InUse, Inventory};
 use super::local_path::{LocalPath, enforced_bytes};
 use super::sized::SizedVolume;
 use super::{Space, blocking, csi, expand, host_path, is_mounted, on_user_path, ownership};
@@ -25,7 +25,7 @@ use crate::pod_dirs::{DISK_IMAGES, LOCAL, NFS, PodDir};
 
 /// The retry delay. The node authorizer allows reading a claim only once it has seen a pod here
 /// that uses it.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Holds a marker for each volume whose `fsGroup` was applied. Relative to a pod's directory.
 const OWNED: &str = "owned-volumes";
@@ -36,7 +36,7 @@ pub(super) struct Claims {
     ready: Arc<Mutex<BTreeMap<(String, String), Ready>>>,
     local_path: LocalPath,
     pub(super) drivers: Drivers,
-    pub(super) census: Arc<Census>,
+    pub(super) inventory: Arc<Inventory>,
 }
 
 /// A volume that has been set up for a pod.
@@ -49,20 +49,20 @@ enum Ready {
 }
 
 /// The storage that backs a volume.
-enum Behind {
-    Folder(PathBuf),
+enum Backing {
+    Directory(PathBuf),
     /// A `local-path` volume with a size, and its claim.
     Sized(PathBuf, Key),
     Device(PathBuf),
     HostPath(HostPathVolumeSource),
     Nfs(NFSVolumeSource, Vec<String>),
-    Csi(Box<csi::Wanted>),
+    Csi(Box<csi::VolumeSpec>),
 }
 
-impl Behind {
+impl Backing {
     fn found(&self, pod: &Pod, volume: &Volume) -> Found {
         let (plugin, is_measured) = match self {
-            Self::Folder(_) | Self::Sized(..) => ("local-volume".to_owned(), true),
+            Self::Directory(_) | Self::Sized(..) => ("local-volume".to_owned(), true),
             Self::Device(_) => ("local-volume".to_owned(), false),
             Self::HostPath(_) => ("host-path".to_owned(), false),
             Self::Nfs(..) => ("nfs".to_owned(), true),
@@ -77,7 +77,7 @@ impl Behind {
 
 impl Claims {
     pub(super) fn new(local_path: LocalPath, drivers: Drivers) -> Self {
-        Self { ready: Arc::default(), local_path, drivers, census: Arc::default() }
+        Self { ready: Arc::default(), local_path, drivers, inventory: Arc::default() }
     }
 
     /// Whether this module handles the volume.
@@ -89,7 +89,7 @@ impl Claims {
     }
 
     /// The usage of a volume as its CSI driver reports it; `None` if it has no driver that does.
-    pub(super) async fn ask_driver(&self, volume: &InUse) -> Option<anyhow::Result<Space>> {
+    pub(super) async fn driver_stats(&self, volume: &InUse) -> Option<anyhow::Result<Space>> {
         let key = (volume.pod_uid.clone(), volume.name.clone());
         let ready = self.ready.lock().get(&key).cloned();
         let Some(Ready::Csi(published, _)) = ready else { return None };
@@ -99,7 +99,7 @@ impl Claims {
     }
 
     /// Tears down a pod's volumes.
-    pub(super) async fn give_back(&self, uid: &str) -> anyhow::Result<()> {
+    pub(super) async fn release_all(&self, uid: &str) -> anyhow::Result<()> {
         csi::unmount(&self.drivers, uid).await?;
         self.ready.lock().retain(|(of, _), _| of != uid);
         Ok(())
@@ -110,7 +110,7 @@ impl Claims {
         &self,
         pod: &Pod,
         volume: &Volume,
-        folder: &PodDir,
+        dir: &PodDir,
         source: &dyn ObjectSource,
     ) -> anyhow::Result<PathBuf> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
@@ -119,7 +119,7 @@ impl Claims {
         let is_new = known.is_none();
         let mut ready = match known {
             Some(ready) => ready,
-            None => Box::pin(self.set_up(pod, volume, folder, source)).await?,
+            None => Box::pin(self.set_up(pod, volume, dir, source)).await?,
         };
         let place = match &mut ready {
             Ready::Path(path) => path.clone(),
@@ -148,44 +148,44 @@ impl Claims {
         &self,
         pod: &Pod,
         volume: &Volume,
-        folder: &PodDir,
+        dir: &PodDir,
         source: &dyn ObjectSource,
     ) -> anyhow::Result<Ready> {
         let own = volume.name.clone();
-        let (name, behind) = match volume {
-            Volume { nfs: Some(nfs), .. } => (own, Behind::Nfs(nfs.clone(), Vec::new())),
+        let (name, backing) = match volume {
+            Volume { nfs: Some(nfs), .. } => (own, Backing::Nfs(nfs.clone(), Vec::new())),
             Volume { csi: Some(inline), .. } => {
-                (own, Behind::Csi(Box::new(csi::Wanted::inline(pod, &volume.name, inline))))
+                (own, Backing::Csi(Box::new(csi::VolumeSpec::inline(pod, &volume.name, inline))))
             }
             _ => self.find(pod, volume, source).await?,
         };
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        self.census.wanted(uid, &volume.name, behind.found(pod, volume));
-        let place = match behind {
-            Behind::HostPath(host) => {
+        self.inventory.wanted(uid, &volume.name, backing.found(pod, volume));
+        let place = match backing {
+            Backing::HostPath(host) => {
                 on_user_path(host.path.clone().into(), move |_| host_path(&host)).await?
             }
-            Behind::Device(path) => path,
-            Behind::Folder(path) => {
-                let path = give_to_group(pod, volume, path, folder).await?;
-                show(folder, path, Path::new(LOCAL).join(name)).await?
+            Backing::Device(path) => path,
+            Backing::Directory(path) => {
+                let path = apply_fs_group(pod, volume, path, dir).await?;
+                show(dir, path, Path::new(LOCAL).join(name)).await?
             }
-            Behind::Sized(path, claim) => {
+            Backing::Sized(path, claim) => {
                 let usual = Path::new(LOCAL).join(name);
-                let target = folder.mount_point(&usual, &Path::new(DISK_IMAGES).join(&volume.name));
+                let target = dir.mount_point(&usual, &Path::new(DISK_IMAGES).join(&volume.name));
                 let open = move |path: &Path| Ok(SizedVolume::new(claim, path.to_owned(), target));
                 let sized = on_user_path(path, open).await?;
                 sized.mount(self.drivers.client.get(), source).await?;
-                give_to_group(pod, volume, sized.place.clone(), folder).await?;
-                show(folder, sized.place.clone(), usual).await?;
+                apply_fs_group(pod, volume, sized.place.clone(), dir).await?;
+                show(dir, sized.place.clone(), usual).await?;
                 return Ok(Ready::Sized(sized));
             }
-            Behind::Nfs(nfs, options) => {
+            Backing::Nfs(nfs, options) => {
                 let usual = Path::new(NFS).join(name);
-                let target = folder.mount_point(&usual, &Path::new(NFS).join(&volume.name));
-                show(folder, mount_nfs(&nfs, options, target).await?, usual).await?
+                let target = dir.mount_point(&usual, &Path::new(NFS).join(&volume.name));
+                show(dir, mount_nfs(&nfs, options, target).await?, usual).await?
             }
-            Behind::Csi(wanted) => {
+            Backing::Csi(wanted) => {
                 let group = group_of(pod).filter(|_| !is_read_only(volume));
                 let published = csi::mount(&self.drivers, pod, &wanted, group, source).await?;
                 return Ok(Ready::Csi(Arc::new(published), None));
@@ -200,11 +200,11 @@ impl Claims {
         pod: &Pod,
         volume: &Volume,
         source: &dyn ObjectSource,
-    ) -> anyhow::Result<(String, Behind)> {
+    ) -> anyhow::Result<(String, Backing)> {
         let part = |part: &Option<String>| part.clone().unwrap_or_default();
         let (namespace, name) = (part(&pod.metadata.namespace), part(&pod.metadata.name));
         let claim = claim_name(&name, volume).unwrap_or_default();
-        let found = patiently(|| source.claim(&namespace, &claim)).await?;
+        let found = with_retries(|| source.claim(&namespace, &claim)).await?;
         let found = found.ok_or_else(|| anyhow!("persistentvolumeclaim {claim:?} not found"))?;
         if volume.ephemeral.is_some() && !is_made_for(&found, pod) {
             bail!(
@@ -213,23 +213,24 @@ impl Claims {
             );
         }
         let bound = bound_volume(&found)?;
-        let persistent = patiently(|| source.volume(bound)).await?;
+        let persistent = with_retries(|| source.volume(bound)).await?;
         let persistent =
             persistent.ok_or_else(|| anyhow!("persistentvolume {bound:?} not found"))?;
         if !is_bound_to(&persistent, &found) {
             bail!("volume {bound:?} is not bound to claim {claim:?}");
         }
         check_mode(pod, &volume.name, is_block(&persistent))?;
-        let behind = match self.local_path.make_own(&persistent, self.drivers.client.get()).await? {
-            Some(path) if enforced_bytes(&persistent).is_some() => {
-                Behind::Sized(path, Key::of(&found))
-            }
-            _ => Self::behind(persistent, is_read_only(volume)).await?,
-        };
-        Ok((bound.to_owned(), behind))
+        let backing =
+            match self.local_path.ensure_volume(&persistent, self.drivers.client.get()).await? {
+                Some(path) if enforced_bytes(&persistent).is_some() => {
+                    Backing::Sized(path, Key::of(&found))
+                }
+                _ => Self::backing(persistent, is_read_only(volume)).await?,
+            };
+        Ok((bound.to_owned(), backing))
     }
 
-    async fn behind(volume: PersistentVolume, read_only: bool) -> anyhow::Result<Behind> {
+    async fn backing(volume: PersistentVolume, read_only: bool) -> anyhow::Result<Backing> {
         let name = volume.metadata.name.clone().unwrap_or_default();
         let is_block = is_block(&volume);
         let mut spec = volume.spec.unwrap_or_default();
@@ -242,31 +243,31 @@ impl Claims {
                 _ => anyhow!("path {shown:?}: {error}"),
             })?;
             return match (is_block, found.file_type().is_block_device()) {
-                (true, true) => Ok(Behind::Device(path)),
-                (false, false) => Ok(Behind::Folder(path)),
+                (true, true) => Ok(Backing::Device(path)),
+                (false, false) => Ok(Backing::Directory(path)),
                 (true, false) => Err(anyhow!("path {shown:?} is not a block device")),
                 (false, true) => Err(anyhow!("path {shown:?} is a block device; mount it first")),
             };
         }
         if let Some(host) = spec.host_path {
-            return Ok(Behind::HostPath(host));
+            return Ok(Backing::HostPath(host));
         }
         if let Some(nfs) = spec.nfs {
-            return Ok(Behind::Nfs(nfs, spec.mount_options.unwrap_or_default()));
+            return Ok(Backing::Nfs(nfs, spec.mount_options.unwrap_or_default()));
         }
         if let Some(mut csi) = spec.csi.take() {
             csi.read_only = Some(read_only || csi.read_only.unwrap_or_default());
-            let wanted = csi::Wanted::persistent(name, csi, spec);
-            return Ok(Behind::Csi(Box::new(wanted)));
+            let wanted = csi::VolumeSpec::persistent(name, csi, spec);
+            return Ok(Backing::Csi(Box::new(wanted)));
         }
         Err(anyhow!("the kind of persistent volume {name:?} is not supported by this node"))
     }
 }
 
-async fn show(folder: &PodDir, place: PathBuf, relative: PathBuf) -> anyhow::Result<PathBuf> {
-    let folder = folder.clone();
+async fn show(dir: &PodDir, place: PathBuf, relative: PathBuf) -> anyhow::Result<PathBuf> {
+    let dir = dir.clone();
     blocking(move || {
-        folder.show(&place, &relative);
+        dir.show(&place, &relative);
         Ok(place)
     })
     .await
@@ -308,7 +309,7 @@ fn bound_volume(claim: &PersistentVolumeClaim) -> anyhow::Result<&str> {
 }
 
 /// Retries a failing read for a short time.
-async fn patiently<T, F>(ask: impl Fn() -> F) -> anyhow::Result<Option<T>>
+async fn with_retries<T, F>(ask: impl Fn() -> F) -> anyhow::Result<Option<T>>
 where
     F: Future<Output = Result<Option<T>, ApiError>>,
 {
@@ -317,7 +318,7 @@ where
         match ask().await {
             Ok(found) => return Ok(found),
             Err(error) if start.elapsed() > OBJECT_SYNC_MAX => return Err(error.into()),
-            Err(_) => tokio::time::sleep(ASK_AGAIN).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     }
 }
@@ -329,26 +330,26 @@ fn group_of(pod: &Pod) -> Option<u32> {
 }
 
 /// Applies `fsGroup` once per pod. A marker directory records that across restarts of the agent.
-async fn give_to_group(
+async fn apply_fs_group(
     pod: &Pod,
     volume: &Volume,
     path: PathBuf,
-    folder: &PodDir,
+    dir: &PodDir,
 ) -> anyhow::Result<PathBuf> {
-    let mark = folder.path.join(OWNED).join(&volume.name);
+    let mark = dir.path.join(OWNED).join(&volume.name);
     // Where earlier releases put it.
-    let former = folder.path.join(LOCAL).join(&volume.name);
+    let former = dir.path.join(LOCAL).join(&volume.name);
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let only_top = context.and_then(|it| it.fs_group_change_policy.as_deref());
-    let only_top = only_top == Some("OnRootMismatch");
+    let checks_root_only = context.and_then(|it| it.fs_group_change_policy.as_deref());
+    let checks_root_only = checks_root_only == Some("OnRootMismatch");
     let group = group_of(pod).filter(|_| !is_read_only(volume));
     blocking(move || {
         if let Some(group) = group
             && !mark.exists()
             && (!former.exists() || is_mounted(&former)?)
-            && !(only_top && ownership::is_fine(&path, group))
+            && !(checks_root_only && ownership::root_matches(&path, group))
         {
-            ownership::give(&path, group)?;
+            ownership::set_group(&path, group)?;
         }
         std::fs::create_dir_all(&mark)?;
         Ok(path)

@@ -27,13 +27,13 @@ use crate::digest::hex_sha256;
 use crate::limits::ATTACH_MAX;
 
 /// The poll interval for a VolumeAttachment.
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_PERIOD: Duration = Duration::from_millis(500);
 const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// A volume that is published for a pod.
 #[derive(Clone)]
 pub(super) struct Published {
-    pub(super) wanted: Wanted,
+    pub(super) wanted: VolumeSpec,
     pub(super) record: Record,
     about: CSIDriverSpec,
     capability: VolumeCapability,
@@ -42,7 +42,7 @@ pub(super) struct Published {
 
 /// A volume as a pod needs it.
 #[derive(Clone)]
-pub(super) struct Wanted {
+pub(super) struct VolumeSpec {
     /// The name of its directory among the pod's.
     pub(super) name: String,
     pub(super) source: CSIPersistentVolumeSource,
@@ -52,7 +52,7 @@ pub(super) struct Wanted {
     pub(super) is_block: bool,
 }
 
-impl Wanted {
+impl VolumeSpec {
     /// For a PersistentVolume.
     pub(super) fn persistent(
         name: String,
@@ -103,7 +103,7 @@ impl Wanted {
         let mode = match self.access_modes.first().map(String::as_str) {
             Some("ReadWriteMany") => 5,
             Some("ReadOnlyMany") => 3,
-            _ if !driver.knows_one_pod() => 1,
+            _ if !driver.has_single_node_modes() => 1,
             Some("ReadWriteOncePod") => 6,
             _ => 7,
         };
@@ -185,7 +185,7 @@ impl Published {
             secrets: secrets(csi.node_publish_secret_ref.as_ref(), source).await?,
             volume_context: self.attributes(),
         };
-        let mut pod_info = about_pod(pod, &self.about, self.wanted.is_ephemeral, source).await?;
+        let mut pod_info = pod_context(pod, &self.about, self.wanted.is_ephemeral, source).await?;
         if self.about.service_account_token_in_secrets == Some(true) {
             request.secrets.extend(pod_info.remove_entry(TOKENS_KEY));
         }
@@ -204,7 +204,7 @@ impl Published {
             return Ok(());
         }
         let driver = drivers.get(&self.record.driver_name)?;
-        let _turn = drivers.turn(&self.record.volume_handle).await;
+        let _guard = drivers.operation_lock(&self.record.volume_handle).await;
         self.publish(&driver, pod, source).await
     }
 
@@ -252,7 +252,7 @@ fn hex(texts: &[&str]) -> String {
 pub(super) async fn mount(
     drivers: &Drivers,
     pod: &Pod,
-    wanted: &Wanted,
+    wanted: &VolumeSpec,
     group: Option<u32>,
     source: &dyn ObjectSource,
 ) -> anyhow::Result<Published> {
@@ -267,7 +267,7 @@ pub(super) async fn mount(
     }
     let record =
         wanted.record(drivers, &driver, &about, pod.metadata.uid.as_deref().unwrap_or_default());
-    let _turn = drivers.turn(&csi.volume_handle).await;
+    let _guard = drivers.operation_lock(&csi.volume_handle).await;
     let copy = record.clone();
     super::blocking(move || {
         copy.write().map_err(|it| anyhow!("{}: {it}", copy.directory.display()))
@@ -279,9 +279,10 @@ pub(super) async fn mount(
         drivers.report_in_use().await?;
         publish_context = attached(drivers, csi, source).await?;
     }
-    let mounts_group = group.filter(|_| driver.mounts_for_group());
-    let group =
-        group.filter(|_| mounts_group.is_none() && !wanted.is_block && is_given(&about, wanted));
+    let mounts_group = group.filter(|_| driver.applies_fs_group());
+    let group = group.filter(|_| {
+        mounts_group.is_none() && !wanted.is_block && supports_fs_group(&about, wanted)
+    });
     // After a restart of the agent, the modes that the containers have set since must stay.
     let is_in_use = group.is_some() && has_run(pod) && super::is_mounted(&record.target())?;
     let capability = wanted.capability(&driver, mounts_group);
@@ -294,12 +295,12 @@ pub(super) async fn mount(
         let place = volume.record.target();
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
         let policy = context.and_then(|it| it.fs_group_change_policy.as_deref());
-        let is_by_top = policy == Some("OnRootMismatch");
+        let checks_root_only = policy == Some("OnRootMismatch");
         super::blocking(move || {
-            if is_by_top && ownership::is_fine(&place, group) {
+            if checks_root_only && ownership::root_matches(&place, group) {
                 return Ok(());
             }
-            ownership::give(&place, group)
+            ownership::set_group(&place, group)
         })
         .await?;
     }
@@ -314,7 +315,7 @@ fn has_run(pod: &Pod) -> bool {
 }
 
 /// Whether the driver's `fsGroupPolicy` has the agent apply `fsGroup`.
-fn is_given(about: &CSIDriverSpec, wanted: &Wanted) -> bool {
+fn supports_fs_group(about: &CSIDriverSpec, wanted: &VolumeSpec) -> bool {
     let is_for_one = wanted.access_modes.iter().all(|mode| mode.starts_with("ReadWriteOnce"));
     let has_type = wanted.source.fs_type.as_ref().is_some_and(|it| !it.is_empty());
     let is_writable = !wanted.source.read_only.unwrap_or_default();
@@ -347,7 +348,7 @@ async fn attached(
             let why = failure.unwrap_or_else(|| "timed out waiting for the condition".to_owned());
             bail!("volume {} is not attached: {why}", csi.volume_handle);
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_PERIOD).await;
     }
 }
 
@@ -365,7 +366,7 @@ async fn secrets(
 }
 
 /// The volume context for `podInfoOnMount` and `tokenRequests`.
-async fn about_pod(
+async fn pod_context(
     pod: &Pod,
     driver: &CSIDriverSpec,
     is_ephemeral: bool,
@@ -411,7 +412,7 @@ async fn about_pod(
 pub(super) async fn unmount(drivers: &Drivers, uid: &str) -> anyhow::Result<()> {
     for record in record::of_pod(drivers.root(), uid)? {
         let driver = drivers.get(&record.driver_name)?;
-        let _turn = drivers.turn(&record.volume_handle).await;
+        let _guard = drivers.operation_lock(&record.volume_handle).await;
         let undo = |path: &Path| Undo {
             volume_id: record.volume_handle.clone(),
             path: path.display().to_string(),

@@ -117,7 +117,7 @@ impl DiskImage {
         if let Some(trash) = self.path.parent().map(Trash::of)
             && check_room(file, bytes.saturating_sub(trash.bytes())).is_ok()
         {
-            trash.give_way(|| check_room(file, bytes).is_err());
+            trash.free_space(|| check_room(file, bytes).is_err());
         }
         check_room(file, bytes)
     }

@@ -35,7 +35,7 @@ pub(super) async fn reconcile(
 ) -> anyhow::Result<()> {
     let driver = drivers.get(&volume.record.driver_name).ok().filter(|it| it.expands());
     let (Some(driver), Some(client)) = (driver, drivers.client.get()) else { return Ok(()) };
-    let _turn = drivers.turn(&volume.record.volume_handle).await;
+    let _guard = drivers.operation_lock(&volume.record.volume_handle).await;
     let claim = source.claim(&key.namespace, &key.name).await?;
     let Some(mut claim) = claim else { return Ok(()) };
     let status = claim.status.get_or_insert_default();

@@ -81,14 +81,14 @@ impl LocalPath {
 
     /// The path of the volume if it is this node's. A new volume is created; one that has lost its
     /// data is an error.
-    pub(super) async fn make_own(
+    pub(super) async fn ensure_volume(
         &self,
         volume: &PersistentVolume,
         client: Option<&kube::Client>,
     ) -> anyhow::Result<Option<PathBuf>> {
         let Some(path) = self.own(volume) else { return Ok(None) };
         let name = volume.metadata.name.as_deref().unwrap_or_default();
-        self.take_back(volume).await?;
+        self.restore(volume).await?;
         if !self.is_new(volume) {
             return match on_user_path(path.clone(), |it| Ok(it.try_exists())).await? {
                 Ok(true) => Ok(Some(path)),
@@ -108,7 +108,7 @@ impl LocalPath {
         .await?;
         // Before any pod writes to it.
         if let Some(client) = client {
-            note_created(&Api::all(client.clone()), volume).await?;
+            mark_created(&Api::all(client.clone()), volume).await?;
         }
         Ok(Some(path))
     }
@@ -177,12 +177,12 @@ impl LocalPath {
             && phase_of(volume) != "Bound";
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         if !is_due {
-            self.take_back(volume).await?;
+            self.restore(volume).await?;
             let is_noted = annotation(&volume.metadata, DATA) == Some(CREATED);
             if let Some(path) = self.own(volume).filter(|_| !is_noted)
                 && on_user_path(path, |it| Ok(it.exists())).await?
             {
-                note_created(volumes, volume).await?;
+                mark_created(volumes, volume).await?;
             }
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl LocalPath {
     }
 }
 
-async fn note_created(
+async fn mark_created(
     volumes: &Api<PersistentVolume>,
     volume: &PersistentVolume,
 ) -> anyhow::Result<()> {
@@ -281,9 +281,9 @@ mod tests {
         let moved = volume(link.join("volumes/pvc-1"), "a", PROVISIONER);
         assert_eq!(folders.own(&moved), Some(root.join("pvc-1")));
         let own = volume(root.join("pvc-1"), "a", PROVISIONER);
-        let made = folders.make_own(&own, None).await.unwrap().unwrap();
+        let made = folders.ensure_volume(&own, None).await.unwrap().unwrap();
         std::fs::write(made.join("data"), "x").unwrap();
-        folders.make_own(&own, None).await.unwrap();
+        folders.ensure_volume(&own, None).await.unwrap();
         assert!(made.join("data").exists(), "what is there stays");
         assert_eq!(std::fs::metadata(&made).unwrap().permissions().mode() & 0o777, 0o777);
 
@@ -294,7 +294,7 @@ mod tests {
         older.metadata.creation_timestamp =
             serde_json::from_value(json!("2020-01-01T00:00:00Z")).unwrap();
         for lost in [noted, older] {
-            let error = folders.make_own(&lost, None).await.unwrap_err().to_string();
+            let error = folders.ensure_volume(&lost, None).await.unwrap_err().to_string();
             assert!(error.contains("is missing from") && !made.exists(), "{error}");
         }
     }

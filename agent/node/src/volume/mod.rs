@@ -4,7 +4,6 @@
 //! clear what a container may be using.
 
 pub mod atomic;
-mod census;
 mod certificates;
 pub(crate) mod claim;
 mod csi;
@@ -12,6 +11,7 @@ mod disk_image;
 mod expand;
 mod huge_pages;
 pub(crate) mod image;
+mod inventory;
 pub(crate) mod local_path;
 mod mounted;
 pub(crate) mod nested;
@@ -37,12 +37,12 @@ use kijabi_common::tasks::Shutdown;
 use rustix::io::Errno;
 use rustix::mount::MountFlags;
 
-use self::census::InUse;
 use self::claim::Claims;
+use self::inventory::InUse;
 use self::local_path::LocalPath;
 pub(crate) use self::mounted::Mounted;
 use self::owners::Owners;
-use self::payload::Ingredients;
+use self::payload::Sources;
 use self::tokens::Tokens;
 pub(crate) use self::usage::Space;
 use self::usage::Usage;
@@ -50,7 +50,7 @@ use crate::api::ObjectSource;
 pub(crate) use crate::blocking::{blocking, on_user_path};
 use crate::containerd::Paths;
 use crate::csi::Drivers;
-use crate::downward::Around;
+use crate::downward::DownwardContext;
 use crate::dra::ResourceClaims;
 use crate::events::Recorder;
 pub(crate) use crate::mounts::is_mounted;
@@ -117,19 +117,19 @@ impl Volumes {
     /// The usage of the mounted volumes of claims. One whose server does not answer is left out.
     pub(crate) async fn claim_usage(&self) -> Vec<(InUse, Space)> {
         let measure = |volume: InUse| async move {
-            let space = match self.claims.ask_driver(&volume).await {
+            let space = match self.claims.driver_stats(&volume).await {
                 Some(answer) => answer.ok()?,
                 None => Space::from(&*self.usage.of(volume.place.clone()).await?),
             };
             Some((volume, space))
         };
-        let all = self.claims.census.claims().into_iter().map(measure);
+        let all = self.claims.inventory.claims().into_iter().map(measure);
         futures::future::join_all(all).await.into_iter().flatten().collect()
     }
 
     /// For each volume plugin: the volumes that pods want, and those that are set up.
     pub(crate) fn counts(&self) -> BTreeMap<String, (u64, u64)> {
-        self.claims.census.counts()
+        self.claims.inventory.counts()
     }
 
     /// Begins to watch the objects that a pod mounts, and to request its certificates.
@@ -169,7 +169,7 @@ impl Volumes {
     }
 
     /// The directory of a pod, made if it is missing.
-    pub(crate) fn make_pod_folder(&self, uid: &str) -> std::io::Result<PodDir> {
+    pub(crate) fn make_pod_dir(&self, uid: &str) -> std::io::Result<PodDir> {
         PodDir::make(&self.pods, self.claims.drivers.root(), uid)
     }
 
@@ -178,27 +178,27 @@ impl Volumes {
     pub(crate) async fn set_up(
         &self,
         pod: &Pod,
-        around: &Around,
+        downward_context: &DownwardContext,
         source: &dyn ObjectSource,
         mounted: &mut Mounted,
         before: &Places,
     ) -> Result<Places, VolumeError> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let (tokens, owners) = (&*self.tokens, Owners::of(pod));
-        let from = Ingredients { pod, around, source, tokens, owners, space: 0.into() };
+        let from = Sources { pod, downward_context, source, tokens, owners, space: 0.into() };
         let mut places = Places::new();
         let mut failed = None;
         let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref());
         for volume in volumes.unwrap_or_default() {
-            let (census, began) = (&self.claims.census, kijabi_common::clock::now());
-            if let Some(found) = census::Found::inline(volume) {
-                census.wanted(uid, &volume.name, found);
+            let (inventory, began) = (&self.claims.inventory, kijabi_common::clock::now());
+            if let Some(found) = inventory::Found::inline(volume) {
+                inventory.wanted(uid, &volume.name, found);
             }
             let place = match before.get(&volume.name) {
                 Some(checked) if volume.host_path.is_some() => Ok(checked.clone()),
                 _ => self.set_up_one(&from, mounted, uid, volume).await,
             };
-            census.tried(uid, &volume.name, place.as_ref().ok(), began.elapsed());
+            inventory.tried(uid, &volume.name, place.as_ref().ok(), began.elapsed());
             match place {
                 Ok(place) => drop(places.insert(volume.name.clone(), place)),
                 // The kubelet does not mount it at all.
@@ -214,7 +214,7 @@ impl Volumes {
 
     async fn set_up_one(
         &self,
-        from: &Ingredients<'_>,
+        from: &Sources<'_>,
         mounted: &mut Mounted,
         uid: &str,
         volume: &Volume,
@@ -224,7 +224,7 @@ impl Volumes {
             return on_user_path(host.path.clone().into(), move |_| host_path(&host)).await;
         }
         let group = from.owners.group;
-        let folder = self.make_pod_folder(uid)?;
+        let folder = self.make_pod_dir(uid)?;
         if Claims::has(volume) {
             return self.claims.place(from.pod, volume, &folder, from.source).await;
         }
@@ -248,7 +248,7 @@ impl Volumes {
             let limits = [
                 empty.size_limit.as_ref().and_then(units),
                 crate::pod_resources::pod_limit(from.pod, "memory"),
-                Some(from.around.allocatable.1),
+                Some(from.downward_context.allocatable.1),
             ];
             let size = limits.into_iter().flatten().filter(|it| *it > 0).min();
             empty.size_limit = size.map(|it| Quantity(it.to_string()));
@@ -288,7 +288,7 @@ impl Volumes {
         content: &str,
         mode: u32,
     ) -> std::io::Result<PathBuf> {
-        let path = self.make_pod_folder(uid)?.path.join(name);
+        let path = self.make_pod_dir(uid)?.path.join(name);
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder)?;
         }
@@ -302,7 +302,7 @@ impl Volumes {
     pub async fn tear_down(&self, uid: &str) -> Result<(), String> {
         let began = kijabi_common::clock::now();
         let removed = self.remove_all(uid).await;
-        self.claims.census.torn_down(uid, removed.is_ok(), began.elapsed());
+        self.claims.inventory.torn_down(uid, removed.is_ok(), began.elapsed());
         removed.map_err(|error| error.to_string())
     }
 
@@ -312,12 +312,12 @@ impl Volumes {
         image::release(&self.pod_folder(uid)).await;
         let entry = self.pods.join(uid);
         if entry.symlink_metadata().is_err() {
-            return self.claims.give_back(uid).await;
+            return self.claims.release_all(uid).await;
         }
         // subPath mounts go before their CSI volumes.
         let mounted = entry.clone();
         blocking(move || Ok(pod_dirs::unmount(&mounted)?)).await?;
-        self.claims.give_back(uid).await?;
+        self.claims.release_all(uid).await?;
         blocking(move || Ok(pod_dirs::remove(&entry)?)).await
     }
 
@@ -357,7 +357,7 @@ fn empty_dir(
         "" => {
             // Containers may have changed its mode since, so that is set once.
             if !place.exists() {
-                let made = make_open_folder(&place, mode, group);
+                let made = make_shared_dir(&place, mode, group);
                 made.map_err(|error| anyhow!("{}: {error}", place.display()))?;
             }
         }
@@ -376,7 +376,7 @@ fn empty_dir(
 }
 
 /// Creates a directory atomically with its mode and group.
-fn make_open_folder(place: &Path, mode: u32, group: Option<u32>) -> std::io::Result<()> {
+fn make_shared_dir(place: &Path, mode: u32, group: Option<u32>) -> std::io::Result<()> {
     // No volume has a dot in its name.
     let aside = place.with_extension("new");
     std::fs::create_dir_all(&aside)?;

@@ -33,7 +33,7 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// What is known of an object.
-enum Sight<K> {
+enum ObjectState<K> {
     Pending,
     /// The watch failed with this message.
     Refused(String),
@@ -43,7 +43,7 @@ enum Sight<K> {
 
 /// An object that is watched for as long as anybody holds this.
 struct Watched<K> {
-    sight: watch::Sender<Sight<K>>,
+    state: watch::Sender<ObjectState<K>>,
     task: JoinHandle<()>,
 }
 
@@ -57,15 +57,15 @@ impl<K> Drop for Watched<K> {
 type Key = (String, String);
 
 /// Watched objects of a kind.
-struct Shelf<K>(Mutex<BTreeMap<Key, Weak<Watched<K>>>>);
+struct WatchCache<K>(Mutex<BTreeMap<Key, Weak<Watched<K>>>>);
 
-impl<K> Default for Shelf<K> {
+impl<K> Default for WatchCache<K> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K: Send + Sync + 'static> Shelf<K> {
+impl<K: Send + Sync + 'static> WatchCache<K> {
     /// The object, watched from now on if it is not yet; `None` if there are too many watches.
     fn take(
         &self,
@@ -73,18 +73,18 @@ impl<K: Send + Sync + 'static> Shelf<K> {
         open: impl FnOnce(&str, &str) -> ObjectChanges<K>,
         is_immutable: fn(&K) -> bool,
     ) -> Option<Handle<K>> {
-        let mut shelf = self.0.lock();
-        shelf.retain(|_, watched| watched.strong_count() > 0);
-        let known = shelf.get(&key).and_then(Weak::upgrade);
-        if known.is_none() && shelf.len() >= NODE_WATCHES_MAX {
+        let mut cache = self.0.lock();
+        cache.retain(|_, watched| watched.strong_count() > 0);
+        let known = cache.get(&key).and_then(Weak::upgrade);
+        if known.is_none() && cache.len() >= NODE_WATCHES_MAX {
             return None;
         }
         let watched = known.filter(|it| !it.task.is_finished()).unwrap_or_else(|| {
-            let sight = watch::Sender::new(Sight::Pending);
-            let following = follow(open(&key.0, &key.1), sight.clone(), is_immutable);
+            let state = watch::Sender::new(ObjectState::Pending);
+            let following = follow(open(&key.0, &key.1), state.clone(), is_immutable);
             let task = kijabi_common::tasks::spawn("mounted-object", following);
-            let watched = Arc::new(Watched { sight, task });
-            shelf.insert(key, Arc::downgrade(&watched));
+            let watched = Arc::new(Watched { state, task });
+            cache.insert(key, Arc::downgrade(&watched));
             watched
         });
         Some(Handle::of(watched))
@@ -93,7 +93,7 @@ impl<K: Send + Sync + 'static> Shelf<K> {
 
 async fn follow<K>(
     mut changes: ObjectChanges<K>,
-    sight: watch::Sender<Sight<K>>,
+    state: watch::Sender<ObjectState<K>>,
     is_immutable: fn(&K) -> bool,
 ) {
     let mut retries = Backoff { min: RETRY_FIRST, max: RETRY_MAX }.retries();
@@ -102,13 +102,13 @@ async fn follow<K>(
             Ok(object) => {
                 retries.reset();
                 let is_final = object.as_ref().is_some_and(is_immutable);
-                sight.send_replace(Sight::Known(object.map(Arc::new)));
+                state.send_replace(ObjectState::Known(object.map(Arc::new)));
                 if is_final {
                     return;
                 }
             }
             Err(error) => {
-                refuse(&sight, error.to_string());
+                refuse(&state, error.to_string());
                 tokio::time::sleep(retries.failed()).await;
             }
         }
@@ -116,11 +116,11 @@ async fn follow<K>(
 }
 
 /// Keeps a known state: an error does not mean that the object is gone.
-fn refuse<K>(sight: &watch::Sender<Sight<K>>, why: String) {
-    sight.send_if_modified(|sight| {
-        let is_news = !matches!(sight, Sight::Known(_));
+fn refuse<K>(state: &watch::Sender<ObjectState<K>>, why: String) {
+    state.send_if_modified(|state| {
+        let is_news = !matches!(state, ObjectState::Known(_));
         if is_news {
-            *sight = Sight::Refused(why);
+            *state = ObjectState::Refused(why);
         }
         is_news
     });
@@ -128,7 +128,7 @@ fn refuse<K>(sight: &watch::Sender<Sight<K>>, why: String) {
 
 /// One pod's view of a watched object.
 struct Handle<K> {
-    sight: watch::Receiver<Sight<K>>,
+    state: watch::Receiver<ObjectState<K>>,
     was_read: bool,
     /// A read consumed a change, which volumes that were written before it do not have.
     is_torn: bool,
@@ -138,7 +138,7 @@ struct Handle<K> {
 impl<K: Send + Sync + 'static> Handle<K> {
     fn of(watched: Arc<Watched<K>>) -> Self {
         Self {
-            sight: watched.sight.subscribe(),
+            state: watched.state.subscribe(),
             was_read: false,
             is_torn: false,
             _watched: watched,
@@ -148,15 +148,15 @@ impl<K: Send + Sync + 'static> Handle<K> {
     /// The object as it is now, or `None` if there is none.
     async fn get(&mut self, kind: &str) -> Result<Option<Arc<K>>, String> {
         if !self.was_read {
-            let known = self.sight.wait_for(|sight| matches!(sight, Sight::Known(_)));
+            let known = self.state.wait_for(|state| matches!(state, ObjectState::Known(_)));
             self.was_read = tokio::time::timeout(OBJECT_SYNC_MAX, known).await.is_ok();
         }
-        let sight = self.sight.borrow_and_update();
-        self.is_torn |= self.was_read && sight.has_changed();
-        match &*sight {
-            Sight::Known(object) => Ok(object.clone()),
-            Sight::Refused(why) => Err(why.clone()),
-            Sight::Pending => {
+        let state = self.state.borrow_and_update();
+        self.is_torn |= self.was_read && state.has_changed();
+        match &*state {
+            ObjectState::Known(object) => Ok(object.clone()),
+            ObjectState::Refused(why) => Err(why.clone()),
+            ObjectState::Pending => {
                 Err(format!("failed to sync {kind} cache: timed out waiting for the condition"))
             }
         }
@@ -167,14 +167,14 @@ impl<K: Send + Sync + 'static> Handle<K> {
         handle: Option<&Self>,
         ask: impl Future<Output = Result<Option<K>, ApiError>>,
     ) -> Result<Option<Arc<K>>, ApiError> {
-        if let Some(Sight::Known(object)) = handle.map(|it| it.sight.borrow()).as_deref() {
+        if let Some(ObjectState::Known(object)) = handle.map(|it| it.state.borrow()).as_deref() {
             return Ok(object.clone());
         }
         Ok(ask.await?.map(Arc::new))
     }
 
     async fn changed(&mut self) {
-        if !std::mem::take(&mut self.is_torn) && self.sight.changed().await.is_err() {
+        if !std::mem::take(&mut self.is_torn) && self.state.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
     }
@@ -183,10 +183,10 @@ impl<K: Send + Sync + 'static> Handle<K> {
 /// All objects that pods of this node mount.
 #[derive(Default)]
 pub(super) struct Objects {
-    config_maps: Shelf<ConfigMap>,
-    secrets: Shelf<Secret>,
+    config_maps: WatchCache<ConfigMap>,
+    secrets: WatchCache<Secret>,
     /// One watch of them all.
-    bundles: Shelf<Bundles>,
+    bundles: WatchCache<Bundles>,
 }
 
 impl Objects {
@@ -260,15 +260,15 @@ impl Objects {
 
 /// Keeps a certificate fresh for as long as the handle lives.
 fn issue(issuer: Issuer, volume: &Path) -> Handle<Credential> {
-    let sight =
-        watch::Sender::new(Sight::Refused("credential bundle is not issued yet".to_owned()));
-    let to = sight.clone();
+    let state =
+        watch::Sender::new(ObjectState::Refused("credential bundle is not issued yet".to_owned()));
+    let to = state.clone();
     let issuing = issuer.run(volume.to_owned(), move |outcome| match outcome {
-        Ok(credential) => drop(to.send_replace(Sight::Known(Some(Arc::new(credential))))),
+        Ok(credential) => drop(to.send_replace(ObjectState::Known(Some(Arc::new(credential))))),
         Err(why) => refuse(&to, why),
     });
     let task = kijabi_common::tasks::spawn("pod-certificate", issuing);
-    Handle::of(Arc::new(Watched { sight, task }))
+    Handle::of(Arc::new(Watched { state, task }))
 }
 
 /// Objects of one pod, watched for as long as this lives.
@@ -382,14 +382,14 @@ mod tests {
     }
 
     impl Api {
-        fn mount(&self, shelf: &Shelf<ConfigMap>) -> Handle<ConfigMap> {
+        fn mount(&self, cache: &WatchCache<ConfigMap>) -> Handle<ConfigMap> {
             let open = |_: &str, _: &str| {
                 self.opened.fetch_add(1, Ordering::Relaxed);
                 let (feed, changes) = mpsc::unbounded();
                 self.feeds.lock().push(feed);
                 changes.boxed()
             };
-            shelf
+            cache
                 .take(("n".to_owned(), "m".to_owned()), open, |it| it.immutable == Some(true))
                 .unwrap()
         }
@@ -415,8 +415,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pods_share_the_watch_of_an_object_until_the_last_is_gone() {
-        let (api, shelf) = (Api::default(), Shelf::default());
-        let (mut one, mut two) = (api.mount(&shelf), api.mount(&shelf));
+        let (api, cache) = (Api::default(), WatchCache::default());
+        let (mut one, mut two) = (api.mount(&cache), api.mount(&cache));
         assert_eq!(api.opened(), 1);
         api.tell(Ok(None));
         assert_eq!(value(&mut one).await, Ok(None), "it does not exist yet");
@@ -434,14 +434,14 @@ mod tests {
         two.changed().await;
         assert_eq!(value(&mut two).await, Ok(None));
         drop((one, two));
-        let _later = api.mount(&shelf);
+        let _later = api.mount(&cache);
         assert_eq!(api.opened(), 2);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_change_between_two_reads_is_still_reported() {
-        let (api, shelf) = (Api::default(), Shelf::default());
-        let (mut pod, mut other) = (api.mount(&shelf), api.mount(&shelf));
+        let (api, cache) = (Api::default(), WatchCache::default());
+        let (mut pod, mut other) = (api.mount(&cache), api.mount(&cache));
         for text in ["old", "new"] {
             api.tell(Ok(Some(map(text, false))));
             other.changed().await;
@@ -452,15 +452,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_immutable_object_is_watched_until_it_is_seen() {
-        let (api, shelf) = (Api::default(), Shelf::default());
-        let mut first = api.mount(&shelf);
+        let (api, cache) = (Api::default(), WatchCache::default());
+        let mut first = api.mount(&cache);
         api.tell(Ok(Some(map("old", true))));
         assert_eq!(value(&mut first).await, Ok(Some("old".to_owned())));
         while !api.feeds.lock()[0].is_closed() {
             tokio::task::yield_now().await;
         }
         // After a recreation, a new pod sees the new object and the first keeps the old one.
-        let mut second = api.mount(&shelf);
+        let mut second = api.mount(&cache);
         api.tell(Ok(Some(map("new", true))));
         assert_eq!(value(&mut second).await, Ok(Some("new".to_owned())));
         assert_eq!(value(&mut first).await, Ok(Some("old".to_owned())));
@@ -468,8 +468,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_the_api_refuses_is_told_and_asked_for_again() {
-        let (api, shelf) = (Api::default(), Shelf::default());
-        let mut handle = api.mount(&shelf);
+        let (api, cache) = (Api::default(), WatchCache::default());
+        let mut handle = api.mount(&cache);
         assert!(
             value(&mut handle).await.unwrap_err().starts_with("failed to sync configmap cache")
         );
@@ -481,10 +481,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_has_a_bounded_number_of_watches() {
-        let shelf = Shelf::<ConfigMap>::default();
+        let cache = WatchCache::<ConfigMap>::default();
         let take = |n: usize| {
             let open = |_: &str, _: &str| futures::stream::pending().boxed();
-            shelf.take(("n".to_owned(), n.to_string()), open, |_| false)
+            cache.take(("n".to_owned(), n.to_string()), open, |_| false)
         };
         let mut held: Vec<_> = (0..2 * NODE_WATCHES_MAX).filter_map(take).collect();
         assert_eq!(held.len(), NODE_WATCHES_MAX);

@@ -16,7 +16,7 @@ use super::owners::Owners;
 use super::tokens::Tokens;
 use super::trust_bundles;
 use crate::api::ObjectSource;
-use crate::downward::{self, Around};
+use crate::downward::{self, DownwardContext};
 use crate::limits::{POD_PAYLOAD_BYTES, VOLUME_PAYLOAD_BYTES};
 
 /// The default of `defaultMode`.
@@ -39,9 +39,9 @@ pub struct PayloadFile {
 pub type Payload = BTreeMap<String, PayloadFile>;
 
 /// What the files of a volume are made from.
-pub(super) struct Ingredients<'a> {
+pub(super) struct Sources<'a> {
     pub(super) pod: &'a Pod,
-    pub(super) around: &'a Around,
+    pub(super) downward_context: &'a DownwardContext,
     pub(super) source: &'a dyn ObjectSource,
     pub(super) tokens: &'a Tokens,
     pub(super) owners: Owners,
@@ -59,7 +59,7 @@ struct Files {
 
 /// Gathers the files of a volume.
 pub(super) async fn of_volume(
-    from: &Ingredients<'_>,
+    from: &Sources<'_>,
     mounted: &mut Mounted,
     volume: &Volume,
 ) -> Result<Payload, String> {
@@ -72,14 +72,14 @@ pub(super) async fn of_volume(
         let mode = it.default_mode.unwrap_or(MODE);
         let map = mounted.config_map(&it.name, from.source).await?;
         let items = it.items.as_ref();
-        let wanted = Wanted { name: &it.name, items, mode, optional: it.optional };
+        let wanted = Projection { name: &it.name, items, mode, optional: it.optional };
         add_config_map(&mut files, map.as_deref(), &wanted)?;
     } else if let Some(it) = &volume.secret {
         let mode = it.default_mode.unwrap_or(MODE);
         let name = it.secret_name.as_deref().unwrap_or_default();
         let secret = mounted.secret(name, from.source).await?;
         let items = it.items.as_ref();
-        let wanted = Wanted { name, items, mode, optional: it.optional };
+        let wanted = Projection { name, items, mode, optional: it.optional };
         add_secret(&mut files, secret.as_deref(), &wanted)?;
     } else if let Some(it) = &volume.downward_api {
         let mode = it.default_mode.unwrap_or(MODE);
@@ -97,7 +97,7 @@ pub(super) async fn of_volume(
 
 async fn add_projected(
     files: &mut Files,
-    from: &Ingredients<'_>,
+    from: &Sources<'_>,
     mounted: &mut Mounted,
     volume: &str,
     projected: &ProjectedVolumeSource,
@@ -114,12 +114,12 @@ async fn add_projected(
         if let Some(it) = &it.config_map {
             let map = mounted.config_map(&it.name, from.source).await?;
             let items = it.items.as_ref();
-            let wanted = Wanted { name: &it.name, items, mode, optional: it.optional };
+            let wanted = Projection { name: &it.name, items, mode, optional: it.optional };
             add_config_map(files, map.as_deref(), &wanted)?;
         } else if let Some(it) = &it.secret {
             let secret = mounted.secret(&it.name, from.source).await?;
             let items = it.items.as_ref();
-            let wanted = Wanted { name: &it.name, items, mode, optional: it.optional };
+            let wanted = Projection { name: &it.name, items, mode, optional: it.optional };
             add_secret(files, secret.as_deref(), &wanted)?;
         } else if let Some(it) = &it.downward_api {
             add_downward(files, from, it.items.as_deref().unwrap_or_default(), mode)?;
@@ -150,7 +150,7 @@ fn guard(token: &mut PayloadFile, owners: Owners) {
 }
 
 /// What a volume wants of one object.
-struct Wanted<'a> {
+struct Projection<'a> {
     name: &'a str,
     items: Option<&'a Vec<KeyToPath>>,
     mode: i32,
@@ -160,7 +160,7 @@ struct Wanted<'a> {
 fn add_config_map(
     files: &mut Files,
     map: Option<&ConfigMap>,
-    wanted: &Wanted<'_>,
+    wanted: &Projection<'_>,
 ) -> Result<(), String> {
     let data = map.map(|map| {
         let texts = map.data.iter().flatten().map(|(key, text)| (key, text.as_bytes()));
@@ -175,7 +175,7 @@ fn add_config_map(
 fn add_secret(
     files: &mut Files,
     secret: Option<&Secret>,
-    wanted: &Wanted<'_>,
+    wanted: &Projection<'_>,
 ) -> Result<(), String> {
     let data = secret.map(|secret| {
         secret.data.iter().flatten().map(|(key, bytes)| (key, bytes.0.as_slice())).collect()
@@ -187,7 +187,7 @@ fn add_secret(
 fn add_keys(
     files: &mut Files,
     data: Result<BTreeMap<&String, &[u8]>, &str>,
-    wanted: &Wanted<'_>,
+    wanted: &Projection<'_>,
     missing: &str,
 ) -> Result<(), String> {
     let optional = wanted.optional.unwrap_or_default();
@@ -216,14 +216,18 @@ fn add_keys(
 
 fn add_downward(
     files: &mut Files,
-    from: &Ingredients<'_>,
+    from: &Sources<'_>,
     items: &[DownwardAPIVolumeFile],
     mode: i32,
 ) -> Result<(), String> {
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
-            (Some(reference), _) => downward::field(from.pod, from.around, &reference.field_path)?,
-            (None, Some(selector)) => downward::resource(from.pod, from.around, selector, None)?,
+            (Some(reference), _) => {
+                downward::field(from.pod, from.downward_context, &reference.field_path)?
+            }
+            (None, Some(selector)) => {
+                downward::resource(from.pod, from.downward_context, selector, None)?
+            }
             (None, None) => return Err(format!("{}: no field is named", item.path)),
         };
         insert(files, &item.path, text.as_bytes(), item.mode.unwrap_or(mode))?;
@@ -293,7 +297,7 @@ mod tests {
         let item =
             |n: usize| KeyToPath { user: None, key: key.clone(), mode: None, path: n.to_string() };
         let items = (0..200).map(item).collect();
-        let wanted = Wanted { name: "n", items: Some(&items), mode: MODE, optional: None };
+        let wanted = Projection { name: "n", items: Some(&items), mode: MODE, optional: None };
         let mut files = Files::default();
         let added = add_keys(&mut files, Ok([(&key, value.as_slice())].into()), &wanted, "");
         assert_eq!(added.unwrap_err(), "payload is larger than 3145728 bytes");
@@ -329,7 +333,7 @@ mod tests {
         let mut add = |data: Result<_, &str>, key: &str, optional| {
             let items = vec![item(key)];
             let optional = Some(optional);
-            let wanted = Wanted { name: "n", items: Some(&items), mode: MODE, optional };
+            let wanted = Projection { name: "n", items: Some(&items), mode: MODE, optional };
             add_keys(&mut files, data, &wanted, "references non-existent secret key")
         };
         assert_eq!(add(Ok(data.clone()), "a", false), Ok(()));

@@ -66,7 +66,7 @@ pub(crate) fn open(volume: &Path, sub_path: &str) -> anyhow::Result<OwnedFd> {
                 // `found` is the parent, opened beneath the volume: the new directory is there,
                 // too. It is as open as the volume itself, or a user other than root could not
                 // write to it.
-                make_folder(&found, &part, mode).map_err(refuse)?
+                make_dir(&found, &part, mode).map_err(refuse)?
             }
             other => other.map_err(refuse)?,
         };
@@ -74,7 +74,7 @@ pub(crate) fn open(volume: &Path, sub_path: &str) -> anyhow::Result<OwnedFd> {
     Ok(found)
 }
 
-fn make_folder(parent: &OwnedFd, name: &OsStr, mode: u32) -> rustix::io::Result<OwnedFd> {
+fn make_dir(parent: &OwnedFd, name: &OsStr, mode: u32) -> rustix::io::Result<OwnedFd> {
     rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o700))?;
     // A container may have put something else in its place by now; that must not be changed.
     let folder = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;

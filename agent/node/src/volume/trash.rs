@@ -10,7 +10,7 @@ use kijabi_files::remove_tree;
 use parking_lot::Mutex;
 
 /// The name of the entry that is being removed.
-const DOOMED: &str = "removing";
+const REMOVING: &str = "removing";
 /// The part of its disk that the trash may take, beyond its newest entry.
 const DISK_SHARE: u64 = 4;
 
@@ -74,7 +74,7 @@ impl Trash {
     }
 
     /// Moves a volume's data back to `place`, if it is here and nothing is there.
-    pub(super) fn take_back(&self, volume: &str, place: &Path) -> io::Result<()> {
+    pub(super) fn restore(&self, volume: &str, place: &Path) -> io::Result<()> {
         if !place.try_exists()?
             && let Some(entry) = self.entries().iter().rfind(|it| it.volume == volume)
         {
@@ -86,17 +86,17 @@ impl Trash {
     }
 
     pub(super) fn remove(&self, entry: &Entry, reason: &str) -> io::Result<()> {
-        let (_alone, doomed) = (REMOVAL.lock(), self.0.join(DOOMED));
-        remove_tree(&doomed)?;
-        ignore_missing(std::fs::rename(&entry.path, &doomed))?;
+        let (_alone, removing) = (REMOVAL.lock(), self.0.join(REMOVING));
+        remove_tree(&removing)?;
+        ignore_missing(std::fs::rename(&entry.path, &removing))?;
         tracing::info!(volume = entry.volume, reason, "removing a volume from the trash");
-        remove_tree(&doomed)
+        remove_tree(&removing)
     }
 
     /// Finishes a removal that was cut off. An empty directory goes, unless it `has_items` to report.
     pub(super) fn tidy(&self, has_items: bool) -> io::Result<()> {
         let _alone = REMOVAL.lock();
-        remove_tree(&self.0.join(DOOMED))?;
+        remove_tree(&self.0.join(REMOVING))?;
         if !has_items {
             _ = std::fs::remove_dir(&self.0);
         }
@@ -108,7 +108,7 @@ impl Trash {
     }
 
     /// Removes the oldest entries for as long as the disk `is_short`.
-    pub(crate) fn give_way(&self, is_short: impl Fn() -> bool) {
+    pub(crate) fn free_space(&self, is_short: impl Fn() -> bool) {
         for entry in self.entries().iter().take_while(|_| is_short()) {
             if let Err(error) = self.remove(entry, "the disk is needed") {
                 tracing::warn!(volume = entry.volume, %error, "cannot empty the trash");

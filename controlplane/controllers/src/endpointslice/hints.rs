@@ -1,5 +1,5 @@
 //! Topology hints: `spec.trafficDistribution` (KEP-4444, KEP-3015) and the annotation
-//! `service.kubernetes.io/topology-mode: Auto` (KEP-2433), which takes precedence. Pure.
+//! `service.kubernetes.io/topology-mode: Auto` (KEP-2433), which takes precedence.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

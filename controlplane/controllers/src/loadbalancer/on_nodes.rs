@@ -1,4 +1,4 @@
-//! Load balancers without a pool: a Service gets the addresses of the nodes, as on k3s. Pure.
+//! Load balancers without a pool: a Service gets the addresses of the nodes, as on k3s.
 //!
 //! The nodes' proxies forward a load balancer's ports at whichever address it has, so nothing else has
 //! to run. Each port can belong to one Service only. Node agents say in annotations whether they take

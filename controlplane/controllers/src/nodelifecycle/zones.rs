@@ -1,4 +1,4 @@
-//! The rate at which unhealthy nodes are tainted for eviction, by the health of their zone. Pure.
+//! The rate at which unhealthy nodes are tainted for eviction, by the health of their zone.
 //!
 //! When many nodes fail together the network is the likelier cause, and evictions would only make it
 //! worse. The constants are kube-controller-manager's defaults.

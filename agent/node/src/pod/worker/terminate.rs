@@ -14,7 +14,7 @@ use kijabi_client::pods::is_terminal;
 use super::Worker;
 use crate::api::ApiError;
 use crate::events::EventType;
-use crate::orders::Order;
+use crate::kill_requests::Order;
 use crate::pod::update::Update;
 use crate::pod::{resources, status};
 use crate::pod_spec::grace_of;
@@ -66,7 +66,7 @@ impl Worker {
     }
 
     /// Kills a pod for an eviction or a node shutdown. It stays in the API.
-    pub(super) async fn end_by_order(&mut self, pod: &Pod, order: &Order) -> Duration {
+    pub(super) async fn kill_on_request(&mut self, pod: &Pod, order: &Order) -> Duration {
         let now = crate::time::time(crate::time::now());
         let condition = order.is_disruption.then(|| PodCondition {
             type_: "DisruptionTarget".to_owned(),
@@ -107,7 +107,7 @@ impl Worker {
         let pod = &update.pod;
         self.halt(pod).await;
         let observed = self.observe(pod).await?;
-        self.follow_probes(pod, &observed, true);
+        self.sync_probes(pod, &observed, true);
         let (shared, uid) = (self.shared.clone(), self.uid.clone());
         let mut stopping = std::pin::pin!(shared.stop_containers(&uid, pod, &observed, grace));
         // What has come since `update` was read still counts as new here.
@@ -117,8 +117,8 @@ impl Worker {
             tokio::select! {
                 stopped = &mut stopping => break stopped?,
                 () = shortened(&mut updates, grace) => return Ok(false),
-                finding = self.probes.next() => finding.note(&mut self.local),
-                () = self.poke.notified() => {}
+                probe_result = self.probes.next() => probe_result.note(&mut self.local),
+                () = self.wakeup.notified() => {}
                 () = tokio::time::sleep(RETRY), if !reported => {}
             }
             // An unresponsive API server must not delay the stop.
@@ -140,7 +140,7 @@ impl Worker {
             return true;
         }
         let Ok(observed) = self.observe(pod).await else { return false };
-        self.follow_probes(pod, &observed, true);
+        self.sync_probes(pod, &observed, true);
         let status = self.status(pod, &observed, true);
         // The caller reports the terminal phase with its reason: exit code 0 is no success here.
         is_terminal(status.phase.as_deref()) || self.reporter.send(pod, status).await

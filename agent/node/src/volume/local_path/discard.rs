@@ -64,10 +64,10 @@ impl LocalPath {
     }
 
     /// Restores the data of a recreated volume.
-    pub(super) async fn take_back(&self, volume: &PersistentVolume) -> anyhow::Result<()> {
+    pub(super) async fn restore(&self, volume: &PersistentVolume) -> anyhow::Result<()> {
         let place = self.own(volume).filter(|_| volume.metadata.deletion_timestamp.is_none());
         let Some((place, name)) = place.zip(volume.metadata.name.clone()) else { return Ok(()) };
-        self.on_disk(move |trash| trash.take_back(&name, &place)).await
+        self.on_disk(move |trash| trash.restore(&name, &place)).await
     }
 
     /// Removes data that the server no longer lists, and items whose data is no longer here.
@@ -79,7 +79,7 @@ impl LocalPath {
         // Before the node reports disk pressure, which keeps new pods away for minutes.
         let root = self.root.clone();
         self.on_disk(move |trash| {
-            trash.give_way(|| rustix::fs::statvfs(&root).is_ok_and(|it| spare_bytes(&it) == 0));
+            trash.free_space(|| rustix::fs::statvfs(&root).is_ok_and(|it| spare_bytes(&it) == 0));
             Ok(())
         })
         .await?;
@@ -101,7 +101,7 @@ impl LocalPath {
             let own = ListParams::default().labels(&format!("{NODE_LABEL}={}", self.node));
             let volumes = Api::<PersistentVolume>::all(client.clone()).list(&own).await;
             for volume in volumes? {
-                self.take_back(&volume).await?;
+                self.restore(&volume).await?;
             }
         }
         let has_items = !listed.is_empty();

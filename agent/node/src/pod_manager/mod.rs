@@ -21,7 +21,7 @@ use self::reported::with_status;
 /// Pods by uid.
 #[derive(Debug, Default)]
 pub struct Known {
-    pods: watch::Sender<BTreeMap<String, Noted>>,
+    pods: watch::Sender<BTreeMap<String, PodEntry>>,
     /// The pods that had a worker after the last list from the API server.
     listed: watch::Sender<Option<Vec<String>>>,
     probes: Mutex<BTreeMap<String, ProbeCounts>>,
@@ -31,7 +31,7 @@ pub struct Known {
 }
 
 /// A pod as it was watched, and its latest status. Most are never read, so readers join the two.
-pub(crate) type Noted = (Arc<Pod>, Option<Arc<PodStatus>>);
+pub(crate) type PodEntry = (Arc<Pod>, Option<Arc<PodStatus>>);
 
 /// How often a pod's probes ran, by container name, probe type and success.
 type ProbeCounts = BTreeMap<(String, &'static str, bool), u64>;
@@ -74,13 +74,13 @@ impl Known {
     }
 
     /// All pods by uid, and their changes.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, Noted>> {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<BTreeMap<String, PodEntry>> {
         self.pods.subscribe()
     }
 
     /// All pods.
     pub fn pods(&self) -> Vec<Arc<Pod>> {
-        let all: Vec<Noted> = self.pods.borrow().values().cloned().collect();
+        let all: Vec<PodEntry> = self.pods.borrow().values().cloned().collect();
         all.iter().map(|(pod, status)| with_status(pod, status.as_deref())).collect()
     }
 

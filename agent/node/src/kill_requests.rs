@@ -41,7 +41,7 @@ impl Orders {
     }
 
     /// Asks a worker to kill its pod. Returns false if it was already asked or does not exist.
-    pub(crate) fn give(&self, uid: &str, order: Order) -> bool {
+    pub(crate) fn request(&self, uid: &str, order: Order) -> bool {
         let mut all = self.0.lock();
         let Some((wake, place)) = all.get_mut(uid).filter(|it| it.1.is_none()) else {
             return false;

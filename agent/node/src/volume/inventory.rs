@@ -35,7 +35,7 @@ struct Entry {
 
 /// The volumes by pod UID and name.
 #[derive(Debug, Default)]
-pub(super) struct Census(Mutex<BTreeMap<String, BTreeMap<String, Entry>>>);
+pub(super) struct Inventory(Mutex<BTreeMap<String, BTreeMap<String, Entry>>>);
 
 impl Found {
     /// A volume that no claim stands behind.
@@ -54,7 +54,7 @@ impl Found {
     }
 }
 
-impl Census {
+impl Inventory {
     pub(super) fn wanted(&self, uid: &str, volume: &str, found: Found) {
         let mut pods = self.0.lock();
         let volumes = pods.entry(uid.to_owned()).or_default();

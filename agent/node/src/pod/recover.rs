@@ -14,7 +14,7 @@ pub(super) fn complete(observed: &mut Observed, status: &PodStatus) {
         &status.ephemeral_container_statuses,
     ];
     let reported = || lists.into_iter().flatten().flatten();
-    for run in observed.containers.iter_mut().filter(|it| was_cut_off(it)) {
+    for run in observed.containers.iter_mut().filter(|it| was_interrupted(it)) {
         let is_known = |it: &ContainerStatus| {
             it.name == run.name
                 && (it.restart_count > run.attempt as i32
@@ -38,7 +38,7 @@ pub(super) fn complete(observed: &mut Observed, status: &PodStatus) {
 }
 
 /// Whether containerd gave a start up, before the program ran, because its caller went away.
-fn was_cut_off(run: &Container) -> bool {
+fn was_interrupted(run: &Container) -> bool {
     run.reason == "StartError"
         && run.message.starts_with("failed to create")
         && run.message.contains("context canceled")
