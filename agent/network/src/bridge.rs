@@ -64,11 +64,7 @@ impl PodNetwork {
     }
 
     /// Sets the bridge up and repairs it, until dropped.
-    pub async fn keep_bridge(self, monitor: Arc<Monitor>) {
-        self.keep_bridge_with(false, monitor).await;
-    }
-
-    /// The same; `masquerades_ipv6` includes pods with global IPv6 addresses.
+    /// `masquerades_ipv6` includes pods with global IPv6 addresses.
     pub async fn keep_bridge_with(self, masquerades_ipv6: bool, monitor: Arc<Monitor>) {
         let (mut rules, mut links) = (monitor.rules(), monitor.links());
         let mut tables = self.tables();

@@ -1,5 +1,4 @@
-//! Entry points with IPv4 types, which released programs call. Each hands over to its form for both
-//! families; nothing in Kijabi uses them.
+//! Entry points that are kept for released callers, mostly IPv4 forms of dual-stack ones.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,6 +12,7 @@ use kijabi_common::tasks::Shutdown;
 use tokio::sync::{oneshot, watch};
 
 use crate::dns::Sockets;
+use crate::nodes::Annotations;
 use crate::policies::Isolation;
 use crate::proxy::{Control, LocalDns, ServiceProxy};
 use crate::services::Directory;
@@ -43,6 +43,7 @@ async fn relay<A, B>(
 /// The bridge of a [`PodNetwork`].
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the fields of PodNetwork")]
+#[doc(hidden)]
 pub struct Bridge {
     pub names: Names,
     pub address: IpAddr,
@@ -52,7 +53,7 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// See [`PodNetwork::keep_bridge`].
+    /// See [`PodNetwork::keep_bridge_with`].
     pub async fn run(self, monitor: Arc<Monitor>) {
         self.network().keep_bridge(monitor).await;
     }
@@ -65,6 +66,7 @@ impl Bridge {
 }
 
 /// Sets the pod network up once, for a node without peers.
+#[doc(hidden)]
 pub async fn configure(
     names: &Names,
     pods: Ipv4Net,
@@ -75,12 +77,14 @@ pub async fn configure(
 }
 
 /// See [`bridge::configured_ranges`].
+#[doc(hidden)]
 pub fn configured_range(names: &Names) -> Option<Ipv4Net> {
     bridge::configured_ranges(names)?.iter().find_map(narrow)
 }
 
 /// The rules of a [`PodNetwork`] in the host's firewall.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Firewall {
     /// The names of the agent's devices.
     pub names: Names,
@@ -100,6 +104,7 @@ impl Firewall {
 /// The routes of a [`PodNetwork`].
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the fields of PodNetwork and the arguments of keep_routes")]
+#[doc(hidden)]
 pub struct Routes {
     pub node: String,
     pub names: Names,
@@ -130,6 +135,7 @@ impl Routes {
 /// A [`LocalDns`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields of LocalDns")]
+#[doc(hidden)]
 pub struct DnsServer {
     pub service: Ipv4Addr,
     pub port: u16,
@@ -139,6 +145,7 @@ pub struct DnsServer {
 
 /// A [`ServiceProxy`].
 #[allow(missing_docs, reason = "the fields of ServiceProxy")]
+#[doc(hidden)]
 pub struct Proxy {
     pub node: String,
     pub names: Names,
@@ -186,6 +193,7 @@ impl Proxy {
     }
 }
 
+#[doc(hidden)]
 impl Sockets {
     /// See [`Sockets::open_in`].
     pub fn open(id: &str, node_ip: Option<Ipv4Addr>) -> io::Result<Self> {
@@ -205,6 +213,7 @@ impl Sockets {
     }
 }
 
+#[doc(hidden)]
 impl Isolation {
     /// See [`Isolation::with_dns`].
     pub fn new(node: &str, names: &Names, dns: Option<Ipv4Addr>) -> Arc<Self> {
@@ -218,11 +227,13 @@ impl Isolation {
 }
 
 /// Answers for the address until `term`, and for 8 s more at least, or until [`give_up`].
+#[doc(hidden)]
 pub async fn hold(address: Ipv4Addr, term: Shutdown) {
     floating::hold_during(address.into(), term).await;
 }
 
 /// See [`floating::release`].
+#[doc(hidden)]
 pub async fn give_up(address: Ipv4Addr) {
     floating::release(address.into()).await;
 }
@@ -230,6 +241,7 @@ pub async fn give_up(address: Ipv4Addr) {
 /// A [`preflight::Conflict`].
 #[derive(Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields of Conflict")]
+#[doc(hidden)]
 pub struct Overlap {
     pub network: Ipv4Net,
     pub device: Option<String>,
@@ -237,6 +249,7 @@ pub struct Overlap {
 }
 
 /// See [`preflight::conflicts`].
+#[doc(hidden)]
 pub fn overlaps(range: Ipv4Net, own: &Names) -> Vec<Overlap> {
     let overlap = |preflight::Conflict { network, device, is_minor }| {
         Some(Overlap { network: narrow(network)?, device, is_minor })
@@ -245,11 +258,29 @@ pub fn overlaps(range: Ipv4Net, own: &Names) -> Vec<Overlap> {
 }
 
 /// See [`preflight::nft_problem_in`].
+#[doc(hidden)]
 pub fn nft_problem() -> Option<String> {
     preflight::nft_problem_in(Family::V4)
 }
 
 /// See [`preflight::input_filter_in`].
+#[doc(hidden)]
 pub fn input_filter() -> Option<String> {
     preflight::input_filter_in(Family::V4)
+}
+
+#[doc(hidden)]
+impl PodNetwork {
+    /// Sets the bridge up and repairs it, until dropped.
+    pub async fn keep_bridge(self, monitor: Arc<Monitor>) {
+        self.keep_bridge_with(false, monitor).await;
+    }
+}
+
+#[doc(hidden)]
+impl Annotations {
+    /// Keeps them on the Node until dropped.
+    pub async fn publish(self, node: String, client: kube::Client, directory: Directory) {
+        self.publish_with(None, node, client, directory).await;
+    }
 }

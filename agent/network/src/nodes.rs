@@ -49,12 +49,7 @@ pub struct Annotations {
 }
 
 impl Annotations {
-    /// Keeps them on the Node until dropped.
-    pub async fn publish(self, node: String, client: kube::Client, directory: Directory) {
-        self.publish_with(None, node, client, directory).await;
-    }
-
-    /// The same, with the node's WireGuard key if it has one.
+    /// Keeps them on the Node until dropped, with its WireGuard key if it has one.
     pub async fn publish_with(
         self,
         key: Option<PublicKey>,

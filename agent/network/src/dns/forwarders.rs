@@ -8,6 +8,16 @@ use serde::de::DeserializeOwned;
 
 use super::message::parse_name;
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParseError {
+    #[error("{0}: {1}")]
+    Json(&'static str, serde_json::Error),
+    #[error("invalid nameserver: {0:?}")]
+    Nameserver(String),
+    #[error("invalid domain name: {0:?}")]
+    Domain(String),
+}
+
 /// Servers by domain; those of `upstreamNameservers` have the root domain.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Forwarders(pub(super) BTreeMap<Name, Vec<SocketAddr>>);
@@ -15,16 +25,14 @@ pub(super) struct Forwarders(pub(super) BTreeMap<Name, Vec<SocketAddr>>);
 impl Forwarders {
     /// Reads the keys `stubDomains` (a JSON object of lists) and `upstreamNameservers` (a JSON list).
     /// A server is `ip` or `ip:port`, and must not be `own`, the address of the cluster DNS.
-    pub(super) fn parse(data: &BTreeMap<String, String>, own: IpAddr) -> Result<Self, String> {
+    pub(super) fn parse(data: &BTreeMap<String, String>, own: IpAddr) -> Result<Self, ParseError> {
         let mut domains: BTreeMap<String, Vec<String>> = field(data, "stubDomains")?;
         domains.entry(".".to_owned()).or_insert(field(data, "upstreamNameservers")?);
-        let server = |text: &String| {
-            server(text, own).ok_or_else(|| format!("invalid nameserver: {text:?}"))
-        };
+        let server =
+            |text: &String| server(text, own).ok_or_else(|| ParseError::Nameserver(text.clone()));
         let mut all = BTreeMap::new();
         for (domain, servers) in domains.iter().filter(|(_, servers)| !servers.is_empty()) {
-            let name =
-                parse_name(domain).ok_or_else(|| format!("invalid domain name: {domain:?}"))?;
+            let name = parse_name(domain).ok_or_else(|| ParseError::Domain(domain.clone()))?;
             all.insert(name, servers.iter().map(server).collect::<Result<_, _>>()?);
         }
         Ok(Self(all))
@@ -44,17 +52,17 @@ pub(super) fn server(text: &str, own: IpAddr) -> Option<SocketAddr> {
 
 fn field<T: DeserializeOwned + Default>(
     data: &BTreeMap<String, String>,
-    key: &str,
-) -> Result<T, String> {
+    key: &'static str,
+) -> Result<T, ParseError> {
     let Some(text) = data.get(key) else { return Ok(T::default()) };
-    serde_json::from_str(text).map_err(|error| format!("{key}: {error}"))
+    serde_json::from_str(text).map_err(|error| ParseError::Json(key, error))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(stubs: &str) -> Result<Forwarders, String> {
+    fn parse(stubs: &str) -> Result<Forwarders, ParseError> {
         Forwarders::parse(&[("stubDomains".into(), stubs.into())].into(), [10, 96, 0, 10].into())
     }
 

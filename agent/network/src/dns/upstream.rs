@@ -127,7 +127,10 @@ impl Upstream {
                 *self.forwarders.lock() = forwarders;
                 *self.answers.lock() = ResponseCache::default();
             }
-            Err(error) => tracing::error!(error, "ignoring the ConfigMap kube-system/kube-dns"),
+            Err(error) => {
+                let error = error.to_string();
+                tracing::error!(error, "ignoring the ConfigMap kube-system/kube-dns");
+            }
         }
     }
 
