@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures the figures of docs/figures.md on this machine and prints them as table rows.
+# Measures the figures of docs/reference/figures.md on this machine and prints them as table rows.
 # Everything runs below a temporary folder and on loopback, and is ended by pid.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Members under load and faults, many seeds; a run that fails prints the command that runs it again.
-# Usage: scripts/prove.sh [RUNS [FIRST_SEED]], as root; docs/reliability.md has the variables.
+# Usage: scripts/prove.sh [RUNS [FIRST_SEED]], as root; tests/README.md has the variables.
 # Then the long runs of tests/cluster, with KIJABI_PROVE_LIVES (20) generated lives.
 # The program is a release build, or the one that KIJABI_BINARY names.
 set -euo pipefail

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The tests beside programs that Debian lacks; CONTRIBUTING.md lists the variables that name them.
+# The tests beside programs that Debian lacks; tests/README.md lists the variables that name them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 scripts/install.sh build run test

@@ -1,4 +1,4 @@
-# Alerts for what is Kijabi's own; docs/monitoring.md says what to do about each.
+# Alerts for what is Kijabi's own; docs/guides/monitoring.md says what to do about each.
 # They expect the job names of prometheus.yaml, which are those of kube-prometheus.
 groups:
   - name: kijabi

@@ -6,6 +6,8 @@
 mod basics;
 #[path = "tidy/layers.rs"]
 mod layers;
+#[path = "tidy/pages.rs"]
+mod pages;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -166,8 +168,8 @@ fn nothing_unfinished_is_left() {
 }
 
 #[test]
-fn every_deviation_is_in_the_compatibility_page() {
-    let page = fs::read_to_string(root().join("COMPATIBILITY.md")).expect("COMPATIBILITY.md");
+fn every_deviation_is_in_the_list_of_differences() {
+    let page = fs::read_to_string(root().join("docs/reference/differences.md")).expect("the list");
     for (name, text) in sources() {
         if name.starts_with("tests/") {
             continue;
@@ -175,7 +177,7 @@ fn every_deviation_is_in_the_compatibility_page() {
         if text.contains("Differs from etcd:") || text.contains("Differs from Kubernetes:") {
             assert!(
                 page.contains(&name),
-                "{name} has a deviation that COMPATIBILITY.md does not name"
+                "{name} has a deviation that docs/reference/differences.md does not name"
             );
         }
     }
@@ -206,22 +208,6 @@ fn every_invariant_is_asserted() {
             })
             .count();
         assert!(users > 0, "{id} is in the catalogue, but no code asserts it");
-    }
-}
-
-#[test]
-fn links_in_the_pages_lead_somewhere() {
-    let root = root();
-    for page in files(&root, ".md") {
-        let text = fs::read_to_string(&page).expect("read a page");
-        for part in text.split("](").skip(1) {
-            let target = part.split([')', '#', ' ']).next().unwrap_or_default();
-            if target.is_empty() || target.contains("://") {
-                continue;
-            }
-            let path = page.parent().expect("a page lies in a folder").join(target);
-            assert!(path.exists(), "{} links to {target}, which is not there", page.display());
-        }
     }
 }
 

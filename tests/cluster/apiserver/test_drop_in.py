@@ -1,4 +1,4 @@
-"""Kijabi as the cluster of other projects' tests: docs/testing.md."""
+"""Kijabi as the cluster of other projects' tests: docs/guides/testing.md."""
 
 import json
 import os

@@ -8,7 +8,7 @@ from apiserver.recording import CASES, differences, replay
 from harness import eventually
 
 RECORDED_PORT = "16443"
-# What COMPATIBILITY.md names as additions: they are left out of our lists.
+# What differences.md names as additions: they are left out of our lists.
 ADDITIONS = re.compile(r"kijabi|^kubeadm:|^kube-proxy$|metrics\.k8s\.io$|metrics-reader$")
 # The default roles are those of the program, at any API level.
 LATER_RIGHTS = re.compile(r"trust-?bundle|podcertificaterequest|devicetaintrules|storage-version-migrator")

@@ -31,7 +31,7 @@ ADD_ONS = {
 
 
 def guarded():
-    table = (ROOT / "SECURITY.md").read_text().split("| guarded object |")[1].split("\n\n")[0]
+    table = (ROOT / "SECURITY.md").read_text().split("| Guarded object |")[1].split("\n\n")[0]
     found = re.findall(r"(\w+) `([a-z-]+)/([a-z-]+)`", table)
     return [
         (COLLECTIONS[kind].format(namespace), name) for kind, namespace, name in found if kind in COLLECTIONS

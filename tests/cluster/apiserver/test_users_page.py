@@ -1,4 +1,4 @@
-"""The commands, flags and policy of docs/users.md, as they are printed."""
+"""The commands, flags and policy of docs/guides/users.md, as they are printed."""
 
 import os
 import subprocess

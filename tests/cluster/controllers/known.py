@@ -1,4 +1,4 @@
-"""Where Kijabi's controllers differ from the recorded ones on purpose. COMPATIBILITY.md has each reason."""
+"""Where Kijabi's controllers differ from the recorded ones on purpose. differences.md has each reason."""
 
 import re
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""A whole cluster in a container, as docs/install.md has it."""
+"""A whole cluster in a container, as docs/guides/install.md has it."""
 
 import json
 import re

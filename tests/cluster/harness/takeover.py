@@ -1,4 +1,4 @@
-"""Steps of a move between etcd and Kijabi, as docs/store.md prints them."""
+"""Steps of a move between etcd and Kijabi, as docs/guides/from-etcd.md prints them."""
 
 from pathlib import Path
 
@@ -6,7 +6,7 @@ from .lab import run
 from .members import KIJABI, Member, attempt
 from .pages import example, inline
 
-PAGE = "store.md"
+PAGE = "from-etcd.md"
 
 
 def checksums(directory: Path) -> str:

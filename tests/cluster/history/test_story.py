@@ -1,4 +1,4 @@
-"""The story of docs/history.md, on three control plane machines and a worker. `-rP` prints it."""
+"""Two mistakes and a lost machine, on three control plane machines and a worker. `-rP` prints it."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Where Kijabi's agent differs from the recorded kubelet on purpose. COMPATIBILITY.md has each reason."""
+"""Where Kijabi's agent differs from the recorded kubelet on purpose. differences.md has each reason."""
 
 import re
 from fnmatch import fnmatch

@@ -1,4 +1,4 @@
-"""A cluster as its operator knows it, and the commands of docs/cluster.md that change it."""
+"""A cluster as its operator knows it, and the commands of docs/guides/cluster.md that change it."""
 
 import itertools
 import json

@@ -1,4 +1,4 @@
-"""Machines as docs/install.md has them: systemd is their first process, and Kijabi comes from `make dist`."""
+"""Machines as docs/guides/install.md has them: systemd is their first process, and Kijabi comes from `make dist`."""
 
 import functools
 import json

@@ -1,4 +1,4 @@
-"""Backups, restores and the loss of the quorum, as docs/backup.md and docs/cluster.md describe them."""
+"""Backups, restores and the loss of the quorum, as backup.md and recovery.md describe them."""
 
 import dataclasses
 import re

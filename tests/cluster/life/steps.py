@@ -161,7 +161,7 @@ def delete_node(cluster):
 
 
 def upgrade(cluster):
-    """As docs/upgrade.md says."""
+    """As docs/guides/upgrade.md says."""
     newer = shutil.which("kijabi")
     assert cluster.program and not filecmp.cmp(cluster.program, newer), "the cluster runs no older program"
     rolling_restart(cluster, newer)

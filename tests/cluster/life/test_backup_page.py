@@ -1,4 +1,4 @@
-"""docs/backup.md, pasted on machines with systemd. S3 needs `bin/minio` in KIJABI_THIRD_PARTY."""
+"""docs/guides/backup.md, pasted on machines with systemd. S3 needs `bin/minio` in KIJABI_THIRD_PARTY."""
 
 import re
 import shutil
@@ -14,7 +14,7 @@ from life.packaged import join_lines, serve_on
 from life.reader import HOST
 
 pytestmark = [long, pytest.mark.timeout(900)]
-PAGE = "backup.md"
+PAGE, STORE, ETCD = "backup.md", "store-maintenance.md", "from-etcd.md"
 URL = "http://127.0.0.1:2379"
 MEMBER = "--name default --initial-cluster default=http://localhost:2380 --initial-advertise-peer-urls http://localhost:2380"
 
@@ -122,37 +122,37 @@ def test_the_store_alone(debian):
     start("etcd --data-dir DIR")
     machine.paste("etcdctl put old 1; etcdctl snapshot save theirs")
     stop()
-    machine.paste(inline(PAGE, "kijabi import").replace("…", ""), DIR="imported", ETCD_DATA_DIR="DIR")
+    machine.paste(inline(ETCD, "kijabi import").replace("…", ""), DIR="imported", ETCD_DATA_DIR="DIR")
     machine.paste("kijabi import theirs --data-dir from-file")
     for directory in ("imported", "from-file"):
         start(f"kijabi store --data-dir {directory}")
         assert stop() == ["old"]
 
     start("kijabi store --data-dir DIR")
-    assert inline(PAGE, "took over") in machine.paste("journalctl --sync; journalctl -u store")
+    assert inline(ETCD, "took over") in machine.paste("journalctl --sync; journalctl -u store")
     machine.paste("etcdctl put new 2")
-    typed(machine, "backup save", URL=URL)
-    typed(machine, "etcdctl snapshot save", FILE="by-etcdctl")
+    machine.paste(inline(STORE, "backup save"), URL=URL)
+    machine.paste(inline(STORE, "etcdctl snapshot save"), FILE="by-etcdctl")
     for form in ("", "-w table", "-w json"):
-        assert machine.paste(f"{inline(PAGE, 'backup status')} {form}")
-    hashes = [typed(machine, it, URL=URL) for it in ("hash FILE", "hash --endpoints")]
+        assert machine.paste(f"{inline(STORE, 'backup status')} {form}")
+    hashes = [machine.paste(inline(STORE, it), URL=URL) for it in ("hash FILE", "hash --endpoints")]
     of_file, *of_members = re.findall(r"\b[0-9a-f]{8,}\b", "".join(hashes))
     assert of_members == [of_file] * 2, hashes
     assert stop() == ["new", "old"]
-    typed(machine, "kijabi export", FILE="exported")
+    machine.paste(inline(STORE, "kijabi export"), FILE="exported")
 
-    restore = re.sub("--name.*…", MEMBER, inline(PAGE, "backup restore"))
+    restore = re.sub("--name.*…", MEMBER, inline(STORE, "backup restore"))
     machine.paste(restore, DIR="restored")
     start("kijabi store --data-dir restored")
     assert stop() == ["new", "old"]
     for file in ("FILE", "by-etcdctl", "exported"):
         machine.paste(
-            inline(PAGE, "etcdctl snapshot restore FILE").replace("…", f"--data-dir {file}.d"), FILE=file
+            inline(STORE, "etcdctl snapshot restore FILE").replace("…", f"--data-dir {file}.d"), FILE=file
         )
         start(f"etcd --data-dir {file}.d")
         assert stop() == ["new", "old"]
 
-    assert inline(PAGE, "wal: ") in machine.attempt("etcd --data-dir /root/DIR")[1]
-    machine.paste(example("store.md", "sh", "member.kijabi"))
+    assert inline(ETCD, "wal: ") in machine.attempt("etcd --data-dir /root/DIR")[1]
+    machine.paste(example(ETCD, "sh", "member.kijabi"))
     start("etcd --data-dir DIR")
     assert stop() == ["old"]

@@ -1,4 +1,4 @@
-"""docs/cluster.md, rotation.md, troubleshooting.md and upgrade.md, pasted on machines with systemd."""
+"""The guides on clusters, recovery, rotation, troubleshooting and upgrades, pasted on machines with systemd."""
 
 import json
 import os
@@ -43,9 +43,9 @@ def test_machines_come_and_go(debian):
     typed(m1, "token delete", ID=token)
     assert token not in typed(m1, "token list")
     assert len(re.findall("started, m[123],", typed(m3, "store member list"))) == 3
-    assert "apiserver" in typed(m1, "check-expiration")
+    assert "apiserver" in m1.paste(inline("rotation.md", "check-expiration"))
     before = m1.file("pki/apiserver.crt").read_text()
-    typed(m1, "certs renew")
+    m1.paste(inline("rotation.md", "certs renew"))
     assert m1.file("pki/apiserver.crt").read_text() != before
     assert "healthy" in eventually(lambda: typed(w1, "kijabi status"))
     assert not json.loads(eventually(lambda: m1.paste("kijabi status -o json")))["problems"]
@@ -60,7 +60,7 @@ def test_machines_come_and_go(debian):
     m1.wait_healthy(m1, m2, w1)
 
     m1.power_off()
-    m2.paste(example(PAGE, "sh", "kijabi recover"))
+    m2.paste(example("recovery.md", "sh", "kijabi recover"))
     m2.wait_healthy(m2, w1)
     m1.power_on()
     typed(m1, "kijabi reset")
@@ -111,7 +111,7 @@ def test_a_floating_address_and_the_rotations(debian):
 
 def test_troubleshooting_a_new_address_and_an_upgrade(debian):
     m1, w1 = debian("m1"), debian("w1")
-    w1.set_up(*join_lines(m1.set_up(inline(PAGE, "init --secrets-encryption"))))
+    w1.set_up(*join_lines(m1.set_up(inline("rotation.md", "init --secrets-encryption"))))
     containers = serve_on(m1, m1, w1)
     status, doctor, journal = example("troubleshooting.md", "sh", "doctor").splitlines()
     for machine in (m1, w1):
@@ -147,7 +147,7 @@ def test_files_are_found_where_init_was_typed(debian):
 
 
 def test_the_lab(tmp_path):
-    *lines, destroy = example(PAGE, "sh", "lab.sh").splitlines()
+    *lines, destroy = example("../tour.md", "sh", "lab.sh").splitlines()
     shell = ["env", "-C", ROOT, f"KIJABI_LAB=p{os.getpid()}", f"KIJABI_LAB_DATA={tmp_path}", "bash", "-ec"]
     try:
         assert len(re.findall(r"^\S+-k8s +Ready", lab.run(*shell, "\n".join(lines), timeout=600), re.M)) >= 5

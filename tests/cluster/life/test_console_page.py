@@ -1,4 +1,4 @@
-"""The commands of docs/console.md. history/test_console.py has its pages in a browser."""
+"""The commands of docs/guides/console.md. history/test_console.py has its pages in a browser."""
 
 import contextlib
 import re

@@ -1,4 +1,4 @@
-"""The blocks of docs/images.md, and the pipeline of docs/monitoring.md, with registries under their names."""
+"""The blocks of docs/guides/images.md, and the pipeline of docs/guides/monitoring.md, with registries under their names."""
 
 import gzip
 import select

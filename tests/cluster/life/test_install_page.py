@@ -1,4 +1,4 @@
-"""docs/install.md, pasted on machines with systemd. `hosts/test_installed.py` has the build from source."""
+"""docs/guides/install.md, pasted on machines with systemd. `hosts/test_installed.py` has the build from source."""
 
 import os
 import re

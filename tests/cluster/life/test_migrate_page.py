@@ -1,4 +1,4 @@
-"""docs/migrate.md, pasted on the machines of an old cluster.
+"""docs/guides/migrate.md, pasted on the machines of an old cluster.
 
 The tests of kubeadm are skipped unless `bin/` in KIJABI_THIRD_PARTY has Kubernetes' programs and etcd.
 """

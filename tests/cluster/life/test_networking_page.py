@@ -1,4 +1,4 @@
-"""The commands and settings of docs/networking.md, on machines of `kijabi init`."""
+"""The commands and settings of docs/guides/networking.md, on machines of `kijabi init`."""
 
 import socket
 import socketserver
@@ -10,7 +10,7 @@ import yaml
 from harness import eventually, pod
 from harness.machines import ip
 from harness.objects import replicated
-from harness.pages import ROOT, example, inline
+from harness.pages import GUIDES, ROOT, example, inline
 from life import long
 from life.reader import WEB, apply, paste
 
@@ -41,7 +41,7 @@ def web(cluster, master):
 def test_services_and_ingress(cluster, web):
     api = cluster.client()
     [backend] = api.pods.list(labelSelector="app=web")
-    listing = inline(PAGE, "nft list ruleset").replace("NAMESPACE/NAME", "default/web")
+    listing = inline("services.md", "nft list ruleset").replace("NAMESPACE/NAME", "default/web")
     eventually(lambda: backend["status"]["podIP"] in paste(web, listing))
     paste(web, inline(PAGE, "nft flush"))
     eventually(lambda: "hello" in paste(web, f"{CURL} {api.services.get('web')['spec']['clusterIP']}"))
@@ -51,11 +51,11 @@ def test_services_and_ingress(cluster, web):
         """openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=shop.example -keyout key -out crt
         kubectl create secret tls shop-certificate --cert crt --key key""",
     )
-    paste(web, example(PAGE, "sh", "create ingress"))
+    paste(web, example("ingress.md", "sh", "create ingress"))
     fetch = f"{CURL} --connect-to ::{web.address}: --cacert crt https://shop.example"
     eventually(lambda: "hello" in paste(web, fetch))
 
-    paste(web, f"cd {ROOT}; set +e\n" + example(PAGE, "sh", "load-balancer.yaml"))
+    paste(web, f"cd {ROOT}; set +e\n" + example("services.md", "sh", "load-balancer.yaml"))
     paste(web, "kubectl expose deployment web --name public --port 80 --type LoadBalancer")
     address = eventually(lambda: api.services.get("public")["status"]["loadBalancer"]["ingress"][0]["ip"])
     assert address == "192.168.1.240"
@@ -77,13 +77,13 @@ def test_dns(cluster, master):
     api = cluster.client()
     eventually(lambda: api.serviceaccounts.get("default"))
     api.start(pod("client"))
-    apply(master, example(PAGE, "yaml", "stubDomains"))
+    apply(master, example("services.md", "yaml", "stubDomains"))
     for name, (address, _) in servers.items():
         eventually(lambda: f"Address: {address}\n" in api.exec("client", f"nslookup -type=a {name}."), name)
 
 
 def test_each_flag_has_its_key(cluster):
-    rows = [it.split("`") for it in (ROOT / "docs" / PAGE).read_text().splitlines() if it.startswith("| `--")]
+    rows = [it.split("`") for it in (GUIDES / PAGE).read_text().splitlines() if it.startswith("| `--")]
     master = cluster.found(*(it[1] for it in rows))
     cluster.load.stop()
     settings = yaml.safe_load(master.file("machine.yaml").read_text())

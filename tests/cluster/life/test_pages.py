@@ -1,4 +1,4 @@
-"""Recipes of docs/cluster.md, backup.md and troubleshooting.md that the model does not draw, as they are typed."""
+"""Recipes of docs/guides/cluster.md, backup.md and troubleshooting.md that the model does not draw, as they are typed."""
 
 import re
 

@@ -97,7 +97,9 @@ def test_each_row_has_a_flag_a_sample_and_its_line_in_the_reference(table):
         _, file, *keys = row["place"].split("/")
         place = ": ".join(f"`{it}`" for it in (file, ".".join(keys)) if it not in ("", "machine.yaml"))
         lines += f"| `{row['name']}` | {row['scope']} | {'no' if row['fixed'] else 'yes'} | {place} |\n"
-    assert lines in (ROOT / "docs/reference.md").read_text(), f"the table of settings should be:\n{lines}"
+    assert lines in (ROOT / "docs/reference/configuration.md").read_text(), (
+        f"the table of settings should be:\n{lines}"
+    )
 
 
 @long

@@ -1,4 +1,4 @@
-"""The systemd unit of docs/store.md, on a machine with the Debian package."""
+"""The systemd unit of docs/guides/store.md, on a machine with the Debian package."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def test_the_unit_takes_the_place_of_debians_etcd(debian):
         install -d -o etcd /var/lib/etcd; systemctl unmask etcd; systemctl restart etcd
         {kv} put old 1"""
     )
-    machine.paste(inline("store.md", "systemctl disable etcd"))
+    machine.paste(inline("from-etcd.md", "systemctl disable etcd"))
     eventually(lambda: machine.paste("systemctl is-active kijabi-store"))
     assert machine.paste(f"systemctl restart kijabi-store; {kv} get old").split() == ["old", "1"]
     assert machine.paste("stat -c %U /var/lib/etcd/default/member/identity").strip() == "etcd"

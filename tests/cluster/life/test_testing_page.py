@@ -1,4 +1,4 @@
-"""The commands of docs/testing.md, in a project that has the page's Go test and one definition."""
+"""The commands of docs/guides/testing.md, in a project that has the page's Go test and one definition."""
 
 import json
 import os

@@ -104,7 +104,7 @@ CHOICES = {
 
 
 def is_known(case):
-    """The differences that docs/ingress.md lists."""
+    """The differences that docs/reference/ingress-controller.md lists."""
     return (
         case["reply"] in ("two-spaces", "chunks-with-bare-newlines")
         or case["client"] == "odd-name"

@@ -89,7 +89,7 @@ def test_ipv6_comes_first(backend):
 @serial
 @pytest.mark.timeout(900)
 def test_a_cluster_gains_ipv6_and_its_machines_keep_their_routers():
-    """The steps of docs/networking.md."""
+    """The steps of docs/guides/networking.md."""
     with own_lab() as api:
         before = start(api, server("client", lab.MASTER, "client"), server("web", W1))
         old = expose(api, "old", ipFamilyPolicy="PreferDualStack")["clusterIPs"]

@@ -13,7 +13,7 @@ from harness.own_lab import CLOUD
 from harness.pod_network import start_pair
 
 W1, W2 = lab.WORKERS
-# What Docker and ufw leave, with the port of the node server opened as docs/cluster.md asks.
+# What Docker and ufw leave, with the port of the node server opened as docs/guides/cluster.md asks.
 IPTABLES = """
 iptables -A INPUT -i lo -j ACCEPT
 iptables -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT

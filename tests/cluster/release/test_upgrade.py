@@ -1,4 +1,4 @@
-"""Three masters of the last release are upgraded by hand, as docs/upgrade.md says, under steady writes."""
+"""Three masters of the last release are upgraded by hand, as docs/guides/upgrade.md says, under steady writes."""
 
 import functools
 import os

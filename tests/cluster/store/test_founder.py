@@ -9,10 +9,10 @@ from harness import eventually
 from harness.lab import run
 from harness.members import KIJABI, Member, kill, start
 from harness.pages import inline
-from harness.takeover import PAGE, refusal
+from harness.takeover import refusal
 from harness.wait import TIMEOUT
 
-CLAIMED = inline(PAGE, "belongs to a cluster")
+CLAIMED = inline("store-maintenance.md", "belongs to a cluster")
 JOINING = (*KIJABI, "--initial-cluster-state=existing")
 
 

@@ -18,7 +18,7 @@ OLDER = (os.environ.get("KIJABI_OLDER_BINARY", ""), "store")
 needs_older = pytest.mark.skipif(not OLDER[0], reason="KIJABI_OLDER_BINARY is not set")
 SHORT_LOG = ["--snapshot-count=10", "--snapshot-catchup-entries=2"]
 NEWER = (*KIJABI, *SHORT_LOG)
-REFUSED = inline(PAGE, "of another history")
+REFUSED = inline("store-maintenance.md", "of another history")
 
 
 def write(member, prefix, count=3):

@@ -1,4 +1,4 @@
-"""docs/store.md pasted, and examples/store run."""
+"""docs/guides/store.md pasted, and examples/store run."""
 
 import os
 import re

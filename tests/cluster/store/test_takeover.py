@@ -1,4 +1,4 @@
-"""Moving from etcd as docs/store.md says. KIJABI_TEST_ETCD names another etcd than Debian's."""
+"""Moving from etcd as docs/guides/from-etcd.md says. KIJABI_TEST_ETCD names another etcd than Debian's."""
 
 import base64
 import contextlib

@@ -1,4 +1,4 @@
-"""Writes docs/flags.md from the program's help: `scripts/cluster-tests.sh tool flag_reference`."""
+"""Writes docs/reference/flags.md from the program's help: `scripts/cluster-tests.sh tool flag_reference`."""
 
 import os
 import re
@@ -8,7 +8,7 @@ from typing import Any
 from harness.lab import ROOT
 from harness.released import command_line
 
-PAGE = ROOT / "docs" / "flags.md"
+PAGE = ROOT / "docs/reference/flags.md"
 HEAD = """# Commands and flags
 
 This is the program's help; `scripts/cluster-tests.sh tool flag_reference` writes this page from it.

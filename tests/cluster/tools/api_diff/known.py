@@ -1,4 +1,4 @@
-"""Differences that have a reason: a change in Kubernetes since 1.34, or a row of COMPATIBILITY.md.
+"""Differences that have a reason: a change in Kubernetes since 1.34, or a row of differences.md.
 
 A pattern is searched for in `CLASS name | real | ours`. It should say what differs and not only where,
 or it would hide the next fault in the same place.
@@ -82,7 +82,7 @@ DOCUMENTED = {
 
 def reason(name: str, difference: Difference) -> str | None:
     text = f"{difference.kind} {name} | {difference.real} | {difference.ours}"
-    for source, patterns in [("since 1.34", SINCE_1_34), ("COMPATIBILITY.md", DOCUMENTED)]:
+    for source, patterns in [("since 1.34", SINCE_1_34), ("differences.md", DOCUMENTED)]:
         for why, pattern in patterns.items():
             if re.search(pattern, text, re.DOTALL):
                 return f"{source}: {why}"

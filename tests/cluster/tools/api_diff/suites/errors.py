@@ -46,7 +46,7 @@ def main(run: Run) -> None:
 
             def seen(side: Side) -> Json:
                 code, headers, text = side.raw(method, path, body, **{"accept": accept, **options})
-                # COMPATIBILITY.md: long texts are not folded in YAML.
+                # differences.md: long texts are not folded in YAML.
                 text = re.sub(rb"(?m)^message:.*(\n  .*)*", lambda found: b" ".join(found[0].split()), text)
                 # Go's protobuf writes empty fields too, which no decoder sees: the texts are compared.
                 if headers["Content-Type"] == PROTOBUF:
