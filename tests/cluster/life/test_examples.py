@@ -127,10 +127,12 @@ def test_history(cluster, master):
     paste(master, "kubectl create namespace shop; kubectl -n shop create configmap early")
     half_past_nine = zone(next_second(api), 9.5)
     paste(master, "kubectl -n shop create configmap late")
-    said = paste(master, half_past_nine + "exec <<<y\n" + example("history.md", "sh", "--erase"))
+    reads = example("history.md", "sh", "--deleted")
+    erase = line(example("history.md", "sh", "--erase"), "configmap/leaked")
+    said = paste(master, half_past_nine + "exec <<<y\n" + reads + erase)
     assert "configmap/leaked created" in said
     assert "created" not in paste(master, "kubectl history configmap/leaked")
-    said = paste(master, half_past_nine + line(example("history.md", "sh", "--erase"), "9:00"))
+    said = paste(master, half_past_nine + line(reads, "9:00"))
     assert "configmap/early created" in said and "late" not in said
 
 

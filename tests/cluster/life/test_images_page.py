@@ -1,4 +1,4 @@
-"""The blocks of docs/guides/images.md, and the pipeline of docs/guides/monitoring.md, with registries under their names."""
+"""The blocks of docs/guides/images.md, with registries under their names."""
 
 import gzip
 import select
@@ -112,5 +112,5 @@ def test_the_pipeline(cluster, master, registries, monkeypatch):
     built = images.archive("web:42", {"version": b"42"}, Env=["PATH=/bin"])
     (master.directory / "built.tar").write_bytes(built)
     stand_in(master, "docker", 'cp built.tar "$3"')
-    paste(master, example("monitoring.md", "sh", "deploy.sh"))
+    paste(master, example("images.md", "sh", "deploy.sh"))
     eventually(lambda: paste(master, "kubectl -n shop exec deployment/web -- cat /version") == "42")
