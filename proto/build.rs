@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-/// Messages with passwords, hashes of them, or tokens: what their Debug output says is in
-/// `src/secret.rs`.
+/// Messages with passwords, password hashes or tokens. `src/secret.rs` implements their `Debug`.
 const SECRET: [&str; 8] = [
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",
@@ -18,8 +17,7 @@ const SECRET: [&str; 8] = [
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Read when it runs: a build folder that several checkouts share may hand one's build script
-    // to another.
+    // Read at run time: checkouts that share a target directory may share this compiled script.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
     let files = [
         "etcd/kv.proto",
@@ -38,7 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
     }
     let descriptors = protox::compile(files, [&root])?;
-    // For those who treat messages generically: the JSON gateway, the list of all RPCs.
+    // For reflection: the JSON gateway and the list of all RPCs.
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()

@@ -1,5 +1,6 @@
-//! Writes the descriptions of types and fields, which `k8s-openapi` has as three megabytes of code that
-//! builds schemas, as one text: definition, field and description, each ended by a zero byte.
+//! Extracts the descriptions of types and fields from `k8s-openapi`, where they take three
+//! megabytes of schema-building code. The output is NUL-terminated triples of definition, field and
+//! description.
 
 use std::io::Write as _;
 use std::path::PathBuf;

@@ -1,9 +1,8 @@
-//! Generated wire types and services; nothing hand-written but these modules.
+//! Generated wire types and services: the etcd v3 API, gRPC health checking, and the store's Raft
+//! log payload and peer protocol.
 //!
-//! Owns: the etcd v3 API (`etcdserverpb` and its neighbours), gRPC health checking, the
-//! format of the store's own Raft log payload, and what its members say to each other. Knows
-//! nothing of what the messages mean. A newcomer's trap: `bytes` fields are [`bytes::Bytes`], slices of the request's own buffer, so
-//! keeping one small key alive keeps its whole request alive; copy what is kept for long.
+//! `bytes` fields are [`bytes::Bytes`] slices of the request's buffer, so one small key keeps its
+//! whole request alive. Copy anything that is kept for long.
 #![allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 
 pub mod etcdserverpb {
@@ -47,8 +46,8 @@ mod secret;
 /// All files as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Metadata of a watch stream, Kijabi's own: for how many milliseconds after a response with events the
-/// next ones may be collected. It saves CPU time where a client is in no hurry.
+/// Kijabi's own metadata key on a watch stream: for how many milliseconds after a response further
+/// events may be batched. It saves CPU time for clients that tolerate the latency.
 pub const WATCH_LINGER_MS: &str = "kijabi-linger-ms";
 
 /// The path of etcd's call for one transaction.

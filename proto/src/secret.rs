@@ -1,7 +1,6 @@
-//! Debug output of the messages that hold secrets: the name of the user and nothing else.
+//! `Debug` for messages that hold secrets, which prints only the user name.
 //!
-//! Owns: what a log line may say of them. Must not know: what they mean. A newcomer's trap: a new
-//! message with a secret belongs here and in the list in `build.rs`.
+//! Add any new such message both here and to the list in `build.rs`.
 
 use std::fmt;
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// Waits that double from `min` to `max`.
+/// A delay that doubles from `min` to `max`.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     /// The wait after the first failure.
@@ -13,12 +13,12 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The wait after a failure that `earlier` others preceded, without jitter.
+    /// The delay after `earlier` previous failures, without jitter.
     pub fn exact(self, earlier: u32) -> Duration {
         self.min.saturating_mul(1 << earlier.min(31)).min(self.max)
     }
 
-    /// The same, up to a quarter shorter or longer, so that clients do not retry in step.
+    /// The delay with up to 25% jitter either way, so that clients do not retry in step.
     pub fn jittered(self, earlier: u32) -> Duration {
         jitter(self.exact(earlier), 0.75..1.25)
     }
@@ -34,7 +34,7 @@ impl Backoff {
     }
 }
 
-/// Counts the failures in a row of one retry loop.
+/// Counts the consecutive failures of one retry loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Retries {
     backoff: Backoff,
@@ -49,7 +49,7 @@ impl Retries {
         wait
     }
 
-    /// Makes the next wait the shortest again.
+    /// Resets the delay to its minimum.
     pub fn reset(&mut self) {
         self.failures = 0;
     }

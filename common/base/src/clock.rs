@@ -1,7 +1,7 @@
-//! The one place that reads a clock.
+//! All clock reads go through this module.
 //!
-//! Monotonic time is tokio's, which a paused or simulated runtime controls; wall-clock time is
-//! only ever stored or shown, never compared across members.
+//! Monotonic time is tokio's, which a paused or simulated runtime controls; wall-clock time is only
+//! ever stored or shown, never compared across members.
 
 /// A point on the monotonic clock.
 #[cfg(feature = "runtime")]
@@ -13,8 +13,9 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Ticks at once and then each `period`; missed ticks are not made up for. Create it outside the loop:
-/// a `sleep` in a `select!` begins again whenever another branch wins, and may never end.
+/// Ticks immediately and then every `period`, without catching up on missed ticks. Create it
+/// outside the loop: a `sleep` in a `select!` restarts whenever another branch wins, and may never
+/// fire.
 #[cfg(feature = "runtime")]
 pub fn every(period: std::time::Duration) -> tokio::time::Interval {
     let mut interval = tokio::time::interval(period);
@@ -22,7 +23,7 @@ pub fn every(period: std::time::Duration) -> tokio::time::Interval {
     interval
 }
 
-/// Wall-clock time in milliseconds since the epoch. Zero if the clock stands before it.
+/// Wall-clock time in milliseconds since the epoch, or zero if the clock is set before it.
 #[allow(clippy::disallowed_types, reason = "this is the seam")]
 pub fn wall_ms() -> u64 {
     std::time::SystemTime::now()
@@ -30,7 +31,7 @@ pub fn wall_ms() -> u64 {
         .map_or(0, |since| since.as_millis() as u64)
 }
 
-/// The same in microseconds.
+/// Wall-clock time in microseconds since the epoch.
 #[allow(clippy::disallowed_types, reason = "this is the seam")]
 pub fn wall_us() -> u64 {
     std::time::SystemTime::now()

@@ -1,7 +1,7 @@
-//! The text of a configuration file, however an editor saved it.
+//! Normalises the encoding and line endings of configuration files.
 //!
-//! Go's YAML reader takes UTF-16 with a byte order mark and ignores an empty last document, so files
-//! that work with etcd and Kubernetes must work here.
+//! Go's YAML reader accepts UTF-16 with a byte order mark and ignores an empty last document, so
+//! files that work with etcd and Kubernetes must work here.
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -20,7 +20,7 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     decode(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-/// The text with LF for CRLF and CR, without byte order mark and empty last YAML documents.
+/// Converts line endings to LF, and strips the byte order mark and trailing empty YAML documents.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
@@ -45,7 +45,7 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     text.ok().filter(|_| odd.is_empty()).ok_or_else(|| "the text is not valid UTF-16".to_owned())
 }
 
-/// Where the first `---` stands that only comments and further such marks follow.
+/// The offset of the first `---` that is followed only by comments and further separators.
 fn end_of_content(text: &str) -> usize {
     let (mut end, mut start) = (text.len(), text.len());
     for line in text.split_inclusive('\n').rev() {

@@ -1,4 +1,4 @@
-//! IP families, and settings that have a value for one of them or for both. Pure.
+//! IP families, and single-stack or dual-stack settings.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -16,13 +16,13 @@ pub enum Family {
     V6,
 }
 
-/// What belongs to one family.
+/// A value that belongs to one IP family.
 pub trait OfFamily: Copy {
     /// That family.
     fn family(self) -> Family;
 }
 
-/// One value, or one of each family in an order that matters. It is written `A` or `A,B`.
+/// One value, or one per family with the primary first. Written `A` or `A,B`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dual<T> {
     first: T,
@@ -50,7 +50,7 @@ impl Family {
         if text.contains(':') { Self::V6 } else { Self::V4 }
     }
 
-    /// The one that it is not.
+    /// The other family.
     #[must_use]
     pub fn other(self) -> Self {
         self.pick(Self::V6, Self::V4)
@@ -64,12 +64,12 @@ impl Family {
         }
     }
 
-    /// The length of an address.
+    /// The length of an address in bits.
     pub fn bits(self) -> u8 {
         self.pick(32, 128)
     }
 
-    /// The address that stands for all.
+    /// The wildcard address.
     pub fn unspecified(self) -> IpAddr {
         self.address(0)
     }
@@ -112,7 +112,7 @@ impl OfFamily for IpNet {
 // === impl Dual ===
 
 impl<T: OfFamily> Dual<T> {
-    /// `second` counts only if it is of the other family.
+    /// Ignores `second` unless it is of the other family.
     pub fn new(first: T, second: Option<T>) -> Self {
         Self { first, second: second.filter(|it| it.family() != first.family()) }
     }
@@ -124,27 +124,27 @@ impl<T: OfFamily> Dual<T> {
         Some(Self { first, second: all.find(|it| it.family() != first.family()) })
     }
 
-    /// The primary one.
+    /// The primary value.
     pub fn first(self) -> T {
         self.first
     }
 
-    /// The other one.
+    /// The secondary value.
     pub fn second(self) -> Option<T> {
         self.second
     }
 
-    /// The one of this family.
+    /// The value of this family.
     pub fn of(self, family: Family) -> Option<T> {
         self.iter().find(|it| it.family() == family)
     }
 
-    /// Whether one is of this family.
+    /// Whether there is a value of this family.
     pub fn has(self, family: Family) -> bool {
         self.of(family).is_some()
     }
 
-    /// One or both.
+    /// The values, primary first.
     pub fn iter(self) -> impl Iterator<Item = T> + Clone {
         std::iter::once(self.first).chain(self.second)
     }
@@ -154,7 +154,7 @@ impl<T: OfFamily> Dual<T> {
         Dual { first: self.first.family(), second: self.second.map(T::family) }
     }
 
-    /// The same with the value of this family first, if there is one.
+    /// Makes the value of this family the primary, if there is one.
     #[must_use]
     pub fn led_by(self, family: Family) -> Self {
         match self.second {
@@ -247,7 +247,7 @@ pub fn nth(range: IpNet, offset: u128) -> Option<IpAddr> {
     is_inside.then(|| range.family().address(number(range.network()) + offset))
 }
 
-/// Whether an address has a meaning on one link only.
+/// Whether an address is link-local.
 pub fn is_link_local(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => address.is_link_local(),

@@ -1,7 +1,7 @@
-//! What every role shares: the one way to read a clock, draw a random number or start a task.
+//! Utilities shared by all roles: clocks, randomness, tasks, backoff and metrics.
 //!
-//! [`tasks`], their supervision and the monotonic part of [`clock`] need
-//! the feature `runtime`; pure crates do without.
+//! [`tasks`], their supervision and the monotonic part of [`clock`] need the `runtime` feature,
+//! which the pure crates leave off.
 
 pub mod backoff;
 pub mod clock;

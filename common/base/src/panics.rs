@@ -1,4 +1,4 @@
-//! Catching a panic so that it costs one piece of work, not a role. Each is logged and counted.
+//! Catches, logs and counts panics, so that a panic fails one piece of work and not its role.
 
 use std::any::Any;
 use std::fmt;
@@ -28,7 +28,7 @@ impl fmt::Display for Panic {
 }
 
 impl Panic {
-    /// What the panic said.
+    /// The panic message.
     pub fn message(&self) -> &str {
         &self.message
     }

@@ -1,4 +1,4 @@
-//! The one place that draws randomness.
+//! All random numbers come from this module.
 #![allow(clippy::disallowed_methods, reason = "this is the seam")]
 
 use rand::Rng as _;

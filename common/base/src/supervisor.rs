@@ -28,7 +28,7 @@ const RESTART: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::f
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// How long a restarted role must run to count as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(3);
-/// How long it must run for the backoff to begin again.
+/// How long it must run for the backoff to reset.
 const STABLE_AFTER: Duration = Duration::from_secs(120);
 
 static FAILURES: Mutex<BTreeMap<Unit, String>> = Mutex::new(BTreeMap::new());
@@ -56,7 +56,7 @@ tokio::task_local! {
 struct Unit {
     role: &'static str,
     task: &'static str,
-    /// The numbers of the owner and of its task; none for a whole role.
+    /// The IDs of the owner and of its task; `None` for a whole role.
     numbers: Option<(u64, u64)>,
 }
 
@@ -107,8 +107,8 @@ pub fn failures() -> BTreeMap<&'static str, String> {
     FAILURES.lock().iter().map(|(unit, cause)| (unit.role, cause.clone())).collect()
 }
 
-/// Calls `start`. If a task that it starts panics, or a task of such a task, `on_panic` is called.
-/// For what cannot be restarted in a running process.
+/// Calls `start`, and `on_panic` if any task spawned from it panics, directly or indirectly. For
+/// components that cannot be restarted in a running process.
 pub fn adopt<T>(on_panic: impl Fn(&Panic) + Send + Sync + 'static, start: impl FnOnce() -> T) -> T {
     GROUP.sync_scope(Some(Group::new(Shutdown::new(), Some(Box::new(on_panic)))), start)
 }

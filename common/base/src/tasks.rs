@@ -1,4 +1,4 @@
-//! The one way to start a task: it has a name, and its panic is logged, counted and fails its role.
+//! Spawns named tasks. A task's panic is logged and counted, and fails its role.
 #![allow(clippy::disallowed_methods, reason = "this is the seam")]
 
 use std::future::Future;
@@ -14,32 +14,32 @@ use tracing::Instrument as _;
 use crate::panics::Panic;
 use crate::supervisor::{GROUP, Group};
 
-/// Tells everything that shares it to stop. Cloning shares; [`Shutdown::child`] can stop alone.
+/// A shutdown signal, shared by its clones. A [`Shutdown::child`] can be triggered on its own.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown(tokio_util::sync::CancellationToken);
 
 impl Shutdown {
-    /// A shutdown nobody has asked for yet.
+    /// Creates an untriggered signal.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A shutdown that stops with this one, or before it.
+    /// A signal that is also triggered when this one is.
     pub fn child(&self) -> Self {
         Self(self.0.child_token())
     }
 
-    /// Asks for the stop. Idempotent.
+    /// Requests shutdown. Idempotent.
     pub fn trigger(&self) {
         self.0.cancel();
     }
 
-    /// Whether the stop was asked for.
+    /// Whether shutdown was requested.
     pub fn is_triggered(&self) -> bool {
         self.0.is_cancelled()
     }
 
-    /// Resolves once the stop is asked for.
+    /// Resolves once shutdown is requested.
     pub async fn wait(&self) {
         self.0.cancelled().await;
     }
@@ -63,8 +63,8 @@ where
     spawn_until_in(Group::current(), name, shutdown, Box::pin(future))
 }
 
-/// The same for the work of one connection, request or pod: a panic in it, or in a task that it
-/// starts, does not fail the role. Otherwise whoever can cause the panic could stop the role.
+/// Like `spawn_until`, for one connection, request or pod. A panic in it or its subtasks does not
+/// fail the role; otherwise any client that can cause the panic could stop the role.
 pub fn spawn_isolated<F>(name: &'static str, shutdown: Shutdown, future: F) -> JoinHandle<()>
 where
     F: Future<Output = ()> + Send + 'static,
@@ -83,7 +83,7 @@ where
 
 pub(crate) async fn until(shutdown: Shutdown, future: impl Future<Output = ()>) {
     tokio::select! {
-        // What the future sees of a stop, such as a part that has ended, is then no news to it.
+        // Shutdown comes first, so the future cannot mistake a stopped dependency for a failure.
         biased;
         () = shutdown.wait() => {}
         () = future => {}
@@ -123,14 +123,13 @@ where
     tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> R + Send>)
 }
 
-/// Threads that do upkeep at the same time.
+/// The maximum number of concurrent maintenance threads.
 pub const UPKEEP_THREADS_MAX: usize = 4;
 
-/// Upkeep that runs at once; more waits for its turn.
 static UPKEEP: Semaphore = Semaphore::const_new(UPKEEP_THREADS_MAX);
 
-/// Runs `work` on a thread of its own that gets a core only when nothing else wants it much: what
-/// takes long and nobody hurries for. `None` if it panicked, or there are no threads left.
+/// Runs slow, non-urgent `work` on a dedicated low-priority thread. Returns `None` if it panicked
+/// or no thread could be started.
 pub async fn upkeep<F, R>(name: &'static str, work: F) -> Option<R>
 where
     F: FnOnce() -> R + Send + 'static,
@@ -139,13 +138,13 @@ where
     let turn = UPKEEP.acquire().await.ok()?;
     let (sender, result) = oneshot::channel();
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // Of this thread alone, on Linux. It cannot be taken back, hence no thread of a pool.
+        // On Linux, niceness is per thread. It cannot be lowered again, so a pool thread won't do.
         let own = rustix::process::getpriority_process(None).unwrap_or_default();
         let niceness = own.max(UPKEEP_NICENESS);
         if let Err(error) = rustix::process::setpriority_process(None, niceness) {
             tracing::debug!(%error, name, "upkeep runs at the usual priority");
         }
-        // Whoever waited may be gone.
+        // The caller may have been cancelled.
         let _ = sender.send(work());
         drop(turn);
     });
@@ -155,7 +154,7 @@ where
     result.await.ok()
 }
 
-/// Between the usual 0 and the last, 19, which would never end beside a busy store.
+/// Between the default of 0 and the maximum of 19, which would starve beside a busy store.
 const UPKEEP_NICENESS: i32 = 10;
 
 #[cfg(test)]

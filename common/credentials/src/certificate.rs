@@ -1,28 +1,25 @@
-//! Certificates in PEM, as the API hands them out.
-//!
-//! Owns: whether a text is a chain of certificates, and when its first one ends.
+//! Validates PEM certificate chains, as issued through the certificates API.
 
 use jiff::Timestamp;
 use x509_parser::pem::Pem;
 
-/// The label of a certificate in PEM.
 const LABEL: &str = "CERTIFICATE";
 
-/// Why a text is no chain of certificates.
+/// Why a text is not a certificate chain.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// There is something else in it.
+    /// It has a PEM block of another type.
     #[error("only CERTIFICATE PEM blocks are allowed, found {0:?}")]
     Other(String),
-    /// What is in a block is no certificate.
+    /// A block does not parse as a certificate.
     #[error("x509: malformed certificate")]
     Malformed,
-    /// There is nothing in it.
+    /// It has no PEM block.
     #[error("must contain at least one CERTIFICATE PEM block")]
     Empty,
 }
 
-/// Checks that `pem` holds certificates and nothing else, and says when the first one ends.
+/// Checks that `pem` contains only certificates, and returns the expiry of the first.
 pub fn end_of_chain(pem: &[u8]) -> Result<Timestamp, ChainError> {
     let mut end = None;
     for block in Pem::iter_from_buffer(pem).map_while(Result::ok) {

@@ -1,8 +1,5 @@
-//! How somebody gets into a cluster: by a token that was handed over, and then by a certificate.
-//!
-//! Owns: the form of bootstrap tokens and of the Secrets that hold them, the signatures made with
-//! them, and the reading of certificate requests. All of it is pure, and kubeadm's form to the letter.
-//! Must not know: who asks, or where anything is kept.
+//! Credentials for joining a cluster, in kubeadm's formats: bootstrap tokens, their Secrets and
+//! signatures, and certificate requests. The crate does no I/O.
 
 pub mod certificate;
 pub mod pod_certificate;

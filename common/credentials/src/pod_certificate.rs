@@ -11,15 +11,15 @@ use x509_parser::public_key::PublicKey;
 pub enum KeyType {
     /// Ed25519.
     Ed25519,
-    /// ECDSA on the NIST curve of so many bits.
+    /// ECDSA on the NIST curve of this size in bits.
     Ecdsa(usize),
-    /// RSA with a modulus of so many bits, rounded up to bytes.
+    /// RSA with this modulus size in bits, rounded up to whole bytes.
     Rsa(usize),
     /// Any other.
     Other,
 }
 
-/// A PKCS#10 request of which only the key counts.
+/// A PKCS#10 request of which only the key is used.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StubRequest {
@@ -67,8 +67,8 @@ pub struct Block<'a> {
     pub der: Vec<u8>,
 }
 
-/// The blocks of a text. As in Go, and unlike in `x509_parser`, a block may have headers and a damaged
-/// one is passed over.
+/// Splits PEM into blocks. As in Go, and unlike in `x509_parser`, a block may have headers and a
+/// damaged one is skipped.
 pub fn blocks(pem: &str) -> Vec<Block<'_>> {
     let (mut all, mut open) = (Vec::new(), None);
     for line in pem.lines().map(str::trim_end) {
@@ -100,11 +100,11 @@ pub struct Certificate {
     pub is_ca: bool,
     /// The start of its validity, in seconds since 1970.
     pub not_before: i64,
-    /// The end.
+    /// The end of its validity, in seconds since 1970.
     pub not_after: i64,
-    /// Alternative names.
+    /// DNS subject alternative names.
     pub dns_names: Vec<String>,
-    /// Alternative names.
+    /// Email subject alternative names.
     pub emails: Vec<String>,
 }
 

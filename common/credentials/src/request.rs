@@ -1,8 +1,7 @@
-//! Certificate requests (PKCS #10) as the API has them: in PEM, signed with the key they are about.
+//! Parses and verifies PKCS#10 certificate requests in PEM.
 //!
-//! Owns: who and what a request names. Must not know: who may have such a certificate. A newcomer's
-//! trap: a subject may name several people; here as in Kubernetes the last one counts, so whoever
-//! signs must write the subject anew from these fields instead of copying it.
+//! A subject may have several common names, and as in Kubernetes the last one wins. A signer must
+//! therefore rebuild the subject from the parsed fields instead of copying it.
 
 use std::net::IpAddr;
 
@@ -14,11 +13,10 @@ use x509_parser::prelude::FromDer as _;
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Name;
 
-/// The label of a request in PEM.
 const LABEL: &str = "CERTIFICATE REQUEST";
 
-/// The parts of a subject that are kept, in the order they are written in: object identifier, and
-/// whether only the last value counts.
+/// The subject attributes that are kept, in output order: the OID, and whether only the last value
+/// is used.
 const ATTRIBUTES: [(&str, bool); 9] = [
     ("2.5.4.6", false),
     (ORGANIZATION, false),
@@ -33,44 +31,44 @@ const ATTRIBUTES: [(&str, bool); 9] = [
 const ORGANIZATION: &str = "2.5.4.10";
 const COMMON_NAME: &str = "2.5.4.3";
 
-/// Why a request is refused, in the words of Kubernetes where it has fixed ones.
+/// Why a request is rejected. Kubernetes' fixed messages are reproduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// It is not PEM, or something else in PEM.
+    /// The input is not a PEM block of the right type.
     #[error("PEM block type must be CERTIFICATE REQUEST")]
     NotARequest,
-    /// What is in the PEM block is not a request.
+    /// The block does not parse as a request.
     #[error("x509: malformed certificate request")]
     Malformed,
-    /// A name in it has letters that names cannot have.
+    /// A name contains invalid characters.
     #[error("x509: cannot parse a subject alternative name")]
     BadName,
-    /// The key or the way of signing is one that is not known here.
+    /// The key type or signature algorithm is not supported.
     #[error("x509: cannot verify signature: algorithm unimplemented")]
     Unsupported,
-    /// Whoever made it does not have the key.
+    /// The ECDSA signature does not verify.
     #[error("x509: ECDSA verification failure")]
     Ecdsa,
-    /// The same for an RSA key.
+    /// The RSA signature does not verify.
     #[error("crypto/rsa: verification error")]
     Rsa,
-    /// The same for an Ed25519 key.
+    /// The Ed25519 signature does not verify.
     #[error("x509: Ed25519 verification failure")]
     Ed25519,
 }
 
-/// A request whose signature holds.
+/// A request with a verified signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateRequest {
     /// The subject: object identifiers and their values.
     pub subject: Vec<(&'static str, Vec<String>)>,
-    /// The public key, as a certificate has it (SubjectPublicKeyInfo in DER).
+    /// SubjectPublicKeyInfo in DER.
     pub public_key: Vec<u8>,
     /// The DNS names.
     pub dns_names: Vec<String>,
     /// The addresses.
     pub ip_addresses: Vec<IpAddr>,
-    /// The mail addresses.
+    /// The email addresses.
     pub emails: Vec<String>,
     /// The URIs.
     pub uris: Vec<String>,
@@ -78,8 +76,8 @@ pub struct CertificateRequest {
 
 impl CertificateRequest {
     /// Reads a request and checks that it is signed with its own key.
-    // Differs from Kubernetes: keys are RSA from 2048 bits, ECDSA on P-256 and P-384, and Ed25519; a
-    // request that cannot be read is refused in this parser's words.
+    // Differs from Kubernetes: keys are RSA from 2048 bits, ECDSA on P-256 and P-384, and Ed25519;
+    // a request that cannot be parsed is rejected with this parser's message.
     pub fn parse(pem: &[u8]) -> Result<Self, RequestError> {
         let block = Pem::iter_from_buffer(pem).next().and_then(Result::ok);
         let block = block.filter(|block| block.label == LABEL).ok_or(RequestError::NotARequest)?;
@@ -122,7 +120,7 @@ impl CertificateRequest {
                 return Ok(());
             }
             GeneralName::Invalid(..) => return Err(RequestError::BadName),
-            // Nobody here writes other kinds of names into a certificate.
+            // Our signers issue no other types of name.
             _ => return Ok(()),
         };
         if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -132,7 +130,7 @@ impl CertificateRequest {
         Ok(())
     }
 
-    /// The user the certificate is to be for; empty if the request names none.
+    /// The requested user name; empty if there is none.
     pub fn common_name(&self) -> &str {
         self.values(COMMON_NAME).first().map_or("", String::as_str)
     }

@@ -1,8 +1,7 @@
-//! Signatures by which somebody who knows a token recognises the cluster that issued it.
+//! The detached JWS (RFC 7515, appendix F) of the kubeconfig in the `cluster-info` ConfigMap, by
+//! which the holder of a bootstrap token authenticates the cluster.
 //!
-//! Owns: the detached JWS (RFC 7515, appendix F) beside the kubeconfig in the ConfigMap
-//! `cluster-info`. A newcomer's trap: those who join compare the whole text, so the header must be
-//! exactly these bytes.
+//! Joining nodes compare the whole string, so the JWS header must match byte for byte.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -10,9 +9,9 @@ use ring::hmac;
 
 use crate::token::BootstrapToken;
 
-/// The signature of `content` by a token, without the content.
+/// The detached signature of `content` with this token.
 pub fn detached(content: &str, token: &BootstrapToken) -> String {
-    // An id has letters and digits only, so nothing in it needs an escape.
+    // A token ID is alphanumeric and needs no escaping.
     let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"HS256","kid":"{}"}}"#, token.id()));
     let key = hmac::Key::new(hmac::HMAC_SHA256, token.secret().as_bytes());
     let signed = format!("{header}.{}", URL_SAFE_NO_PAD.encode(content));

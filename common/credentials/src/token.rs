@@ -1,7 +1,6 @@
 //! Bootstrap tokens (`abcdef.0123456789abcdef`) and the Secrets that hold them.
 //!
-//! Owns: what a token looks like and what the fields of its Secret mean. A newcomer's trap: the id is
-//! public, it stands beside the signatures that everybody may read; only the second part is secret.
+//! Only the second part is secret. The ID is published in `cluster-info`, which anyone can read.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,17 +10,17 @@ use subtle::ConstantTimeEq as _;
 
 /// The type of a Secret that holds a token.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Where those Secrets are.
+/// The namespace of those Secrets.
 pub const SECRET_NAMESPACE: &str = "kube-system";
-/// The user a token speaks for, with its id behind.
+/// A token's user name is this prefix followed by its ID.
 pub const USER_PREFIX: &str = "system:bootstrap:";
-/// The group of everybody with a token.
+/// The group of all bootstrap tokens.
 pub const GROUP: &str = "system:bootstrappers";
 
 const SECRET_NAME_PREFIX: &str = "bootstrap-token-";
 const ID_LENGTH: usize = 6;
 const SECRET_LENGTH: usize = 16;
-/// Most letters of what follows [`GROUP`] and a colon in the name of a further group.
+/// The maximum length of an extra group's name after [`GROUP`] and the colon.
 const GROUP_REST_MAX: usize = 256;
 
 /// A token: its public id and its secret.
@@ -31,34 +30,34 @@ pub struct BootstrapToken {
     secret: String,
 }
 
-/// A text that is no bootstrap token.
+/// The text is not a well-formed bootstrap token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a bootstrap token has the form abcdef.0123456789abcdef: lower-case letters and digits")]
 pub struct NotAToken;
 
-/// What the Secret of a token says.
+/// The parsed Secret of a token.
 #[derive(Clone, Debug)]
 pub struct TokenSecret {
     /// The token, if both parts are there and well-formed.
     pub token: Option<BootstrapToken>,
-    /// When it ends.
+    /// When it expires.
     pub expiry: Expiry,
-    /// Whether it proves an identity to the API server.
+    /// Whether it may authenticate to the API server.
     pub authenticates: bool,
-    /// Whether the cluster's description is signed with it.
+    /// Whether it signs `cluster-info`.
     pub signs: bool,
-    /// The groups of its user, sorted; nothing if one of them may not be given by a token.
+    /// The groups of its user, sorted; `None` if one is not allowed for bootstrap tokens.
     pub groups: Option<Vec<String>>,
 }
 
-/// When a token ends.
+/// When a token expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiry {
-    /// It does not.
+    /// It has no expiration.
     Never,
-    /// Then.
+    /// At this time.
     At(Timestamp),
-    /// The time cannot be read, so the token is taken for expired.
+    /// The expiration does not parse, so the token counts as expired.
     Unreadable,
 }
 
@@ -70,7 +69,7 @@ impl BootstrapToken {
         &self.id
     }
 
-    /// The part to be kept secret.
+    /// The secret part.
     pub fn secret(&self) -> &str {
         &self.secret
     }
@@ -80,7 +79,7 @@ impl BootstrapToken {
         format!("{SECRET_NAME_PREFIX}{}", self.id)
     }
 
-    /// Whether both are the same token. How long that takes says nothing about the secret.
+    /// Compares two tokens. The secret is compared in constant time.
     pub fn is(&self, other: &Self) -> bool {
         self.id == other.id && bool::from(self.secret.as_bytes().ct_eq(other.secret.as_bytes()))
     }
@@ -115,7 +114,7 @@ impl BootstrapToken {
 // === impl TokenSecret ===
 
 impl TokenSecret {
-    /// Reads the Secret's data through `field`, which decodes one entry; none if it is not there.
+    /// Parses a Secret. `field` returns one decoded entry of its data, if present.
     pub fn read(field: impl Fn(&str) -> Option<String>) -> Self {
         let text = |name: &str| field(name).unwrap_or_default();
         Self {
@@ -130,7 +129,7 @@ impl TokenSecret {
         }
     }
 
-    /// How long it still holds; nothing if it does not end.
+    /// The time until expiry; `None` if the token does not expire.
     pub fn remaining(&self, now: Timestamp) -> Option<SignedDuration> {
         match self.expiry {
             Expiry::Never => None,
@@ -139,14 +138,14 @@ impl TokenSecret {
         }
     }
 
-    /// Whether it is over.
+    /// Whether the token has expired.
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.remaining(now).is_some_and(|left| left.is_zero())
     }
 }
 
-/// The group of all tokens and the further ones, of which each must stand below it: whoever may
-/// write a token's Secret must not make administrators that way.
+/// The default group and the extra groups. Each must have the bootstrappers' prefix, so that write
+/// access to a token's Secret cannot be used to create administrators.
 fn groups(further: &str) -> Option<Vec<String>> {
     let mut all = vec![GROUP.to_owned()];
     if !further.is_empty() {

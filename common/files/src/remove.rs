@@ -138,7 +138,8 @@ mod tests {
 
     use super::*;
 
-    /// A temporary directory, its `tree/a/b`'s top, and a directory beside that with `file`.
+    /// Returns a temporary directory, the root of `tree/a/b` in it, and a sibling that holds
+    /// `file`.
     fn scene() -> (tempfile::TempDir, PathBuf, PathBuf) {
         let root = tempfile::tempdir().unwrap();
         let (tree, outside) = (root.path().join("tree"), root.path().join("outside"));

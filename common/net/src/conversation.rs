@@ -1,9 +1,8 @@
-//! What every listener needs: to be rid of a connection that never says anything, and to pass on what
-//! is said on one that now belongs to two others.
+//! Connection helpers for listeners: a deadline for the first request, and a relay for upgraded
+//! connections.
 //!
-//! Owns: the time a connection has for its first request, and the end of a conversation. Must not know:
-//! protocols. A newcomer's trap: HTTP servers bound the time of a request's headers once they know which
-//! protocol is spoken; a client that sends nothing at all is before that, and would be waited for for ever.
+//! HTTP servers start their header timeout only once they know the protocol, so a client that sends
+//! nothing would otherwise keep its connection for ever.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,13 +10,12 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// How long one side may go on after the other one has ended.
+/// How long one direction stays open after the other has closed.
 pub const LINGER: Duration = Duration::from_secs(10);
-/// Bytes on their way in one direction.
+/// The size of the copy buffer of each direction.
 const PIECE_BYTES: usize = 64 * 1024;
 
-/// Passes on what two sides say until one of them ends; what the other one still has to say within
-/// [`LINGER`] arrives as well.
+/// Copies in both directions until one closes, then gives the other [`LINGER`] to finish.
 pub async fn relay<A, B>(near: A, far: B)
 where
     A: AsyncRead + AsyncWrite,
@@ -27,15 +25,15 @@ where
     let (far_reader, far_writer) = tokio::io::split(far);
     let mut there = std::pin::pin!(pass_on(near_reader, far_writer));
     let mut back = std::pin::pin!(pass_on(far_reader, near_writer));
-    // Running out of time is one of the two regular ends.
+    // A timeout is a normal way to end.
     let _ = tokio::select! {
         () = &mut there => tokio::time::timeout(LINGER, back).await,
         () = &mut back => tokio::time::timeout(LINGER, there).await,
     };
 }
 
-/// Copies until `from` ends, and says so to `to`. A side that no longer listens is still read: a system
-/// resets a connection that is closed with unread bytes, and its peer would lose the last it was told.
+/// Copies until EOF, then shuts down `to`. If a write fails, `from` is still drained: closing a
+/// socket with unread data resets it, and its peer would lose the last bytes sent to it.
 async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
     let mut piece = vec![0; PIECE_BYTES];
     let mut is_heard = true;
@@ -43,26 +41,26 @@ async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unp
         let said = piece.get(..count).unwrap_or_default();
         is_heard = is_heard && to.write_all(said).await.is_ok() && to.flush().await.is_ok();
     }
-    // It may be gone already.
+    // The peer may have closed already.
     let _ = to.shutdown().await;
 }
 
-/// Whether a connection has sent a whole request's head yet. Cloning shares.
+/// Whether a connection has sent complete request headers yet. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct Heard(Arc<AtomicBool>);
 
 impl Heard {
-    /// A connection that has not been heard of yet.
+    /// The state of a new connection.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A request has come.
+    /// Records that a request has arrived.
     pub fn mark(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    /// Resolves when `patience` is over and no request has come; never, if one has.
+    /// Resolves after `patience` if no request has arrived by then; otherwise never.
     pub async fn silent_for(&self, patience: Duration) {
         tokio::time::sleep(patience).await;
         if self.0.load(Ordering::Relaxed) {

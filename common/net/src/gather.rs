@@ -1,11 +1,10 @@
-//! Writing what several streams of a connection have to say in one go.
+//! Coalesces the writes of a connection's HTTP/2 streams.
 //!
-//! Answers to the requests of one connection become ready together, one task after the other: they
-//! were in one Raft entry. Without this, each of them would be a write of its own, and a packet. The
-//! HTTP/2 library gathers nothing but very short frames by itself: it writes after each of the others.
+//! Responses to requests from one Raft entry become ready together, in consecutive tasks. The
+//! HTTP/2 library batches only very short frames, so each response would cost a write and a packet.
 //!
-//! A write is put off for one turn of the scheduler. No timer is involved, so nothing waits while the
-//! thread is idle. A server's connection with a single open stream does not wait at all; a client's
+//! A write is deferred for one turn of the scheduler. No timer is involved, so nothing waits while
+//! the thread is idle. A server connection with a single open stream never defers; a client
 //! connection always does.
 
 use std::future::Future as _;
@@ -20,10 +19,10 @@ use futures::task::AtomicWaker;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes that may wait to be written together; more of them are written at once.
+/// The buffer's limit, above which bytes are written immediately.
 const HELD_BYTES_MAX: usize = 32 << 10;
 
-/// How many streams of a connection are open. Cloning shares.
+/// Counts a connection's open streams. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct Streams(Arc<AtomicUsize>);
 
@@ -31,15 +30,15 @@ pub struct Streams(Arc<AtomicUsize>);
 #[derive(Debug)]
 pub struct OpenStream(Streams);
 
-/// A connection whose writes wait for those who are about to write.
+/// A connection that coalesces writes.
 #[derive(Debug)]
 pub struct Gather<S> {
     stream: S,
     streams: Streams,
-    /// What was written and waits to be sent. An idle connection keeps no room for it.
+    /// Bytes waiting to be sent. An idle connection holds no allocation.
     held: BytesMut,
     turn: Arc<Turn>,
-    /// Whether the end of a turn is waited for.
+    /// Whether a flush is waiting for the end of the turn.
     waits: bool,
 }
 
@@ -53,13 +52,12 @@ struct Turn {
 // === impl Streams ===
 
 impl Streams {
-    /// A stream opens.
+    /// Counts a stream as open until the guard is dropped.
     pub fn open(&self) -> OpenStream {
         self.0.fetch_add(1, Ordering::Relaxed);
         OpenStream(self.clone())
     }
 
-    /// Whether more than one is open.
     fn are_several(&self) -> bool {
         self.0.load(Ordering::Relaxed) > 1
     }
@@ -81,12 +79,12 @@ impl Wake for Turn {
 // === impl Gather ===
 
 impl<S> Gather<S> {
-    /// Waits only while several of `streams` are open.
+    /// Defers writes only while several of `streams` are open.
     pub fn new(stream: S, streams: Streams) -> Self {
         Self { stream, streams, held: BytesMut::new(), turn: Arc::default(), waits: false }
     }
 
-    /// Always waits. For a client, whose requests are each sent in three frames by several tasks.
+    /// Always defers writes. For clients, where several tasks send a request as three frames.
     pub fn always(stream: S) -> Self {
         Self::new(stream, Streams(Arc::new(AtomicUsize::new(usize::MAX))))
     }
@@ -100,8 +98,8 @@ impl<S> Gather<S> {
         if !self.waits {
             self.waits = true;
             self.turn.over.store(false, Ordering::Relaxed);
-            // Whoever yields is woken when all who are ready have run. Others wake the
-            // connection before that, so the turn has a waker of its own.
+            // A task that yields is woken after all ready tasks have run. Other events wake the
+            // connection earlier, so the turn has its own waker.
             let waker = Waker::from(Arc::clone(&self.turn));
             let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker));
         }
@@ -110,8 +108,7 @@ impl<S> Gather<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Gather<S> {
-    /// Sends what is held, and then as much of `more` as goes with it; returns how much of `more`
-    /// that was.
+    /// Sends the buffer and as much of `more` as fits. Returns the bytes consumed from `more`.
     fn poll_send(&mut self, context: &mut Context<'_>, more: &[u8]) -> Poll<io::Result<usize>> {
         while !self.held.is_empty() {
             let both = [io::IoSlice::new(&self.held), io::IoSlice::new(more)];
@@ -164,14 +161,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// Nobody has to gather anything for this: the HTTP/2 library then copies short frames into
-    /// one buffer instead of writing each of them.
+    /// Without vectored writes, the HTTP/2 library copies short frames into one buffer instead of
+    /// writing each.
     fn is_write_vectored(&self) -> bool {
         false
     }
 
-    /// What is held until the turn is over counts as sent: the writer may go on, and is woken to
-    /// flush again.
+    /// Deferred bytes count as flushed: the writer continues, and is woken to flush again.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if !this.held.is_empty() {
@@ -198,7 +194,7 @@ mod tests {
     use super::*;
     use kijabi_common::tasks;
 
-    /// A stream that takes a few bytes at once, and how often it was written to.
+    /// A stream that accepts a few bytes at a time and counts its writes.
     struct Narrow(tokio::io::DuplexStream, Arc<AtomicUsize>);
 
     impl AsyncWrite for Narrow {
@@ -240,7 +236,7 @@ mod tests {
                 before.fetch_add(1, Ordering::Relaxed);
             });
         }
-        // As a connection does it: whenever it is woken, it flushes.
+        // Flush at every wake-up, as a connection does.
         let flushed = Arc::clone(&writes);
         let sending = async {
             gather.write_all(b"x").await.unwrap();

@@ -1,4 +1,4 @@
-//! The parts that pooled HTTP clients are built from.
+//! Building blocks of pooled HTTP clients.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ pub fn tcp(timeout: Option<Duration>) -> HttpConnector {
     tcp_with(GaiResolver::new(), timeout)
 }
 
-/// The same with another resolver than the system's.
+/// Like `tcp`, with a custom resolver.
 pub fn tcp_with<R>(resolver: R, timeout: Option<Duration>) -> HttpConnector<R> {
     let mut tcp = HttpConnector::new_with_resolver(resolver);
     tcp.enforce_http(false);

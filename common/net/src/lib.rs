@@ -1,4 +1,4 @@
-//! What listeners and clients of every role share.
+//! Networking shared by all roles: listeners, HTTP clients, TLS and X.509 verification.
 
 pub mod conversation;
 pub mod gather;

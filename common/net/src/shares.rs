@@ -1,7 +1,7 @@
-//! A bounded number of connections, streams or watches, shared so that no client can take them all.
+//! Fair sharing of a bounded number of connections, streams or watches.
 //!
-//! A holder gets another slot while it has fewer than are free: the first one at most a half, the
-//! next a quarter, and so on.
+//! One client can use at most half of the slots that the others leave: the first a half, the next a
+//! quarter, and so on.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -50,8 +50,8 @@ impl<K: Ord> Drop for Slot<K> {
     }
 }
 
-/// The holder that an address counts as: a stranger with IPv6 has a whole /64 to choose from. Private
-/// addresses are those of the cluster's machines and pods, which share theirs.
+/// The client that an address is counted under. A public IPv6 address counts as its /64, since one
+/// client can use all of it. Private addresses count singly: nodes and pods share a prefix.
 pub fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) if !address.is_unique_local() => {

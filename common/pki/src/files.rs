@@ -1,4 +1,4 @@
-//! Files of the PKI directory: private, whole or absent, written by one process at a time.
+//! File access in the PKI directory. Writes are atomic, owner-only, and serialised by a lock.
 
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -15,7 +15,7 @@ pub(super) fn create_folder(dir: &Path) -> Result<(), PkiError> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|e| failed(dir, e))
 }
 
-/// The lock of a folder, held until dropped.
+/// A directory lock, held until dropped.
 #[derive(Debug)]
 pub(super) struct Lock(#[expect(dead_code, reason = "closing the file is the unlocking")] File);
 
@@ -51,7 +51,7 @@ pub(super) fn require(path: &Path) -> Result<String, PkiError> {
     read(path)?.ok_or_else(|| PkiError::Content { path: path.to_owned(), why: why() })
 }
 
-/// Writes a file that only its owner may read, whole or not at all.
+/// Atomically writes a file that only its owner can read.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), PkiError> {
     kijabi_files::replace(path, bytes, 0o600).map_err(|e| failed(path, e))
 }
@@ -63,7 +63,7 @@ pub(super) fn rename(from: &Path, to: &Path) -> Result<(), PkiError> {
     File::open(parent).and_then(|dir| dir.sync_all()).map_err(|e| failed(parent, e))
 }
 
-/// The file name, without ending, for the certificate of `who`: readable and without separators.
+/// A readable file stem, without path separators, for the certificate of `who`.
 pub(super) fn stem_of(what: &str, who: &str) -> String {
     let mut stem = format!("{what}-");
     for byte in who.bytes() {

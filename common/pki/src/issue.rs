@@ -20,7 +20,7 @@ use super::{PkiError, files, rotate};
 const SECONDS_A_DAY: i64 = 86_400;
 const CA_DAYS: i64 = 3_650;
 const LEAF_DAYS: i64 = 365;
-/// A certificate with less life than this is made anew at the next start.
+/// A certificate that expires within this many days is renewed at the next start.
 const RENEW_BEFORE_DAYS: i64 = 30;
 const BACKDATED_SECONDS: i64 = 3_600;
 const ORGANIZATION: &str = "2.5.4.10";
@@ -47,11 +47,11 @@ impl std::fmt::Debug for KeyCert {
 pub(super) enum Usage {
     Client,
     Server,
-    /// Of members that are each other's clients and servers.
+    /// For store members, which are each other's clients and servers.
     Both,
 }
 
-/// What a certificate must say.
+/// The required contents of a certificate.
 #[derive(Debug)]
 pub(super) struct Wanted {
     pub(super) common_name: String,
@@ -77,7 +77,7 @@ enum Verdict {
     Keep,
     /// It was issued here and is out of date.
     Replace,
-    /// Somebody else put it there, and it has to be renewed: the file is kept under another name.
+    /// It was supplied by the user and needs renewal. The old file is kept under another name.
     SetAside,
     /// Another CA signed it, so it cannot be renewed here.
     Foreign,
@@ -139,7 +139,7 @@ impl Authority {
         Self::open(cert, made.cert_pem, key, &made.key_pem)
     }
 
-    /// A server's certificate with what leads from this CA to those that it has replaced.
+    /// Appends the cross-signed certificates that link this CA to its predecessors.
     pub(super) fn with_chain(&self, mut pair: KeyCert) -> KeyCert {
         let der = der_of(&pair.cert_pem).unwrap_or_default();
         if !self.cross.is_empty() && sign::parse(&der).is_some_and(|it| self.has_issued(&it)) {
@@ -160,8 +160,8 @@ impl Authority {
             && cross.any(|it| names_issuer(cert, it.issuer().as_raw(), sign::authority_key(&it)))
     }
 
-    /// Sets the key of a kubeconfig aside when the CA has changed: it is in every old copy, and whoever
-    /// has one must not come back in with a certificate that is no secret.
+    /// Moves a kubeconfig's key aside after a CA rotation. Every old copy contains that key, and
+    /// would regain access with the new certificate, which is not secret.
     pub(super) fn retire_key(&self, dir: &Path, stem: &str) -> Result<(), PkiError> {
         let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
         let der = files::read(&cert)?.as_deref().and_then(der_of).unwrap_or_default();
@@ -177,8 +177,8 @@ impl Authority {
         &self.cert_pem
     }
 
-    /// Reads a certificate and its key. Issues the certificate if it is missing, near its end, or
-    /// lacks what is wanted.
+    /// Reads a certificate and its key. Issues the certificate if it is missing, about to expire,
+    /// or does not match `wanted`.
     pub(super) fn ensure_pair(
         &self,
         dir: &Path,
@@ -285,7 +285,7 @@ pub fn is_generated(cert: &X509Certificate<'_>) -> bool {
     has_own_form(cert, LEAF_DAYS)
 }
 
-/// The same for a CA.
+/// Whether this crate generated the CA.
 pub(super) fn is_own_ca(cert: &X509Certificate<'_>) -> bool {
     has_own_form(cert, CA_DAYS)
 }
@@ -341,7 +341,7 @@ fn shown_name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// What the certificate of a CA says, but for its name.
+/// The parameters of a CA certificate, except for its subject.
 pub(super) fn ca_params(now: i64, not_after: i64) -> Result<CertificateParams, String> {
     let mut params = sign::params(now - BACKDATED_SECONDS, not_after)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -1,7 +1,7 @@
-//! Keys in any form that openssl, kubeadm and k3s write: PKCS#1, SEC 1 or PKCS#8, in PEM.
+//! Parses and signs with keys in the PEM formats of openssl, kubeadm and k3s: PKCS#1, SEC 1 and
+//! PKCS#8.
 //!
-//! Owns: reading them, and signing. Must not know: what is signed. A newcomer's trap: ring checks
-//! signatures of RSA keys up to 8192 bits, but makes those of 4096 bits at most.
+//! ring verifies with RSA keys of up to 8192 bits, but signs with at most 4096.
 // Differs from Kubernetes: RSA keys below 2048 bits and the curve P-521 are refused.
 
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const P256: &str = "1.2.840.10045.3.1.7";
 const P384: &str = "1.3.132.0.34";
 const ED25519: &str = "1.3.101.112";
 
-/// What a key is made for.
+/// A key's algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
     /// RSA.
@@ -55,9 +55,9 @@ impl KeyKind {
 pub struct PublicKey {
     /// Its algorithm.
     pub kind: KeyKind,
-    /// As certificates have it: SubjectPublicKeyInfo in DER.
+    /// SubjectPublicKeyInfo in DER.
     pub info: Vec<u8>,
-    /// What is in it: a point, or RSA's two numbers in DER.
+    /// The raw key: a curve point, or RSA's modulus and exponent in DER.
     pub raw: Vec<u8>,
 }
 
@@ -114,7 +114,7 @@ impl PublicKey {
                         .map_err(|error| format!("the certificate cannot be read: {error}"))?;
                     found.push(Self::from_info(certificate.public_key().raw)?);
                 }
-                // What else openssl writes beside a key, such as EC PARAMETERS, is none.
+                // Other blocks that openssl writes, such as EC PARAMETERS, are skipped.
                 label => found
                     .extend(PrivateKey::from_block(label, block.contents)?.map(|key| key.public)),
             }
@@ -175,7 +175,7 @@ pub(super) fn pem_block(label: &str, der: &[u8]) -> String {
 /// A P-256 key in PKCS#8 as an `EC PRIVATE KEY` block; `None` for any other key. The fabric8 client
 /// takes every PKCS#8 key for RSA.
 pub(super) fn to_sec1(pem: &str) -> Option<String> {
-    // RFC 5915: what stands before the 32 bytes of the key, and between them and the point.
+    // RFC 5915: the bytes before the 32-byte key, and between the key and the point.
     const HEAD: &[u8] = b"\x30\x77\x02\x01\x01\x04\x20";
     const CURVE: &[u8] = b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\xa1\x44\x03\x42\x00";
 

@@ -1,8 +1,6 @@
-//! The kubeconfig file of one user of the cluster.
+//! Renders a self-contained kubeconfig with embedded certificates.
 //!
-//! Owns: its form, with certificates embedded so that it is one file to copy. Must not know: how
-//! the certificates were made. A newcomer's trap: it holds a private key; write it with
-//! [`super::write_private`] only.
+//! It contains a private key, so write it only with [`super::write_private`].
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,8 +11,8 @@ use super::key::to_sec1;
 
 pub(super) fn render(server: &str, ca_pem: &str, user: &str, client: &KeyCert) -> String {
     let context = format!("{user}@kubernetes");
-    // JSON is YAML, but people read and edit these files: the known shape is written out, with
-    // the few free texts quoted as JSON strings.
+    // JSON would be valid, but people edit these files. Write the familiar YAML layout, and quote
+    // the few free-form values as JSON strings.
     format!(
         "apiVersion: v1\n\
          kind: Config\n\

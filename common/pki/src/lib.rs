@@ -1,9 +1,8 @@
-//! The cluster's certificates and keys: made at the first start, reused and renewed afterwards.
+//! The cluster's PKI directory: the CA, serving and client certificates, and the service account
+//! signing key. They are generated at the first start, then reused and renewed.
 //!
-//! Owns: a folder with the certificate authority, the servers' and clients' certificates and the
-//! key that signs service-account tokens. Must not know: who is allowed what. A newcomer's trap:
-//! the token key is no certificate key, and losing `ca.key` only means no more certificates, but
-//! losing `sa.key` makes every token in the cluster invalid.
+//! Losing `ca.key` only prevents new certificates, but losing `sa.key` invalidates every service
+//! account token.
 
 pub mod approval;
 mod files;
@@ -29,10 +28,10 @@ pub use rotate::{Replacement, Stage};
 pub use sign::{Leaf, Signer, is_issued_by};
 pub use store::StorePki;
 
-/// Where the API server keeps the files, as they are named by kubeadm.
+/// File stems, as kubeadm names them.
 const CA: &str = "ca";
 const SERVING: &str = "apiserver";
-/// Authorities whose clients count besides our own's, where a cluster had one for clients alone.
+/// Additional client CAs, from a cluster that had a separate CA for clients.
 const CLIENT_AUTHORITIES: &str = "client-ca.crt";
 const KUBELET_CLIENT: &str = "apiserver-kubelet-client";
 const FRONT_PROXY_CA: &str = "front-proxy-ca";
@@ -41,18 +40,18 @@ const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 const ADMIN: &str = "kubernetes-admin";
 const ADMINS: &str = "system:masters";
 
-/// Why the folder cannot be used.
+/// Why the PKI directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
     /// A file cannot be read or written.
     #[error("{}: {source}", path.display())]
     File {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A file is there but is not what it should be.
+    /// A file has invalid contents.
     #[error("{}: {why}", path.display())]
     Content {
         /// The file.
@@ -63,14 +62,14 @@ pub enum PkiError {
     /// A certificate cannot be made from the given names.
     #[error("certificate for {name}: {why}")]
     Issue {
-        /// Whose.
+        /// The certificate's subject.
         name: String,
         /// What is wrong.
         why: String,
     },
 }
 
-/// What the certificates must say.
+/// The names and addresses that go into certificates and kubeconfigs.
 #[derive(Clone, Debug)]
 pub struct PkiOptions {
     /// The address other machines reach the API server at.
@@ -79,7 +78,7 @@ pub struct PkiOptions {
     pub client_address: IpAddr,
     /// The API server's port.
     pub port: u16,
-    /// The cluster address of the service `kubernetes`.
+    /// The ClusterIP of the `kubernetes` Service.
     pub service_address: IpAddr,
     /// This machine's host name.
     pub hostname: String,
@@ -103,16 +102,16 @@ impl Default for PkiOptions {
     }
 }
 
-/// How the API server shows extensions of the API that it speaks for a user.
+/// The credentials with which the API server proxies users' requests to aggregated API servers.
 #[derive(Clone, Debug)]
 pub struct FrontProxy {
-    /// The authority that extensions know it by.
+    /// The request header CA.
     pub ca_pem: String,
-    /// Its certificate and key.
+    /// The proxy's client certificate and key.
     pub client: KeyCert,
 }
 
-/// The certificates and keys of one folder.
+/// The certificates and keys of one PKI directory.
 #[derive(Debug)]
 pub struct Pki {
     front_proxy: FrontProxy,
@@ -127,8 +126,8 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Opens the folder; what is missing or about to expire is made. Two processes may do this at
-    /// the same time.
+    /// Opens the directory and generates whatever is missing or about to expire. Safe to call from
+    /// two processes at once.
     pub fn ensure(dir: &Path, options: &PkiOptions) -> Result<Self, PkiError> {
         files::create_folder(dir)?;
         let _lock = files::lock(dir)?;
@@ -160,7 +159,7 @@ impl Pki {
         })
     }
 
-    /// The folder.
+    /// The directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -170,7 +169,7 @@ impl Pki {
         self.authority.cert_pem()
     }
 
-    /// The certificates of all authorities whose clients count, in PEM.
+    /// The bundle of all client CAs, in PEM.
     pub fn client_ca_pem(&self) -> &str {
         &self.client_ca_pem
     }
@@ -180,12 +179,12 @@ impl Pki {
         &self.serving
     }
 
-    /// What the API server shows node agents.
+    /// The API server's client certificate for kubelets.
     pub fn kubelet_client(&self) -> &KeyCert {
         &self.kubelet_client
     }
 
-    /// What the API server shows extensions of the API.
+    /// The API server's credentials for aggregated API servers.
     pub fn front_proxy(&self) -> &FrontProxy {
         &self.front_proxy
     }
@@ -195,12 +194,12 @@ impl Pki {
         &self.token_key_pem
     }
 
-    /// The public keys that such tokens are taken by, in PEM; earlier ones may be among them.
+    /// The public keys that verify service account tokens, in PEM, including any earlier ones.
     pub fn token_public_pem(&self) -> &str {
         &self.token_public_pem
     }
 
-    /// A client certificate for `user`, made once and kept. At most one group fits in it.
+    /// A client certificate for `user` with at most one group, issued once and kept.
     pub fn client(&self, user: &str, group: Option<&str>) -> Result<KeyCert, PkiError> {
         let _lock = files::lock(&self.dir)?;
         let wanted = Wanted {
@@ -233,7 +232,7 @@ impl Pki {
         self.component_kubeconfig(ADMIN, Some(ADMINS))
     }
 
-    /// The same for an API that is reached at `address`, a host and a port.
+    /// The administrator's kubeconfig for an API server at `address`, a host and a port.
     pub fn admin_kubeconfig_via(
         &self,
         address: impl std::fmt::Display,
@@ -286,8 +285,9 @@ fn serving_wanted(options: &PkiOptions) -> Wanted {
     Wanted { common_name: "kube-apiserver".into(), organization: None, names, usage: Usage::Server }
 }
 
-/// The front proxy's own authority and certificate. An authority whose key is kept elsewhere has issued
-/// the certificate already. The key of a generated one is rather lost, but serving goes on without it.
+/// The front proxy's CA and client certificate. An external CA, whose key is absent, has already
+/// issued the certificate. If a generated CA's key is absent it was probably lost, but serving
+/// continues without it.
 fn ensure_front_proxy(dir: &Path) -> Result<FrontProxy, PkiError> {
     let read = |name: &str, ending: &str| files::read(&dir.join(format!("{name}.{ending}")));
     if let (Some(ca_pem), None) = (read(FRONT_PROXY_CA, "crt")?, read(FRONT_PROXY_CA, "key")?)

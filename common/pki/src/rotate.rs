@@ -15,7 +15,7 @@ use crate::key::pem_block;
 use crate::sign::{self, Signer, certificates};
 use crate::{KeyCert, PkiError, files};
 
-/// How many CAs back a client's trust may be.
+/// How many earlier CAs stay linked by cross-signed certificates.
 const CROSS_MAX: usize = 3;
 
 /// How far a rotation is.

@@ -18,7 +18,7 @@ use yasna::models::ObjectIdentifier;
 use crate::key::{PrivateKey, pem_block};
 
 pub(crate) const SERIAL_BYTES: usize = 16;
-/// Places in a TBSCertificate (RFC 5280, 4.1).
+/// Field positions in a TBSCertificate (RFC 5280, 4.1).
 const ISSUER: usize = 3;
 const SUBJECT: usize = 5;
 
@@ -34,7 +34,7 @@ pub struct Signer {
     is_ca: bool,
 }
 
-/// What a certificate that is no CA says.
+/// The contents of a leaf certificate.
 #[derive(Debug, Default)]
 pub struct Leaf<'a> {
     /// Object identifiers in dotted form, each with its values.
@@ -43,7 +43,7 @@ pub struct Leaf<'a> {
     pub public_key: &'a [u8],
     /// The DNS names.
     pub dns_names: &'a [String],
-    /// The mail addresses.
+    /// The email addresses.
     pub emails: &'a [String],
     /// The IP addresses.
     pub ip_addresses: &'a [IpAddr],
@@ -171,7 +171,7 @@ pub(crate) fn params(not_before: i64, not_after: i64) -> Result<CertificateParam
     };
     let mut serial = [0_u8; SERIAL_BYTES];
     kijabi_common::rng::fill(&mut serial);
-    // A serial number is positive and has no zeros in front.
+    // A serial number must be positive and have no leading zeros.
     serial[0] = serial[0] & 0x7f | 0x40;
     let mut params = CertificateParams::default();
     (params.not_before, params.not_after) = (at(not_before)?, at(not_after)?);

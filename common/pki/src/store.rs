@@ -1,7 +1,7 @@
-//! The certificates of a store member, in kubeadm's folder `etcd/`.
+//! The certificates of a store member, in kubeadm's `etcd/` directory.
 //!
-//! Owns: an authority of their own, because whoever the store lets in may read every Secret; the
-//! cluster's own authority signs many who may not.
+//! They have their own CA: any client of the store can read every Secret, and the cluster's CA
+//! signs for many users who must not.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ pub struct StorePki {
 }
 
 impl StorePki {
-    /// Opens the folder below `pki_dir`; what is missing or about to expire is made.
+    /// Opens the directory below `pki_dir` and generates whatever is missing or about to expire.
     pub fn ensure(pki_dir: &Path, member: &str, address: IpAddr) -> Result<Self, PkiError> {
         let dir = pki_dir.join(FOLDER);
         files::create_folder(&dir)?;
@@ -55,22 +55,22 @@ impl StorePki {
         Self { dir: pki_dir.join(FOLDER) }
     }
 
-    /// Certificate and key shown to clients.
+    /// The serving certificate and key.
     pub fn server(&self) -> (PathBuf, PathBuf) {
         self.pair(SERVER)
     }
 
-    /// Certificate and key shown to other members.
+    /// The peer certificate and key.
     pub fn peer(&self) -> (PathBuf, PathBuf) {
         self.pair(PEER)
     }
 
-    /// Certificate and key of a client that asks the store itself.
+    /// The certificate and key for direct clients of the store.
     pub fn client(&self) -> (PathBuf, PathBuf) {
         self.pair(CLIENT)
     }
 
-    /// The authority's certificate.
+    /// The CA certificate.
     pub fn ca(&self) -> PathBuf {
         self.dir.join(format!("{CA}.crt"))
     }

@@ -1,4 +1,4 @@
-//! What a start does with the files that it finds.
+//! Tests of how start-up treats existing PKI files.
 
 use std::os::unix::fs::PermissionsExt as _;
 

@@ -1,7 +1,4 @@
-//! Whether the types of an expression fit.
-//!
-//! Owns: the meaning of names, which overloads a call may mean, and the errors of both. What it finds out
-//! is written into the tree.
+//! The type checker. It resolves identifiers and overloads, and annotates the syntax tree in place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,24 +11,24 @@ use super::syntax::{Call, Entry, Expr, Field, Fold, How, Item, Name, Node, Selec
 use super::types::{Bindings, Type, more_general};
 use super::value::{Text, Value};
 
-/// What an expression may name.
+/// The declarations that an expression may refer to.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<Name, Type>,
-    /// Whether it may make patches, and objects with any fields.
+    /// Whether `JSONPatch` and untyped `Object` literals are allowed.
     has_patches: bool,
 }
 
 impl Environment {
-    /// With one more variable. Its name may have dots.
+    /// Declares a variable. Its name may be qualified with dots.
     #[must_use]
     pub fn with(mut self, name: &str, ty: Type) -> Self {
         self.variables.insert(name.into(), ty);
         self
     }
 
-    /// Gives the object `owner` one more field, which has a variable of its own, too: both `owner.field`
-    /// and `has(owner.field)` can be said.
+    /// Adds a field to the object `owner` and declares it as a variable too, so that both
+    /// `owner.field` and `has(owner.field)` compile.
     pub fn add_field(&mut self, owner: &str, field: &str, ty: Type) {
         let whole = self.variables.entry(owner.into());
         let whole = whole.or_insert_with(|| Object::known(&format!("kubernetes.{owner}"), &[]));
@@ -41,7 +38,7 @@ impl Environment {
         self.variables.insert(format!("{owner}.{field}").into(), ty);
     }
 
-    /// Without a variable and its fields.
+    /// Removes a variable and its fields.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
         let is_field = |one: &str| one.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
@@ -49,14 +46,14 @@ impl Environment {
         self
     }
 
-    /// With patches, and objects with any fields: `Object{spec: Object.spec{…}}`.
+    /// Allows `JSONPatch` and untyped object literals: `Object{spec: Object.spec{…}}`.
     #[must_use]
     pub fn with_patches(mut self) -> Self {
         self.has_patches = true;
         self
     }
 
-    /// The type of objects that are made under a name.
+    /// The type of an object literal with this name.
     fn object(&self, name: &str) -> Option<Type> {
         match name {
             _ if !self.has_patches => None,
@@ -71,7 +68,7 @@ impl Environment {
     }
 }
 
-/// Types that have a name of their own.
+/// Resolves a type identifier.
 fn type_named(name: &str) -> Option<(&'static str, Type)> {
     let dyn_ = || Type::Dyn;
     Some(match name {
@@ -94,7 +91,7 @@ fn type_named(name: &str) -> Option<(&'static str, Type)> {
     })
 }
 
-/// Checks a tree and says what type its value has.
+/// Type-checks an expression and returns its type.
 pub(super) fn check(expr: &mut Expr, environment: &Environment) -> Result<Type, Issues> {
     let mut checker = Checker {
         environment,
@@ -107,7 +104,7 @@ pub(super) fn check(expr: &mut Expr, environment: &Environment) -> Result<Type, 
     if checker.issues.is_empty() { Ok(expr.ty.clone()) } else { Err(checker.issues) }
 }
 
-/// Replaces type variables by what they turned out to be, and numbers the nodes.
+/// Substitutes the inferred types for type variables, and numbers the nodes.
 fn settle(expr: &mut Expr, bindings: &Bindings, id: &mut usize) {
     expr.ty = bindings.settled(&expr.ty);
     expr.id = *id;
@@ -145,7 +142,7 @@ impl Checker<'_> {
             Node::Object(name, fields) => self.object(at, name, fields),
             Node::Fold(fold) => self.fold(fold),
         };
-        // Types can double with each step, and whoever walks them does so by recursion.
+        // A type can double in size at each step, and types are traversed recursively.
         let mut parts = 500;
         expr.ty = if ty.is_within(&mut parts) {
             ty
@@ -155,7 +152,7 @@ impl Checker<'_> {
         };
     }
 
-    /// What a name, which may have dots, stands for.
+    /// Resolves a possibly qualified identifier.
     fn named(&self, node: &Node) -> Option<(Node, Type)> {
         let name = qualified(node)?;
         let (name, is_global) = match name.strip_prefix('.') {
@@ -292,7 +289,7 @@ impl Checker<'_> {
         })
     }
 
-    /// The result of an overload, if the arguments fit it.
+    /// The result type of an overload, if the arguments are assignable to it.
     fn fits(&mut self, given: &[Type], overload: &Overload) -> Option<Type> {
         let first = self.bindings.fresh(overload.variables);
         let own = |ty: &Type| ty.with_params(&mut |at| Type::Param(first + at));
@@ -313,7 +310,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The type of an item, which for an optional one is what it may hold.
+    /// The type of a literal's element, unwrapped if the element is optional.
     fn item(&mut self, value: &mut Expr, is_optional: bool) -> Type {
         self.expr(value);
         if !is_optional {

@@ -1,7 +1,7 @@
-//! Lists and maps.
+//! CEL lists and maps, either borrowed from an object or built by an expression.
 //!
-//! Owns: those of objects and those that expressions make, which behave alike, but for lists that are
-//! sets or maps by their schema: there the order of items says nothing.
+//! Both behave alike, except that order is irrelevant in lists whose `x-kubernetes-list-type` is
+//! `set` or `map`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,33 +17,33 @@ use super::value::{Outcome, Text, Value};
 /// A list.
 #[derive(Clone, Debug)]
 pub enum List<'a> {
-    /// Made by the expression.
+    /// Built by the expression.
     Made(Arc<Vec<Value<'a>>>),
-    /// Of the object.
+    /// Borrowed from the object.
     Held(&'a [Json], &'a Shape),
-    /// Of the object, joined with others; still a set or map as its shape says.
+    /// A concatenation that keeps the set or map semantics of its shape.
     Joined(Arc<Vec<Value<'a>>>, &'a Shape),
 }
 
 /// A map or an object.
 #[derive(Clone, Debug)]
 pub enum Map<'a> {
-    /// Made by the expression.
+    /// Built by the expression.
     Made(Arc<BTreeMap<Key, (Value<'a>, Value<'a>)>>),
     /// A device's attributes or capacities by domain. An unknown domain reads as an empty map.
     Domains(Arc<BTreeMap<Key, (Value<'a>, Value<'a>)>>),
-    /// Of the object.
+    /// Borrowed from the object.
     Held(&'a serde_json::Map<String, Json>, &'a Shape),
 }
 
-/// The key of a map that is made: 1 and 1u are the same.
+/// The key of a map built by an expression. `1` and `1u` are equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
-    /// Of a boolean.
+    /// A boolean.
     Bool(bool),
-    /// Of any whole number.
+    /// A signed or unsigned integer.
     Number(i128),
-    /// Of a text.
+    /// A string.
     Text(Arc<str>),
 }
 
@@ -150,7 +150,7 @@ impl<'a> List<'a> {
         self.iter().map(|item| mark(&item?, keys, meter)).collect()
     }
 
-    /// One list after the other; with sets and maps, what is there already is not added again.
+    /// Concatenates two lists. Set and map lists do not gain duplicates.
     pub(super) fn joined(self, other: &List<'a>, meter: &mut Meter) -> Result<Self, Fault> {
         let kind = self.kind().clone();
         let shape = match self {
@@ -194,7 +194,7 @@ impl<'a> List<'a> {
     }
 }
 
-/// What tells an item of a set or map from the others: some of its fields, or all of it.
+/// The identity of an item: its key fields in a map list, its whole value in a set.
 fn mark(item: &Value<'_>, keys: &[String], meter: &mut Meter) -> Result<String, Fault> {
     let mut text = String::new();
     if keys.is_empty() {
@@ -219,7 +219,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// The value of a field that an expression names.
+    /// The value of a field by its escaped CEL name.
     pub(super) fn field(&self, name: &str) -> Option<Outcome<'a>> {
         match self {
             Self::Made(entries) => {

@@ -1,17 +1,14 @@
-//! What calls cost.
-//!
-//! Owns: the rule of each function, in Kubernetes' measure, and what it comes to for given values. What
-//! it may come to is estimated in `estimate.rs`.
+//! The runtime cost of calls, in Kubernetes' cost units. Static estimates are in `estimate.rs`.
 
 use super::collection::{List, Map};
 use super::meter::{Fault, Meter};
 use super::value::Value;
 
-/// A pass over a text, for each letter.
+/// The cost per character of traversing a string.
 pub(super) const LETTER: f64 = 0.1;
-/// A pattern, for each of its letters.
+/// The cost per character of a regular expression.
 pub(super) const PATTERN_LETTER: f64 = 0.25;
-/// A new list, a new map, a new object.
+/// The base costs of creating a list, a map and an object.
 pub(super) const NEW_LIST: u64 = 10;
 pub(super) const NEW_MAP: u64 = 30;
 pub(super) const NEW_OBJECT: u64 = 40;
@@ -22,7 +19,7 @@ pub(super) enum Cost {
     One,
     /// Nothing beyond the arguments: `&&`, `||`.
     Logic,
-    /// Nothing, and one of two arguments: `?:`.
+    /// Only the condition and one branch: `?:`.
     Choice,
     Fixed(u64),
     /// One pass over the first argument.
@@ -47,21 +44,21 @@ pub(super) enum Cost {
     /// One step for each item of the second argument: `in`.
     Search,
     Contains,
-    /// A pattern on a text.
+    /// A regular expression match.
     Match,
-    /// The same, which is estimated as if it cost nothing.
+    /// A match whose estimate ignores the cost of matching.
     MatchPlain,
     Find,
-    /// A pass over all of a list.
+    /// One pass over a list.
     Traverse,
-    /// Each item of one list with each of another, so many times.
+    /// The product of two lists' sizes, times this factor.
     Sets(u64),
     /// A new list as long as the result.
     NewList,
     Range,
     Slice,
     Flatten,
-    /// Each item of the list with each other; says which argument the list is.
+    /// Quadratic in the size of the list at this argument index.
     Sort(usize),
     Index,
     ContainsIp(bool),
@@ -145,7 +142,7 @@ impl Cost {
     }
 }
 
-/// What a pass over all of a value costs. Values may share parts, so the pass itself is metered.
+/// The cost of traversing a value. Values may share structure, so the traversal is itself metered.
 fn traversal(value: &Value<'_>, meter: &mut Meter) -> Result<u64, Fault> {
     meter.work(1)?;
     let mut sum = 0_u64;

@@ -1,6 +1,4 @@
-//! Between JSON and values.
-//!
-//! Owns: what the parts of an object are by their shape, and the JSON of values that expressions made.
+//! Conversion between JSON and CEL values, guided by the object's shape.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +10,7 @@ use super::shape::{Form, Shape};
 use super::time::{Moment, duration_of_format, seconds};
 use super::value::{Outcome, Text, Value};
 
-/// A part of an object as a value.
+/// Wraps JSON as a CEL value without copying it.
 pub(super) fn view<'a>(json: &'a Json, shape: &'a Shape) -> Outcome<'a> {
     let wrong = |wanted: &str| {
         Err(Fault::new(format!("invalid data, expected {wanted}, got {}", kind(json))))
@@ -93,7 +91,7 @@ fn kind(json: &Json) -> &'static str {
     }
 }
 
-/// Writes a value down so that equal ones give equal texts.
+/// Writes a canonical encoding: equal values give equal strings.
 pub(super) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> Result<(), Fault> {
     let before = out.len();
     match value {
@@ -108,7 +106,7 @@ pub(super) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> R
     meter.work(out.len() - before + 1)
 }
 
-/// The JSON of a value, unless it has none.
+/// Converts a value to JSON; `None` if it has no JSON form.
 pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>, Fault> {
     meter.work(size_of::<Json>())?;
     Ok(Some(match value {
@@ -155,7 +153,7 @@ pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
     }))
 }
 
-/// Counts a copy of all that is in a part of an object.
+/// Meters a deep copy of a JSON value.
 fn weigh(json: &Json, meter: &mut Meter) -> Result<(), Fault> {
     meter.work(size_of::<Json>())?;
     match json {

@@ -1,6 +1,4 @@
-//! How a property whose name is no name in an expression is named there: `a-b` is `a__dash__b`.
-//!
-//! Owns: both ways between the names.
+//! Escapes property names that are not CEL identifiers: `a-b` becomes `a__dash__b`.
 
 use super::parser::RESERVED;
 
@@ -20,7 +18,7 @@ pub fn is_identifier(name: &str) -> bool {
         && !is_reserved(name)
 }
 
-/// The name in expressions, or `None` if there is none.
+/// The CEL identifier of a property, or `None` if it cannot be escaped.
 pub fn escape(property: &str) -> Option<String> {
     if property.is_empty() || property.starts_with(|letter: char| letter.is_ascii_digit()) {
         return None;
@@ -44,12 +42,12 @@ pub fn escape(property: &str) -> Option<String> {
     Some(out)
 }
 
-/// The property that a name in an expression means, or `None` if none can have it.
+/// The property that an identifier refers to, or `None` if the escaping is invalid.
 pub(super) fn unescape(name: &str) -> Option<String> {
     let mut out = String::with_capacity(name.len());
     let mut rest = name;
     while let Some((before, after)) = rest.split_once("__") {
-        // What stands between two such signs is a word, if it has no sign itself.
+        // An escape sequence is `__word__`, with no underscore inside the word.
         let Some(end) = after.find('_').filter(|end| *end > 0 && after[*end..].starts_with("__"))
         else {
             let at = before.len() + 1;

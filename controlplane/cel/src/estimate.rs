@@ -1,7 +1,6 @@
-//! What an expression may cost at most, before there is an object.
+//! The static worst-case cost estimate, by which CRD validation rules are accepted or rejected.
 //!
-//! Owns: the estimate by which definitions are refused. It must come to what Kubernetes' comes to, so that
-//! the same definitions are accepted; where it looks odd, so does that one.
+//! It must equal Kubernetes' estimate, oddities included, so that the same CRDs are accepted.
 
 use std::collections::HashMap;
 
@@ -12,7 +11,7 @@ use super::syntax::{Call, Expr, Fold, How, Name, Node};
 use super::types::Type;
 use super::value::Value;
 
-/// The most that a checked tree may cost. `root` is what `self` looks like.
+/// The worst-case cost of a checked expression. `root` is the shape of `self`.
 pub(super) fn most(expr: &Expr, root: &Shape) -> u64 {
     let mut estimator = Estimator {
         root,
@@ -24,7 +23,7 @@ pub(super) fn most(expr: &Expr, root: &Shape) -> u64 {
     estimator.expr(expr).max
 }
 
-/// Where a value comes from: `None` within if that place has no shape.
+/// The schema node that a value comes from; `Some(None)` if that node has no shape.
 type Place<'s> = Option<Option<&'s Shape>>;
 
 /// Sizes of the keys and of the values in a list or map.
@@ -59,7 +58,7 @@ enum Down<'n> {
 }
 
 impl<'s> Estimator<'s> {
-    /// The place below another. One that comes from nowhere counts as the root, as in Kubernetes.
+    /// Descends one step. A value of unknown origin counts as the root, as in Kubernetes.
     fn below(&self, place: Place<'s>, down: Down<'_>) -> Option<&'s Shape> {
         let Some(place) = place else { return Some(self.root) };
         place.and_then(|shape| match (&shape.form, down) {
@@ -225,7 +224,7 @@ impl<'s> Estimator<'s> {
         cost.plus(times.times(each))
     }
 
-    /// The variables of a fold, with what is known of the items.
+    /// Declares a comprehension's variables, with what is known of the items.
     fn variables(&mut self, fold: &Fold) {
         let (entry, place) = (self.entry(&fold.range), self.place(&fold.range));
         let is_list = entry.map_or(matches!(fold.range.ty, Type::List(_)), |one| one.is_list);
@@ -273,7 +272,7 @@ impl<'s> Estimator<'s> {
         total.unwrap_or_default()
     }
 
-    /// The cost of a call with all that it needs, and the size of its result if that is known.
+    /// The cost of a call including its arguments, and the size of its result if known.
     fn overload(
         &mut self,
         expr: &Expr,
@@ -313,7 +312,7 @@ impl<'s> Estimator<'s> {
         }
     }
 
-    /// The cost of a call alone.
+    /// The cost of a call without its arguments.
     fn own(&self, call: &Call, cost: Cost) -> (Span, Option<Span>) {
         let args = &call.args;
         let size = |at: usize| args.get(at).map_or(Span::default(), |arg| self.size_or_any(arg));

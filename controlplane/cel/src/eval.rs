@@ -1,7 +1,6 @@
-//! Evaluates expressions.
+//! The interpreter, which tracks cost as it evaluates.
 //!
-//! Owns: the order in which parts are evaluated, which of them are not needed, and what each costs. An
-//! error in a part that another one makes irrelevant is none: `true || 1 / 0 > 0` is true.
+//! Logical operators absorb errors in irrelevant operands: `true || 1 / 0 > 0` is true.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +14,9 @@ use super::syntax::{Call, Entry, Expr, Fold, How, Item, Name, Node, Select};
 use super::types::Type;
 use super::value::{Outcome, Value};
 
-/// Gives expressions their variables.
+/// Resolves the variables of an evaluation (cel-go's `Activation`).
 pub trait Scope<'a> {
-    /// The value of a variable, or `None` if there is none. What it costs to find it goes to the meter.
+    /// The value of a variable, if it exists. The cost of computing it is charged to `meter`.
     fn variable(&self, name: &str, meter: &mut Meter) -> Option<Outcome<'a>>;
 }
 
@@ -29,7 +28,7 @@ impl<'a, const N: usize> Scope<'a> for [(&str, Value<'a>); N] {
 
 pub(super) struct Evaluator<'a, 's> {
     pub(super) scope: &'s dyn Scope<'a>,
-    /// The variables of folds, innermost last.
+    /// Comprehension variables, innermost last.
     pub(super) locals: Vec<(Name, Outcome<'a>)>,
     pub(super) meter: &'s mut Meter,
 }
@@ -82,7 +81,7 @@ impl<'a> Evaluator<'a, '_> {
         }
     }
 
-    /// A value whose name alone costs nothing, because something else is charged for it.
+    /// Evaluates an operand without charging for its identifier, which the caller's cost covers.
     fn operand(&mut self, expr: &Expr) -> Outcome<'a> {
         match &expr.node {
             Node::Ident(_) | Node::Select(_) => self.attribute(expr, 0),
@@ -99,7 +98,7 @@ impl<'a> Evaluator<'a, '_> {
         found.unwrap_or_else(|| Err(Fault::new(format!("no such attribute(s): {name}"))))
     }
 
-    /// `variables.?x`: what has a variable of its own is no field of a value.
+    /// `variables.?x`, where `variables.x` is declared as a variable and is not a real field.
     fn optional_variable(&mut self, select: &Select) -> Option<Outcome<'a>> {
         let Node::Ident(owner) = &select.of.node else { return None };
         if select.how != How::Optional || self.locals.iter().any(|(one, _)| one == owner) {
@@ -116,7 +115,7 @@ impl<'a> Evaluator<'a, '_> {
         let of = self.attribute(&select.of, root)?;
         let field = |of: Value<'a>| match of {
             Value::Map(map) => map.field(&select.field).transpose(),
-            // What has no fields lacks this one, too: `oldObject` is null on a create.
+            // A value without fields lacks this one too: `oldObject` is null on create.
             Value::List(_) => Err(Fault::no_overload()),
             _ => Ok(None),
         };
@@ -133,7 +132,7 @@ impl<'a> Evaluator<'a, '_> {
         }))
     }
 
-    /// Charges for a step to a field or item, unless it may be missing and is.
+    /// Charges for a field or index access, unless it is optional and absent.
     fn step_down(&mut self, found: Outcome<'a>) -> Outcome<'a> {
         if !matches!(found, Ok(Value::Optional(None))) {
             self.meter.charge(1)?;
@@ -195,7 +194,7 @@ impl<'a> Evaluator<'a, '_> {
                 match args {
                     Ok(args) => self.apply(call, &args),
                     Err(why) => {
-                        // The call costs something although it is not made.
+                        // The call is charged although it is not made.
                         self.meter.charge(1)?;
                         Err(why)
                     }
@@ -225,7 +224,7 @@ impl<'a> Evaluator<'a, '_> {
         };
         let cost = match call.overloads.as_slice() {
             [one] => one.cost,
-            // Several were possible, so the values tell which it was.
+            // Dynamic dispatch: the arguments' types select the overload.
             several => match args {
                 [Value::Text(_) | Value::Bytes(_), Value::Text(_) | Value::Bytes(_)]
                     if call.function.as_ref() == "_+_" =>
@@ -243,7 +242,7 @@ impl<'a> Evaluator<'a, '_> {
         Ok(result)
     }
 
-    /// `&&` and `||`: one value decides, whatever the others are.
+    /// `&&` and `||`: one operand equal to `deciding` wins, even over errors.
     fn logic(&mut self, args: &[Expr], deciding: bool) -> Outcome<'a> {
         let mut fault = None;
         for arg in args {
@@ -308,7 +307,7 @@ impl<'a> Evaluator<'a, '_> {
         Ok(())
     }
 
-    /// One round; says whether there may be another.
+    /// Runs one iteration and returns whether to continue.
     fn round(
         &mut self,
         fold: &Fold,
@@ -330,13 +329,13 @@ impl<'a> Evaluator<'a, '_> {
         if matches!(result, Err(Fault::TooCostly)) {
             return Err(Fault::TooCostly);
         }
-        // What only gathers keeps its first error.
+        // A comprehension that cannot short-circuit keeps its first error.
         let goes_on = !is_endless || result.is_ok();
         self.locals[slot].1 = result;
         Ok(goes_on)
     }
 
-    /// The result after one more round. A list or map that is only gathered grows in its place.
+    /// The accumulator after one more iteration. Appends and inserts happen in place.
     fn step(&mut self, step: &Expr, slot: usize) -> Outcome<'a> {
         let is_result = |expr: &Expr, this: &Self| matches!(&expr.node, Node::Ident(name) if *name == this.locals[slot].0);
         let Node::Call(call) = &step.node else {
@@ -370,7 +369,7 @@ impl<'a> Evaluator<'a, '_> {
         }
     }
 
-    /// The result so far, which is put back after the round.
+    /// Takes the accumulator, which is put back after the iteration.
     fn taken(&mut self, slot: usize) -> Outcome<'a> {
         std::mem::replace(&mut self.locals[slot].1, Ok(Value::Null))
     }
@@ -380,7 +379,7 @@ fn is_index(call: &Call) -> bool {
     matches!(call.function.as_ref(), "_[_]" | "_[?_]")
 }
 
-/// The value of an item that may be left out.
+/// The value of a literal's element; `None` for an empty optional one.
 fn present(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>, Fault> {
     match value {
         value if !is_optional => Ok(Some(value)),
@@ -396,7 +395,7 @@ fn missing(text: &str) -> Fault {
     Fault::new(text)
 }
 
-/// Looks something up in a value that may itself be missing. Once one step is optional, so is the rest.
+/// Optional chaining: once one access is optional, so are all that follow.
 fn optional<'a>(
     of: Value<'a>,
     is_optional: bool,

@@ -1,6 +1,4 @@
-//! All functions and operators.
-//!
-//! Owns: the table of them, by name, and the little language in which their types are written.
+//! The registry of functions and operators, and the parser of their signatures.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -13,35 +11,35 @@ use super::meter::Meter;
 use super::types::Type;
 use super::value::{Outcome, Value};
 
-/// What a function gets beside its arguments.
+/// The context of a call.
 pub(super) struct Context<'c> {
     pub(super) meter: &'c mut Meter,
-    /// The name by which it was called: some do the work of several.
+    /// The called name; one implementation may serve several functions.
     pub(super) function: &'c str,
-    /// The pattern among the arguments, if it was known beforehand.
+    /// The precompiled regular expression, if that argument is constant.
     pub(super) pattern: Option<&'c Regex>,
-    /// The type of the result as far as it is known beforehand.
+    /// The statically known result type.
     pub(super) result: &'c Type,
 }
 
-/// Evaluates a call. The target of a member's call is the first argument.
+/// A function's implementation. The receiver of a member call is the first argument.
 pub(super) type Run = for<'a> fn(&mut Context<'_>, &[Value<'a>]) -> Outcome<'a>;
 
-/// A function: its name, what evaluates it, and its overloads, written `target.(arguments) result`.
+/// A function's name, implementation and overloads, written `receiver.(arguments) result`.
 pub(super) type Definition = (&'static str, Run, &'static [(&'static str, Cost)]);
 
-/// One way to call a function.
+/// One signature of a function.
 #[derive(Debug)]
 pub(super) struct Overload {
     pub(super) is_member: bool,
     pub(super) params: Vec<Type>,
     pub(super) result: Type,
     pub(super) cost: Cost,
-    /// Type variables, which are numbered from 0.
+    /// The number of type variables, which are numbered from 0.
     pub(super) variables: usize,
 }
 
-/// A function as the table has it.
+/// A registered function.
 #[derive(Debug)]
 pub(super) struct Function {
     pub(super) run: Run,
@@ -57,7 +55,6 @@ static TABLE: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
     .collect()
 });
 
-/// The function of that name.
 pub(super) fn find(name: &str) -> Option<(&'static str, &'static Function)> {
     TABLE.get_key_value(name).map(|(name, function)| (*name, function))
 }
@@ -77,7 +74,7 @@ fn overload(text: &'static str, cost: Cost) -> Overload {
     Overload { is_member, params, result, cost, variables: reader.letters.len() }
 }
 
-/// Reads types. Single capital letters are type variables.
+/// Parses signatures. Single capital letters are type variables.
 struct Reader {
     rest: &'static str,
     letters: Vec<&'static str>,

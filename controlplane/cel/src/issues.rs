@@ -1,15 +1,13 @@
-//! What is wrong with an expression, each message with the line it is about.
-//!
-//! Owns: the form in which users know such errors from Kubernetes.
+//! Compile errors, formatted with their source line as in Kubernetes.
 
 use std::fmt::Write as _;
 
-/// Messages that are shown.
+/// The most errors that are reported.
 const SHOWN_MAX: usize = 100;
-/// Letters of a line that is shown.
+/// The longest source line that is shown, in characters.
 const LINE_MAX: usize = 16_384;
 
-/// What was found so far. Places count letters.
+/// The errors found so far. Offsets count characters.
 #[derive(Debug, Default)]
 pub(super) struct Issues {
     found: Vec<(Option<usize>, String)>,
@@ -21,7 +19,7 @@ impl Issues {
         self.push(Some(at), text.into());
     }
 
-    /// Adds one that is about no place.
+    /// Adds an error without a location.
     pub(super) fn add_general(&mut self, text: impl Into<String>) {
         self.push(None, text.into());
     }
@@ -37,7 +35,7 @@ impl Issues {
         self.found.is_empty()
     }
 
-    /// All of them in the order of their places.
+    /// Formats all errors in source order.
     pub(super) fn shown(mut self, source: &[char]) -> String {
         self.found.sort_by_key(|(at, _)| *at);
         let mut lines: Vec<String> = self
@@ -69,7 +67,7 @@ fn with_line(source: &[char], at: usize, text: &str) -> String {
     }
     let plain: String = line.iter().map(|one| if *one == '\t' { ' ' } else { *one }).collect();
     let _ = write!(out, "\n | {plain}\n | ");
-    // Wide letters get wide marks, so that the mark stands below its letter.
+    // Wide characters get wide markers, so that the caret lines up.
     out.extend(line.iter().take(column).map(|one| if one.is_ascii() { '.' } else { '．' }));
     out.push(if line.get(column).is_none_or(char::is_ascii) { '^' } else { '＾' });
     out

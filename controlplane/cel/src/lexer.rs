@@ -1,10 +1,8 @@
-//! The words of an expression.
-//!
-//! Owns: where each begins and ends, and what quoted texts mean.
+//! The lexer, and the unescaping of string literals.
 
 use super::issues::Issues;
 
-/// What a word is, in the order in which errors list them.
+/// Token types, in the order in which syntax errors list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TokenKind {
     Equal,
@@ -45,7 +43,7 @@ pub(super) enum TokenKind {
     End,
 }
 
-/// What an expression may begin with.
+/// The tokens that can begin an expression.
 pub(super) const FIRST: [TokenKind; 15] = [
     TokenKind::LeftBracket,
     TokenKind::LeftBrace,
@@ -65,7 +63,7 @@ pub(super) const FIRST: [TokenKind; 15] = [
 ];
 
 impl TokenKind {
-    /// How tightly it binds as an operator between two values, and the function that it is.
+    /// The precedence and function name of a binary operator.
     pub(super) fn operator(self) -> Option<(u8, &'static str)> {
         Some(match self {
             Self::Or => (1, "_||_"),
@@ -86,7 +84,7 @@ impl TokenKind {
         })
     }
 
-    /// As errors name it.
+    /// Its name in syntax errors.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Equal => "'=='",
@@ -129,7 +127,7 @@ impl TokenKind {
     }
 }
 
-/// A word, by its letters' places.
+/// A token, located by character offsets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Token {
     pub(super) kind: TokenKind,
@@ -137,7 +135,7 @@ pub(super) struct Token {
     pub(super) end: usize,
 }
 
-/// The words of `source` with [`TokenKind::End`] behind them. What is no word is told and passed over.
+/// Tokenizes `source` and appends [`TokenKind::End`]. Invalid input is reported and skipped.
 pub(super) fn tokens(source: &[char], issues: &mut Issues) -> Vec<Token> {
     let mut lexer = Lexer { source, at: 0 };
     let mut found = Vec::new();
@@ -173,13 +171,13 @@ impl Lexer<'_> {
         self.source.get(self.at + ahead).copied()
     }
 
-    /// Where the letters from `start` on that fit end.
+    /// The end of the run of matching characters that begins at `start`.
     fn end_of(&self, start: usize, fits: impl Fn(char) -> bool) -> usize {
         let rest = self.source.get(start..).unwrap_or_default();
         start + rest.iter().take_while(|one| fits(**one)).count()
     }
 
-    /// Reads a word, or says at which letter it went wrong.
+    /// Reads a token, or returns the offset of the offending character.
     fn token(&mut self, letter: char) -> Result<TokenKind, usize> {
         let next = self.letter(1);
         let (length, kind) = match (letter, next) {
@@ -203,7 +201,7 @@ impl Lexer<'_> {
         Ok(kind)
     }
 
-    /// A name, or a text with letters before its quotes.
+    /// An identifier, or a string literal with a prefix.
     fn word(&mut self) -> TokenKind {
         let is_quote = |letter: Option<char>| matches!(letter, Some('"' | '\''));
         let prefix = (self.letter(0), self.letter(1), self.letter(2));
@@ -274,7 +272,7 @@ impl Lexer<'_> {
         kind
     }
 
-    /// Where the text ends whose quotes begin at `start`.
+    /// The end of the string literal whose opening quote is at `start`.
     fn text_end(&self, start: usize, is_raw: bool) -> Result<usize, usize> {
         let quote = self.source[start];
         let is_quote = |at: usize| self.source.get(at) == Some(&quote);
@@ -286,7 +284,7 @@ impl Lexer<'_> {
                 }
                 at = self.after(at, is_raw)?;
             }
-            // An empty text, and then something else.
+            // An empty string, followed by another token.
             return Ok(start + 2);
         }
         let mut at = start + 1;
@@ -299,7 +297,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// The place after a letter of a text, which may be written with a backslash.
+    /// The offset after one character or escape sequence of a string literal.
     fn after(&self, at: usize, is_raw: bool) -> Result<usize, usize> {
         if is_raw || self.source[at] != '\\' {
             return Ok(at + 1);
@@ -347,7 +345,7 @@ fn single(letter: char) -> Option<TokenKind> {
     })
 }
 
-/// The bytes that a quoted text means, its quotes included in `token` but not a `b` before them.
+/// Decodes a string or bytes literal. `token` includes the quotes but not a `b` prefix.
 pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'static str> {
     let is_raw = matches!(token.first(), Some('r' | 'R'));
     let quoted = &token[usize::from(is_raw)..];
@@ -392,7 +390,7 @@ pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'stat
     Ok(out)
 }
 
-/// What a letter means after a backslash.
+/// The character that a backslash escape denotes.
 fn escaped(letter: char) -> char {
     match letter {
         'a' => '\u{7}',

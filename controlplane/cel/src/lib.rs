@@ -1,10 +1,8 @@
-//! The Common Expression Language as Kubernetes has it: rules of custom resources, admission policies and
-//! match conditions are written in it.
+//! The Common Expression Language with Kubernetes' libraries, for CRD validation rules, admission
+//! policies and match conditions.
 //!
-//! Owns: the language with Kubernetes' libraries, from a text to a program and its values. Must not know:
-//! where expressions stand and what their results mean. A newcomer's trap: the same expression has two
-//! costs, the most that it may come to, by which it is accepted, and what it came to, by which it is
-//! stopped; both are Kubernetes' own measure.
+//! An expression has two costs, both in Kubernetes' units. The estimated worst case decides whether
+//! it is accepted, and the runtime cost decides when it is aborted.
 
 mod check;
 mod collection;
@@ -51,7 +49,7 @@ use kijabi_model::structural::compile as compile_pattern;
 use library::is_conversion;
 use syntax::{Expr, Node};
 
-/// An expression that can be evaluated.
+/// A compiled expression.
 #[derive(Clone, Debug)]
 pub struct Program {
     expr: Expr,
@@ -60,22 +58,22 @@ pub struct Program {
     variables: Vec<syntax::Name>,
 }
 
-/// Why a text is no program.
+/// Why an expression does not compile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The text is wrong; the errors show where.
+    /// Syntax or type errors, with their locations.
     Wrong(String),
-    /// It would fail each time, such as `int('x')`.
+    /// A constant subexpression always fails, such as `int('x')`.
     Hopeless(String),
 }
 
 impl Program {
-    /// How deep an evaluation goes down.
+    /// The recursion depth of an evaluation.
     pub fn depth(&self) -> usize {
         self.expr.depth
     }
 
-    /// Compiles an expression. `root` is what `self` looks like, from which the cost is estimated.
+    /// Compiles an expression. `root` is the shape of `self`, for the cost estimate.
     pub fn new(
         source: &str,
         environment: &Environment,
@@ -96,32 +94,32 @@ impl Program {
         Ok(Self { expr, result, cost_max, variables })
     }
 
-    /// Keeps no more of the result's type than `ty`.
+    /// Replaces the recorded result type by `ty`.
     pub fn forget_result(&mut self, ty: Type) {
         self.result = ty;
     }
 
-    /// The type of its values.
+    /// The result type.
     pub fn result(&self) -> &Type {
         &self.result
     }
 
-    /// The most that an evaluation may cost.
+    /// The estimated worst-case cost.
     pub fn cost_max(&self) -> u64 {
         self.cost_max
     }
 
-    /// Whether it names a variable.
+    /// Whether the expression refers to `variable`.
     pub fn uses(&self, variable: &str) -> bool {
         self.variables.iter().any(|one| **one == *variable)
     }
 
-    /// Which of the objects that it makes have the name of another place than theirs.
+    /// Reports object literals whose type name does not match their field path.
     pub fn misnamed(&self) -> Option<String> {
         lint::misnamed(&self.expr)
     }
 
-    /// Evaluates it.
+    /// Evaluates the expression.
     pub fn run<'a>(&self, scope: &dyn Scope<'a>, meter: &mut Meter) -> Outcome<'a> {
         eval::Evaluator { scope, locals: Vec::new(), meter }.eval(&self.expr)
     }
@@ -136,9 +134,9 @@ fn names(expr: &Expr, found: &mut Vec<syntax::Name>) {
     expr.node.parts().into_iter().for_each(|part| names(part, found));
 }
 
-/// Does beforehand what needs no variables: constant lists, conversions of constants, patterns.
+/// Folds constant lists and conversions, and precompiles constant regular expressions.
 fn prepare(expr: &mut Expr) -> Result<(), Fault> {
-    // Types are for the checks, and may hold on to much.
+    // Types are needed only for checking, and can retain much memory.
     expr.ty = Type::Dyn;
     for part in expr.node.parts_mut() {
         prepare(part)?;
@@ -155,7 +153,7 @@ fn prepare(expr: &mut Expr) -> Result<(), Fault> {
             if let Some(Node::Literal(Value::Text(pattern))) = call.args.get(1).map(|one| &one.node)
             {
                 let compiled = compile_pattern(pattern);
-                // Differs from Kubernetes: what is wrong with a pattern is not said.
+                // Differs from Kubernetes: the message omits why the pattern is invalid.
                 let text = || format!("error parsing regexp: `{}`", &**pattern);
                 call.pattern = Some(compiled.map_err(|_| Fault::Failed(text().into()))?);
             }

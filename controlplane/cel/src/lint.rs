@@ -1,7 +1,5 @@
-//! What is wrong with an expression although its types fit.
-//!
-//! Owns: constants that can never be what they stand for, and lists of many types, which are mostly
-//! mistakes.
+//! Checks that follow type checking (cel-go's AST validators): invalid constant arguments, and
+//! literals with mixed element types, which are usually mistakes.
 
 use super::functions::Context;
 use super::issues::Issues;
@@ -12,14 +10,14 @@ use super::types::Type;
 use super::value::Value;
 use kijabi_model::structural::compile;
 
-/// Looks at a checked tree.
+/// Validates a type-checked expression.
 pub(super) fn lint(expr: &Expr) -> Issues {
     let mut issues = Issues::default();
     look(expr, false, &mut issues);
     issues
 }
 
-/// What is wrong with the names of objects that are made: each says its place in the whole.
+/// Reports object literals whose type name does not match their field path.
 pub(super) fn misnamed(expr: &Expr) -> Option<String> {
     let mut wrong = Vec::new();
     names(expr, None, &mut wrong);
@@ -39,7 +37,7 @@ fn names(expr: &Expr, place: Option<&str>, wrong: &mut Vec<String>) {
     }
     for field in fields {
         let inner = format!("{place}.{}", field.name);
-        // What a patch sets begins anew.
+        // The value of a JSON patch starts a new path.
         names(&field.value, (&**name != "JSONPatch").then_some(&*inner), wrong);
     }
 }
@@ -64,7 +62,7 @@ fn look(expr: &Expr, in_format: bool, issues: &mut Issues) {
     }
 }
 
-/// Tells the first whose type is not that of the one before all.
+/// Reports the first element whose type differs from that of the first.
 fn same(values: &mut dyn Iterator<Item = (&Expr, bool)>, issues: &mut Issues) {
     let mut first: Option<&Type> = None;
     for (value, is_optional) in values {

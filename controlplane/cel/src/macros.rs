@@ -1,24 +1,22 @@
-//! Calls that are written like functions but take expressions, such as `list.all(x, x > 0)`.
-//!
-//! Owns: which there are and what tree each becomes.
+//! Expands macros such as `list.all(x, x > 0)` into comprehensions.
 
 use super::syntax::{Expr, Fold, How, Item, Name, Node};
 use super::value::Value;
 
-/// The variable in which a fold gathers; no source can name it.
+/// The accumulator variable, which source code cannot name.
 pub(super) const RESULT: &str = "@result";
-/// What it was called once, which is still kept free.
+/// The accumulator's former name, which stays reserved.
 const RESULT_ONCE: &str = "__result__";
-/// Puts an entry, or all of a map, into a map.
+/// The internal function that inserts an entry, or a whole map, into a map.
 pub(super) const INSERT: &str = "cel.@mapInsert";
 
 /// The target of `cel.bind`. An environment enables that macro by declaring it as an empty list.
 pub(super) const BIND_NAMESPACE: &str = "cel";
 
-/// What is wrong with the arguments, and where.
+/// The offset and message of an invalid argument.
 type Wrong = (usize, String);
 
-/// Whether a call with so many arguments, its target apart, is a macro.
+/// Whether a call with `count` arguments, not counting its receiver, is a macro.
 pub(super) fn is_one(name: &str, has_target: bool, count: usize) -> bool {
     match (has_target, count) {
         (false, 1) => name == "has",
@@ -51,7 +49,7 @@ pub(super) fn is_one(name: &str, has_target: bool, count: usize) -> bool {
     }
 }
 
-/// The tree of a macro that [`is_one`].
+/// Expands a call that [`is_one`] has recognised.
 pub(super) fn expand(
     at: usize,
     name: &str,
@@ -131,7 +129,7 @@ fn variables(first: &Expr, second: &Expr) -> Result<(Name, Option<Name>), Wrong>
     Ok((key, Some(value)))
 }
 
-/// Makes nodes that stand where the macro does.
+/// Builds nodes located at the macro call.
 struct Maker(usize);
 
 impl Maker {
@@ -184,7 +182,7 @@ impl Maker {
         }
     }
 
-    /// `step` for what passes the filter.
+    /// Applies `step` only to items that pass the filter.
     fn filtered(&self, filter: Option<Expr>, step: Expr) -> Expr {
         match filter {
             Some(filter) => self.call("_?_:_", vec![filter, step, self.ident(RESULT)]),
@@ -237,7 +235,7 @@ impl Maker {
         }
     }
 
-    /// Gives `value` a name in `body`.
+    /// Binds `name` to `value` within `body`.
     fn binding(&self, name: &str, value: Expr, body: Expr) -> Expr {
         let fold = Fold {
             range: self.list(Vec::new()),
@@ -286,7 +284,7 @@ impl Maker {
     }
 }
 
-/// The name that a chain of names stands for, such as `sets.contains`.
+/// Joins a chain of selections into a qualified name, such as `sets.contains`.
 pub(super) fn qualified(node: &Node) -> Option<String> {
     match node {
         Node::Ident(name) => Some(name.to_string()),

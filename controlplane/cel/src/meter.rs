@@ -1,7 +1,7 @@
-//! What evaluations cost, and when they are stopped.
+//! Runtime limits on an evaluation.
 //!
-//! Owns: both counts. The cost is Kubernetes' own measure, which users find in its errors. It says
-//! little of the work that some operations are, so that is counted beside it.
+//! Cost is Kubernetes' measure, which users see in errors. It understates some operations, so
+//! actual work is counted and limited separately.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use regex::Regex;
 
 use kijabi_model::structural::{PATTERN_BYTES_MAX, compile_within};
 
-/// What one evaluation may cost.
+/// The cost limit of one evaluation.
 pub const CALL_MAX: u64 = 1_000_000;
-/// Steps and bytes of one evaluation, some tenths of a second.
+/// The work limit of one evaluation in steps and bytes: a few tenths of a second.
 // Differs from Kubernetes: it counts only the cost.
 const WORK_MAX: usize = 64 << 20;
 
-/// Bytes that most patterns take when they are compiled; each compilation counts for as much work.
+/// The compiled size that most patterns fit in. Each compilation counts as this much work.
 const PATTERN_BYTES: usize = 64 << 10;
 
-/// Why there is no value.
+/// An evaluation error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The expression cannot be evaluated with these values.
     Failed(Arc<str>),
-    /// It costs too much.
+    /// A limit was exceeded.
     TooCostly,
 }
 
@@ -47,13 +47,13 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Counts one evaluation.
+/// Tracks the cost and work of one evaluation.
 #[derive(Debug)]
 pub struct Meter {
     cost: u64,
     cost_max: u64,
     work: usize,
-    /// The pattern that was compiled last: a loop mostly has the same one in each round.
+    /// The most recently compiled pattern; a loop usually repeats the same one.
     pattern: Option<(Box<str>, Regex)>,
 }
 
@@ -63,7 +63,7 @@ impl Meter {
         self.cost.max(self.work as u64 / (WORK_MAX as u64 / CALL_MAX))
     }
 
-    /// An evaluation that may cost `cost_max`.
+    /// A meter with the cost limit `cost_max`.
     pub fn new(cost_max: u64) -> Self {
         Self { cost: 0, cost_max, work: 0, pattern: None }
     }
@@ -79,13 +79,13 @@ impl Meter {
         if self.cost > self.cost_max { Err(Fault::TooCostly) } else { Ok(()) }
     }
 
-    /// Counts steps to be done or bytes to be taken.
+    /// Counts steps or allocated bytes against the work limit.
     pub(super) fn work(&mut self, steps: usize) -> Result<(), Fault> {
         self.work = self.work.saturating_add(steps);
         if self.work > WORK_MAX { Err(Fault::TooCostly) } else { Ok(()) }
     }
 
-    /// Compiles a pattern that is only known now.
+    /// Compiles a non-constant regular expression.
     pub(super) fn compile(&mut self, pattern: &str) -> Result<&Regex, Fault> {
         let last = self.pattern.take().filter(|(last, _)| **last == *pattern);
         let compiled = match last {

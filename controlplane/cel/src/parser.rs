@@ -1,7 +1,7 @@
-//! From the text of an expression to its tree.
+//! A recursive descent parser.
 //!
-//! Owns: the grammar, and what errors in it are called: users know the words of ANTLR from Kubernetes.
-//! After an error it goes on where it can, so that one look shows more than one error.
+//! Syntax errors use ANTLR's wording, as in Kubernetes. The parser recovers where it can, so that
+//! one run reports several errors.
 
 use super::issues::Issues;
 use super::lexer::{self, FIRST, Token, TokenKind};
@@ -9,16 +9,16 @@ use super::macros;
 use super::syntax::{Entry, Expr, Field, How, Item, Name, Node, Select};
 use super::value::Value;
 
-/// Letters of an expression.
+/// The longest expression, in characters.
 const LETTERS_MAX: usize = 100_000;
 /// How deep an expression may be nested.
 const DEPTH_MAX: usize = 250;
-/// Nodes of a tree: macros may stand for more than they say.
+/// The most nodes in a tree, which macro expansion can make much larger than the source.
 const SIZE_MAX: usize = 200_000;
-/// Kubernetes does not turn on CEL's names in backquotes.
+/// Kubernetes does not enable CEL's backquoted identifiers.
 const UNSUPPORTED_QUOTE: &str = "unsupported syntax: '`'";
 
-/// Words that name nothing.
+/// Reserved words, which cannot be identifiers.
 pub(super) const RESERVED: [&str; 17] = [
     "as",
     "break",
@@ -39,7 +39,6 @@ pub(super) const RESERVED: [&str; 17] = [
     "while",
 ];
 
-/// Reads an expression, or says what is wrong with it.
 pub(super) fn parse(source: &[char]) -> Result<Expr, Issues> {
     let mut issues = Issues::default();
     if source.len() > LETTERS_MAX {
@@ -62,10 +61,10 @@ struct Parser<'s> {
     tokens: Vec<Token>,
     at: usize,
     issues: Issues,
-    /// From an error to the next word that fits, nothing is told.
+    /// Suppresses further errors until the next token matches.
     is_recovering: bool,
     depth: usize,
-    /// What else could stand here instead of an expression.
+    /// Tokens that would be valid here in place of an expression.
     also: &'static [TokenKind],
 }
 
@@ -78,7 +77,7 @@ impl Parser<'_> {
         self.token(0).kind
     }
 
-    /// Goes past a word that fits, and says where it began.
+    /// Consumes the current token and returns its offset.
     fn take(&mut self) -> usize {
         let token = self.token(0);
         if token.kind != TokenKind::End {
@@ -101,7 +100,7 @@ impl Parser<'_> {
         self.source[token.start..token.end].iter().collect()
     }
 
-    /// The word as errors show it.
+    /// The current token as errors show it.
     fn shown(&self) -> String {
         let token = self.token(0);
         if token.kind == TokenKind::End {
@@ -118,7 +117,7 @@ impl Parser<'_> {
         self.is_recovering = true;
     }
 
-    /// Ends it all: what follows is not looked at.
+    /// Reports an error and skips the rest of the input.
     fn give_up(&mut self, text: &str) {
         if self.kind() != TokenKind::End || !self.is_recovering {
             self.issues.add_general(text);
@@ -200,7 +199,7 @@ impl Parser<'_> {
         expr
     }
 
-    /// Operators that bind at least as tightly as `least`.
+    /// Parses binary operators with a precedence of at least `least`.
     fn binary(&mut self, least: u8) -> Expr {
         let mut left = self.unary();
         while let Some((level, name)) = self.kind().operator().filter(|(level, _)| *level >= least)
@@ -261,7 +260,7 @@ impl Parser<'_> {
         }
     }
 
-    /// What comes behind a dot: a field or a call.
+    /// Parses the field or member call after a dot.
     fn selection(&mut self, of: Expr) -> Expr {
         let at = self.take();
         let how = if self.take_if(TokenKind::Question) { How::Optional } else { How::Value };
@@ -339,7 +338,7 @@ impl Parser<'_> {
         }
     }
 
-    /// There should be an expression here.
+    /// Reports a missing expression.
     fn nothing(&mut self) -> Expr {
         let at = self.token(0).start;
         let mut wanted: Vec<TokenKind> = FIRST.iter().chain(self.also).copied().collect();
@@ -392,7 +391,7 @@ impl Parser<'_> {
         Expr::new(at, Node::Literal(value))
     }
 
-    /// A name, a call of a function, or an object that is made.
+    /// Parses an identifier, a function call or an object literal.
     fn name(&mut self) -> Expr {
         let start = self.token(0).start;
         let dot = if self.take_if(TokenKind::Dot) { "." } else { "" };

@@ -1,7 +1,5 @@
-//! How objects look to expressions: what a schema says of them, in the terms of the language.
-//!
-//! Owns: which fields can be seen and as what, and how many there can be of anything, from which the
-//! cost of an expression is estimated before it is accepted.
+//! The CEL view of a schema (Kubernetes' `DeclType`): the visible fields, their types, and the size
+//! bounds that cost estimation needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,25 +10,25 @@ use super::types::Type;
 use kijabi_model::schema::{self, Element};
 use kijabi_model::structural::{Additional, List, Schema, Type as Json};
 
-/// The largest request that is counted with.
+/// The request size that bounds otherwise unbounded values.
 const REQUEST_BYTES: u64 = 3 << 20;
-/// The longest a name can be, and the longest a start of generated names.
+/// The maximum length of `name` and `generateName`.
 const NAME_MAX: u64 = 253;
 
-/// How a part of an object looks.
+/// The CEL type and size bounds of a schema node.
 #[derive(Debug)]
 pub struct Shape {
     pub(super) form: Form,
     pub(super) nullable: bool,
-    /// Items of a list, entries of a map, or bytes of a text at most.
+    /// The maximum number of list items, map entries or string bytes.
     pub(super) elements_max: u64,
-    /// Bytes of its JSON at least.
+    /// The minimum serialized size.
     pub(super) bytes_min: u64,
 }
 
 #[derive(Debug)]
 pub(super) enum Form {
-    /// What the JSON says.
+    /// Dynamically typed by its JSON.
     Any,
     IntOrText,
     Bool,
@@ -44,11 +42,11 @@ pub(super) enum Form {
     List(Arc<Shape>, Items),
     Map(Arc<Shape>),
     Object(Arc<Object>),
-    /// Not seen by expressions, only compared as a part of something else.
+    /// Invisible to expressions, except when an enclosing value is compared.
     Hidden,
 }
 
-/// What a list's items are to each other.
+/// A list's `x-kubernetes-list-type`.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Items {
     Ordered,
@@ -63,7 +61,7 @@ pub struct Object {
     pub(super) name: Name,
     /// By their names in JSON.
     pub(super) fields: BTreeMap<String, Arc<Shape>>,
-    /// Whether there may be any other fields, too.
+    /// Whether undeclared fields are allowed.
     pub(super) is_open: bool,
 }
 
@@ -73,9 +71,9 @@ impl PartialEq for Object {
     }
 }
 
-/// What has no schema.
+/// The shape of a value without a schema.
 pub(super) static ANY: Shape = Shape::of(Form::Any, 0, 1);
-/// The keys of maps, whose length nobody counts.
+/// The shape of map keys, whose length is not counted.
 pub(super) static KEY: Shape = Shape::of(Form::Text, 0, 2);
 
 impl Object {
@@ -98,12 +96,12 @@ impl Object {
         Type::Object(Arc::new(Self { name: name.into(), fields, is_open: false }))
     }
 
-    /// Adds a field, or takes the place of the one that has its name.
+    /// Adds or replaces a field.
     pub(super) fn add(&mut self, name: &str, ty: &Type) {
         self.fields.insert(name.to_owned(), Arc::new(Shape::of_type(ty)));
     }
 
-    /// The field that an expression means by a name.
+    /// Looks up a field by its escaped CEL name.
     pub(super) fn field(&self, name: &str) -> Option<(&str, &Arc<Shape>)> {
         if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_') {
             return None;
@@ -118,7 +116,7 @@ impl Shape {
         Self { form, nullable: false, elements_max, bytes_min }
     }
 
-    /// How values of a type look, as far as the type says it.
+    /// The shape that a type implies.
     fn of_type(ty: &Type) -> Self {
         let form = match ty {
             Type::Bool => Form::Bool,
@@ -136,12 +134,12 @@ impl Shape {
         Self::of(form, 0, 0)
     }
 
-    /// Reads a type of Kubernetes' own.
+    /// The shape of a built-in API type.
     pub fn of_known(known: &'static schema::Type) -> Self {
         Self::structure(known, &mut Vec::new())
     }
 
-    /// `above` has the types that this one is a part of: one within itself cannot be seen.
+    /// `above` lists the enclosing types. A recursive occurrence is hidden.
     fn structure(known: &'static schema::Type, above: &mut Vec<&'static str>) -> Self {
         if above.contains(&known.name) {
             return Self::of(Form::Hidden, 0, 0);
@@ -174,8 +172,8 @@ impl Shape {
         Self::of(form, 0, 0)
     }
 
-    /// Reads a schema. `is_resource` says that it is of a whole object, which has `kind`, `apiVersion`
-    /// and some of `metadata` in any case.
+    /// The shape of a structural schema. With `is_resource` it is a whole object, which always
+    /// exposes `kind`, `apiVersion` and part of `metadata`.
     pub fn of_schema(schema: &Schema, is_resource: bool, name: &str) -> Self {
         let mut shape = Self::plain(schema, is_resource, name);
         shape.nullable = schema.nullable;
@@ -184,7 +182,7 @@ impl Shape {
 
     fn plain(schema: &Schema, is_resource: bool, name: &str) -> Self {
         let limits = &schema.limits;
-        // What counts letters is counted with four bytes for each.
+        // `maxLength` counts characters, which take up to four bytes each.
         let length = limits.length.max.map(|max| max as u64);
         let text_max = || length.map_or(REQUEST_BYTES - 2, |max| max * 4);
         match schema.types.as_slice() {
@@ -273,7 +271,7 @@ impl Shape {
         Self::of(Form::Object(Arc::new(object)), 0, bytes_min)
     }
 
-    /// The type of such values, unless expressions cannot see them.
+    /// The CEL type; `None` if the value is hidden from expressions.
     pub fn type_of(&self) -> Option<Type> {
         Some(match &self.form {
             Form::Any | Form::IntOrText => Type::Dyn,
@@ -291,7 +289,7 @@ impl Shape {
         })
     }
 
-    /// How a property looks, by its name in JSON.
+    /// The shape of a property, by its JSON name.
     pub fn field(&self, property: &str) -> Option<&Arc<Self>> {
         match &self.form {
             Form::Object(object) => object.fields.get(property),
@@ -299,7 +297,7 @@ impl Shape {
         }
     }
 
-    /// How the items of a list or the values of a map look.
+    /// The shape of a list's items or a map's values.
     pub fn inner(&self) -> Option<&Arc<Self>> {
         match &self.form {
             Form::List(inner, _) | Form::Map(inner) => Some(inner),
@@ -307,13 +305,13 @@ impl Shape {
         }
     }
 
-    /// How many such values an object can have if nothing limits them.
+    /// The maximum cardinality of such values in an object, if the schema sets no bound.
     pub fn times_max(&self) -> u64 {
         REQUEST_BYTES / (self.bytes_min + 1)
     }
 }
 
-/// Whether a schema says itself what each resource has; then it is taken as it is.
+/// Whether a schema declares the standard resource fields itself, and so is used unchanged.
 fn has_own_names(schema: &Schema) -> bool {
     let is = |schema: &Schema, name: &str, kind: Json| {
         schema.properties.get(name).is_some_and(|one| one.types == [kind])

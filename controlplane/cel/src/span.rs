@@ -1,8 +1,6 @@
-//! Ranges of costs and of sizes, for estimates.
-//!
-//! Owns: their arithmetic, which stays at the largest number instead of beginning anew.
+//! Cost and size ranges for estimates, with saturating arithmetic.
 
-/// From least to most, of a cost or of a size.
+/// The bounds of a cost or size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Span {
     pub(super) min: u64,
@@ -27,7 +25,7 @@ impl Span {
     }
 
     pub(super) fn by(self, factor: f64) -> Self {
-        // Floats turn to the largest number by themselves.
+        // Casts from floats saturate.
         let scaled = |value: u64| (value as f64 * factor).ceil() as u64;
         Self { min: scaled(self.min), max: scaled(self.max) }
     }
@@ -42,10 +40,10 @@ pub(super) fn union(known: Option<Span>, next: Span) -> Span {
     known.map_or(next, |known| known.or(next))
 }
 
-/// How long a text may be after `old` was replaced by `new` in it.
+/// The size of a string after `old` is replaced by `new`.
 pub(super) fn replaced(text: Span, old: Span, new: Span) -> Span {
     let times = |count: u64, each: u64| (count as f64 / each as f64).ceil() as u64;
-    // The longest: the shortest parts become the longest.
+    // Worst case: the shortest match is replaced by the longest replacement.
     let (most, kept_max) = if old.min == 0 {
         (text.max.saturating_add(1), text.max)
     } else if new.max <= old.min {

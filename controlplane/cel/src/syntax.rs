@@ -1,6 +1,4 @@
-//! The tree of an expression.
-//!
-//! Owns: its nodes, and how deep and how large a tree is: whoever walks one does so by recursion.
+//! The abstract syntax tree. Nodes track depth and size, because trees are traversed recursively.
 
 use std::sync::Arc;
 
@@ -10,13 +8,13 @@ use super::functions::{Overload, Run};
 use super::types::Type;
 use super::value::Value;
 
-/// A name in an expression.
+/// An identifier.
 pub(super) type Name = Arc<str>;
 
-/// A node, with what the checker finds out about it.
+/// A node with the type checker's annotations.
 #[derive(Clone, Debug)]
 pub(super) struct Expr {
-    /// The letter that errors point at.
+    /// The character offset that errors point at.
     pub(super) at: usize,
     /// Unique in a checked tree.
     pub(super) id: usize,
@@ -45,26 +43,26 @@ pub(super) struct Select {
     pub(super) how: How,
 }
 
-/// What is wanted of a field.
+/// The form of a field selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum How {
     Value,
-    /// Whether it is there: `has()`.
+    /// A presence test: `has()`.
     Presence,
-    /// The value if it is there: `.?`.
+    /// An optional selection: `.?`.
     Optional,
 }
 
-/// A call of a function or operator; the first argument of a member's call is its target.
+/// A function or operator call. The receiver of a member call is the first argument.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) function: Name,
     pub(super) is_member: bool,
     pub(super) args: Vec<Expr>,
-    /// The overloads that may be meant; several if a type is only known later.
+    /// The candidate overloads; several if dispatch is dynamic.
     pub(super) overloads: Vec<&'static Overload>,
     pub(super) run: Option<Run>,
-    /// A pattern that is known beforehand.
+    /// The precompiled regular expression, if that argument is constant.
     pub(super) pattern: Option<Regex>,
 }
 
@@ -81,7 +79,7 @@ pub(super) struct Entry {
     pub(super) is_optional: bool,
 }
 
-/// A field of an object that is made.
+/// A field of an object literal.
 #[derive(Clone, Debug)]
 pub(super) struct Field {
     pub(super) at: usize,
@@ -90,7 +88,7 @@ pub(super) struct Field {
     pub(super) is_optional: bool,
 }
 
-/// What all macros over lists and maps become.
+/// The loop that macros over lists and maps expand to.
 #[derive(Clone, Debug)]
 pub(super) struct Fold {
     pub(super) range: Expr,
@@ -105,7 +103,7 @@ pub(super) struct Fold {
 }
 
 impl Fold {
-    /// Whether this only gives a value a name.
+    /// Whether this only binds a variable.
     pub(super) fn is_binding(&self) -> bool {
         matches!(&self.condition.node, Node::Literal(Value::Bool(false)))
     }
@@ -138,7 +136,6 @@ impl Node {
         }))
     }
 
-    /// The nodes directly below.
     pub(super) fn parts(&self) -> Vec<&Expr> {
         match self {
             Self::Literal(_) | Self::Ident(_) => Vec::new(),
@@ -153,7 +150,6 @@ impl Node {
         }
     }
 
-    /// The same to change them.
     pub(super) fn parts_mut(&mut self) -> Vec<&mut Expr> {
         match self {
             Self::Literal(_) | Self::Ident(_) => Vec::new(),

@@ -1,11 +1,11 @@
-//! Tables of expressions.
+//! Table-driven tests of expressions, errors and costs.
 
 use serde_json::{Value as Json, json};
 
 use super::*;
 use kijabi_model::structural::Schema;
 
-/// A shape that has something of everything.
+/// A shape with fields of every type.
 fn shape() -> Shape {
     let text = json!({"type": "string"});
     let pair = json!({"type": "object", "properties": {"k": text, "v": text}});
@@ -220,7 +220,7 @@ fn kubernetes_libraries() {
     );
 }
 
-/// Expression, then the start of the error, then what else it must have.
+/// Each case is an expression, the prefix of its error, and a substring of it.
 #[test]
 fn errors_are_told_as_kubernetes_tells_them() {
     for (source, wanted) in [
@@ -329,7 +329,7 @@ fn estimates_are_those_of_kubernetes() {
     let shape = shape();
     for (source, cost) in [
         ("self.size > 1", 3),
-        // Names have ten letters, counted as forty bytes.
+        // Names have ten characters, counted as forty bytes.
         ("self.name.contains('ab')", 2 + 4),
         ("self.name == 'a'", 2 + 1),
         ("self.note.startsWith(self.name)", 4 + 4),
@@ -357,7 +357,7 @@ fn no_expression_takes_for_ever() {
             "b".repeat(40_000)
         ),
         format!("[['a']]{}.size() > 0", ".map(x, x + x)".repeat(60)),
-        // Each round has a pattern of its own.
+        // Each iteration compiles a different pattern.
         "lists.range(5000).all(x, 'a'.matches('a{0,' + string(x) + '}'))".into(),
     ] {
         let found = evaluated(&source);

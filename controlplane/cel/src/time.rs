@@ -1,6 +1,4 @@
-//! Times and durations, as Go reads and writes them.
-//!
-//! Owns: the texts, the range of each, and the fields of a time in a time zone.
+//! Timestamps and durations: Go's formats and ranges, and calendar fields in a time zone.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,7 +15,7 @@ const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The seconds of the years 1 to 9999.
 const SECONDS: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
-/// A time, and how far the clock that it was read from is ahead of UTC.
+/// A timestamp with its UTC offset.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     second: i64,
@@ -26,12 +24,12 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Whether this is the first moment that there is, which stands for no time.
+    /// Whether this is Go's zero time.
     pub(super) fn is_first(&self) -> bool {
         self.second == *SECONDS.start() && self.nano == 0
     }
 
-    /// Reads a time as RFC 3339 has it.
+    /// Parses an RFC 3339 timestamp.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (date, rest) = text.split_at_checked(19)?;
         let bytes = date.as_bytes();
@@ -65,7 +63,7 @@ impl Moment {
         Some(Self { ahead, ..Self::at(nanos).ok()? })
     }
 
-    /// The time so many seconds after 1970.
+    /// Converts Unix seconds.
     pub(super) fn from_seconds(second: i64) -> Result<Self, Fault> {
         Self::at(i128::from(second) * NANOS)
     }
@@ -98,7 +96,7 @@ impl Moment {
         i64::try_from(self.nanos() - other.nanos()).map_err(|_| Fault::new("integer overflow"))
     }
 
-    /// The clock's time in a zone.
+    /// The civil time in a zone.
     fn civil(self, zone: TimeZone) -> Option<DateTime> {
         let offset = zone.to_offset(Timestamp::from_second(self.second).unwrap_or(Timestamp::MAX));
         EPOCH
@@ -106,7 +104,7 @@ impl Moment {
             .ok()
     }
 
-    /// A field of the time by the name of the function that asks for it.
+    /// A calendar field, by the name of its accessor function.
     pub(super) fn part(self, function: &str, zone: Option<&str>) -> Result<i64, Fault> {
         let zone = zone.map_or(Ok(TimeZone::UTC), zone_named)?;
         let at = self.civil(zone).ok_or_else(|| Fault::new("timestamp overflow"))?;
@@ -185,7 +183,7 @@ pub(super) fn duration(text: &str) -> Option<i64> {
     kijabi_duration::parse_nanos(text).ok()
 }
 
-/// Reads what the format `duration` takes: also numbers with units in words, such as `3 days`.
+/// Parses the OpenAPI format `duration`, which also allows spelled-out units such as `3 days`.
 pub(super) fn duration_of_format(text: &str) -> Option<i64> {
     const DAY: i128 = 86_400 * NANOS;
     const WORDS: [(&str, &[&str], i128); 8] = [

@@ -1,19 +1,17 @@
-//! The types of expressions, and which of them fit each other.
-//!
-//! Owns: their names in errors, and type variables: what `list(A)` was found to be a list of.
+//! CEL types, assignability, and the inference of type variables such as the `A` of `list(A)`.
 
 use std::fmt;
 use std::sync::Arc;
 
 use super::shape::Object;
 
-/// What is known of a value before there is one.
+/// A static type.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Type {
-    /// Anything: only the value tells.
+    /// `dyn`: known only at run time.
     #[default]
     Dyn,
-    /// Of something that is wrong already, which is told once.
+    /// The type of an expression whose error has already been reported.
     Error,
     /// `null`
     Null,
@@ -39,7 +37,7 @@ pub enum Type {
     Map(Arc<Type>, Arc<Type>),
     /// A value that may be missing.
     Optional(Arc<Type>),
-    /// A type itself.
+    /// The type of a type.
     Meta(Arc<Type>),
     /// An object with known fields.
     Object(Arc<Object>),
@@ -50,7 +48,7 @@ pub enum Type {
 }
 
 impl Type {
-    /// Whether it has at most `left` parts, which are counted down.
+    /// Whether the type has at most `left` nodes. Decrements `left` for each.
     pub(super) fn is_within(&self, left: &mut usize) -> bool {
         if *left == 0 {
             return false;
@@ -73,7 +71,7 @@ impl Type {
         Self::Map(Arc::new(keys), Arc::new(values))
     }
 
-    /// The same, but maybe missing.
+    /// An optional `inner`.
     pub fn optional(inner: Self) -> Self {
         Self::Optional(Arc::new(inner))
     }
@@ -141,23 +139,24 @@ impl fmt::Display for Type {
     }
 }
 
-/// What type variables stand for, as far as it is known.
+/// The types inferred for type variables so far.
 #[derive(Debug, Default)]
 pub(super) struct Bindings {
     bound: Vec<Option<Type>>,
-    /// What was there before each change, to take changes back.
+    /// An undo log of previous bindings.
     changes: Vec<(usize, Option<Type>)>,
 }
 
 impl Bindings {
-    /// So many new variables; returns the first.
+    /// Allocates `count` type variables and returns the first.
     pub(super) fn fresh(&mut self, count: usize) -> usize {
         let first = self.bound.len();
         self.bound.resize(first + count, None);
         first
     }
 
-    /// Whether each type of `given` fits the one in `wanted`. Only if all do, variables are bound.
+    /// Whether each of `given` is assignable to its counterpart in `wanted`. Variables are bound
+    /// only if all are.
     pub(super) fn fits(&mut self, given: &[Type], wanted: &[Type]) -> bool {
         self.changes.clear();
         let fits = given.len() == wanted.len()
@@ -199,7 +198,7 @@ impl Bindings {
         }
     }
 
-    /// Whether a variable may stand for `ty`, and whether it stood for something before.
+    /// Whether a variable can be bound to `ty`, and whether it was already bound.
     fn stands_for(&mut self, at: usize, ty: &Type) -> (bool, bool) {
         if *ty == Type::Param(at) {
             return (true, true);
@@ -224,7 +223,7 @@ impl Bindings {
         (true, true)
     }
 
-    /// Whether a variable occurs in what a type stands for.
+    /// The occurs check: whether a variable appears in a type, following bindings.
     fn mentions(&self, ty: &Type, at: usize) -> bool {
         match ty {
             Type::Param(one) if *one == at => true,
@@ -235,7 +234,7 @@ impl Bindings {
         }
     }
 
-    /// The type with its variables replaced by what they stand for.
+    /// Substitutes the bound variables in a type.
     pub(super) fn resolved(&self, ty: &Type) -> Type {
         ty.with_params(&mut |at| match &self.bound[at] {
             Some(known) => self.resolved(known),
@@ -243,13 +242,13 @@ impl Bindings {
         })
     }
 
-    /// The same with [`Type::Dyn`] for variables that stand for nothing.
+    /// Substitutes all variables, with [`Type::Dyn`] for unbound ones.
     pub(super) fn settled(&self, ty: &Type) -> Type {
         self.resolved(ty).with_params(&mut |_| Type::Dyn)
     }
 }
 
-/// The more general of two types that fit each other.
+/// The more general of two compatible types.
 pub(super) fn more_general<'t>(one: &'t Type, other: &'t Type) -> &'t Type {
     if is_as_general(one, other) { one } else { other }
 }

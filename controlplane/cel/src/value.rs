@@ -1,7 +1,5 @@
-//! What expressions work with.
-//!
-//! Owns: values, which of them are equal and which comes first, and how objects are read: a part of an
-//! object becomes a value when somebody asks for it, never all of it beforehand.
+//! Runtime values, with their equality and ordering. Objects are converted from JSON lazily, as
+//! their fields are accessed.
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -18,10 +16,10 @@ use super::shape::{ANY, Shape};
 use super::time::Moment;
 use kijabi_model::quantity::Quantity;
 
-/// What an evaluation comes to.
+/// The result of an evaluation.
 pub type Outcome<'a> = Result<Value<'a>, Fault>;
 
-/// A value. It may hold on to the object that it comes from.
+/// A value, which may borrow from the object it comes from.
 #[derive(Clone, Debug)]
 pub enum Value<'a> {
     /// `null`
@@ -44,7 +42,7 @@ pub enum Value<'a> {
     Timestamp(Moment),
     /// `list`
     List(List<'a>),
-    /// `map`, which objects are, too
+    /// `map`, or an object
     Map(Map<'a>),
     /// A value or none.
     Optional(Option<Arc<Value<'a>>>),
@@ -62,16 +60,16 @@ pub enum Value<'a> {
     Semver(Arc<Version>),
     /// `kubernetes.NamedFormat`
     Format(&'static Format),
-    /// A question of whether somebody may do something, from `authorizer` on.
+    /// `authorizer`, or a check or decision derived from it.
     Access(Arc<Access<'a>>),
 }
 
-/// A text of the object or one that was made.
+/// A borrowed or owned string.
 #[derive(Clone, Debug)]
 pub enum Text<'a> {
-    /// Of the object.
+    /// Borrowed from the object.
     Held(&'a str),
-    /// Made by the expression.
+    /// Built by the expression.
     Made(Arc<str>),
 }
 
@@ -99,17 +97,17 @@ impl<'a> From<Vec<Value<'a>>> for Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// A part of an object as its shape says.
+    /// Wraps JSON according to its shape.
     pub fn of(json: &'a serde_json::Value, shape: &'a Shape) -> Outcome<'a> {
         data::view(json, shape)
     }
 
-    /// A part of an object that has no schema.
+    /// Wraps JSON that has no schema.
     pub fn plain(json: &'a serde_json::Value) -> Self {
         data::view(json, &ANY).unwrap_or(Self::Null)
     }
 
-    /// The text, if it is one.
+    /// The string, if this is one.
     pub fn as_text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),
@@ -127,7 +125,7 @@ impl<'a> Value<'a> {
         Self::Optional(value.map(Arc::new))
     }
 
-    /// Whether optional values of it are none: what is empty, zero or false.
+    /// Whether this is the zero value of its type, for `optional.ofNonZeroValue`.
     pub(super) fn is_zero(&self) -> bool {
         match self {
             Self::Null => true,
@@ -145,7 +143,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// What a pass over the value counts for: letters, bytes, items or entries.
+    /// The size for cost purposes: characters, bytes, items or entries.
     pub(super) fn size(&self) -> u64 {
         let size = match self {
             Self::Text(text) => text.chars().count(),
@@ -161,7 +159,7 @@ impl<'a> Value<'a> {
         size as u64
     }
 
-    /// What `type()` of it is called.
+    /// The name that `type()` returns.
     pub(super) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
@@ -187,7 +185,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether both are the same; numbers of different types may be.
+    /// CEL equality. Numbers of different types can be equal.
     pub(super) fn equals(&self, other: &Value<'_>, meter: &mut Meter) -> Result<bool, Fault> {
         meter.work(1)?;
         Ok(match (self, other) {
@@ -237,7 +235,6 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Which comes first.
     pub(super) fn compare(&self, other: &Value<'_>) -> Result<Ordering, Fault> {
         Ok(match (self, other) {
             (Self::Bool(one), Value::Bool(other)) => one.cmp(other),

@@ -1,10 +1,9 @@
-//! Leader election by a Lease, as client-go does it: at most one holder acts at a time.
+//! Leader election with a Lease, as in client-go: at most one holder acts at a time.
 //!
-//! Owns: when to take, renew and give up the Lease. Must not know: what the leader does. Expiry is
-//! measured from when *we* last saw the Lease change, never by the timestamps in it, since clocks
-//! differ between machines. For the same reason a holder counts its own time from when it *sent* a
-//! renewal: others may have seen it as early as that. The duration may change with each renewal, but
-//! no write names an earlier end than the holder already counts on: its answer may be lost.
+//! Clocks differ between machines, so expiry is measured from when *we* last saw the Lease change,
+//! never from its timestamps. A holder counts from when it *sent* a renewal, since others may have
+//! seen it that early. The duration may change with each renewal, but a write never moves the
+//! expiry before the one that the holder relies on, because its response may be lost.
 
 mod pace;
 
@@ -23,22 +22,22 @@ use self::pace::Latency;
 pub use self::pace::Pace;
 use crate::time::now_micro;
 
-/// How long a Lease nobody renewed stays its holder's.
+/// How long a Lease stays valid without renewal.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// All attempts at one renewal together get so long.
+/// The deadline for all attempts at one renewal.
 pub const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 /// The wait between two attempts.
 pub const RETRY_PERIOD: Duration = Duration::from_secs(2);
-/// How long a Lease is tried to be given back. The way to the API may be changing just then, as when
-/// the machine's own API server is what ends.
+/// How long to keep trying to release the Lease. The API endpoint may be failing over, as when this
+/// machine's own API server is shutting down.
 const RELEASE_MAX: Duration = Duration::from_secs(3);
-/// The wait between two tries of that.
+/// The wait between attempts to release it.
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Which Lease, and who we are.
+/// A Lease and this candidate's identity.
 #[derive(Clone)]
 pub struct Election {
-    /// The client to reach the API with.
+    /// The API client.
     pub client: Client,
     /// The Lease's namespace.
     pub namespace: &'static str,
@@ -48,7 +47,7 @@ pub struct Election {
     pub identity: String,
 }
 
-/// What a look at the Lease tells us to do.
+/// The action that the observed Lease calls for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
     Create,
@@ -60,11 +59,11 @@ enum Decision {
 /// How an attempt to hold the Lease ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Attempt {
-    /// It is ours.
+    /// We hold the Lease.
     Held(Grant),
-    /// It is another's.
+    /// Another candidate holds it.
     Taken,
-    /// It could not be told or written.
+    /// The read or write failed.
     Failed,
 }
 
@@ -87,14 +86,14 @@ struct Candidate {
     is_waiting: bool,
 }
 
-/// The Lease as last seen, and when we saw it so.
+/// The last observed Lease, and when it was first seen in that state.
 #[derive(Debug, Default)]
 struct Observation {
     seen: Option<(LeaseSpec, Instant)>,
 }
 
 impl Observation {
-    /// Notes the Lease and decides. Pure but for what it remembers.
+    /// Records the observation and decides what to do. Does no I/O.
     fn decide(&mut self, lease: Option<&LeaseSpec>, identity: &str, now: Instant) -> Decision {
         let Some(spec) = lease else {
             self.seen = None;
@@ -131,9 +130,9 @@ impl std::fmt::Debug for Election {
 // === impl Election ===
 
 impl Election {
-    /// Waits for leadership and runs `lead` while it lasts, again and again, until `shutdown`.
-    /// `lead` gets a shutdown that is triggered when the Lease is lost, and must end on it; at the
-    /// latest when another may take the Lease it is dropped.
+    /// Runs `lead` during each term of leadership, until `shutdown`. `lead` must return when its
+    /// own shutdown signal reports the loss of the Lease; it is dropped at the latest when another
+    /// candidate could take over.
     pub async fn run<F, Fut>(&self, shutdown: &Shutdown, lead: F)
     where
         F: FnMut(Shutdown) -> Fut,
@@ -142,7 +141,7 @@ impl Election {
         self.run_paced(Pace::default(), shutdown, lead).await;
     }
 
-    /// The same with other timing.
+    /// Like `run`, with custom timing.
     pub async fn run_paced<F, Fut>(&self, pace: Pace, shutdown: &Shutdown, mut lead: F)
     where
         F: FnMut(Shutdown) -> Fut,
@@ -198,7 +197,7 @@ impl Election {
         }
     }
 
-    /// Renews until the Lease is lost or `term` ends. The answer is the last renewal.
+    /// Renews until the Lease is lost or `term` ends. Returns the last renewal.
     async fn keep(&self, mut last: Grant, own: &mut Candidate, term: &Shutdown) -> Grant {
         loop {
             let due = own.pace.next_renewal(last.sent);
@@ -216,7 +215,7 @@ impl Election {
         }
     }
 
-    /// Tries until a renewal succeeds; `None` if the Lease is another's.
+    /// Retries until a renewal succeeds; `None` if another candidate holds the Lease.
     async fn renew(&self, own: &mut Candidate, due: Instant) -> Option<Grant> {
         tokio::time::sleep_until(due).await;
         loop {
@@ -230,7 +229,7 @@ impl Election {
         }
     }
 
-    /// One look and, if it is ours to take or renew, one write.
+    /// Reads the Lease, and acquires or renews it if allowed.
     async fn attempt(&self, own: &mut Candidate, duration: Duration) -> Attempt {
         match tokio::time::timeout(RENEW_DEADLINE, self.try_attempt(own, duration)).await {
             Ok(Ok(attempt)) => attempt,
@@ -310,7 +309,7 @@ impl Election {
         }
     }
 
-    /// Gives the Lease back so that the next leader need not wait for it to expire.
+    /// Releases the Lease so that the next leader need not wait for it to expire.
     async fn release(&self) {
         let giving_back = async {
             while let Err(error) = self.give_back().await {
@@ -348,7 +347,7 @@ async fn pause(shutdown: &Shutdown, wait: Duration) {
     }
 }
 
-/// Up to 20 % longer, so that candidates do not march in step (client-go's jitter factor).
+/// Up to 20 % longer, so that candidates do not retry in step (client-go's jitter factor).
 fn jittered(wait: Duration) -> Duration {
     kijabi_common::backoff::jitter(wait, 1.0..1.2)
 }

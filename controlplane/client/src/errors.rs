@@ -1,4 +1,4 @@
-//! What an error of the API says.
+//! Helpers for inspecting API errors.
 
 /// The HTTP status code of an API error; 0 for any other error.
 pub fn code_of(error: &kube::Error) -> u16 {
@@ -13,7 +13,7 @@ pub fn is_reason(error: &kube::Error, reason: &str) -> bool {
     matches!(error, kube::Error::Api(status) if status.reason == reason)
 }
 
-/// The message of an API error as users know it, without the rest of the status around it.
+/// The message of an API error, without the rest of its Status.
 pub fn message_of(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) => status.message.clone(),
@@ -21,7 +21,7 @@ pub fn message_of(error: &kube::Error) -> String {
     }
 }
 
-/// Takes "not found" for success, as after deleting what is gone already.
+/// Treats `NotFound` as success, as when deleting an object that is already gone.
 pub fn ignore_not_found<T>(result: kube::Result<T>) -> kube::Result<()> {
     match result {
         Err(error) if code_of(&error) != 404 => Err(error),

@@ -1,11 +1,11 @@
-//! One copy of values that come again and again.
+//! Shares one allocation among equal values that recur.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::limits::INTERNED_MAX;
 
-/// The values that were seen last, the latest first.
+/// The most recently seen values, newest first.
 #[derive(Debug)]
 pub(crate) struct Interner<T: ?Sized>(VecDeque<Arc<T>>);
 
@@ -14,7 +14,7 @@ impl<T: PartialEq + ?Sized> Interner<T> {
         Self(VecDeque::new())
     }
 
-    /// Replaces `value` by an equal one, if it has one.
+    /// Replaces `value` by an equal interned one, if there is one.
     pub(crate) fn share(&mut self, value: &mut Arc<T>) {
         let equal = self.0.iter().position(|known| known == value);
         if let Some(known) = equal.and_then(|at| self.0.remove(at)) {

@@ -1,9 +1,10 @@
-//! The parts of a JSON text as text, and objects from JSON trees.
+//! Splits JSON into raw substrings without decoding it, and decodes objects from JSON trees.
 //!
-//! serde_json's `RawValue` is not used for this: with its feature, a user's object that has a key named
-//! like its private marker would be read as another one, everywhere in the program.
+//! serde_json's `RawValue` is not used for this: with its feature, a user's object that has a key
+//! named like its private marker would be read as another one, everywhere in the program.
 //!
-//! Of a part that is an object or an array only the end is found. Whoever decodes it finds its errors.
+//! Nested objects and arrays are only skipped, so their syntax errors surface when they are
+//! decoded.
 
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Deserializer, Error, Result, Value};
@@ -44,7 +45,7 @@ pub fn items(array: &str) -> Result<Vec<&str>> {
 /// program, which for a pod is a quarter of a megabyte.
 pub fn decode<K: DeserializeOwned>(value: &Value) -> Result<K> {
     kijabi_codec::decode(&value.to_string()).map_err(|error| {
-        // The position is in a text that nobody has seen.
+        // The position refers to a temporary string, and would mislead.
         let position = format!(" at line {} column {}", error.line(), error.column());
         Error::custom(error.to_string().trim_end_matches(&position))
     })

@@ -1,9 +1,7 @@
-//! What the controllers and the scheduler share as ordinary clients of the Kubernetes API.
+//! The counterpart of client-go for controllers, the scheduler and agents: informer caches, work
+//! queues, leader election, events, and shared logic for node selectors and volumes.
 //!
-//! Owns: caches kept up to date by watches, the keyed work queue, leader election by Lease, the event
-//! recorder, the queues' metrics, what node selectors mean, which volume suits a claim. Must not know:
-//! any controller, or how the apiserver stores anything. A cache may lag behind what this process itself
-//! wrote; decide with that in mind.
+//! A cache may lag behind this process's own writes.
 
 pub mod cache;
 pub mod declared_features;

@@ -1,12 +1,12 @@
-//! Every bound of the clients' side by name.
+//! The limits and timeouts of API clients.
 
 use std::time::Duration;
 
-/// Objects asked for in one page of a list (client-go's page).
+/// The page size of lists, as in client-go.
 pub const LIST_PAGE_OBJECTS: u32 = 500;
 /// Seconds after which the server is asked to end a watch, which is then opened again.
 pub const WATCH_SECONDS: u32 = 290;
-/// A watch that is silent for this much longer is taken for dead.
+/// A watch that is silent for this much longer is considered dead.
 pub const WATCH_SILENCE_MARGIN: Duration = Duration::from_secs(5);
 /// First wait after a watch failed.
 pub const WATCH_BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -27,13 +27,13 @@ pub const EVENT_REQUESTS_MAX: usize = 4;
 pub const EVENT_MEMORY_MAX: usize = 4_096;
 /// Events of one source about one object that may go out in a burst (client-go's 25).
 pub const EVENT_BURST_MAX: u32 = 25;
-/// After a burst, one more event about the object each so many seconds (client-go's 1/300 qps).
+/// After a burst, one more event per object is allowed at this interval (client-go's 1/300 qps).
 pub const EVENT_REFILL: Duration = Duration::from_secs(300);
 /// Similar events in [`EVENT_SIMILAR_WINDOW`] after which they are combined into one.
 pub const EVENT_SIMILAR_MAX: usize = 10;
 /// The window of [`EVENT_SIMILAR_MAX`].
 pub const EVENT_SIMILAR_WINDOW: Duration = Duration::from_secs(600);
-/// A repeated events.k8s.io event joins the series of the first one for so long.
+/// How long repeats of an events.k8s.io event join the first one's series.
 pub const EVENT_SERIES_WINDOW: Duration = Duration::from_secs(360);
-/// Different lists of containers, and of tolerations, that the next pod's view can share.
+/// How many distinct container lists, and toleration lists, are interned for pod views.
 pub(crate) const INTERNED_MAX: usize = 16;

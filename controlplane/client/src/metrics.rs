@@ -1,7 +1,7 @@
-//! Figures of the controllers' queues and caches.
+//! Metrics of work queues, caches and leader election.
 //!
-//! One set for the process: the controller manager's for what kube-prometheus reads of it, and the
-//! others in Prometheus' default registry.
+//! Those that kube-prometheus reads are in the controller manager's registry, and the others in
+//! Prometheus' default registry.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl QueueMeters {
         self.depth.inc();
     }
 
-    /// The queue ends with so many keys in it.
+    /// Subtracts the keys left in a dropped queue.
     pub(crate) fn abandoned(&self, keys: usize) {
         self.depth.sub(keys as i64);
     }
@@ -57,7 +57,7 @@ impl QueueMeters {
     }
 }
 
-/// Counts a pass of a worker of the queue `name`.
+/// Records the duration of one sync from the queue `name`.
 pub fn worked(name: &str, took: Duration) {
     PASSES.with_label_values(&[name]).observe(took.as_secs_f64());
 }
@@ -101,17 +101,17 @@ pub(crate) fn leads(lease: &str, is_leader: bool) {
     LEADER.with_label_values(&[lease]).set(is_leader.into());
 }
 
-/// How many objects something that follows the API holds; none when it is dropped.
+/// A gauge of the objects in a cache, reset when dropped.
 #[derive(Debug)]
 pub struct Held(IntGauge);
 
 impl Held {
-    /// The objects of the cache `name`.
+    /// The gauge of the cache `name`.
     pub fn by(name: &str) -> Self {
         Self(OBJECTS.with_label_values(&[name]))
     }
 
-    /// There are so many now.
+    /// Sets the current count.
     pub fn set(&self, count: usize) {
         self.0.set(i64::try_from(count).unwrap_or(i64::MAX));
     }

@@ -1,7 +1,6 @@
-//! Node selectors: the language of node affinity, compiled once per pod.
+//! Compiled node selectors, as used in node affinity.
 //!
-//! Owns: matching nodes. Must not know: weights and policies. A newcomer's trap: a term without any
-//! requirement matches nothing, while an absent selector matches everything.
+//! A term without requirements matches nothing, while an absent selector matches everything.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +93,7 @@ impl Term {
         !(self.labels.is_empty() && self.fields.is_empty())
             && self.labels.iter().all(|one| one.holds(label(&one.key)))
             && self.fields.iter().all(|one| {
-                // The API knows no other field of a node here.
+                // `matchFields` supports no other field.
                 one.key == "metadata.name" && one.holds(Some(name))
             })
     }

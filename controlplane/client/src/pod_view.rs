@@ -1,7 +1,8 @@
-//! What controllers read of a pod. A whole one takes three times the memory and twice the time to decode.
+//! The subset of a Pod that controllers read. A full Pod takes three times the memory and twice the
+//! time to decode.
 //!
-//! Fields have the names and the types of the API's, as far as they are there. A view cannot be
-//! serialised, so that nobody writes one back over the pod; it is changed by patches.
+//! Fields have the API's names and types. A view cannot be serialised, so that nobody writes one
+//! back over the pod; it is changed by patches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +21,11 @@ use crate::interner::Interner;
 use crate::pods::shrink;
 use crate::resource_claims::{self, ClaimName};
 
-/// The pods of one owner have the same of these.
+/// Pods of one owner usually share these.
 static CONTAINERS: Mutex<Interner<[Container]>> = Mutex::new(Interner::new());
 static TOLERATIONS: Mutex<Interner<[Toleration]>> = Mutex::new(Interner::new());
 
-/// A pod, as far as controllers read it.
+/// A subset of `Pod`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[allow(missing_docs, reason = "the API's fields")]
 pub struct PodView {
@@ -34,7 +35,7 @@ pub struct PodView {
     pub status: Option<Status>,
 }
 
-/// Of `PodSpec`. It is serialised for the charges of quotas.
+/// A subset of `PodSpec`. It is serialised to compute quota usage.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the API's fields")]
@@ -53,12 +54,12 @@ pub struct Spec {
     pub containers: Arc<[Container]>,
     pub init_containers: Option<Vec<Container>>,
     pub tolerations: Option<Arc<[Toleration]>>,
-    /// Only those that are claims.
+    /// Only volumes backed by a PersistentVolumeClaim.
     #[serde(default, deserialize_with = "claims_only", skip_serializing)]
     pub volumes: Option<Vec<Volume>>,
 }
 
-/// Of a `Container`.
+/// A subset of `Container`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the API's fields")]
@@ -70,7 +71,7 @@ pub struct Container {
     pub restart_policy: Option<String>,
 }
 
-/// Of a `Volume`.
+/// A subset of `Volume`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the API's fields")]
@@ -82,7 +83,7 @@ pub struct Volume {
     pub ephemeral: Option<Box<EphemeralVolumeSource>>,
 }
 
-/// Of `PodStatus`.
+/// A subset of `PodStatus`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the API's fields")]
@@ -91,7 +92,7 @@ pub struct Status {
     pub reason: Option<String>,
     #[serde(rename = "podIP")]
     pub pod_ip: Option<String>,
-    /// Of `podIPs`, whose first one is `podIP`.
+    /// The second of `podIPs`; the first is `podIP`.
     #[serde(rename = "podIPs", default, deserialize_with = "second_address")]
     pub second_ip: Option<Box<str>>,
     pub start_time: Option<Time>,
@@ -101,7 +102,7 @@ pub struct Status {
     pub resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
 }
 
-/// Of a `ContainerStatus`.
+/// A subset of `ContainerStatus`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the API's fields")]
@@ -111,7 +112,7 @@ pub struct ContainerStatus {
     pub state: Option<ContainerState>,
 }
 
-/// Of a `ContainerState`.
+/// A subset of `ContainerState`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[allow(missing_docs, reason = "the API's fields")]
 pub struct ContainerState {
@@ -129,8 +130,7 @@ fn second_address<'de, D: Deserializer<'de>>(list: D) -> Result<Option<Box<str>>
 }
 
 impl PodView {
-    /// The view of a pod's JSON. It shares its containers and tolerations with recent views that have
-    /// the same.
+    /// Decodes a view, sharing containers and tolerations with recent views where they are equal.
     pub fn decode(text: &str) -> serde_json::Result<Self> {
         let mut pod: Self = serde_json::from_str(text)?;
         shrink(&mut pod.metadata.owner_references);
@@ -171,7 +171,7 @@ fn claims_only<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<Volume>>
     Ok((!volumes.is_empty()).then_some(volumes))
 }
 
-/// Makes a type with a field `metadata` stand for pods in kube's `Api` and in caches.
+/// Lets a type with a `metadata` field act as Pod in kube's `Api` and in caches.
 #[macro_export]
 macro_rules! stands_for_pods {
     ($view:ty) => {

@@ -7,8 +7,8 @@ pub fn decode(text: &str) -> serde_json::Result<Pod> {
     kijabi_codec::decode(text)
 }
 
-/// A pod that is to be kept, from its JSON. A decoded list has room for four items at least, and a
-/// volume or a container takes kilobytes.
+/// Decodes a pod for caching, without spare capacity. A decoded list reserves at least four items,
+/// and a volume or container takes kilobytes.
 pub fn decode_to_keep(text: &str) -> serde_json::Result<Pod> {
     let mut pod = decode(text)?;
     pod.metadata.managed_fields = None;
@@ -34,7 +34,7 @@ pub fn decode_to_keep(text: &str) -> serde_json::Result<Pod> {
     Ok(pod)
 }
 
-/// Gives a list's spare room back.
+/// Releases a list's spare capacity.
 pub(crate) fn shrink<T>(list: &mut Option<Vec<T>>) -> &mut [T] {
     let Some(list) = list else { return &mut [] };
     list.shrink_to_fit();

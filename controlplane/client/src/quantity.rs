@@ -1,23 +1,21 @@
-//! Quantities as Kubernetes writes them (`100m`, `1.5Gi`), as numbers. Pure.
-//!
-//! Fractions are rounded up, as Kubernetes does it.
+//! Converts quantities (`100m`, `1.5Gi`) to integers, rounding up as Kubernetes does.
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_model::quantity::Quantity as Amount;
 
-/// A quantity in billionths, or none if it is not one. It is capped at the largest 64-bit number of
-/// units, so that sums cannot overflow.
+/// A quantity in billionths, or `None` if it is invalid. It is capped at the largest 64-bit number
+/// of units, so that sums cannot overflow.
 pub fn parse_nanos(text: &str) -> Option<i128> {
     let cap = i128::from(i64::MAX) * 1_000_000_000;
     Some(Amount::parse(text).ok()?.nanos().clamp(-cap, cap))
 }
 
-/// In whole units, such as bytes. What is no quantity counts as 0, what is too large as the most.
+/// The value in whole units, such as bytes. Invalid input gives 0, and large values saturate.
 pub fn whole(quantity: &Quantity) -> i64 {
     Amount::parse(&quantity.0).map_or(0, Amount::units)
 }
 
-/// The same in thousandths: processors.
+/// The value in thousandths, such as millicores.
 pub fn millis(quantity: &Quantity) -> i64 {
     Amount::parse(&quantity.0).map_or(0, Amount::milli)
 }

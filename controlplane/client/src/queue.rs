@@ -1,7 +1,7 @@
-//! The queue of keys a controller works through: a key is in it once, and never worked on twice at once.
+//! A controller's work queue, as in client-go: keys are deduplicated, and no key is processed by
+//! two workers at once.
 //!
-//! Owns: what is due, when, and how long a failing key waits. Must not know: what a key means. A
-//! newcomer's trap: a key added while it is being worked on comes back when that work is done.
+//! A key added while it is being processed is requeued when that work is done.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::metrics::QueueMeters;
 struct State<K> {
     /// Each with the time at which it became due.
     ready: VecDeque<(K, Instant)>,
-    /// In `ready`, or to come back when its present work is done. Bounded by the objects there are.
+    /// Keys that are in `ready`, or will be requeued when done. Bounded by the number of objects.
     dirty: BTreeSet<K>,
     working: BTreeSet<K>,
     later: BTreeMap<(Instant, u64), K>,
@@ -99,8 +99,8 @@ impl<K: Ord + Clone> WorkQueue<K> {
         self.changed.notify_one();
     }
 
-    /// Makes `key` due after its backoff, which doubles with each failure until [`Self::forget`]. The
-    /// answer is how often it has failed in a row.
+    /// Makes `key` due after its backoff, which doubles with each failure until [`Self::forget`].
+    /// Returns the number of consecutive failures.
     pub fn retry(&self, key: K) -> u32 {
         let (wait, failures) = {
             let mut state = self.state.lock();
@@ -111,7 +111,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
         failures
     }
 
-    /// Forgets that `key` ever failed. The answer is how often it had, in a row.
+    /// Resets the backoff of `key`, and returns its number of consecutive failures.
     pub fn forget(&self, key: &K) -> u32 {
         self.state.lock().failures.remove(key).unwrap_or_default()
     }

@@ -1,7 +1,4 @@
-//! Wall-clock time in the form API objects carry it.
-//!
-//! Owns: the conversion from the clock seam to `Time` and `MicroTime`. Must not know: who stamps
-//! what. A newcomer's trap: `Time` has whole seconds on the wire, `MicroTime` microseconds.
+//! Wall-clock time as `metav1.Time`, which is serialized in whole seconds, and `metav1.MicroTime`.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -22,12 +19,12 @@ pub fn now_micro() -> MicroTime {
     MicroTime(now())
 }
 
-/// `at` cut to whole seconds.
+/// `at` truncated to whole seconds.
 pub fn whole_seconds(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).expect("cut from a valid timestamp"))
 }
 
-/// Milliseconds from `earlier` to `later`; negative if they stand the other way round.
+/// Milliseconds from `earlier` to `later`; negative if `later` comes first.
 pub fn millis_between(earlier: Timestamp, later: Timestamp) -> i64 {
     later.as_millisecond() - earlier.as_millisecond()
 }

@@ -1,6 +1,5 @@
-//! Volumes and claims: what their annotations say, and which volume suits a claim. Pure.
-//!
-//! Owns: what the binder and the scheduler must decide alike. Must not know: who binds when.
+//! Matches PersistentVolumes to claims. The volume controller and the scheduler share this logic
+//! because they must agree.
 
 use std::sync::Arc;
 
@@ -16,19 +15,20 @@ use crate::node_selector::{Labels, NodeSelector};
 use crate::quantity::parse_nanos;
 use crate::well_known::STORAGE_CLASS as CLASS;
 
-/// On a claim whose binding is complete: a volume that is missing from now on is lost.
+/// Marks a fully bound claim. If its volume then disappears, the claim is `Lost`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a volume or claim that the binder chose; what a user chose stays when the other side goes.
+/// Marks a binding made by the controller. A user's pre-binding survives deletion of the other
+/// side.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// On a claim: the node for which the scheduler wants a volume.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On a volume: who made it.
+/// On a volume: the provisioner that created it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// On a claim: who is to make a volume.
+/// On a claim: the provisioner that should create its volume.
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// The same for older provisioners.
+/// The beta form of that annotation, for older provisioners.
 pub const BETA_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// The provisioner of classes whose volumes somebody makes by hand.
+/// The provisioner of classes whose volumes are created manually.
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// The binding mode of classes whose claims wait for a pod.
 pub const WAIT_FOR_FIRST_CONSUMER: &str = "WaitForFirstConsumer";
@@ -38,19 +38,19 @@ pub fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
-/// The class of a claim, or nothing. The old annotation counts first.
+/// A claim's storage class, or empty. The beta annotation takes precedence.
 pub fn class_of_claim(claim: &PersistentVolumeClaim) -> &str {
     let named = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     annotation(&claim.metadata, CLASS).or(named).unwrap_or_default()
 }
 
-/// Whether a claim names a class. The empty name is one, and means none.
+/// Whether a claim sets a storage class. The empty string counts, and means no class.
 pub fn names_class(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, CLASS).is_some()
         || claim.spec.as_ref().is_some_and(|spec| spec.storage_class_name.is_some())
 }
 
-/// The class of a volume, or nothing.
+/// A volume's storage class, or empty.
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
     let named = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
     annotation(&volume.metadata, CLASS).or(named).unwrap_or_default()
@@ -67,7 +67,7 @@ pub fn phase_of(volume: &PersistentVolume) -> &str {
     volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// The claim that a pod's volume stands for, if it is one: named, or made for this pod alone.
+/// The claim behind a pod's `persistentVolumeClaim` or `ephemeral` volume.
 pub fn claim_name(pod: &str, volume: &Volume) -> Option<String> {
     let source = volume.persistent_volume_claim.as_ref();
     name_of_claim(pod, &volume.name, source, volume.ephemeral.is_some())
@@ -85,7 +85,7 @@ pub(crate) fn name_of_claim(
     }
 }
 
-/// Whether a claim that has the name of a pod's own one was made for that pod.
+/// Whether an ephemeral volume's claim was created for this pod.
 pub fn is_made_for(claim: &PersistentVolumeClaim, pod: &impl kube::Resource) -> bool {
     let owners = claim.metadata.owner_references.iter().flatten();
     owners
@@ -93,7 +93,7 @@ pub fn is_made_for(claim: &PersistentVolumeClaim, pod: &impl kube::Resource) -> 
         .any(|owner| Some(&owner.uid) == pod.meta().uid.as_ref())
 }
 
-/// Whether a volume is this claim's, or kept for it.
+/// Whether a volume is bound or pre-bound to this claim.
 pub fn is_bound_to(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     reference.is_some_and(|one| {
@@ -110,12 +110,12 @@ pub fn is_of(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     reference.is_some_and(|one| one.uid.is_some() && one.uid == claim.metadata.uid)
 }
 
-/// Whether the binder is done with a claim.
+/// Whether a claim is fully bound.
 pub fn is_complete(claim: &PersistentVolumeClaim) -> bool {
     volume_of(claim).is_some() && annotation(&claim.metadata, BIND_COMPLETED).is_some()
 }
 
-/// The volume as it names the claim, unless it does already.
+/// A copy of the volume whose `claimRef` names the claim, unless it already does.
 pub fn with_claim(
     volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,
@@ -132,7 +132,7 @@ pub fn with_claim(
     Some(bound)
 }
 
-/// A node, as far as volumes care.
+/// The parts of a node that volume node affinity matches.
 #[derive(Clone, Copy, Debug)]
 pub struct Place<'a> {
     /// Its name.
@@ -172,7 +172,7 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
     Some(why.to_owned())
 }
 
-/// Whether a volume and a claim are both of blocks, or both of files.
+/// Whether a volume and a claim have the same `volumeMode`.
 pub fn same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let has = volume.spec.as_ref().map(|spec| mode(spec.volume_mode.as_ref()));
     has == claim.spec.as_ref().map(|spec| mode(spec.volume_mode.as_ref()))
@@ -202,18 +202,18 @@ fn has_modes(has: &PersistentVolumeSpec, wants: &PersistentVolumeClaimSpec) -> b
     wants.access_modes.iter().flatten().all(|mode| all.contains(mode))
 }
 
-/// How a volume is looked for.
+/// Which volumes are candidates for a claim.
 #[derive(Clone, Copy, Debug)]
 pub enum Search<'a> {
-    /// For a claim of a class that binds at once.
+    /// Any volume: the claim's binding mode is `Immediate`.
     Anywhere,
-    /// For a claim that waits for a pod: only a volume that is kept for it.
+    /// Only a pre-bound volume: the claim waits for its first consumer.
     Kept,
-    /// For a pod on this node.
+    /// Volumes accessible from this node.
     On(Place<'a>),
 }
 
-/// The smallest volume that suits a claim, or the one that is kept for it.
+/// The volume pre-bound to a claim, or else the smallest that satisfies it.
 pub fn best_match<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = &'a Arc<PersistentVolume>>,
@@ -251,8 +251,7 @@ pub fn best_match<'a>(
             && selector.as_ref().is_none_or(|selector| selector.matches(&labels))
             && class_of_volume(volume) == class
             && is_here;
-        // A volume that can do no more than was asked for is the better one; the scheduler only looks
-        // at sizes.
+        // The controller prefers the fewest access modes; the scheduler compares only sizes.
         let modes = if place.is_some() { 0 } else { has.access_modes.as_ref().map_or(0, Vec::len) };
         let rank = (modes, capacity(has));
         if suits && best.is_none_or(|(least, _)| rank < least) {

@@ -1,7 +1,6 @@
-//! The kinds that are served at one moment.
+//! An immutable snapshot of the served kinds, in discovery order.
 //!
-//! Owns: their order and how they are found. It never changes: a server whose definitions change takes
-//! another one in its place, so that whoever works with one sees kinds that belong together.
+//! The server swaps in a new catalogue when CRDs change, so every reader sees a consistent set.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +9,7 @@ use std::sync::Arc;
 use crate::kind::{Kind, KindRef};
 pub use crate::kinds::served::KINDS;
 
-/// The program's own kinds and the custom ones.
+/// The built-in and custom kinds.
 #[derive(Debug)]
 pub struct Catalogue {
     kinds: Vec<KindRef>,
@@ -18,7 +17,8 @@ pub struct Catalogue {
     by_resource: BTreeMap<Resource<'static>, usize>,
 }
 
-/// Plural, version and group in an order that mostly compares numbers: each request looks one up.
+/// A lookup key that begins with a number, which makes most comparisons cheap. Every request needs
+/// one.
 type Resource<'a> = (usize, &'a str, &'a str, Option<&'a str>);
 
 fn resource<'a>(group: &'a str, version: &'a str, plural: &'a str) -> Resource<'a> {
@@ -26,19 +26,20 @@ fn resource<'a>(group: &'a str, version: &'a str, plural: &'a str) -> Resource<'
 }
 
 impl Default for Catalogue {
-    /// The program's own kinds.
+    /// Only the built-in kinds.
     fn default() -> Self {
         Self::with(Vec::new())
     }
 }
 
 impl Catalogue {
-    /// The same with custom kinds. One that has the place of the program's own is left out.
+    /// The built-in kinds plus `custom`. A custom kind that collides with a built-in one is
+    /// omitted.
     pub fn with(custom: Vec<Arc<Kind>>) -> Self {
         Self::without(&[], custom)
     }
 
-    /// The same without the built-in kinds that are `disabled`.
+    /// Like `with`, but omits the `disabled` built-in kinds.
     pub fn without(disabled: &[&'static Kind], mut custom: Vec<Arc<Kind>>) -> Self {
         custom.sort_by(|a, b| {
             let groups = a.group.cmp(b.group);
@@ -59,7 +60,7 @@ impl Catalogue {
         all
     }
 
-    /// All kinds: the program's own in Kubernetes' order, then the custom ones by group.
+    /// All kinds: the built-in ones in Kubernetes' order, then the custom ones by group.
     pub fn kinds(&self) -> &[KindRef] {
         &self.kinds
     }
@@ -106,13 +107,13 @@ pub fn by_kind(group: &str, version: &str, kind: &str) -> Option<&'static Kind> 
 }
 
 impl Kind {
-    /// Whether objects are shown as they are stored. Custom ones never are: their schema may have
-    /// changed since.
+    /// Whether objects are served exactly as stored. Custom resources never are: their schema may
+    /// have changed since.
     pub fn is_storage_form(&self) -> bool {
         self.custom.is_none() && std::ptr::eq(self.storage(), self)
     }
 
-    /// The entry whose form is stored for the objects of this one.
+    /// The entry of this kind's storage version.
     pub fn storage(&self) -> &Kind {
         let first = |one: &&Kind| {
             !one.storage_prefix.is_empty() && one.storage_prefix == self.storage_prefix

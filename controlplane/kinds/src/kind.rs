@@ -1,8 +1,7 @@
-//! The table of kinds: adding a kind is one entry here and one file with its rules.
+//! What the API server needs to serve a kind: its discovery information and its strategy.
 //!
-//! Owns: what the API server must know of a kind to serve it. Must not know: how it is served. A
-//! newcomer's trap: several entries may share one storage prefix (core/v1 and events.k8s.io/v1
-//! Events are the same objects); [`Kind::storage`] says which entry's form is stored.
+//! Several kinds may share a storage prefix, as core/v1 and events.k8s.io/v1 Events do.
+//! [`Kind::storage`] returns the one that is stored.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -33,7 +32,7 @@ pub struct Kind {
     pub categories: &'static [&'static str],
     /// Whether objects live in a namespace.
     pub namespaced: bool,
-    /// The verbs that discovery shows and the server takes, sorted as Kubernetes sorts them.
+    /// The supported verbs, in discovery order.
     pub verbs: &'static [&'static str],
     /// The subresources.
     pub subresources: &'static [Subresource],
@@ -41,22 +40,22 @@ pub struct Kind {
     pub storage_prefix: &'static str,
     /// The type in the schema table, such as `io.k8s.api.core.v1.Pod`.
     pub schema: &'static str,
-    /// Rules of this kind.
+    /// Defaulting, validation and table rows.
     pub strategy: &'static dyn Strategy,
     /// Columns of the kind's table, without the server-added ones.
     pub columns: &'static [Column],
-    /// Text of the `Warning` header that every answer about this resource carries, or empty.
+    /// The `Warning` header of every response about this resource, or empty.
     pub deprecation: &'static str,
-    /// What a definition says of a custom kind. Its rules and columns take the place of those above.
+    /// Set for a custom resource. It overrides `strategy` and `columns`.
     pub custom: Option<Box<Custom>>,
 }
 
-/// A kind for as long as it is needed: custom ones come and go.
+/// A handle that keeps a kind alive even if its CRD is deleted.
 #[derive(Clone, Debug)]
 pub enum KindRef {
     /// One of [`crate::catalogue::KINDS`].
     BuiltIn(&'static Kind),
-    /// One that a CustomResourceDefinition makes.
+    /// Defined by a CustomResourceDefinition.
     Custom(Arc<Kind>),
 }
 
@@ -110,14 +109,15 @@ pub struct Column {
     pub description: &'static str,
 }
 
-/// The rules of one kind. All pure; every method works on the decoded object in this entry's version.
-/// Metadata common to all kinds (name, labels, ownerReferences, …) is handled by the caller.
-/// A method that a kind does not write itself does nothing, refuses nothing, supports nothing.
+/// The behaviour of one kind, after Kubernetes' `RESTCreateStrategy` and `RESTUpdateStrategy`.
+///
+/// Methods are pure and work on the decoded object in this kind's version. The caller handles
+/// common metadata. By default a method changes, rejects and supports nothing.
 pub trait Strategy: Sync + std::fmt::Debug {
-    /// Makes an object of this version the one that is stored.
+    /// Converts from this version to the storage version.
     fn to_storage(&self, _object: &mut Value) {}
 
-    /// Makes a stored object one of this version.
+    /// Converts from the storage version to this version.
     fn to_served(&self, _object: &mut Value) {}
 
     /// Fills in defaults, as Kubernetes does when it reads an object from a client or the store.
@@ -137,33 +137,33 @@ pub trait Strategy: Sync + std::fmt::Debug {
     /// when the spec differs.
     fn prepare_update(&self, _object: &mut Value, _old: &Value) {}
 
-    /// The same for an update through `/status`: all but status and some metadata comes from `old`.
+    /// Prepares a `/status` update: everything but the status and some metadata comes from `old`.
     fn prepare_status_update(&self, _object: &mut Value, _old: &Value) {}
 
-    /// Writes into a new object who asked for it, for kinds that say so. `user_info` has `username`,
-    /// `uid`, `groups` and `extra`, as far as there are any. Runs after [`Strategy::prepare_create`].
+    /// Records the requesting user in a new object, for kinds that store it. `user_info` may have
+    /// `username`, `uid`, `groups` and `extra`. Runs after [`Strategy::prepare_create`].
     fn record_requester(&self, _object: &mut Value, _user_info: &Value) {}
 
     /// Fills in times that a client left out of a changed status. Runs after the object is prepared.
     fn stamp_times(&self, _object: &mut Value, _old: &Value, _now: Timestamp) {}
 
-    /// What is wrong with a new object, `metadata` apart.
+    /// Validates a new object, except for `metadata`.
     fn validate_create(&self, _object: &Value) -> Vec<FieldError> {
         Vec::new()
     }
 
-    /// What is wrong with an update, `metadata` apart.
+    /// Validates an update, except for `metadata`.
     fn validate_update(&self, _object: &Value, _old: &Value) -> Vec<FieldError> {
         Vec::new()
     }
 
-    /// What is wrong with an update through `/status`.
+    /// Validates a `/status` update.
     fn validate_status_update(&self, _object: &Value, _old: &Value) -> Vec<FieldError> {
         Vec::new()
     }
 
-    /// What is wrong with a name of this kind: the details of field errors, empty when it is good.
-    /// With `prefix`, `name` is a `generateName`. Most kinds take any DNS subdomain.
+    /// Validates a name, or with `prefix` a `generateName`, and returns the error details. Most
+    /// kinds accept any DNS subdomain.
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
         crate::kinds::check::subdomain_name(name, prefix)
     }
@@ -174,7 +174,7 @@ pub trait Strategy: Sync + std::fmt::Debug {
         Vec::new()
     }
 
-    /// The same about a new object before [`Strategy::prepare_create`] changes it.
+    /// Warnings about a new object before [`Strategy::prepare_create`] changes it.
     fn warnings_as_sent(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
@@ -185,7 +185,7 @@ pub trait Strategy: Sync + std::fmt::Debug {
         None
     }
 
-    /// Whether `field` may stand in a field selector (again without the two metadata fields).
+    /// Whether field selectors support `field`, besides the two metadata fields.
     fn is_selectable(&self, _field: &str) -> bool {
         false
     }
@@ -195,7 +195,7 @@ pub trait Strategy: Sync + std::fmt::Debug {
         &[]
     }
 
-    /// The cells of the object's table row, one a column of [`Kind::columns`].
+    /// The cells of the object's table row, one for each of [`Kind::columns`].
     fn row(&self, _object: &Value, _now: Timestamp) -> Vec<Value> {
         Vec::new()
     }
@@ -205,19 +205,19 @@ pub trait Strategy: Sync + std::fmt::Debug {
         Vec::new()
     }
 
-    /// Grace period in seconds for a deletion with the asked period, or `None` if objects of this
-    /// kind are deleted at once. Pods answer with their own period.
+    /// The effective grace period of a deletion, given the requested one. `None` if the kind has no
+    /// graceful deletion.
     fn grace_period_seconds(&self, _object: &Value, _asked: Option<i64>) -> Option<i64> {
         None
     }
 
-    /// Prepares an object whose deletion begins: `true` if it is then only marked, and goes when its
+    /// Prepares an object for deletion. Returns `true` if it is only marked, and removed once its
     /// finalizers are gone.
     fn begin_deletion(&self, _object: &mut Value, _now: Timestamp) -> bool {
         false
     }
 
-    /// Whether finalizers need no domain: Kubernetes asks for one in most kinds, but not in all.
+    /// Whether finalizer names may lack a domain. Most kinds require one.
     fn takes_any_finalizer(&self) -> bool {
         false
     }
@@ -227,7 +227,7 @@ pub trait Strategy: Sync + std::fmt::Debug {
         false
     }
 
-    /// Whether an update without a resourceVersion is taken (`allowUnconditionalUpdate`).
+    /// Whether an update without a resourceVersion is accepted (`allowUnconditionalUpdate`).
     fn may_update_unconditionally(&self) -> bool {
         true
     }
@@ -248,7 +248,7 @@ impl Kind {
         schema::type_named(self.schema).expect("the schema table has every kind of the kind table")
     }
 
-    /// The rules of the kind.
+    /// The effective strategy, built-in or custom.
     pub fn rules(&self) -> &dyn Strategy {
         match &self.custom {
             Some(custom) => custom.as_ref(),
@@ -269,7 +269,8 @@ impl Kind {
         self.subresources.iter().find(|one| one.name == name)
     }
 
-    /// Group, version and kind of what a subresource takes, or the resource itself if it is empty.
+    /// The group, version and kind of a subresource's body, or of the resource if `subresource` is
+    /// empty.
     pub fn object_kind(&self, subresource: &str) -> (&'static str, &'static str, &'static str) {
         match self.subresource(subresource).map(|one| one.gvk) {
             Some(("", "", kind)) => (self.group, self.version, kind),
@@ -278,12 +279,12 @@ impl Kind {
         }
     }
 
-    /// The verbs that are taken. Discovery shows fewer while a custom kind is being deleted.
+    /// The accepted verbs. Discovery lists fewer while a CRD is terminating.
     pub fn taken_verbs(&self) -> &'static [&'static str] {
         if self.custom.is_some() { crate::custom::definition::VERBS } else { self.verbs }
     }
 
-    /// Whether the resource takes a verb.
+    /// Whether the resource supports a verb.
     pub fn takes(&self, verb: &str) -> bool {
         self.verbs.contains(&verb)
     }

@@ -1,4 +1,4 @@
-//! The rules of kinds that depend on the API level, beyond which fields exist.
+//! Defaulting and validation that depend on the API level, other than gated fields.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ impl Kind {
     /// stored objects need [`Kind::default_at`] when they are read; others have all their defaults.
     pub const WITH_NEW_DEFAULTS: &[&str] = &["csidrivers", "csinodes"];
 
-    /// How the names of admission objects end that an API server reads from files.
+    /// The name suffix of admission objects that an API server loads from files.
     pub const FROM_FILE: &str = ".static.k8s.io";
 
     fn built_in(&self) -> &str {

@@ -1,4 +1,4 @@
-//! The kinds of Kubernetes, pure: their defaults, validation and columns; custom resources; OpenAPI.
+//! Kubernetes' API kinds without I/O: defaulting, validation, tables, custom resources and OpenAPI.
 //!
 //! A kind is an entry in [`catalogue::KINDS`], not a Rust type. The object model and CEL are
 //! re-exported, because the API server needs all three.

@@ -20,7 +20,7 @@ const CHECKS_GENERATE_NAME: &str = "CSINode CSIStorageCapacity ConfigMap Control
     MutatingAdmissionPolicyBinding MutatingWebhookConfiguration VolumeAttachment VolumeAttributesClass";
 
 impl Kind {
-    /// What is wrong with the metadata of an update; `is_main` is false for a subresource.
+    /// Validates the metadata of an update; `is_main` is false for a subresource.
     pub fn metadata_update_errors(
         &self,
         object: &Value,
@@ -55,12 +55,12 @@ impl Kind {
         errors
     }
 
-    /// What is wrong with an update of the main resource, `metadata` apart.
+    /// Validates an update of the main resource, except for `metadata`.
     pub fn update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         self.update_errors_by(self.rules(), object, old)
     }
 
-    /// The same by rules that depend on the cluster.
+    /// Like `update_errors`, with a strategy that depends on the cluster's configuration.
     pub fn update_errors_by(
         &self,
         rules: &dyn Strategy,
@@ -70,7 +70,7 @@ impl Kind {
         self.ratcheted(object, old, |object, old| rules.validate_update(object, old))
     }
 
-    /// What is wrong with an update through `/status`.
+    /// Validates a `/status` update.
     pub fn status_update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         self.ratcheted(object, old, |object, old| self.rules().validate_status_update(object, old))
     }

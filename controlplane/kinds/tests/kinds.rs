@@ -1,7 +1,6 @@
-//! Defaults, field errors and table cells against the recorded answers of a real API server.
+//! Compares defaults, field errors and table cells with responses recorded from kube-apiserver.
 //!
-//! Owns: the comparison. Must not know: how the rules are written. A newcomer's trap: what
-//! admission and allocators add on the real server is taken out of the recording first.
+//! Whatever its admission plugins and allocators added is first removed from the recording.
 
 #![allow(clippy::unwrap_used)]
 

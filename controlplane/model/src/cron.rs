@@ -9,7 +9,7 @@ use std::num::IntErrorKind;
 pub enum Schedule {
     /// At these minutes.
     Fields(Fields),
-    /// So many seconds apart; at least one.
+    /// An interval in seconds; at least one.
     Every(i64),
 }
 

@@ -1,7 +1,8 @@
-//! Semantic equality of objects, as `equality.Semantic.DeepEqual` has it for Go's types.
+//! Semantic equality of objects, like Kubernetes' `equality.Semantic.DeepEqual`.
 //!
-//! JSON alone cannot decide it: `selector: {}` selects every pod and no selector selects none, because
-//! the field is a pointer, while `nodeSelector: {}` is an empty map and so the same as none.
+//! JSON alone cannot decide it: `selector: {}` selects every pod and no selector selects none,
+//! because the field is a pointer, while `nodeSelector: {}` is an empty map and so the same as
+//! none.
 
 use serde_json::Value;
 

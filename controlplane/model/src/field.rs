@@ -1,14 +1,13 @@
-//! Field errors: what is wrong with which field, in the words of Kubernetes' field validation.
+//! Validation errors, after Kubernetes' `field.Error`.
 //!
-//! Owns: the kinds of field error, their text and their `causes` entry. Must not know: which kind
-//! of object is checked. A newcomer's trap: the bad value is printed the way Go prints it (`%q`
-//! for strings, JSON for structures), and clients compare these texts.
+//! The bad value is printed as Go prints it (`%q` for strings, JSON for structs), because clients
+//! compare these messages.
 
 use std::fmt::Write as _;
 
 use serde_json::Value;
 
-/// The reason of a field error, as it stands in `status.details.causes[].reason`.
+/// The reason of a field error, as in `status.details.causes[].reason`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
     /// `FieldValueNotFound`
@@ -34,7 +33,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The word in a Status cause.
+    /// The reason as it appears in a Status cause.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NotFound => "FieldValueNotFound",
@@ -51,10 +50,10 @@ impl Reason {
     }
 }
 
-/// One thing wrong with one field.
+/// A validation error of one field.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldError {
-    /// Why.
+    /// The type of error.
     pub reason: Reason,
     /// The path, such as `spec.containers[0].name`.
     pub field: String,
@@ -73,12 +72,12 @@ impl FieldError {
         Self::with(Reason::Invalid, field, &format!("Invalid value: {}", shown(value)), detail)
     }
 
-    /// The same for a value that is already a text, such as a Go structure.
+    /// `Invalid value` with a preformatted value, such as a Go struct.
     pub fn invalid_text(field: impl Into<String>, shown: &str, detail: &str) -> Self {
         Self::with(Reason::Invalid, field, &format!("Invalid value: {shown}"), detail)
     }
 
-    /// `Duplicate value: <value>` for a value that is already a text.
+    /// `Duplicate value` with a preformatted value.
     pub fn duplicate_text(field: impl Into<String>, shown: &str) -> Self {
         Self::with(Reason::Duplicate, field, &format!("Duplicate value: {shown}"), "")
     }
@@ -98,7 +97,7 @@ impl FieldError {
         Self::not_supported_text(field, &shown(value), supported)
     }
 
-    /// The same for a value that is already a text.
+    /// `Unsupported value` with a preformatted value.
     pub fn not_supported_text(field: impl Into<String>, shown: &str, supported: &[&str]) -> Self {
         let detail = if supported.is_empty() {
             String::new()
@@ -132,7 +131,7 @@ impl std::fmt::Display for FieldError {
 fn shown(value: &Value) -> String {
     match value {
         Value::String(text) => go_quoted(text),
-        // Go's JSON escapes what might upset a browser.
+        // Go's JSON encoder escapes HTML characters.
         other => other
             .to_string()
             .replace('<', "\\u003c")
@@ -141,7 +140,7 @@ fn shown(value: &Value) -> String {
     }
 }
 
-/// A text in quotes as Go's `%q` writes it.
+/// Quotes a string like Go's `%q`.
 pub fn go_quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');

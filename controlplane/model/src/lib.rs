@@ -1,7 +1,9 @@
-//! The Kubernetes object model, pure: what an object is, and how it is read, changed and selected.
+//! The Kubernetes object model (`apimachinery`) without I/O: codecs, patches, managed fields,
+//! selectors and quantities.
 //!
 //! An object is a [`serde_json::Value`]; what makes it a Pod is its [`schema`], not a Rust type.
-//! The rules of single kinds are in `controlplane/kinds`, so that clients do not depend on them.
+//! The strategies of individual kinds are in `controlplane/kinds`, so that clients do not depend on
+//! them.
 
 pub mod codec;
 pub mod cron;

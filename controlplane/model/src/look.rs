@@ -1,8 +1,7 @@
-//! Short ways to look into and change a JSON object whose types are already right.
+//! Accessors for JSON objects that have already been type-checked.
 //!
-//! Owns: reading with Go's zero values, writing defaults. Must not know: any kind. A newcomer's
-//! trap: an absent field and a `null` read the same, as in Go after decoding; use [`Look::has`]
-//! where Kubernetes distinguishes a nil pointer from a zero.
+//! As in Go after decoding, absent and `null` fields read as zero values. Use [`Look::has`] where
+//! Kubernetes distinguishes a nil pointer from zero.
 
 use serde_json::{Map, Value};
 
@@ -16,7 +15,7 @@ pub trait Look {
     fn list(&self, key: &str) -> &[Value];
     /// The field as an integer, or zero.
     fn int(&self, key: &str) -> i64;
-    /// The field as an integer, or nothing when it is absent.
+    /// The field as an integer, if present.
     fn int_opt(&self, key: &str) -> Option<i64>;
     /// The field as a boolean, or false.
     fn flag(&self, key: &str) -> bool;
@@ -75,21 +74,21 @@ impl Look for Value {
 
 /// Changing fields.
 pub trait EditFields {
-    /// Sets the field unless it is there already.
+    /// Sets the field unless it is already set.
     fn default_to(&mut self, key: &str, value: impl Into<Value>);
     /// Sets the field if it is absent or the empty string, Go's zero of a string.
     fn default_text(&mut self, key: &str, value: &str);
     /// Sets the field.
     fn put(&mut self, key: &str, value: impl Into<Value>);
-    /// Takes the field away.
+    /// Removes the field.
     fn drop_field(&mut self, key: &str);
-    /// The field as an object, made if it is absent.
+    /// The field as an object, created if absent.
     fn child(&mut self, key: &str) -> &mut Value;
     /// The field as an object, if it is one.
     fn child_if(&mut self, key: &str) -> Option<&mut Value>;
     /// The field's list items.
     fn items_mut(&mut self, key: &str) -> &mut [Value];
-    /// Sets the field to what it is in `other`, absent if it is absent there.
+    /// Copies the field from `other`, or removes it if `other` lacks it.
     fn copy_field(&mut self, key: &str, other: &Value);
 }
 
@@ -145,8 +144,8 @@ impl EditFields for Value {
     }
 }
 
-/// Whether two decoded values are equal if absent, `null` and the empty list are one. `{}` is a value.
-/// For structures that the server may have edited, use [`crate::equality`], which knows their types.
+/// Compares two decoded values, treating absent, `null` and `[]`, but not `{}`, as equal. For
+/// structures that the server may have edited, use [`crate::equality`], which knows their types.
 pub fn same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(a), Value::Object(b)) => {
@@ -162,29 +161,29 @@ pub fn same(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// Which items of a list have a key that an earlier item has.
+/// Marks the items of a list whose key duplicates an earlier item's.
 #[derive(Debug)]
 pub struct Repeats(Vec<bool>);
 
 impl Repeats {
-    /// Looks through a list once: lists come from clients and may be long.
+    /// Finds duplicates in one pass, since clients may send long lists.
     pub fn of<K: Ord>(items: &[Value], key: impl Fn(&Value) -> K) -> Self {
         let mut seen = std::collections::BTreeSet::new();
         Self(items.iter().map(|item| !seen.insert(key(item))).collect())
     }
 
-    /// The same by a text field.
+    /// Finds duplicates by a string field.
     pub fn by(items: &[Value], field: &str) -> Self {
         Self::of(items, |item| item.text(field).to_owned())
     }
 
-    /// Whether the item at `index` is a repetition.
+    /// Whether the item at `index` is a duplicate.
     pub fn at(&self, index: usize) -> bool {
         self.0.get(index) == Some(&true)
     }
 }
 
-/// Adds one to the generation when `spec` changed, else keeps the old one.
+/// Sets the generation to the old one, plus one if `changed`.
 pub fn bump_generation_if(changed: bool, object: &mut Value, old: &Value) {
     let generation = old.get_or_null("metadata").int("generation");
     let next = generation.saturating_add(changed.into());

@@ -1,8 +1,8 @@
-//! Which texts are names: DNS labels and subdomains, label keys and values, ports and the like.
+//! Syntax validation of DNS names, label keys and values, ports and the like, with Kubernetes'
+//! messages.
 //!
-//! Owns: the syntax checks that many kinds share and their exact wording. Must not know: which field
-//! is checked. A newcomer's trap: every function answers with the list of what is wrong, empty when
-//! all is well, and label keys count "bytes" where DNS names count "characters".
+//! Each function returns a list of messages, empty if the input is valid. As in Kubernetes,
+//! messages about label keys count "bytes" and those about DNS names "characters".
 
 const LABEL_FORMAT: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
 const SUBDOMAIN_FORMAT: &str = "[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
@@ -19,7 +19,7 @@ pub fn too_long(length: usize) -> String {
     format!("must be no more than {length} characters")
 }
 
-/// A message with examples and the format in the words of Kubernetes.
+/// Formats a message with examples and a pattern, like Kubernetes' `RegexError`.
 pub fn not_matching(message: &str, format: &str, examples: &[&str]) -> String {
     if examples.is_empty() {
         return format!("{message} (regex used for validation is '{format}')");
@@ -98,7 +98,7 @@ pub fn dns1035_label(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A DNS subdomain behind `*.`.
+/// A DNS subdomain prefixed by `*.`.
 pub fn wildcard_dns1123_subdomain(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > SUBDOMAIN_LENGTH_MAX {
@@ -191,7 +191,7 @@ fn parent_directory(text: &str) -> Option<String> {
     }
 }
 
-/// An identifier of C.
+/// A C identifier.
 pub fn c_identifier(text: &str) -> Vec<String> {
     let first = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
     let later = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
@@ -270,7 +270,7 @@ pub fn percent(text: &str) -> Vec<String> {
     vec![not_matching(message, "[0-9]+%", &["1%", "93%"])]
 }
 
-/// A segment of a path: what RBAC objects may be called.
+/// A URL path segment, which is the rule for the names of RBAC objects.
 pub fn path_segment(text: &str, prefix: bool) -> Vec<String> {
     if !prefix && (text == "." || text == "..") {
         return vec![format!("may not be '{text}'")];
@@ -304,7 +304,7 @@ pub fn name_is_label(name: &str, prefix: bool) -> Vec<String> {
     if prefix { dns1123_label(&without_trailing_dash(name)) } else { dns1123_label(name) }
 }
 
-/// The same for a DNS label of RFC 1035.
+/// An object's name, or with `prefix` its `generateName`, that must be an RFC 1035 label.
 pub fn name_is_dns1035_label(name: &str, prefix: bool) -> Vec<String> {
     if prefix { dns1035_label(&without_trailing_dash(name)) } else { dns1035_label(name) }
 }

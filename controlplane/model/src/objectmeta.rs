@@ -1,9 +1,7 @@
-//! `metadata`: what is checked and carried over for objects of every kind.
+//! Validation of `ObjectMeta`, and the system fields that updates preserve.
 //!
-//! Owns: the rules for names, labels, annotations, owners, finalizers and immutable fields. Must not
-//! know: rules of single kinds (a kind's name syntax comes as a function). A newcomer's trap: on an
-//! update Kubernetes lists metadata errors twice in the causes (once for all kinds, once for the
-//! kind) but once in the message; [`validate_update`] gives the full list.
+//! On update, Kubernetes lists metadata errors twice in the causes (generic and per kind) but once
+//! in the message. [`validate_update`] returns the full list.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +10,7 @@ use serde_json::Value;
 use crate::field::{FieldError, Reason};
 use crate::name;
 
-/// All keys and values of annotations together.
+/// The limit on the total size of annotation keys and values.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 /// Length of a field manager's name.
 const FIELD_MANAGER_LENGTH_MAX: usize = 128;
@@ -39,7 +37,7 @@ pub fn validate_create(
     errors
 }
 
-/// The same for kinds outside of Kubernetes' core, whose finalizers need no domain.
+/// Like `validate_create`, for kinds whose finalizers need no domain.
 pub fn validate_any_create(
     object: &Value,
     namespaced: bool,
@@ -79,7 +77,7 @@ pub fn validate_update(object: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// The same for kinds outside of Kubernetes' core, whose finalizers need no domain.
+/// Like `validate_update`, for kinds whose finalizers need no domain.
 pub fn validate_any_update(object: &Value, old: &Value) -> Vec<FieldError> {
     let mut once = Vec::new();
     if !metadata(old, "deletionTimestamp").is_null() {
@@ -114,7 +112,7 @@ pub fn validate_any_update(object: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Clients cannot change `generation`: it is the old one until the kind's rules raise it.
+/// Restores the old `generation`, which only the strategy may increment.
 pub fn keep_generation(object: &mut Value, old: &Value) {
     set(object, "generation", metadata(old, "generation").clone());
 }
@@ -162,7 +160,7 @@ pub fn field_manager_errors(manager: &str, field: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Checks a set of labels that stands at `field`.
+/// Validates the labels at the path `field`.
 pub fn label_errors(labels: &Value, field: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (key, value) in labels.as_object().into_iter().flatten() {
@@ -176,7 +174,7 @@ pub fn label_errors(labels: &Value, field: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Checks a set of annotations that stands at `field`.
+/// Validates the annotations at the path `field`.
 pub fn annotation_errors(annotations: &Value, field: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut bytes = 0;
@@ -205,7 +203,7 @@ fn namespace_errors(namespace: &str, namespaced: bool) -> Vec<FieldError> {
     }
 }
 
-/// What is checked on creation and on update alike.
+/// The validation common to create and update.
 fn common(object: &Value) -> Vec<FieldError> {
     let mut errors = label_errors(metadata(object, "labels"), "metadata.labels");
     errors.extend(annotation_errors(metadata(object, "annotations"), "metadata.annotations"));

@@ -1,8 +1,6 @@
-//! CPU, memory and the like: rounding, pod-level defaults, the QoS class.
+//! Computations on a pod's `resources`: rounding, totals, pod-level defaults and the QoS class.
 //!
-//! Owns: what is worked out from `resources`. Must not know: whether the figures are allowed
-//! (`container_check.rs`). A newcomer's trap: one amount has several canonical texts
-//! (`1k`, `1E3`), so amounts are compared as amounts, never as texts.
+//! One quantity has several canonical strings (`1k`, `1E3`), so always compare parsed values.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +9,7 @@ use serde_json::Value;
 use crate::look::{EditFields, Look};
 use crate::quantity::Quantity;
 
-/// The amount of a quantity field; the schema has refused what is none.
+/// Parses a quantity field. Decoding has already rejected invalid ones.
 pub fn amount(value: &Value) -> Option<Quantity> {
     match value {
         Value::String(text) => Quantity::parse(text).ok(),
@@ -41,8 +39,8 @@ fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
 }
 
-/// Fills in what a pod with resources of its own leaves out: limits of huge pages from its containers,
-/// and, if it has limits, requests from its containers or from those limits.
+/// Defaults pod-level resources: huge page limits from the containers and, if the pod has limits,
+/// requests from the containers or from those limits.
 pub fn default_pod_level(spec: &mut Value) {
     let given = spec.get_or_null("resources");
     if given.size("limits") + given.size("requests") == 0 {
@@ -95,8 +93,8 @@ fn raise(to: &mut Amounts, from: &Amounts) {
     }
 }
 
-/// What a pod has in `list` (`requests` or `limits`) as a whole: what it says itself of CPU, memory and
-/// huge pages, else its containers together. Its runtime's overhead is not in it.
+/// A pod's total `requests` or `limits`, without overhead. Pod-level values for CPU, memory and
+/// huge pages override the containers' total.
 pub fn whole_pod(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     let mut sum = of_containers(spec, list);
     let own = amounts(spec, list);
@@ -104,7 +102,7 @@ pub fn whole_pod(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     sum
 }
 
-/// What the containers have in `list` together: all that run at once, or the largest init step.
+/// The containers' total for `list`: the sum of those that run together, or the largest init step.
 pub fn of_containers(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     let mut sum = Amounts::new();
     for container in spec.list("containers") {

@@ -1,8 +1,8 @@
-//! Quantities: `500m`, `1Gi`, `2e3`, exactly as Kubernetes reads, rounds and prints them.
+//! `resource.Quantity` (`500m`, `1Gi`, `2e3`), parsed, rounded and printed exactly as in
+//! Kubernetes.
 //!
-//! Owns: parsing, arithmetic and the canonical form. Must not know: what is measured. A newcomer's
-//! trap: the canonical form keeps the family of suffix that came in (binary, decimal or exponent),
-//! so `1024Mi` becomes `1Gi` but `1073741824` stays a number.
+//! The canonical form keeps the input's format (binary, decimal or exponent), so `1024Mi` becomes
+//! `1Gi` but `1073741824` stays a number.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -48,7 +48,7 @@ impl Quantity {
     /// Zero.
     pub const ZERO: Self = Self { nano: 0, format: Format::Decimal };
 
-    /// Reads a quantity.
+    /// Parses a quantity.
     pub fn parse(text: &str) -> Result<Self, QuantityError> {
         if text.is_empty() {
             return Err(QuantityError::Format);
@@ -79,8 +79,8 @@ impl Quantity {
         Ok(Self { nano: if negative { -nano } else { nano }, format })
     }
 
-    /// The text that Kubernetes writes for `text`: as it came if it is already normal enough (`1.500`
-    /// and `1E3` stay), else in canonical form (`1024Mi` becomes `1Gi`).
+    /// The string that Kubernetes serializes for `text`. Nearly canonical input such as `1.500` and
+    /// `1E3` is kept; anything else is canonicalised (`1024Mi` becomes `1Gi`).
     pub fn canonical(text: &str) -> Result<String, QuantityError> {
         let quantity = Self::parse(text)?;
         if is_kept(text) {
@@ -136,7 +136,7 @@ impl Quantity {
         if self.is_whole() { i64::try_from(self.nano / NANO).ok() } else { None }
     }
 
-    /// The amount, maybe not exactly.
+    /// The approximate amount.
     pub fn as_float(self) -> f64 {
         self.nano as f64 / NANO as f64
     }
@@ -233,7 +233,7 @@ fn suffix_meaning(suffix: &str) -> Option<(u8, i32, Format)> {
 
 /// `whole.fraction × 10^exponent` in billionths, rounded up, saturating.
 fn decimal_nano(whole: &str, fraction: &str, exponent: i32) -> i128 {
-    // The digit that stands for 10^-9 is at this place of all digits.
+    // The position of the 10^-9 digit.
     let places = whole.len() as i64 + i64::from(exponent) + 9;
     let digits = whole.bytes().chain(fraction.bytes()).map(|byte| i128::from(byte - b'0'));
     let mut nano: i128 = 0;

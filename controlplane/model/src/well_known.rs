@@ -20,7 +20,7 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 /// The deprecated annotation of a pod's seccomp profile.
 pub const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-/// The prefix of the same for a container.
+/// The prefix of the deprecated annotation of a container's seccomp profile.
 pub const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 /// The prefix of the deprecated annotation of a container's AppArmor profile.
 pub const APPARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -51,6 +51,6 @@ pub const RESIZES_INIT_CONTAINERS: &str = "InPlacePodVerticalScalingInitContaine
 /// The declared feature of nodes that know the restart action `RestartAllContainers`.
 pub const RESTARTS_ALL_CONTAINERS: &str = "RestartAllContainersOnContainerExits";
 
-/// An annotation with a definition's uid, once its objects are gone. It tells the garbage collector
-/// that the finalizer was not removed by force.
+/// An annotation with a CRD's UID, once its objects are gone. It tells the garbage collector that
+/// the finalizer was not removed by force.
 pub const EMPTIED: &str = "kijabi.io/emptied";

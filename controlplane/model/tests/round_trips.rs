@@ -14,7 +14,7 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path())
 }
 
-/// The forms in which the object of a JSON file does not come back; `None` if its kind is unknown.
+/// The encodings in which a fixture fails to round-trip; `None` if its kind is unknown.
 fn failures(file: &Path) -> Option<Vec<String>> {
     let read = |extension: &str| std::fs::read(file.with_extension(extension));
     // An older release's object has a second file if the API has changed it since.

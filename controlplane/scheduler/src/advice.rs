@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// What extenders are asked about, and what they make of it. All maps are by node name.
+/// A proposal for extenders, which they amend. All maps are keyed by node name.
 #[derive(Debug, Default)]
 pub struct Advice {
     /// The nodes that may take the pod, with the extenders' weighted score.

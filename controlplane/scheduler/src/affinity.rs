@@ -1,4 +1,4 @@
-//! Selectors of pods, and inter-pod affinity terms, compiled.
+//! Compiled pod selectors and inter-pod affinity terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) enum Rule {
 pub(crate) struct Term {
     pub(crate) pods: PodSelector,
     pub(crate) rule: Rule,
-    /// The node label whose equal values mean near.
+    /// The node label that defines the topology domains.
     pub(crate) topology_key: String,
 }
 

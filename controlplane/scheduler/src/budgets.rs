@@ -1,7 +1,6 @@
-//! PodDisruptionBudgets: how many pods of a group may go before others suffer.
+//! Finds the preemption victims that would violate a PodDisruptionBudget.
 //!
-//! Owns: telling whose end would break a budget. Must not know: why a pod is to go. A newcomer's trap:
-//! preemption spares such pods if it can, but a budget does not forbid it.
+//! Preemption avoids such victims where it can, but a budget does not forbid it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,12 +20,12 @@ pub struct Budgets(BTreeMap<Key, Budget>);
 struct Budget {
     selector: Selector,
     allowed: i32,
-    /// Pods whose end is counted already.
+    /// `status.disruptedPods`, whose eviction is already counted.
     disrupted: BTreeSet<String>,
 }
 
 impl Budgets {
-    /// Takes over a budget. One that selects nothing or all is of no use here.
+    /// Records a budget. One that selects no pods or all pods is ignored.
     pub fn insert(&mut self, key: Key, budget: &PodDisruptionBudget) {
         let spec = budget.spec.as_ref();
         let selector = compile_selector(spec.and_then(|spec| spec.selector.clone()));
@@ -44,13 +43,13 @@ impl Budgets {
         }
     }
 
-    /// The budget is gone.
+    /// Removes a budget.
     pub fn remove(&mut self, key: &Key) {
         self.0.remove(key);
     }
 
-    /// Which of `pods`, the most important first, would break a budget if they all went; then the
-    /// others.
+    /// Splits `pods`, sorted by descending importance, into those whose eviction would violate a
+    /// budget and the others.
     pub fn split(&self, pods: Vec<Arc<PodInfo>>) -> (Vec<Arc<PodInfo>>, Vec<Arc<PodInfo>>) {
         let mut left: BTreeMap<&Key, i32> = BTreeMap::new();
         pods.into_iter().partition(|pod| {

@@ -1,8 +1,7 @@
-//! Whether a node takes a pod, as it is or as it would be with other pods on it.
+//! Runs the filter plugins for one pod, taking nominated pods into account.
 //!
-//! Owns: the filters prepared for one pod, and the pods that count though they are on no node yet. Must
-//! not know: which node is chosen. A newcomer's trap: filters that count pods over many nodes are told
-//! of each pod that is thought away or added, and must be told of its return.
+//! Filters that count pods across nodes must be told of every simulated addition or removal, and of
+//! its reversal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +19,7 @@ pub struct Check<'a> {
     pub pod: &'a PodInfo,
     filters: Vec<Box<dyn Filter>>,
     eligible: Passed,
-    /// Why no node at all may take the pod, whatever it is like.
+    /// A PreFilter failure: why the pod is unschedulable on every node.
     pub barred: Option<String>,
     promised: BTreeMap<Slot, Vec<Arc<PodInfo>>>,
 }
@@ -32,7 +31,7 @@ impl std::fmt::Debug for Check<'_> {
 }
 
 impl<'a> Check<'a> {
-    /// Prepares the filters that `pod` concerns.
+    /// Prepares the filters that apply to `pod`.
     pub fn prepare(pod: &'a PodInfo, cluster: &mut Cluster) -> Self {
         let barred = volume_binding::barred(pod, &cluster.storage)
             .filter(|_| pod.profile.filters_with("VolumeBinding"));
@@ -47,13 +46,13 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Whether the node at `slot` takes the pod.
+    /// Runs the filters on the node at `slot`.
     pub fn node(&mut self, cluster: &Cluster, slot: Slot) -> Result<(), Refusal> {
         self.imagined(cluster, slot, None)
     }
 
-    /// The same if the node were as given. Pods to which it is promised may come or not: the pod must
-    /// fit either way.
+    /// Runs the filters on a simulated state of the node. Its nominated pods may never arrive, so
+    /// the pod must fit both with and without them.
     pub fn imagined(
         &mut self,
         cluster: &Cluster,
@@ -80,7 +79,7 @@ impl<'a> Check<'a> {
         self.barred.as_deref().or_else(|| self.filters.iter().find_map(|filter| filter.error()))
     }
 
-    /// Tells the filters that a pod is thought to be on the node at `slot`, or no longer there.
+    /// Simulates adding `other` to the node at `slot`, or removing it.
     pub fn moved(&mut self, cluster: &Cluster, slot: Slot, other: &PodInfo, there: bool) {
         let view = View { pod: self.pod, cluster, imagined: None };
         for filter in &mut self.filters {

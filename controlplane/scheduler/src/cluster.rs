@@ -1,8 +1,7 @@
-//! The scheduler's picture of the cluster: nodes, the pods on them, and pods assumed to be there.
+//! The scheduler cache: nodes, and the pods that are bound, assumed or nominated to them.
 //!
-//! Owns: keeping the picture in step with the watch and with our own decisions. Must not know:
-//! plugins. A newcomer's trap: an assumed pod counts at once, before the API has heard of it;
-//! otherwise the next pod would be given the same room.
+//! An assumed pod counts before its binding is written; otherwise the next pod could be given the
+//! same resources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,15 +28,15 @@ struct Placement {
     assumed: bool,
 }
 
-/// The picture.
+/// The scheduler's view of the cluster.
 #[derive(Default)]
 pub struct Cluster {
     nodes: Vec<Option<Node>>,
     by_name: BTreeMap<String, Slot>,
     placements: BTreeMap<String, Placement>,
-    /// Pods for which a node is being cleared, by uid.
+    /// Nominated pods and their nodes, by pod UID.
     promises: BTreeMap<String, (Arc<PodInfo>, String)>,
-    /// Slots of present nodes, zones taking turns.
+    /// The slots of existing nodes, interleaved by zone.
     order: Vec<Slot>,
     order_is_stale: bool,
     pub(crate) census: Census,
@@ -48,7 +47,7 @@ pub struct Cluster {
     pub services: Services,
     /// The selectors of the owners of pods.
     pub owners: Owners,
-    /// How many pods of a group may go.
+    /// PodDisruptionBudgets.
     pub budgets: Budgets,
     /// Claims, volumes and their classes.
     pub storage: Storage,
@@ -67,7 +66,7 @@ impl std::fmt::Debug for Cluster {
 // === impl Cluster ===
 
 impl Cluster {
-    /// Takes over a Node object. True if that can matter to a pod.
+    /// Adds or updates a node. Returns whether the change can affect scheduling.
     pub fn upsert_node(&mut self, node: &ApiNode) -> bool {
         let slot = self.slot_of(node.metadata.name.as_deref().unwrap_or_default());
         let Some(known) = self.nodes[slot].as_mut() else { return false };
@@ -80,7 +79,7 @@ impl Cluster {
         self.devices.set_node(node) || changed
     }
 
-    /// The Node object is gone; its pods stay until they go too.
+    /// Removes a Node object. Its pods stay until they are deleted.
     pub fn remove_node(&mut self, name: &str) {
         let Some(&slot) = self.by_name.get(name) else { return };
         if let Some(node) = self.nodes[slot].as_mut() {
@@ -92,24 +91,24 @@ impl Cluster {
         self.forget_if_empty(slot);
     }
 
-    /// Puts a pod where the API says it is.
+    /// Records a bound pod.
     pub fn place(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.put(pod, node, false);
     }
 
-    /// Puts a pod where we decided it should be, before the API knows.
+    /// Assumes a pod on a node before it is bound.
     pub fn assume(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.put(pod, node, true);
     }
 
-    /// Takes a pod off unless the API has confirmed it: our decision did not come about.
+    /// Forgets an assumed pod whose binding failed. A pod that the watch has confirmed stays.
     pub fn forget(&mut self, uid: &str) {
         if self.placements.get(uid).is_some_and(|placement| placement.assumed) {
             self.remove(uid);
         }
     }
 
-    /// Takes a pod off. True if it was there.
+    /// Removes a pod, and returns whether it was present.
     pub fn remove(&mut self, uid: &str) -> bool {
         let Some(placement) = self.placements.remove(uid) else { return false };
         self.storage.settle(uid);
@@ -121,7 +120,7 @@ impl Cluster {
         true
     }
 
-    /// Takes note of a placed pod's start time.
+    /// Records a pod's start time.
     pub fn set_started(&mut self, uid: &str, at: Timestamp) {
         let node = self.placements.get(uid).and_then(|one| self.nodes[one.slot].as_mut());
         if let Some(pod) = node.and_then(|node| node.pods.get_mut(uid)) {
@@ -129,7 +128,8 @@ impl Cluster {
         }
     }
 
-    /// The same from a newer form of the pod, which is shared from now on if `old` was.
+    /// Records the start time from a newer version of the pod, and shares `new` if `old` was
+    /// shared.
     pub(crate) fn refresh(&mut self, old: &Arc<PodInfo>, new: &Arc<PodInfo>) {
         let node = self.placements.get(&new.uid).and_then(|one| self.nodes[one.slot].as_mut());
         match node.and_then(|node| node.pods.get_mut(&new.uid)) {
@@ -138,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Takes note that a pod has to go to make room; the watch has the last word.
+    /// Marks a pod as a preemption victim, until the watch says otherwise.
     pub fn expect_end(&mut self, uid: &str) {
         let Some(&Placement { slot, assumed }) = self.placements.get(uid) else { return };
         let node = self.node(slot);
@@ -148,28 +148,28 @@ impl Cluster {
         self.put(Arc::new(going), &name, assumed);
     }
 
-    /// Promises a node to a pod that is on none: pods of lower priority find no room there that the pod
-    /// needs.
+    /// Nominates an unscheduled pod to a node, which reserves its resources against pods of lower
+    /// priority.
     pub fn promise(&mut self, pod: Arc<PodInfo>, node: &str) {
         self.promises.insert(pod.uid.clone(), (pod, node.to_owned()));
     }
 
-    /// Takes a promise back. True if there was one.
+    /// Clears a pod's nomination, and returns whether it had one.
     pub fn release(&mut self, uid: &str) -> bool {
         self.promises.remove(uid).is_some()
     }
 
-    /// Whether any node is promised to a pod.
+    /// Whether any pod is nominated.
     pub fn has_promises(&self) -> bool {
         !self.promises.is_empty()
     }
 
-    /// The node that is promised to a pod.
+    /// A pod's nominated node.
     pub fn promised(&self, uid: &str) -> Option<&str> {
         self.promises.get(uid).map(|(_, node)| node.as_str())
     }
 
-    /// Other pods with promises that are at least as important as `pod`, by node.
+    /// The other nominated pods of equal or higher priority than `pod`, by node.
     pub fn promised_before(&self, pod: &PodInfo) -> BTreeMap<Slot, Vec<Arc<PodInfo>>> {
         let mut all: BTreeMap<Slot, Vec<Arc<PodInfo>>> = BTreeMap::new();
         for (other, node) in self.promises.values() {
@@ -183,7 +183,7 @@ impl Cluster {
         all
     }
 
-    /// The pods to which `node` is promised and that are less important than `pod`.
+    /// The pods of lower priority than `pod` that are nominated to `node`.
     pub fn promised_after(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
         let here = self.promises.values().filter(|(_, promised)| promised == node);
         here.map(|(other, _)| other).filter(|one| one.priority < pod.priority).cloned().collect()
@@ -194,7 +194,7 @@ impl Cluster {
         self.placements.contains_key(uid)
     }
 
-    /// Slots of the nodes there are, zones taking turns.
+    /// The slots of existing nodes, interleaved by zone.
     pub fn order(&mut self) -> &[Slot] {
         if self.order_is_stale {
             self.order = self.interleaved();
@@ -237,7 +237,7 @@ impl Cluster {
         self.census.selecting(pod, weight_of, &self.nodes)
     }
 
-    /// The nodes whose Node object is known to suit `pod`.
+    /// The nodes already known to pass the node-only filters for `pod`.
     pub(crate) fn eligible(&mut self, pod: &PodInfo) -> Passed {
         self.eligible.of(pod, self.nodes.len())
     }

@@ -135,7 +135,7 @@ impl Devices {
         self.resources.get(resource).filter(|_| !self.ignores_extended_resources)
     }
 
-    /// Records a node's version. True if that can matter to a pod.
+    /// Records a node's version. Returns whether the change can affect scheduling.
     pub(crate) fn set_node(&mut self, node: &ApiNode) -> bool {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let info = node.status.as_ref().and_then(|it| it.node_info.as_ref());

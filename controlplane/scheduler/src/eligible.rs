@@ -1,7 +1,7 @@
-//! The nodes whose Node object suits a pod, remembered for the next pod that asks the same of it.
+//! Caches which nodes pass the filters that read only the Node object, for the next pod with the
+//! same constraints.
 //!
-//! Owns: what the last pod asked. Must not know: what is on the nodes. Refusals are not remembered: their
-//! order among the other filters' decides the reason that is reported.
+//! Failures are not cached, because the order of all filters decides the reported reason.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,7 @@ impl Passed {
     }
 }
 
-/// All that those filters read of a pod.
+/// The fields of a pod that those filters read.
 struct Demands {
     profile: Arc<Profile>,
     tolerations: Vec<Toleration>,
@@ -62,7 +62,7 @@ pub(crate) struct Eligible {
 }
 
 impl Eligible {
-    /// What is known for `pod` of so many slots.
+    /// The cached results for `pod`, sized for `slots` nodes.
     pub(crate) fn of(&mut self, pod: &PodInfo, slots: usize) -> Passed {
         let is_alike = self.demands.as_ref().is_some_and(|demands| demands.are_those_of(pod));
         if !is_alike || self.passed.0.len() < slots {
@@ -72,7 +72,7 @@ impl Eligible {
         self.passed.clone()
     }
 
-    /// The node at `slot` has changed, or is another one.
+    /// Invalidates the result for a node that changed or was replaced.
     pub(crate) fn forget(&self, slot: Slot) {
         self.passed.set(slot, false);
     }

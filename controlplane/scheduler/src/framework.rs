@@ -1,8 +1,7 @@
-//! What a plugin is, and what it may answer.
+//! The scheduling framework: the Filter and Score traits, and the reasons for rejecting a node.
 //!
-//! Owns: the traits of filters and scores, the reasons of refusal and their texts. Must not know:
-//! any one plugin's workings. A newcomer's trap: a plugin is made afresh for each pod by its
-//! `prepare` function; one that has nothing to say about the pod returns none and costs nothing.
+//! A plugin's `prepare` function is its PreFilter or PreScore. It builds the state for one pod, or
+//! returns `None` to skip the plugin.
 
 use std::fmt;
 
@@ -10,10 +9,10 @@ use crate::cluster::{Cluster, Slot};
 use crate::node::Node;
 use crate::pod::PodInfo;
 
-/// The most a plugin may score a node.
+/// The highest normalized score.
 pub const SCORE_MAX: i64 = 100;
 
-/// The plugins that can refuse a node, by their Kubernetes names.
+/// The filter plugins, by their Kubernetes names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plugin {
     /// Any of the configured extenders.
@@ -26,25 +25,25 @@ pub enum Plugin {
     TaintToleration,
     /// `spec.nodeSelector` and required node affinity.
     NodeAffinity,
-    /// Ports on the node.
+    /// Host ports.
     NodePorts,
-    /// Room.
+    /// Resource requests.
     NodeResourcesFit,
-    /// Claims that one pod alone may use.
+    /// `ReadWriteOncePod` claims.
     VolumeRestrictions,
-    /// How many volumes a driver allows on a node.
+    /// CSI attach limits.
     NodeVolumeLimits,
-    /// Where the pod's volumes are, and where it can get some.
+    /// Volume node affinity and provisioning.
     VolumeBinding,
     /// Zones of volumes.
     VolumeZone,
-    /// Even spreading.
+    /// Topology spread constraints.
     PodTopologySpread,
-    /// Nearness to other pods.
+    /// Pod affinity and anti-affinity.
     InterPodAffinity,
     /// Devices for ResourceClaims.
     DynamicResources,
-    /// What nodes can do.
+    /// `status.declaredFeatures`.
     NodeDeclaredFeatures,
 }
 
@@ -53,12 +52,12 @@ pub enum Plugin {
 pub struct PluginSet(u16);
 
 impl PluginSet {
-    /// Adds one.
+    /// Adds a plugin.
     pub fn insert(&mut self, plugin: Plugin) {
         self.0 |= 1 << plugin as u16;
     }
 
-    /// Whether it is in.
+    /// Whether the set contains `plugin`.
     pub fn contains(self, plugin: Plugin) -> bool {
         self.0 & (1 << plugin as u16) != 0
     }
@@ -69,29 +68,29 @@ impl PluginSet {
     }
 }
 
-/// Which resources a node has too little of. Scalars are bits in the order of the pod's requests.
+/// A node's insufficient resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Shortage {
-    /// No room for one more pod.
+    /// Too many pods.
     pub pods: bool,
-    /// Too little cpu.
+    /// Insufficient CPU.
     pub cpu: bool,
-    /// Too little memory.
+    /// Insufficient memory.
     pub memory: bool,
-    /// Too little local disk.
+    /// Insufficient ephemeral storage.
     pub ephemeral: bool,
-    /// Too little of the pod's n-th scalar resource.
+    /// Bit n is set if the pod's n-th scalar resource is insufficient.
     pub scalars: u64,
 }
 
 impl Shortage {
-    /// Whether anything is short.
+    /// Whether any resource is insufficient.
     pub fn is_any(self) -> bool {
         self != Self::default()
     }
 }
 
-/// Why a node was refused. Small and copied: filtering 5,000 nodes allocates nothing.
+/// Why a node was rejected. It is `Copy`, so that filtering 5,000 nodes allocates nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
     /// It is cordoned.
@@ -108,33 +107,33 @@ pub enum Reason {
     Extender,
     /// The pod's affinity names other nodes.
     NotNamed,
-    /// A port is taken.
+    /// A host port is in use.
     Ports,
-    /// Something is short.
+    /// It has insufficient resources.
     Short(Shortage),
-    /// Another pod uses a claim that the pod wants for itself.
+    /// Another pod uses a `ReadWriteOncePod` claim.
     VolumeInUse,
     /// It has as many volumes as their driver allows.
     TooManyVolumes,
     /// A volume of the pod cannot be reached from it.
     VolumeElsewhere,
-    /// A volume of the pod is gone.
+    /// A bound PersistentVolume does not exist.
     VolumeGone,
-    /// There is no volume for a claim, and none can be made.
+    /// No volume matches a claim, and none can be provisioned.
     NoVolume,
     /// The driver reports too little free space there.
     NoStorageCapacity,
     /// A volume of the pod is in another zone.
     VolumeZone,
-    /// It would be uneven.
+    /// Placing the pod would exceed `maxSkew`.
     Spread,
-    /// It lacks the label to spread by.
+    /// It lacks a spread constraint's topology key.
     SpreadLabel,
-    /// The pods wanted near are not.
+    /// The pod's affinity is not satisfied.
     PodAffinity,
-    /// Pods to be kept away from are near.
+    /// The pod's anti-affinity is not satisfied.
     PodAntiAffinity,
-    /// Pods near want this one kept away.
+    /// An existing pod's anti-affinity is not satisfied.
     ExistingAntiAffinity,
     /// It cannot use the devices that a ResourceClaim already has.
     ClaimElsewhere,
@@ -144,37 +143,37 @@ pub enum Reason {
     Features,
 }
 
-/// A refusal.
+/// A filter's rejection of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// Who refused.
+    /// The rejecting plugin.
     pub plugin: Plugin,
-    /// Why.
+    /// Its reason.
     pub reason: Reason,
-    /// Whether evicting other pods could change it.
+    /// Whether preemption could help.
     pub resolvable: bool,
 }
 
 impl Refusal {
-    /// A refusal that evicting pods could change.
+    /// `Unschedulable`: preemption could help.
     pub fn resolvable(plugin: Plugin, reason: Reason) -> Self {
         Self { plugin, reason, resolvable: true }
     }
 
-    /// A refusal that no eviction changes.
+    /// `UnschedulableAndUnresolvable`: preemption cannot help.
     pub fn final_(plugin: Plugin, reason: Reason) -> Self {
         Self { plugin, reason, resolvable: false }
     }
 }
 
-/// What plugins look at.
+/// The input of plugins.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// The pod to place.
     pub pod: &'a PodInfo,
     /// All nodes.
     pub cluster: &'a Cluster,
-    /// A node that is looked at as if it were so.
+    /// A simulated node that overrides the one at its slot.
     pub imagined: Option<(Slot, &'a Node)>,
 }
 
@@ -190,17 +189,17 @@ impl<'a> View<'a> {
 
 /// A filter prepared for one pod.
 pub trait Filter {
-    /// Whether the pod may go to the node at `slot`.
+    /// Checks whether the pod fits on the node at `slot`.
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal>;
 
-    /// Whether the verdict follows from the Node object and from the pod's tolerations, node selector and
-    /// node affinity alone. The next pod with the same ones is then spared the question.
+    /// Whether the result depends only on the Node object and the pod's tolerations, node selector
+    /// and node affinity. If so, it is cached for the next pod with the same ones.
     fn reads_node_object_only(&self) -> bool {
         false
     }
 
-    /// Another pod is thought to be on the node at `slot`, or no longer there. Only filters that count
-    /// pods of other nodes need to know.
+    /// Simulates adding or removing another pod (`AddPod` and `RemovePod`). Only filters that count
+    /// pods on other nodes need it.
     fn moved(&mut self, _view: View<'_>, _slot: Slot, _other: &PodInfo, _there: bool) {}
 
     /// A problem of the pod itself, which is reported instead of the nodes' reasons.
@@ -211,20 +210,20 @@ pub trait Filter {
 
 /// A score prepared for one pod and the nodes that passed the filters.
 pub trait Score {
-    /// How good the node at `slot` is; brought to 0..=100 by [`Self::normalize`].
+    /// The raw score of the node at `slot`, before [`Self::normalize`].
     fn score(&self, view: View<'_>, slot: Slot) -> i64;
 
-    /// Brings the scores of all nodes, in the order of the feasible ones, to 0..=100.
+    /// Scales the scores, which are in the order of the feasible nodes, to 0..=100.
     fn normalize(&self, _scores: &mut [i64]) {}
 }
 
-/// Makes a filter for a pod, or none if the pod does not concern it.
+/// Prepares a filter for a pod; `None` skips the plugin.
 pub type PrepareFilter = fn(&PodInfo, &mut Cluster) -> Option<Box<dyn Filter>>;
 
-/// Makes a score for a pod and its feasible nodes, or none if the pod does not concern it.
+/// Prepares a score for a pod and its feasible nodes; `None` skips the plugin.
 pub type PrepareScore = fn(&PodInfo, &mut Cluster, &[Slot]) -> Option<Box<dyn Score>>;
 
-/// Brings scores to 0..=100 in proportion to the highest; `reverse` makes the lowest the best.
+/// Scales scores to 0..=100 in proportion to the highest; `reverse` makes the lowest the best.
 pub fn normalize_to_highest(scores: &mut [i64], reverse: bool) {
     let highest = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
@@ -273,7 +272,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The texts of a reason; room short of several resources has one for each.
+/// The messages for a reason. Each insufficient resource has its own.
 pub fn texts_of(reason: Reason, pod: &PodInfo) -> Vec<String> {
     let Reason::Short(shortage) = reason else { return vec![reason.to_string()] };
     let named = [

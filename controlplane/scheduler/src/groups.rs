@@ -1,7 +1,5 @@
-//! Which pods belong together: the selectors of Services and of the owners of pods.
-//!
-//! Owns: those selectors by key. Must not know: what they are used for (default spreading). A
-//! newcomer's trap: a Service without a selector groups nothing.
+//! The selectors of Services and workload controllers, from which default topology spreading is
+//! derived. A Service without a selector selects nothing.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +19,12 @@ pub struct Owners(BTreeMap<(String, Key), Selector>);
 // === impl Services ===
 
 impl Services {
-    /// Takes over a Service's selector.
+    /// Records a Service's selector.
     pub fn insert(&mut self, key: Key, selector: Labels) {
         self.0.insert(key, selector);
     }
 
-    /// The Service is gone.
+    /// Removes a Service.
     pub fn remove(&mut self, key: &Key) {
         self.0.remove(key);
     }
@@ -43,12 +41,12 @@ impl Services {
 // === impl Owners ===
 
 impl Owners {
-    /// Takes over an owner's selector.
+    /// Records an owner's selector.
     pub fn insert(&mut self, kind: &str, key: Key, selector: Selector) {
         self.0.insert((kind.to_owned(), key), selector);
     }
 
-    /// The owner is gone.
+    /// Removes an owner.
     pub fn remove(&mut self, kind: &str, key: &Key) {
         self.0.remove(&(kind.to_owned(), key.clone()));
     }

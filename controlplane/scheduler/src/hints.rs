@@ -24,7 +24,7 @@ pub(crate) fn node_changed(
     cluster: &mut Cluster,
     node: &str,
 ) -> bool {
-    // For these, any node's labels decide about other nodes, too.
+    // For these plugins, one node's labels also affect other nodes.
     by.contains(Plugin::PodTopologySpread)
         || by.contains(Plugin::InterPodAffinity)
         || may_fit(pod, cluster, node)

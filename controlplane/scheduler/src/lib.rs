@@ -1,8 +1,7 @@
-//! The scheduler: gives each new pod a node.
+//! The scheduler, which assigns pods to nodes as an ordinary API client.
 //!
-//! Owns: the queue of pods, the picture of the cluster, filters and scores, binding. Must not know:
-//! the store; it uses the Kubernetes API as any client would. A newcomer's trap: decisions are made
-//! one at a time under one lock and in microseconds; only the requests to the API run side by side.
+//! Scheduling cycles take microseconds and run one at a time under a single lock. Only API
+//! requests, such as bindings, run concurrently.
 
 mod advice;
 mod affinity;
@@ -53,9 +52,9 @@ use self::extender::Extender;
 /// What the scheduler needs to run.
 #[derive(Clone)]
 pub struct Options {
-    /// The client to reach the API with.
+    /// The API client.
     pub client: kube::Client,
-    /// Who we are in the leader election: unique among schedulers.
+    /// The identity for leader election, unique among schedulers.
     pub identity: String,
     /// Profiles, extenders and leader election.
     pub config: Config,
@@ -78,12 +77,12 @@ pub enum Error {
     Extender(usize, String),
 }
 
-/// Runs the scheduler until `shutdown`: waits to be leader, places pods while it is.
+/// Runs the scheduler until `shutdown`. It schedules pods only while it is the leader.
 pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
     run_paced(options, Pace::default(), shutdown).await
 }
 
-/// The same with other timing of the leader election.
+/// Like `run`, with custom leader election timing.
 pub async fn run_paced(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
     run_boxed(options, pace, shutdown).await
 }

@@ -1,25 +1,25 @@
-//! Every bound of the scheduler by name.
+//! The scheduler's limits and timeouts.
 
 use std::time::Duration;
 
-/// First wait of a pod that could not be placed (kube-scheduler's `podInitialBackoffSeconds`).
+/// The initial backoff of an unschedulable pod (`podInitialBackoffSeconds`).
 pub const POD_BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Longest such wait (`podMaxBackoffSeconds`).
+/// The maximum backoff (`podMaxBackoffSeconds`).
 pub const POD_BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// A pod waits no longer than so for an event that might make it schedulable.
+/// How long an unschedulable pod waits for a cluster event before it is retried anyway.
 pub const UNSCHEDULABLE_MAX: Duration = Duration::from_secs(5 * 60);
 /// Bind requests in flight at a time.
 pub const BINDS_IN_FLIGHT_MAX: usize = 64;
 /// Status requests of pods that could not be placed, in flight at a time.
 pub const STATUS_WRITES_IN_FLIGHT_MAX: usize = 16;
-/// Pods for which room is being made at a time.
+/// Preemptions in flight at a time.
 pub const PREEMPTIONS_IN_FLIGHT_MAX: usize = 16;
-/// Pods that are ended at a time to make room for one.
+/// Victims of one preemption that are deleted concurrently.
 pub const VICTIMS_ENDED_TOGETHER: usize = 8;
-/// In clusters up to so many nodes all of them are looked at.
+/// In clusters up to this size, every node is evaluated.
 pub const NODES_TO_FIND_MIN: usize = 100;
-/// Nodes on which pods may be replaced by a more important one, of which the best is taken
-/// (kube-scheduler's `minCandidateNodesAbsolute`); a tenth of the nodes if that is more.
+/// How many preemption candidates to find (`minCandidateNodesAbsolute`), or a tenth of the nodes if
+/// that is more.
 pub const PREEMPTION_CANDIDATES_MIN: usize = 100;
 /// Selectors of spread constraints and affinity terms whose pod counts are kept up to date.
 pub const QUERIES_MAX: usize = 256;

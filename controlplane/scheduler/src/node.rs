@@ -1,7 +1,6 @@
-//! A node as the scheduler sees it: what it has, what is taken, and the pods on it.
+//! The scheduler's record of a node (`NodeInfo`): its pods and their total requests.
 //!
-//! Owns: the sums over a node's pods. Must not know: other nodes. A newcomer's trap: a node may be
-//! here without its Node object, when a pod names a node not yet seen; then `present` is false.
+//! A pod may name a node that the watch has not delivered yet; `present` is then false.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::selector::Labels;
 /// The label that names a node's zone.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Where a node stands in the picture.
+/// A node's index in the scheduler cache.
 pub type Slot = usize;
 
 /// One node.
@@ -34,13 +33,13 @@ pub struct Node {
     pub unschedulable: bool,
     /// The features that it declares.
     pub features: Vec<String>,
-    /// What pods may use of it.
+    /// `status.allocatable`.
     pub allocatable: Resources,
-    /// What its pods asked for.
+    /// The total requests of its pods.
     pub requested: Resources,
-    /// What its pods count for in scores.
+    /// The total for scoring, with defaults for missing requests.
     pub scored: Resources,
-    /// Ports taken on it.
+    /// Host ports in use.
     pub ports: Vec<HostPort>,
     /// Its pods by uid.
     pub pods: BTreeMap<String, Arc<PodInfo>>,
@@ -54,7 +53,7 @@ impl Node {
         Self { name: name.to_owned(), ..Self::default() }
     }
 
-    /// Takes over what the Node object says. True if that can matter to a pod.
+    /// Updates from the Node object. Returns whether the change can affect scheduling.
     pub fn update(&mut self, node: &ApiNode) -> bool {
         let spec = node.spec.clone().unwrap_or_default();
         let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
@@ -79,7 +78,7 @@ impl Node {
         changed
     }
 
-    /// Puts a pod on the node.
+    /// Adds a pod.
     pub fn add_pod(&mut self, pod: Arc<PodInfo>) {
         self.requested.add(&pod.requests);
         self.scored.add(&pod.scored);
@@ -87,7 +86,7 @@ impl Node {
         self.pods.insert(pod.uid.clone(), pod);
     }
 
-    /// Takes a pod off the node.
+    /// Removes a pod.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let pod = self.pods.remove(uid)?;
         self.requested.subtract(&pod.requests);
@@ -105,7 +104,7 @@ impl Node {
         self.labels.get(ZONE_LABEL).map(String::as_str)
     }
 
-    /// Whether nothing keeps it here.
+    /// Whether it has neither a Node object nor pods.
     pub fn is_forgettable(&self) -> bool {
         !self.present && self.pods.is_empty()
     }

@@ -1,7 +1,7 @@
-//! A pod as the scheduler sees it: everything the plugins ask of it, compiled once.
+//! The fields of a pod that plugins need, parsed once.
 //!
-//! Owns: reading the API object. Must not know: nodes. A newcomer's trap: this is made when the pod
-//! arrives, not when it is scheduled, so nothing here may depend on other objects.
+//! This happens when the watch delivers the pod, not when it is scheduled, so nothing here may
+//! depend on other objects.
 
 use std::sync::Arc;
 
@@ -19,18 +19,18 @@ use crate::profile::Profile;
 use crate::resources::{self, Resources};
 use crate::selector::{Labels, NodeSelector, Term};
 
-/// What a toleration or a taint does to pods.
+/// A taint effect.
 pub const NO_SCHEDULE: &str = "NoSchedule";
 /// See [`NO_SCHEDULE`].
 pub const NO_EXECUTE: &str = "NoExecute";
 /// See [`NO_SCHEDULE`].
 pub const PREFER_NO_SCHEDULE: &str = "PreferNoSchedule";
-/// The condition of a pod that has to go for another reason than its own.
+/// The condition of a pod that is about to be terminated by a disruption.
 pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
-/// The reason of that condition when a more important pod needs the room.
+/// The reason of that condition on a preemption victim.
 pub const PREEMPTION_BY_SCHEDULER: &str = "PreemptionByScheduler";
 
-/// A port on the node that a pod wants.
+/// A host port of a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPort {
     /// The address; `0.0.0.0` stands for all.
@@ -41,7 +41,7 @@ pub struct HostPort {
     pub port: i32,
 }
 
-/// A preference for nodes and how much it counts.
+/// A preferred node affinity term.
 #[derive(Clone, Debug)]
 pub struct Preference {
     /// 1 to 100.
@@ -53,16 +53,16 @@ pub struct Preference {
 /// A claim that a pod uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimUse {
-    /// Its place.
+    /// Its namespace and name.
     pub key: Key,
-    /// Whether it is made for this pod alone.
+    /// Whether it belongs to a generic ephemeral volume.
     pub is_own: bool,
 }
 
 /// One topology spread constraint.
 #[derive(Clone, Debug)]
 pub struct Spread {
-    /// How uneven it may be.
+    /// `maxSkew`.
     pub max_skew: i64,
     /// The node label whose values are the domains.
     pub topology_key: String,
@@ -78,12 +78,12 @@ pub struct Spread {
     pub honor_taints: bool,
 }
 
-/// A pod, compiled.
+/// The scheduler's parsed form of a pod.
 #[derive(Clone, Debug)]
 pub struct PodInfo {
     /// Namespace and name.
     pub key: Key,
-    /// The pod's identity.
+    /// Its UID.
     pub uid: String,
     /// The profile that schedules it.
     pub profile: Arc<Profile>,
@@ -91,21 +91,21 @@ pub struct PodInfo {
     pub images: Vec<String>,
     /// Its labels.
     pub labels: Labels,
-    /// Higher goes first.
+    /// Its priority; higher is scheduled first.
     pub priority: i32,
     /// When it was created.
     pub created: Timestamp,
     /// When its node started it; later than any other pod if that has not happened.
     pub started: Timestamp,
-    /// What it asks for.
+    /// Its effective resource requests.
     pub requests: Resources,
-    /// What it counts for in scores.
+    /// Its requests for scoring, with defaults for missing ones.
     pub scored: Resources,
-    /// Ports it wants on the node.
+    /// Its host ports.
     pub host_ports: Vec<HostPort>,
     /// Taints it tolerates.
     pub tolerations: Vec<Toleration>,
-    /// Labels its node must have.
+    /// `spec.nodeSelector`.
     pub node_labels: Labels,
     /// The node affinity it requires.
     pub required_nodes: Option<NodeSelector>,
@@ -113,19 +113,19 @@ pub struct PodInfo {
     pub preferred_nodes: Vec<Preference>,
     /// Its own spread constraints.
     pub spreads: Vec<Spread>,
-    /// The node it asks for or is on.
+    /// `spec.nodeName`.
     pub node_name: Option<String>,
     /// The ReplicaSet or similar that owns it: kind and name.
     pub owner: Option<(String, String)>,
     /// Whether it is being deleted.
     pub terminating: bool,
-    /// Whether it has to make room for another pod.
+    /// Whether it is a preemption victim.
     pub preempted: bool,
-    /// Whether pods of lower priority may have to go for it.
+    /// Whether it may preempt pods of lower priority.
     pub preempts: bool,
-    /// The node that is being cleared for it.
+    /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
-    /// Whether something else holds it back (`schedulingGates`).
+    /// Whether scheduling gates hold it back.
     pub gated: bool,
     /// The claims it uses.
     pub claims: Vec<ClaimUse>,
@@ -133,7 +133,7 @@ pub struct PodInfo {
     pub resource_claims: Vec<ClaimName>,
     /// The features that its node must declare.
     pub features: Vec<&'static str>,
-    /// What DRA may have to provide.
+    /// Extended resource requests, which DRA may have to provide.
     pub(crate) extended: Box<[resources::ExtendedRequest]>,
     /// Whether its status names a claim for those.
     pub(crate) has_extended_claim: bool,

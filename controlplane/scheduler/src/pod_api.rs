@@ -32,7 +32,8 @@ impl<'a> PodApi<'a> {
         self.send(request).await.map(drop)
     }
 
-    /// An error means that the pod is not bound, so its room on the node can be given to others.
+    /// An error means that the pod is not bound, so its resources on the node can be given to
+    /// others.
     pub(crate) async fn bind(&self, binding: &Binding) -> kube::Result<()> {
         let body = serde_json::to_vec(binding).map_err(Error::SerdeError)?;
         let post = || {
@@ -41,7 +42,7 @@ impl<'a> PodApi<'a> {
         };
         match post().await {
             Err(error) if outcome::is_unknown(&error) => {
-                // Once a repetition is stored, it does not matter when the first request arrives.
+                // Once a retry is stored, it does not matter when the first request arrives.
                 let repeat = || async {
                     drop(post().await);
                     self.get().await

@@ -1,4 +1,4 @@
-//! What comes between choosing a pod's node and binding it: its devices, then its volumes.
+//! The PreBind phase: writes a pod's device allocations, then binds its volumes.
 
 use kube::Client;
 use serde_json::json;

@@ -1,8 +1,7 @@
-//! Preemption: which pods of lower priority go so that a pod finds room.
+//! Preemption: chooses a node and the lower-priority victims to evict from it.
 //!
-//! Owns: the choice of node and victims. Must not know: how pods are deleted. A newcomer's trap: all of
-//! lower priority are thought away first, then each comes back that can, the most important first;
-//! whoever does not fit any more is a victim.
+//! On each node, all lower-priority pods are removed in simulation and then reprieved one by one,
+//! most important first. Those that no longer fit are the victims.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,36 +17,36 @@ use crate::pod::PodInfo;
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
-/// What is done so that a pod finds room.
+/// A preemption plan.
 #[derive(Clone, Debug)]
 pub struct Preemption {
-    /// The node that is promised to the pod.
+    /// The nominated node.
     pub node: String,
-    /// The pods that go.
+    /// The pods to evict.
     pub victims: Vec<Arc<PodInfo>>,
-    /// Pods of lower priority to which the node was promised before.
+    /// Lower-priority pods that lose their nomination to this node.
     pub displaced: Vec<Arc<PodInfo>>,
 }
 
-/// Why nobody goes.
+/// Why preemption is not possible.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoRoom {
-    /// In kube-scheduler's words.
+    /// kube-scheduler's message.
     pub message: String,
-    /// Whether what was promised to the pod is void.
+    /// Whether the pod's nomination is cleared.
     pub is_final: bool,
 }
 
-/// What one node would cost.
+/// A node and the victims that preempting there would need.
 struct Candidate {
     slot: Slot,
     /// The most important first.
     victims: Vec<Arc<PodInfo>>,
-    /// How many of them break a PodDisruptionBudget.
+    /// How many of them violate a PodDisruptionBudget.
     breaches: usize,
 }
 
-/// Looks for room where the refusals leave hope. `random(n)` draws a number below n.
+/// Tries preemption on the nodes whose rejection is resolvable. `random(n)` draws a number below n.
 pub fn make_room(
     check: &mut Check<'_>,
     cluster: &Cluster,
@@ -122,7 +121,7 @@ fn advised(advice: &Advice, pod: &PodInfo, cluster: &Cluster) -> Vec<Candidate> 
     found.collect()
 }
 
-/// Whether pods have to go already on the node that was promised to the pod.
+/// Whether victims are still terminating on the pod's nominated node.
 fn is_being_cleared(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal)]) -> bool {
     let Some(slot) = cluster.promised(&pod.uid).and_then(|node| cluster.find(node)) else {
         return false;
@@ -132,7 +131,7 @@ fn is_being_cleared(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal
     !hopeless && cluster.node(slot).pods.values().any(|one| goes(one))
 }
 
-/// Enough candidate nodes, and how often others were of no use for which reason.
+/// Finds enough candidate nodes, and counts the reasons why others failed.
 fn candidates(
     check: &mut Check<'_>,
     cluster: &Cluster,
@@ -157,18 +156,18 @@ fn candidates(
     (found, reasons)
 }
 
-/// By Kubernetes' criteria, after the breaches of budgets: the most important victim, the sum of priorities, their number, and that
-/// the most important ones are young.
+/// Kubernetes' tie-breakers after PDB violations: the highest victim priority, the sum of
+/// priorities, the number of victims, and the latest start of the highest-priority victims.
 fn cost(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<k8s_openapi::jiff::Timestamp>) {
     let highest = victims.first().map_or(i32::MIN, |one| one.priority);
-    // So that many of a low negative priority are not cheaper than few.
+    // The offset keeps many victims of negative priority from being cheaper than few.
     let sum = victims.iter().map(|one| i64::from(one.priority) + i64::from(i32::MAX) + 1).sum();
     let top = victims.iter().filter(|one| one.priority == highest);
     let oldest = top.map(|one| one.started).min().unwrap_or_default();
     (highest, sum, victims.len(), Reverse(oldest))
 }
 
-/// The pods that would have to go from a node, or in which words it is of no use.
+/// Selects the victims on a node, or returns why preemption cannot help there.
 fn victims_on(
     check: &mut Check<'_>,
     cluster: &Cluster,
@@ -223,7 +222,7 @@ mod tests {
         pod(name, json!({"cpu": cpu, "priority": priority}))
     }
 
-    /// Where a pod of priority 100 goes that asks for 3 of 4 cpus, and who goes for it.
+    /// The node and victims for a pod of priority 100 that requests 3 of 4 CPUs.
     fn preempts(world: &mut World, fields: Value) -> Result<(String, Vec<String>), String> {
         let mut spec = json!({"cpu": "3", "priority": 100});
         spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());

@@ -1,8 +1,8 @@
-//! The pods to place: those due, those that wait out a backoff, and those that wait for an event.
+//! The scheduling queue: active pods, pods in backoff, and unschedulable pods that wait for an
+//! event.
 //!
-//! Owns: which pod is next and when a refused one is tried again. Must not know: how pods are placed.
-//! A newcomer's trap: an event that comes while a pod is being looked at would be lost to it; the
-//! queue remembers when each kind of event last came, and a refused pod is held against that.
+//! A pod could miss an event that arrives during its scheduling attempt. The queue therefore
+//! records when each kind of event last occurred, and checks that when the pod is rejected.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,18 +15,18 @@ use crate::framework::{Plugin, PluginSet};
 use crate::limits;
 use crate::pod::PodInfo;
 
-/// Something happened that may make a refused pod schedulable.
+/// A cluster event that may make a pod schedulable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A node came, or one changed in a way that matters to pods.
+    /// A node was added, or changed in a way that affects scheduling.
     NodeChanged,
-    /// A pod left a node.
+    /// A pod was removed from a node.
     PodRemoved,
-    /// A pod came to a node.
+    /// A pod was assigned to a node.
     PodPlaced,
     /// Namespaces' labels changed.
     NamespaceChanged,
-    /// A claim, volume or storage class came or changed.
+    /// A claim, volume or storage class was added or changed.
     StorageChanged,
     /// A ResourceClaim, ResourceSlice or DeviceClass changed.
     DevicesChanged,
@@ -99,15 +99,15 @@ impl Backoff {
 enum Place {
     Active(u64),
     Backoff(Instant),
-    /// Waits for an event; it was refused at this time.
+    /// Unschedulable since this time, and waiting for an event.
     Waiting(Instant),
     /// Held back by its scheduling gates.
     Gated,
-    /// Being looked at, since the event of this number.
+    /// In a scheduling attempt that began at this event number.
     InFlight(u64),
 }
 
-/// One try to place a pod.
+/// One scheduling attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempt {
     /// From 1.
@@ -125,13 +125,13 @@ struct Entry {
     changed_in_flight: bool,
 }
 
-/// The queue. Bounded by the pods there are, as each is in it once.
+/// The scheduling queue. Each pod is in it once, which bounds its size.
 #[derive(Default)]
 pub struct Queue {
     entries: BTreeMap<String, Entry>,
     active: BTreeSet<(Reverse<i32>, u64, String)>,
     backoff: BTreeSet<(Instant, String)>,
-    /// Grouped by who refused them, so that an event skips the groups it cannot help.
+    /// Grouped by the plugins that rejected them, so that an event skips the groups it cannot help.
     waiting: BTreeMap<PluginSet, BTreeSet<(Instant, String)>>,
     pub(crate) delays: Backoff,
     sequence: u64,
@@ -152,7 +152,7 @@ impl std::fmt::Debug for Queue {
 // === impl Queue ===
 
 impl Queue {
-    /// A pod to place came, or one in the queue changed. `changed` if the change may matter.
+    /// Adds or updates a pending pod. `changed` says whether the update can affect scheduling.
     pub fn upsert(&mut self, pod: Arc<PodInfo>, changed: bool) {
         let uid = pod.uid.clone();
         let gated = pod.gated;
@@ -183,7 +183,7 @@ impl Queue {
         }
     }
 
-    /// A pod is gone or was placed.
+    /// Removes a deleted or bound pod.
     pub fn remove(&mut self, uid: &str) {
         self.leave(uid);
         self.entries.remove(uid);
@@ -194,7 +194,7 @@ impl Queue {
         self.attempt(now).map(|(pod, _)| pod)
     }
 
-    /// Like [`Self::pop`].
+    /// Like [`Self::pop`], but also returns the attempt.
     pub(crate) fn attempt(&mut self, now: Instant) -> Option<(Arc<PodInfo>, Attempt)> {
         self.promote(now);
         let (_, _, uid) = self.active.pop_first()?;
@@ -210,7 +210,8 @@ impl Queue {
         self.entries.contains_key(uid)
     }
 
-    /// No node took the pod: it waits for an event, or its backoff if one came meanwhile.
+    /// Requeues an unschedulable pod. It waits for an event, or only for its backoff if one arrived
+    /// during the attempt.
     pub fn refused(&mut self, uid: &str, by: PluginSet, now: Instant) {
         let Some(entry) = self.entries.get_mut(uid) else { return };
         let Place::InFlight(since) = entry.place else { return };
@@ -226,19 +227,20 @@ impl Queue {
         }
     }
 
-    /// Something failed that has nothing to do with the pod: it is tried again after its backoff.
+    /// Requeues a pod with backoff after an error.
     pub fn failed(&mut self, uid: &str, now: Instant) {
         if self.entries.contains_key(uid) {
             self.back_off(uid, now);
         }
     }
 
-    /// Something happened: pods that may fit now are due after their backoff.
+    /// Requeues the pods that `event` may help, subject to their backoff.
     pub fn notice(&mut self, event: Event, now: Instant) {
         self.notice_if(event, now, |_, _| true);
     }
 
-    /// The same for those pods only that `hint` approves, given the plugins that refused them.
+    /// Like `notice`, but only for pods that the queueing `hint` accepts, given their rejecting
+    /// plugins.
     pub fn notice_if(
         &mut self,
         event: Event,
@@ -319,7 +321,7 @@ impl Queue {
         self.active.insert((Reverse(entry.pod.priority), self.sequence, uid.to_owned()));
     }
 
-    /// Takes the pod out of wherever it stands; its entry stays.
+    /// Removes the pod from its sub-queue, but keeps its entry.
     fn leave(&mut self, uid: &str) {
         let Some(entry) = self.entries.get(uid) else { return };
         match entry.place {

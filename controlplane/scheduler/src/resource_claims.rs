@@ -184,7 +184,7 @@ async fn wait_for(
 ) -> Result<(), String> {
     let began = clock::now();
     loop {
-        // Made before the look, so that no change is missed.
+        // Subscribe before checking, so that no change is missed.
         let changed = shared.storage_changed.notified();
         if is_done(&shared.state.lock().cluster.devices)? {
             return Ok(());

@@ -1,7 +1,6 @@
-//! Amounts of resources, and sums of them.
+//! Resource vectors and a pod's effective requests.
 //!
-//! Owns: adding. Must not know: pods and nodes beyond their resource maps. A newcomer's
-//! trap: cpu counts in thousandths, all else in whole units, and fractions round up.
+//! CPU is in millicores and everything else in whole units. Fractions round up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,14 +15,14 @@ const MEMORY_BYTES_ASSUMED: i64 = 200 * 1024 * 1024;
 
 type Amounts = BTreeMap<String, Quantity>;
 
-/// Amounts of the resources a pod asks for or a node has.
+/// A pod's requests or a node's allocatable resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Thousandths of a processor.
+    /// CPU in millicores.
     pub cpu_millis: i64,
     /// Bytes of memory.
     pub memory_bytes: i64,
-    /// Bytes of local disk.
+    /// Bytes of ephemeral storage.
     pub ephemeral_bytes: i64,
     /// Pods (only nodes have this).
     pub pods: i64,
@@ -31,7 +30,7 @@ pub struct Resources {
     pub scalars: Vec<(Arc<str>, i64)>,
 }
 
-/// A resource whose name has been looked up, for asking many nodes.
+/// A resource name, resolved once for lookups on many nodes.
 #[derive(Debug)]
 pub(crate) enum Resource {
     Cpu,
@@ -102,7 +101,7 @@ impl Resources {
         self.merge(other, i64::saturating_add);
     }
 
-    /// Takes `other` away.
+    /// Subtracts `other`.
     pub fn subtract(&mut self, other: &Self) {
         self.merge(other, i64::saturating_sub);
     }
@@ -124,7 +123,7 @@ impl Resources {
         }
     }
 
-    /// Whether nothing is asked for.
+    /// Whether nothing is requested.
     pub fn is_nothing(&self) -> bool {
         self.cpu_millis == 0
             && self.memory_bytes == 0
@@ -133,7 +132,7 @@ impl Resources {
     }
 }
 
-/// What `pod` asks for, or what it still holds while a resize is pending (KEP-1287).
+/// A pod's effective requests, or what it still holds while a resize is pending (KEP-1287).
 pub fn requests_of(pod: &Pod) -> Resources {
     let mut requests =
         pod.spec.as_ref().map(|spec| effective(spec, requests_of_container)).unwrap_or_default();
@@ -150,7 +149,7 @@ fn actuated(pod: &Pod) -> impl Iterator<Item = &Amounts> {
     statuses.filter_map(|one| one.resources.as_ref()?.requests.as_ref())
 }
 
-/// What `pod` counts for in scores: as asked, and an assumed amount where nothing is asked.
+/// A pod's requests for scoring, with defaults for missing ones.
 pub fn scored_requests_of(pod: &Pod) -> Resources {
     pod.spec.as_ref().map(|spec| effective(spec, scored_of_container)).unwrap_or_default()
 }
@@ -161,13 +160,13 @@ pub(crate) struct ExtendedRequest {
     pub(crate) resource: String,
     pub(crate) count: i64,
     pub(crate) container: String,
-    /// Of the container, init containers first, and of the resource among its requests.
+    /// The index of the container, init containers first, and of the resource among its requests.
     pub(crate) position: (usize, usize),
     /// Whether the container ends before the next one starts.
     pub(crate) is_init: bool,
 }
 
-/// Those of a pod that waits for a node.
+/// The extended resource requests of an unscheduled pod.
 pub(crate) fn extended_requests(spec: &PodSpec) -> Box<[ExtendedRequest]> {
     let (init, mut all) = (spec.init_containers.as_deref().unwrap_or_default(), Vec::new());
     let waits = spec.node_name.as_deref().is_none_or(str::is_empty);
@@ -230,7 +229,7 @@ fn effective(spec: &PodSpec, of: fn(&Container) -> Resources) -> Resources {
     running
 }
 
-/// What is asked for the pod as a whole stands in place of what its containers ask for.
+/// Pod-level requests override the containers' total.
 fn override_with(running: &mut Resources, whole_pod: Option<&Amounts>) {
     let Some(amounts) = whole_pod else { return };
     let asked = Resources::from_amounts(Some(amounts));

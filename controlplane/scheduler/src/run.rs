@@ -1,7 +1,6 @@
-//! One term of leadership: take a pod, decide, write the decision to the API.
+//! The scheduling loop of one leadership term, with its binding cycles and status writes.
 //!
-//! Owns: the loop and its requests. Must not know: how a decision is made. A newcomer's trap: the
-//! decision counts before it is written (the pod is assumed); if writing fails it is taken back.
+//! A pod is assumed on its node before the binding is written, and forgotten if that fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +38,7 @@ struct Term {
     binds: Arc<Semaphore>,
     status_writes: Arc<Semaphore>,
     preemptions: Semaphore,
-    /// Ends the writes that are under way.
+    /// Cancels the writes in flight.
     cut: Shutdown,
 }
 
@@ -50,10 +49,10 @@ const SCHEDULED: Happening = (EventType::Normal, "Scheduled", "Binding");
 const FAILED: Happening = (EventType::Warning, "FailedScheduling", "Scheduling");
 const PREEMPTED: Happening = (EventType::Normal, "Preempted", "Preempting");
 
-/// How long decisions may still be written when the term is over. The Lease leaves time for it.
+/// The grace period for writes in flight when the term ends. The Lease leaves time for it.
 const LAST_WRITES: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Places pods until `term` ends.
+/// Schedules pods until `term` ends.
 pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term: Shutdown) {
     let shared = Arc::new(Shared { config: options.config, ..Shared::default() });
     shared.state.lock().queue.delays = shared.config.backoff;
@@ -78,10 +77,10 @@ pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term:
         () = term.wait() => {}
         () = place_pods(&term_state) => {}
     }
-    // What was decided is written before the term ends, or is lost and decided again.
+    // Let pending bindings finish. Any that do not are scheduled again in the next term.
     let all = limits::BINDS_IN_FLIGHT_MAX as u32;
     let _ = tokio::time::timeout(LAST_WRITES, term_state.binds.acquire_many(all)).await;
-    // Whatever still hangs must not arrive beside the next leader's.
+    // A write that still hangs must not race with the next leader's.
     term_state.cut.trigger();
     metrics::pending((0, 0, 0));
 }
@@ -154,8 +153,8 @@ async fn next_pod(shared: &Shared) -> (Arc<PodInfo>, Attempt) {
     }
 }
 
-/// Decides and takes the decision into the picture, all under one lock. Nothing, if the pod was deleted
-/// since it was taken from the queue: nobody would take back what it is given.
+/// Schedules and assumes the pod under one lock. Returns `None` if it was deleted after it left the
+/// queue, since nothing would then release its resources.
 fn decide(
     shared: &Shared,
     pod: &Arc<PodInfo>,
@@ -170,7 +169,7 @@ fn decide(
     let decision = schedule::decide(pod, &mut state.cluster, advice, &mut rng::below);
     let node = decision.as_deref().ok().or(state.cluster.promised(&pod.uid));
     if nominated.is_some() && nominated.as_deref() != node {
-        // The room that was kept for it is free.
+        // The resources reserved by its nomination are free again.
         state.queue.notice(Event::PodRemoved, clock::now());
     }
     if let Err(refused) = &decision {
@@ -182,12 +181,12 @@ fn decide(
 // === impl Term ===
 
 impl Term {
-    /// The API object of a pod that waits, if it is still that one.
+    /// The API object of a pending pod, if its UID still matches.
     fn object(&self, pod: &PodInfo) -> Option<Arc<Pod>> {
         self.watched(pod)?.whole.clone()
     }
 
-    /// What the watch has of `pod`, if it is still that one.
+    /// The watch's entry for `pod`, if its UID still matches.
     fn watched(&self, pod: &PodInfo) -> Option<Arc<WatchedPod>> {
         let object = self.objects.pods.get(&pod.key)?;
         (object.metadata.uid.as_deref() == Some(pod.uid.as_str())).then_some(object)
@@ -228,7 +227,7 @@ impl Term {
         }
     }
 
-    /// An attempt ended in an error: the pod says so and is tried again after its backoff.
+    /// Reports a scheduling error on the pod and requeues it with backoff.
     async fn fail(&self, pod: &PodInfo, attempt: Attempt, message: String) {
         tracing::warn!(pod = %pod.key, error = message, "scheduling failed");
         metrics::attempted(&pod.profile.name, "error", attempt);
@@ -366,7 +365,7 @@ impl Term {
         if let Next::Preempt(plan) = &refused.next
             && let Ok(_preempts) = self.preemptions.acquire().await
         {
-            // Other pods' status is written while victims end.
+            // Do not hold up other pods' status writes while victims are deleted.
             drop(permit);
             self.make_room(pod, plan).await;
         }
@@ -379,7 +378,7 @@ impl Term {
         }
     }
 
-    /// Ends the victims of a preemption.
+    /// Deletes the victims of a preemption.
     async fn make_room(&self, pod: &PodInfo, plan: &Preemption) {
         for other in &plan.displaced {
             self.write_status(other, json!({"nominatedNodeName": null})).await;
@@ -403,7 +402,7 @@ impl Term {
                 if state.cluster.holds(&victim.uid) {
                     state.cluster.place(victim.clone(), &plan.node);
                 }
-                // Whoever waits for the room looks for other victims.
+                // Let the preemptor look for other victims.
                 state.queue.notice(Event::PodRemoved, clock::now());
                 drop(state);
                 self.shared.wake.notify_one();
@@ -464,7 +463,7 @@ fn says_so_already(pod: &Pod, reason: &str, message: &str) -> bool {
     })
 }
 
-/// The time the condition turned false: kept while it stays so.
+/// The `lastTransitionTime` of `PodScheduled`, which is kept while the condition stays false.
 fn transition_time(pod: &Pod) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::Time {
     scheduled_condition(pod)
         .filter(|condition| condition.status == "False")

@@ -1,7 +1,7 @@
-//! One decision: which node a pod goes to, or why it goes nowhere.
+//! One scheduling cycle: filters and scores nodes for a pod, and falls back to preemption.
 //!
-//! Owns: asking the plugins and choosing. Must not know: the queue, the API, time. A newcomer's trap:
-//! in large clusters the search ends once enough nodes are found; it then begins elsewhere next time.
+//! In a large cluster, filtering stops once enough nodes are feasible, and the next cycle starts at
+//! another node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,25 +15,25 @@ use crate::plugins::{dynamic_resources, node_volume_limits, scores_of, volume_bi
 use crate::pod::PodInfo;
 use crate::preemption::{self, NoRoom, Preemption, make_room};
 
-/// Why a pod goes nowhere for now.
+/// Why a pod is unschedulable.
 #[derive(Clone, Debug)]
 pub struct Unschedulable {
     /// The text of the event and of the condition, as kube-scheduler words it.
     pub message: String,
-    /// Who refused nodes: their events may change things.
+    /// The rejecting plugins, whose events may requeue the pod.
     pub plugins: PluginSet,
-    /// What happens with the pod meanwhile.
+    /// What happens to the pod next.
     pub next: Next,
 }
 
-/// What happens with a pod that goes nowhere.
+/// What happens to an unschedulable pod.
 #[derive(Clone, Debug)]
 pub enum Next {
-    /// It waits, for the node that was promised to it if there is one.
+    /// It waits, and keeps any nomination.
     Wait,
-    /// It waits, and no node is promised to it.
+    /// It waits, and its nomination is cleared.
     WaitAnywhere,
-    /// Others make room for it.
+    /// It preempts other pods.
     Preempt(Preemption),
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn propose(
     advice
 }
 
-/// Decides about `pod` and takes the decision into the picture: what comes of it counts at once.
+/// Schedules `pod` and records the result in the cache immediately.
 pub fn decide(
     pod: &Arc<PodInfo>,
     cluster: &mut Cluster,
@@ -86,7 +86,7 @@ pub fn decide(
     decision
 }
 
-/// Chooses a node for `pod`. `random(n)` draws a number below n, to choose among equals.
+/// Chooses a node for `pod`. `random(n)` draws a number below n, to break ties.
 fn schedule(
     pod: &PodInfo,
     cluster: &mut Cluster,
@@ -101,7 +101,7 @@ fn schedule(
         });
     }
     let mut check = Check::prepare(pod, cluster);
-    // The node that was cleared for it comes first.
+    // Try the nominated node first.
     if let Some(slot) = nominated(&mut check, cluster, advice) {
         return Ok(cluster.node(slot).name.clone());
     }
@@ -140,7 +140,7 @@ fn find_feasible(
     cluster: &mut Cluster,
     advice: Option<&Advice>,
 ) -> (Vec<Slot>, Vec<(Slot, Refusal)>) {
-    // A DaemonSet's pod names its node: the others need no look.
+    // A DaemonSet pod names its node, so the others need not be evaluated.
     let pod = check.pod;
     if let Some([name]) = pod.required_nodes.as_ref().and_then(|nodes| nodes.names()).as_deref()
         && let Some(slot) = cluster.find(name)
@@ -214,7 +214,7 @@ fn best(
     winners[random(winners.len() as u64) as usize]
 }
 
-/// Looks for pods that make room, and words the refusals as kube-scheduler does.
+/// Tries preemption, and builds kube-scheduler's message from the rejections.
 fn refuse(
     check: &mut Check<'_>,
     cluster: &Cluster,

@@ -7,17 +7,16 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::queue::Queue;
 
-/// What the loop and the watches share.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) state: Mutex<State>,
     pub(crate) wake: Notify,
-    /// Wakes those who wait for volumes.
+    /// Wakes binding cycles that wait for volumes or devices.
     pub(crate) storage_changed: Notify,
 }
 
-/// The picture and the queue, changed together.
+/// The cache and the queue, which are updated under one lock.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) cluster: Cluster,

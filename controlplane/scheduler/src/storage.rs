@@ -1,7 +1,7 @@
-//! Claims, volumes and classes as the scheduler sees them, and what it has decided about them.
+//! The scheduler's cache of storage objects, with its assumed volume bindings.
 //!
-//! Owns: what is reserved until the API has it. Must not know: which volume suits which claim. A volume
-//! that was promised to one pod's claim must not be promised to another's before the watch tells of it.
+//! A volume chosen for one claim stays reserved until the watch shows the binding, so that it is
+//! not chosen for another.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, Stor
 use kijabi_client::Key;
 use kijabi_client::volumes::{SELECTED_NODE, annotation, volume_of};
 
-/// What a pod's claims get on the node that was chosen for it.
+/// The volume decisions for a pod on its chosen node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reserved {
     /// The node.
     pub node: String,
-    /// Claims and the volumes that are there for them.
+    /// Claims and the existing volumes matched to them.
     pub volumes: Vec<(Key, String)>,
-    /// Claims for which somebody has to make a volume there.
+    /// Claims that need dynamic provisioning.
     pub new: Vec<Key>,
 }
 
-/// The picture of the cluster's storage.
+/// The cached storage objects.
 #[derive(Debug, Default)]
 pub struct Storage {
     /// All claims.
@@ -42,29 +42,29 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Keeps what was decided for a pod, until [`Self::settle`].
+    /// Assumes a pod's volume decisions until [`Self::settle`].
     pub fn reserve(&mut self, uid: &str, reserved: Option<Reserved>) {
         if let Some(reserved) = reserved {
             self.reserved.insert(uid.to_owned(), reserved);
         }
     }
 
-    /// The API has what was decided for a pod, or it is void.
+    /// Drops a pod's assumed decisions, once they are written or abandoned.
     pub fn settle(&mut self, uid: &str) {
         self.reserved.remove(uid);
     }
 
-    /// What was decided for a pod and is not in the API yet.
+    /// A pod's assumed decisions.
     pub fn reserved(&self, uid: &str) -> Option<&Reserved> {
         self.reserved.get(uid)
     }
 
-    /// Whether a volume was given to a claim a moment ago.
+    /// Whether a volume is assumed for some claim.
     pub fn is_taken(&self, volume: &str) -> bool {
         self.reserved.values().any(|one| one.volumes.iter().any(|(_, taken)| taken == volume))
     }
 
-    /// The node for which a claim gets a volume made.
+    /// The node selected for provisioning a claim.
     pub fn selected_node(&self, claim: &PersistentVolumeClaim) -> Option<String> {
         let key = Key::of(claim);
         let written = annotation(&claim.metadata, SELECTED_NODE).map(str::to_owned);

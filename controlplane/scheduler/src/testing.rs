@@ -1,4 +1,4 @@
-//! Short ways to write pods, nodes and clusters in tests.
+//! Test fixtures: pods, nodes and clusters.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ pub(crate) fn pod_object(name: &str, extra: Value) -> Pod {
     .unwrap()
 }
 
-/// A cluster and a fixed source of chance.
+/// A cluster and a seeded random number generator.
 pub(crate) struct World {
     pub(crate) cluster: Cluster,
     chance: u64,
@@ -77,7 +77,7 @@ impl World {
         self.decide(pod).map_err(|refused| refused.message)
     }
 
-    /// The same with all that is decided about a pod that goes nowhere.
+    /// Like `place`, but returns the full result for an unschedulable pod.
     pub(crate) fn decide(&mut self, pod: &Arc<PodInfo>) -> Result<String, Unschedulable> {
         decide(pod, &mut self.cluster, None, &mut |below| draw(&mut self.chance, below))
     }

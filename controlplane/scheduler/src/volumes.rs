@@ -1,7 +1,6 @@
-//! Gives a pod's claims the volumes that were chosen for them, before the pod is bound to its node.
+//! The PreBind of VolumeBinding: writes the chosen volumes and waits until the claims are bound.
 //!
-//! Owns: the writes, and waiting until the binder is done. Must not know: how volumes are chosen. A pod
-//! keeps its place on the node meanwhile; making a volume may take minutes.
+//! Provisioning may take minutes, during which the pod stays assumed on its node.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::pod::PodInfo;
 use crate::state::{Shared, State};
 use crate::storage::Reserved;
 
-/// A claim, and the version that it has or will have as soon as the watch has caught up.
+/// A claim, and the resource version that the watch must reach before it is checked.
 struct Asked {
     claim: Key,
     version: u64,
@@ -38,7 +37,7 @@ pub(crate) async fn bind(
     }
     let done = async {
         loop {
-            // Made before the look, so that no change is missed.
+            // Subscribe before checking, so that no change is missed.
             let changed = shared.storage_changed.notified();
             if is_done(&shared.state.lock(), pod, &asked, &reserved.node)? {
                 return Ok(());
@@ -63,7 +62,7 @@ fn claim_of(shared: &Shared, key: &Key) -> Result<PersistentVolumeClaim, String>
     Ok((*found).clone())
 }
 
-/// Says on a volume which claim it is for; the binder does the rest.
+/// Sets a volume's `claimRef`. The volume controller completes the binding.
 async fn give(
     client: &Client,
     shared: &Shared,
@@ -81,7 +80,7 @@ async fn give(
     Ok(Asked { claim: claim.clone(), version: 0, is_new: false })
 }
 
-/// Says on a claim for which node a volume is to be made.
+/// Annotates a claim with the selected node, which triggers provisioning.
 async fn select_node(
     client: &Client,
     shared: &Shared,
@@ -99,7 +98,7 @@ async fn select_node(
     Ok(Asked { claim: key.clone(), version: version_of(&claim), is_new: true })
 }
 
-/// Whether all claims have their volumes, and the pod can have them on the node.
+/// Whether all claims are bound to volumes that are accessible from the node.
 fn is_done(state: &State, pod: &PodInfo, asked: &[Asked], node: &str) -> Result<bool, String> {
     let cluster = &state.cluster;
     if !cluster.holds(&pod.uid) {

@@ -1,7 +1,7 @@
-//! Keeps the picture and the queue in step with what the API's watches tell.
+//! Event handlers that update the scheduler cache and queue from watches.
 //!
-//! Owns: translating changes of API objects. Must not know: how pods are placed. A newcomer's trap: a
-//! pod without a node that the picture holds is one we assumed; the watch has not caught up with us.
+//! A pod that is in the cache but has no `nodeName` is assumed: the watch has not seen its binding
+//! yet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,14 +132,14 @@ fn on_pod(shared: &Shared, change: &ObjectChange<WatchedPod>) {
         state.queue.notice_if(Event::PodPlaced, now, |pod, by| {
             hints::pod_placed(pod, by, &state.cluster, info)
         });
-        // Resized or relabelled: what it was before is gone.
+        // A resize or relabelling counts as removal of the old pod.
         if let Some(old) = old.filter(|old| matters && old.info.node_name.is_some()) {
             notice_removed(state, &old.info);
         }
     } else if info.terminating {
         state.queue.remove(uid);
         if state.cluster.release(uid) {
-            // What was kept for it is free.
+            // The resources reserved for it are free again.
             state.queue.notice(Event::PodRemoved, now);
         }
     } else if pod.is_ours && !state.cluster.holds(uid) {
@@ -155,7 +155,8 @@ fn notice_removed(State { cluster, queue }: &mut State, gone: &PodInfo) {
     });
 }
 
-/// What the API says of a pod's nominated node, if that is news: our own decisions are ahead of it.
+/// Applies `nominatedNodeName` only when it changes, since our own nominations are ahead of the
+/// watch.
 fn follow_promise(cluster: &mut Cluster, before: Option<&str>, info: &Arc<PodInfo>) {
     match &info.nominated {
         Some(node) if before != Some(node) => cluster.promise(info.clone(), node),
@@ -211,8 +212,7 @@ fn on_budget(shared: &Shared, change: &ObjectChange<PodDisruptionBudget>) {
     }
 }
 
-/// Keeps one kind of the picture's storage.
-/// Returns whether the kind has been listed.
+/// Mirrors one storage kind into the cache. The result reports whether it has synced.
 fn watch_storage<K>(
     name: &'static str,
     client: &Client,
@@ -280,7 +280,7 @@ mod tests {
         })
     }
 
-    /// Tells the pod's story version by version; after each, where it is: queued, placed or neither.
+    /// Feeds in each version of a pod, and returns its state after each: queued, placed or neither.
     fn told(versions: &[Value]) -> Vec<&'static str> {
         let (shared, cache) = (Arc::new(Shared::default()), Cache::new(&[]));
         let to = shared.clone();

@@ -1,7 +1,7 @@
-//! What the scheduler keeps of a watched pod: its identity and what the plugins ask of it.
+//! The compact form in which the scheduler caches watched pods.
 //!
-//! The whole object is kept only while the pod waits for a node, or for extenders. Most changes are a
-//! placed pod's reports on itself; those are recognised by a hash of the spec's text and not decoded.
+//! The full object is kept only while the pod is pending, or for extenders. Most changes are status
+//! updates of bound pods, which are recognised by a hash of the spec and not fully decoded.
 
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) struct WatchedPod {
 
 kijabi_client::stands_for_pods!(WatchedPod);
 
-/// Hashes of what decides where a pod fits.
+/// Hashes of the fields that affect scheduling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Demands {
     /// Of spec, labels and the names of generated claims.
@@ -102,7 +102,7 @@ fn hash(value: &impl Hash) -> u64 {
 }
 
 impl WatchedPod {
-    /// What is kept of a pod's JSON. `known` has what was kept of it before.
+    /// Decodes a pod's JSON, reusing its previous version from `known`.
     pub(crate) fn decode(
         text: &str,
         known: &Cache<Self>,
@@ -160,18 +160,18 @@ impl WatchedPod {
             && (self.info.terminating, self.is_over) == (terminating, is_over)
     }
 
-    /// Whether the change since `old` may matter to where pods fit.
+    /// Whether the change since `old` can affect scheduling.
     pub(crate) fn matters_since(&self, old: &Self) -> bool {
         self.demands.differ_from(old.demands)
     }
 
-    /// Whether a placed pod only reported on itself since `old`.
+    /// Whether the change since `old` is only a bound pod's status update.
     pub(crate) fn only_reports_since(&self, old: &Self) -> bool {
         old.is_placed_as(self.demands, self.info.terminating, self.is_over)
     }
 }
 
-/// Drops what only matters while a node is chosen for the pod, a third of its memory.
+/// Drops the fields needed only to schedule the pod, a third of its memory.
 fn forget_choice_of_node(pod: &mut PodInfo) {
     (pod.tolerations, pod.node_labels, pod.spreads) = Default::default();
     (pod.required_nodes, pod.preferred_nodes) = Default::default();

@@ -55,12 +55,12 @@ impl Component {
         register(self.registry(), IntCounterVec::new(Opts::new(name, help), labels))
     }
 
-    /// Registers a gauge of whole numbers.
+    /// Registers an integer gauge.
     pub fn gauge(self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
         register(self.registry(), IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
-    /// Registers a gauge of real numbers.
+    /// Registers a floating-point gauge.
     pub fn real_gauge(self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
         register(self.registry(), GaugeVec::new(Opts::new(name, help), labels))
     }

@@ -1,6 +1,4 @@
-//! What the kernel says of this process, under Prometheus' common names.
-//!
-//! It is read when it is asked for, so a scrape pays for it and no request does.
+//! Prometheus' standard `process_*` metrics, read from `/proc` at scrape time.
 
 use prometheus::{Counter, Gauge, IntCounter, IntGauge, Registry};
 
@@ -25,7 +23,7 @@ pub struct ProcessMetrics {
 // === impl ProcessMetrics ===
 
 impl ProcessMetrics {
-    /// Registers them.
+    /// Registers the collectors.
     pub fn new(registry: &Registry) -> Self {
         let whole = |name: &str, help: &str| register(registry, IntGauge::new(name, help));
         let real = |name: &str, help: &str| register(registry, Gauge::new(name, help));
@@ -78,7 +76,7 @@ impl ProcessMetrics {
     }
 }
 
-/// File descriptors in use, and how many may be.
+/// The number of open file descriptors, and their limit.
 pub fn descriptors() -> (i64, i64) {
     let used = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count() as i64);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
@@ -117,7 +115,7 @@ impl Seen {
 
     /// From `/proc/self/stat` and `/proc/stat`.
     fn read(stat: &str, boot: &str) -> Option<Self> {
-        // The name, in brackets, may hold anything.
+        // The command name, in parentheses, may contain any character.
         let (_, stat) = stat.rsplit_once(')')?;
         let field = |number: usize| stat.split_whitespace().nth(number - 3);
         let number = |n: usize| field(n).and_then(|field| field.parse::<i64>().ok());

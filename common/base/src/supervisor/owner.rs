@@ -25,7 +25,7 @@ pub struct Owner {
 /// Makes one run of a task. Boxed, so that supervision is compiled once and not for each task.
 type Start = Box<dyn FnMut(Shutdown) -> BoxFuture<'static, ()> + Send>;
 
-/// A task that has ended for good is not a failure any more.
+/// Clears a task's recorded failure when the task ends for good.
 struct Registered(Unit);
 
 impl Drop for Registered {
@@ -74,7 +74,7 @@ impl Owner {
         tasks::detach(task, async move { self.run(task, &shutdown, start).await })
     }
 
-    /// The same for a future that is simply dropped at the shutdown.
+    /// Like `spawn`, for a future that is dropped at shutdown.
     pub fn spawn_until<F: Future<Output = ()> + Send + 'static>(
         self,
         task: &'static str,

@@ -52,7 +52,7 @@ impl Identity {
         Self::new(certificates(chain)?, private_key(key)?)
     }
 
-    /// The same from files.
+    /// Loads both from PEM files.
     pub fn from_files(chain: &Path, key: &Path) -> Result<Self, Error> {
         let parsed = certificates(&read(chain)?).map_err(|error| error.in_file(chain))?;
         let private = private_key(&read(key)?).map_err(|error| error.in_file(key))?;
@@ -79,7 +79,7 @@ impl Identity {
     }
 }
 
-/// The cryptography of all TLS connections.
+/// The crypto provider of all TLS connections.
 pub fn provider() -> CryptoProvider {
     ecdsa::provider()
 }
@@ -112,7 +112,7 @@ pub fn client(
     client_of(trust.authorities()?, identity, protocols)
 }
 
-/// The same for a bundle of CAs that is decoded already.
+/// Like `client`, with a CA bundle that is already decoded.
 pub fn client_trusting(
     bundle: &[CertificateDer<'_>],
     identity: Option<Identity>,
@@ -176,7 +176,7 @@ pub fn server(
         .expect("the default cipher suites serve the default versions")
 }
 
-/// The same with a choice of cipher suites and versions.
+/// Like `server`, with a choice of cipher suites and versions.
 pub fn restricted_server(
     (provider, versions): (CryptoProvider, &[&'static SupportedProtocolVersion]),
     certificates: Arc<dyn ResolvesServerCert>,

@@ -1,4 +1,4 @@
-//! Which certificates of servers a client accepts.
+//! The root CAs against which a client verifies servers.
 
 use std::sync::{Arc, LazyLock};
 
@@ -20,7 +20,7 @@ pub enum Trust<'a> {
     Bundle(&'a [u8]),
     /// One of the system's CAs as they are now, or of those in this PEM text, which may be empty.
     SystemAnd(&'a [u8]),
-    /// Nobody: the connection is encrypted but not authenticated.
+    /// No verification: the connection is encrypted but not authenticated.
     Anyone,
 }
 

@@ -1,4 +1,4 @@
-//! rustls' verifiers of servers and of clients, which go by [`crate::x509`].
+//! Server and client certificate verifiers for rustls, built on [`crate::x509`].
 
 use std::sync::{Arc, LazyLock};
 
@@ -65,7 +65,7 @@ impl ServerCertVerifier for Servers {
     }
 }
 
-/// A client may come without a certificate.
+/// Client certificates are optional.
 #[derive(Debug)]
 pub(super) struct Clients(pub(super) Authorities);
 

@@ -1,7 +1,7 @@
-//! A set of CAs, and which certificates count because of it.
+//! A pool of trusted CAs, and chain verification against it.
 //!
-//! Chains are built by the rules of Go's `crypto/x509`. webpki only checks their signatures: it refuses
-//! many certificates that work with etcd and Kubernetes.
+//! Chains are built by the rules of Go's `crypto/x509`. webpki only checks their signatures: it
+//! refuses many certificates that work with etcd and Kubernetes.
 
 use std::cell::Cell;
 
@@ -18,10 +18,10 @@ use super::issuer::Issuer;
 use super::purpose::{Purpose, Terms};
 use super::{keys, names, policies};
 
-/// Signatures that are checked for one certificate, as in Go and webpki: whoever shows it chooses
-/// what stands between it and the authority.
+/// The limit on signature checks per verification, as in Go and webpki. The peer chooses the
+/// intermediates.
 const SIGNATURES_MAX: usize = 100;
-/// Certificates between the one at the end and the authority.
+/// The most intermediates in a chain.
 const BETWEEN_MAX: usize = 6;
 
 /// Why a certificate cannot be trusted.
@@ -35,10 +35,10 @@ pub enum Unusable {
     Unsupported(String),
 }
 
-/// Who is trusted.
+/// A pool of trusted certificates.
 #[derive(Debug, Default)]
 pub struct Authorities {
-    /// All of them. Whoever has the key of one is trusted, whether it may sign others or not.
+    /// Each is also accepted as a leaf, whether or not it is a CA.
     trusted: Vec<CertificateDer<'static>>,
     /// Those that may sign.
     issuers: Vec<Issuer>,
@@ -48,7 +48,7 @@ pub struct Authorities {
 // === impl Authorities ===
 
 impl Authorities {
-    /// Trusts one more certificate.
+    /// Adds a certificate to the pool.
     pub fn trust(&mut self, certificate: &CertificateDer<'_>) -> Result<(), Unusable> {
         let wrong = |error: PkiError| Unusable::Malformed(error.to_string());
         let (_, parsed) = X509Certificate::from_der(certificate)
@@ -68,18 +68,18 @@ impl Authorities {
         Ok(())
     }
 
-    /// Whether nobody is trusted.
+    /// Whether the pool is empty.
     pub fn is_empty(&self) -> bool {
         self.trusted.is_empty()
     }
 
-    /// What clients are told to choose their certificates by.
+    /// The CA names that a server advertises when it requests a client certificate.
     pub fn subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
 
-    /// Whether a certificate is good for a purpose now, and somebody who is trusted says so. `others`
-    /// came with it.
+    /// Verifies a certificate's validity, key usage and chain to the pool. `others` are the
+    /// intermediates that the peer sent.
     pub fn check(
         &self,
         certificate: &CertificateDer<'_>,

@@ -1,7 +1,7 @@
-//! The extensions by which a chain is judged as a whole: names, name constraints and policies.
+//! The extensions that apply to a whole chain: names, name constraints and policies.
 //!
-//! They are read from their DER here, because x509-parser skips a list of constraints that it cannot
-//! parse, which would lift them.
+//! They are read from their DER here, because x509-parser skips a list of constraints that it
+//! cannot parse, which would lift them.
 
 use std::collections::BTreeSet;
 

@@ -100,7 +100,7 @@ impl Draw {
         all
     }
 
-    /// A chain varies one theme, or nearly all would be refused.
+    /// Each chain varies one feature; otherwise nearly all would be rejected.
     fn certificate(&mut self, theme: usize, level: usize, is_leaf: bool) -> CertificateParams {
         let (mut params, mut all) = (CertificateParams::default(), Vec::new());
         params.distinguished_name.push(DnType::CommonName, level.to_string());

@@ -1,6 +1,4 @@
-//! A certificate that signs others.
-//!
-//! Owns: whether it may, and whether a signature is its own. Must not know: who trusts it.
+//! Checks on an issuing certificate: CA constraints, path length and signatures.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{SubjectPublicKeyInfoDer, UnixTime};
@@ -12,13 +10,13 @@ use x509_parser::x509::X509Version;
 use super::extensions::Extensions;
 use super::purpose::{Purpose, Terms};
 
-/// Who signs.
+/// A CA certificate.
 #[derive(Debug)]
 pub(super) struct Issuer {
     pub(super) subject: Vec<u8>,
     key: SubjectPublicKeyInfoDer<'static>,
     terms: Terms,
-    /// How many others may stand between it and the certificate at the end.
+    /// The path length constraint.
     below_max: Option<u32>,
     pub(super) extensions: Extensions,
 }
@@ -26,8 +24,8 @@ pub(super) struct Issuer {
 // === impl Issuer ===
 
 impl Issuer {
-    /// `None` if the certificate is none that may sign others. One of X.509 version 1 cannot say
-    /// so, which is why it may only if it is trusted.
+    /// `None` if the certificate is not a CA. X.509 version 1 has no basic constraints, so such a
+    /// certificate may sign only if it is a trusted root.
     pub(super) fn of(
         certificate: &X509Certificate<'_>,
         is_trusted: bool,
@@ -52,7 +50,7 @@ impl Issuer {
         }))
     }
 
-    /// Whether it may stand above a certificate, with `between` others between the two.
+    /// Checks that it may appear in a chain with `between` intermediates below it.
     pub(super) fn permits(
         &self,
         purpose: Purpose,
@@ -84,7 +82,7 @@ impl Issuer {
         let fitting = algorithms.all.iter().filter(|known| *known.signature_alg_id() == *algorithm);
         for known in fitting {
             match key.verify_signature(*known, signed.as_ref(), &signature.data) {
-                // An algorithm stands there once for each kind of key.
+                // An algorithm is listed once per key type.
                 Err(PkiError::UnsupportedSignatureAlgorithmForPublicKeyContext(_)) => {}
                 checked => return checked,
             }
@@ -97,7 +95,7 @@ impl Issuer {
     }
 }
 
-/// What a certificate says that it is signed with: the content of its second field.
+/// A certificate's `signatureAlgorithm`, the content of its second field.
 pub fn algorithm(certificate: &[u8]) -> Option<&[u8]> {
     let (_, whole) = Any::from_der(certificate).ok()?;
     let (rest, _signed) = Any::from_der(whole.data).ok()?;

@@ -1,7 +1,6 @@
-//! Which public keys can be used here.
+//! The supported types and sizes of public keys.
 //!
-//! Owns: the reasons why one cannot. A newcomer's trap: ring makes signatures with RSA keys of 4096
-//! bits at most, but checks those of larger ones.
+//! ring signs with RSA keys of at most 4096 bits, but verifies with larger ones.
 // Differs from etcd: RSA keys below 2048 bits are refused, at the start.
 
 use x509_parser::public_key::PublicKey;
@@ -14,7 +13,7 @@ const ED25519: &str = "1.3.101.112";
 const P256: &str = "1.2.840.10045.3.1.7";
 const P384: &str = "1.3.132.0.34";
 const P521: &str = "1.3.132.0.35";
-/// Curves by the names that people know.
+/// The common names of unsupported curves.
 const OTHER_CURVES: &[(&str, &str)] = &[("1.3.132.0.33", "P-224"), ("1.3.132.0.10", "secp256k1")];
 
 /// Why a key cannot be used, if it cannot.

@@ -1,7 +1,6 @@
-//! What a certificate is shown for, and whether it is good for that at this time.
+//! Checks a certificate's validity period and extended key usages.
 //!
-//! Owns: validity and extended key usages. Must not know: who signed. A newcomer's trap: a
-//! certificate without usages is good for all of them.
+//! A certificate without extended key usages is valid for every purpose.
 
 use std::time::Duration;
 
@@ -13,12 +12,12 @@ use webpki::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::OID_X509_EXT_EXTENDED_KEY_USAGE;
 
-/// Whose certificate it is.
+/// The extended key usage that a certificate is verified for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// A TLS server's.
+    /// TLS server authentication.
     Server,
-    /// A TLS client's.
+    /// TLS client authentication.
     Client,
 }
 
@@ -61,12 +60,12 @@ impl ExtendedKeyUsageValidator for Purpose {
     }
 }
 
-/// When and for what a certificate is good.
+/// A certificate's validity period and extended key usages.
 #[derive(Debug)]
 pub(super) struct Terms {
     not_before: u64,
     not_after: u64,
-    /// For servers, for clients; `None` = for everything.
+    /// Whether server and client authentication are allowed; `None` if unrestricted.
     usages: Option<(bool, bool)>,
 }
 
@@ -75,7 +74,7 @@ pub(super) struct Terms {
 impl Terms {
     pub(super) fn of(certificate: &X509Certificate<'_>) -> Result<Self, PkiError> {
         let validity = certificate.validity();
-        // What was before 1970 is past in any case.
+        // Times before 1970 are in the past either way.
         let seconds = |at: i64| u64::try_from(at).unwrap_or_default();
         let usages = certificate.extended_key_usage().map_err(|_| PkiError::BadDer)?;
         // Go reads an empty list of usages as none.
@@ -102,7 +101,6 @@ impl Terms {
         if fits { Ok(()) } else { Err(purpose.refused(Vec::new())) }
     }
 
-    /// Whether it is good for anything now.
     fn check_time(&self, time: UnixTime) -> Result<(), PkiError> {
         let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
         if time.as_secs() < self.not_before {

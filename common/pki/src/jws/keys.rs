@@ -1,7 +1,4 @@
-//! The keys that sign tokens and check them.
-//!
-//! Owns: algorithms, and reading keys from PEM. Must not know: what is signed. A newcomer's trap:
-//! a public key alone checks tokens but signs none.
+//! JWS algorithms, and the keys that sign and verify tokens. A public key alone can only verify.
 
 use p521::ecdsa::signature::{Signer as _, Verifier as _};
 use p521::pkcs8::DecodePrivateKey as _;
@@ -18,18 +15,18 @@ use yasna::models::ObjectIdentifier;
 /// Why keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// None is given.
+    /// No key was given.
     #[error("missing key data")]
     Missing,
-    /// The public key is not that of the private one.
+    /// The public key does not match the private key.
     #[error("public and private keys don't match")]
     Mismatch,
-    /// A key cannot be read, or the algorithm does not take it.
+    /// A key does not parse, or does not fit the algorithm.
     #[error("{0}")]
     Unusable(String),
 }
 
-/// What ring needs of an algorithm.
+/// ring's parameters for an algorithm.
 #[derive(Clone, Copy)]
 enum KeyType {
     Hmac(hmac::Algorithm),
@@ -43,14 +40,13 @@ enum KeyType {
     Ed,
 }
 
-/// How tokens are signed.
+/// A JWS signature algorithm.
 #[derive(Clone, Copy)]
 pub struct Algorithm {
     name: &'static str,
     kind: KeyType,
 }
 
-/// By their names in a token's header.
 static ALGORITHMS: [Algorithm; 13] = [
     Algorithm { name: "HS256", kind: KeyType::Hmac(hmac::HMAC_SHA256) },
     Algorithm { name: "HS384", kind: KeyType::Hmac(hmac::HMAC_SHA384) },
@@ -98,13 +94,13 @@ static ALGORITHMS: [Algorithm; 13] = [
 ];
 
 impl Algorithm {
-    /// The one with this name in a header.
+    /// Looks up an algorithm by its `alg` name.
     pub fn named(name: &str) -> Result<Self, KeyError> {
         let found = ALGORITHMS.iter().find(|algorithm| algorithm.name == name);
         found.copied().ok_or_else(|| bad(format!("sign-method {name:?} is not supported")))
     }
 
-    /// Its name in a header.
+    /// Its `alg` name.
     pub fn name(self) -> &'static str {
         self.name
     }
@@ -116,7 +112,6 @@ impl std::fmt::Debug for Algorithm {
     }
 }
 
-/// A private key.
 enum Private {
     Rsa(RsaKeyPair, &'static dyn signature::RsaEncoding),
     Ecdsa(EcdsaKeyPair),
@@ -124,11 +119,11 @@ enum Private {
     Ed(Ed25519KeyPair),
 }
 
-/// What tokens are signed and checked with.
+/// The keys that sign and verify tokens.
 pub struct Keys {
     algorithm: Algorithm,
     private: Option<Private>,
-    /// The public key as a certificate has it; of HMAC the secret.
+    /// The raw public key, or the HMAC secret.
     public: Vec<u8>,
 }
 
@@ -161,7 +156,7 @@ impl Keys {
         Ok(Self { algorithm, private, public })
     }
 
-    /// A public key as a certificate has it. `None` for HMAC, which would take it for a secret.
+    /// A raw public key, as in a certificate. `None` for HMAC, which would use it as the secret.
     pub fn public(algorithm: Algorithm, raw: &[u8]) -> Option<Self> {
         let is_shared = matches!(algorithm.kind, KeyType::Hmac(_));
         (!is_shared).then(|| Self { algorithm, private: None, public: raw.to_vec() })
@@ -178,7 +173,7 @@ impl Keys {
         Self::public(algorithm, &public).filter(|_| matches!(algorithm.kind, KeyType::Rsa(..)))
     }
 
-    /// What they sign and check with.
+    /// The algorithm of these keys.
     pub fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
@@ -192,7 +187,6 @@ impl Keys {
         self.private.as_ref()?.sign(message)
     }
 
-    /// Whether a signature is of that message.
     pub(super) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         let algorithm: &'static dyn signature::VerificationAlgorithm = match self.algorithm.kind {
             KeyType::Hmac(kind) => {
@@ -245,7 +239,7 @@ fn bad(why: String) -> KeyError {
     KeyError::Unusable(why)
 }
 
-/// The one object in a PEM file, and what it is.
+/// The label and contents of the single block in a PEM file.
 fn read_pem(pem: &[u8]) -> Result<(String, Vec<u8>), KeyError> {
     let (_, pem) = parse_x509_pem(pem).map_err(|error| bad(format!("a key's PEM: {error}")))?;
     Ok((pem.label, pem.contents))
@@ -328,7 +322,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys as operators make them.
+    /// Generates keys with openssl, as operators do.
     fn openssl(dir: &std::path::Path, arguments: &str) -> Vec<u8> {
         let out = dir.join("out.pem");
         let mut words = arguments.split_whitespace();

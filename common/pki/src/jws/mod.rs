@@ -1,7 +1,7 @@
 //! JSON Web Signatures in compact form (RFC 7515): the store's tokens, those of service accounts
 //! and those of OIDC issuers.
 //!
-//! The algorithm is the key's, never the token's. What the claims mean is the caller's affair.
+//! The algorithm is the key's, never the token's. The caller validates the claims.
 
 mod keys;
 
@@ -22,7 +22,7 @@ pub struct Token<'a> {
 }
 
 impl<'a> Token<'a> {
-    /// `None` if the text is no token.
+    /// `None` if the text is malformed.
     pub fn parse(text: &'a str) -> Option<Self> {
         let (message, signature) = text.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
@@ -36,7 +36,7 @@ impl<'a> Token<'a> {
             && keys.verify(self.message.as_bytes(), &self.signature)
     }
 
-    /// What it claims, whoever has signed it.
+    /// The claims, without verifying the signature.
     pub fn claims(&self) -> Option<Value> {
         decode(self.claims)
     }

@@ -1,6 +1,4 @@
-//! `authorizer`: whether somebody may do something.
-//!
-//! Owns: how such a question is put together. Who may do what is answered by whoever evaluates.
+//! The `authorizer` library. It builds authorization checks, which the caller decides.
 
 use std::sync::Arc;
 
@@ -35,20 +33,20 @@ pub(super) const TABLE: &[Definition] = &[
     ("error", about, &[("decision.() string", One)]),
 ];
 
-/// Answers such questions.
+/// Decides authorization checks.
 pub trait Authorizer: std::fmt::Debug + Sync {
-    /// Whether it may be done.
+    /// Authorizes one request.
     fn decide(&self, question: &Question) -> Decision;
 }
 
-/// What somebody wants to do.
+/// The attributes of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Question {
-    /// Namespace and name of a service account, if it is not the one who made the request.
+    /// The namespace and name of a service account to check instead of the requesting user.
     pub service_account: Option<(String, String)>,
-    /// What to do.
+    /// The verb.
     pub verb: String,
-    /// A path that is no resource, or empty.
+    /// The path of a non-resource request, or empty.
     pub path: String,
     /// The API group.
     pub group: String,
@@ -62,18 +60,18 @@ pub struct Question {
     pub name: String,
 }
 
-/// The answer.
+/// The result of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// Whether it may be done.
+    /// Whether the request is allowed.
     pub is_allowed: bool,
-    /// Why.
+    /// The authorizer's reason.
     pub reason: String,
-    /// What went wrong, or empty.
+    /// The authorizer's error, or empty.
     pub error: String,
 }
 
-/// A question that is being put together.
+/// An authorization check under construction.
 #[derive(Clone, Debug)]
 pub struct Access<'a> {
     authorizer: &'a dyn Authorizer,
@@ -112,7 +110,7 @@ impl<'a> Access<'a> {
         }
     }
 
-    /// The same with more said.
+    /// A copy at `stage`, with `change` applied.
     fn with(&self, stage: Stage, change: impl FnOnce(&mut Question)) -> Value<'a> {
         let mut next = Self { stage, ..self.clone() };
         change(&mut next.question);
@@ -164,7 +162,7 @@ fn detail<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         "subresource" => question.subresource = text.to_string(),
         "namespace" => question.namespace = text.to_string(),
         "name" => question.name = text.to_string(),
-        // Rights do not depend on selectors, so these change nothing.
+        // Authorization ignores selectors, so these have no effect.
         _ => {}
     }))
 }

@@ -1,6 +1,4 @@
-//! Conversions between types, and the fields of times.
-//!
-//! Owns: what each type can become, and numbers as Go writes them.
+//! Type conversions and timestamp accessors. Numbers are formatted as in Go.
 
 use super::super::cost::Cost::{One, Rewrite, ToBytes, ToText};
 use super::super::functions::{Context, Definition};
@@ -86,7 +84,7 @@ const DATE: Overloads = &[("timestamp.() int", One), ("timestamp.(string) int", 
 const TIME: Overloads =
     &[("timestamp.() int", One), ("timestamp.(string) int", One), ("duration.() int", One)];
 
-/// Whether a function only changes a value's type, so that it can be done beforehand.
+/// Whether a function is a type conversion, which can be constant-folded.
 pub(in super::super) fn is_conversion(function: &str) -> bool {
     matches!(
         function,
@@ -221,7 +219,7 @@ fn to_text<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     text_of(value).map(Value::from).ok_or_else(Fault::no_overload)
 }
 
-/// The text of a single value that is none itself.
+/// The string form of a non-string scalar.
 pub(super) fn text_of(value: &Value<'_>) -> Option<String> {
     Some(match value {
         Value::Null => "null".into(),
@@ -286,7 +284,7 @@ fn time_part<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(Value::Int(part))
 }
 
-/// A key as a part of a path in a JSON patch.
+/// `jsonpatch.escapeKey`: escapes a key for use in a JSON patch path.
 fn escape_key<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Text(key)] = args else { return Err(Fault::no_overload()) };
     context.meter.work(key.len() * 2)?;

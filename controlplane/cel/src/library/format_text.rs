@@ -1,6 +1,4 @@
-//! `'%s of %d'.format([…])`.
-//!
-//! Owns: what each clause takes and writes. The checker asks the same of constant formats beforehand.
+//! String formatting: `'%s of %d'.format([…])`. Constant formats are also checked at compile time.
 
 use std::fmt::Write as _;
 
@@ -15,19 +13,19 @@ use kijabi_model::field::go_quoted;
 pub(super) const TABLE: &[Definition] =
     &[("format", format, &[("string.(list(dyn)) string", Format)])];
 
-/// Digits behind the point unless the clause says otherwise.
+/// The default precision.
 const DIGITS: usize = 6;
 
-/// A part of a format.
+/// A piece of a format string.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(in super::super) enum Clause<'t> {
     Plain(&'t str),
-    /// The letter of a clause for the next argument, and its digits behind the point.
+    /// The verb and precision for the next argument.
     Value(char, usize),
 }
 
 impl Clause<'_> {
-    /// What is wrong with a type of argument here, if it is known to be wrong.
+    /// The error for an argument type that the verb is known not to accept.
     pub(in super::super) fn objection(letter: char, kind: &str) -> Option<String> {
         let is_fine = |all: &[&str]| all.contains(&kind) || kind == "dyn";
         let text = match letter {
@@ -51,7 +49,7 @@ impl Clause<'_> {
     }
 }
 
-/// The parts of a format, up to the first that is wrong.
+/// Parses a format string, stopping at the first error.
 pub(in super::super) fn clauses(
     format: &str,
 ) -> impl Iterator<Item = Result<Clause<'_>, String>> + '_ {
@@ -187,7 +185,7 @@ fn odd(number: f64) -> Option<String> {
     number.is_infinite().then(|| if number > 0.0 { "∞".into() } else { "-∞".into() })
 }
 
-/// A number with commas between thousands, as it is written in English.
+/// Fixed-point notation with commas as thousands separators.
 fn fixed(number: f64, digits: usize) -> String {
     if let Some(odd) = odd(number) {
         return odd;
@@ -204,7 +202,7 @@ fn fixed(number: f64, digits: usize) -> String {
     out + fraction
 }
 
-/// A number with its exponent raised.
+/// Scientific notation with a superscript exponent.
 fn scientific(number: f64, digits: usize) -> String {
     if let Some(odd) = odd(number) {
         // cel-go passes the precision on as a width.
@@ -247,7 +245,7 @@ fn plain(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), F
     Ok(())
 }
 
-/// What a value is written as inside of lists and maps.
+/// Formats a value nested in a list or map.
 fn inner(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), Fault> {
     let before = out.len();
     match value {

@@ -1,6 +1,4 @@
 //! Kubernetes' named formats, such as `format.dns1123Label()`.
-//!
-//! Owns: which there are, and what each says of a text.
 
 use super::super::cost::Cost::{One, Validate};
 use super::super::functions::{Context, Definition};
@@ -11,15 +9,15 @@ use super::url::Url;
 use kijabi_model::name;
 use kijabi_model::structural::format::matches;
 
-/// A format.
+/// A named format.
 pub struct Format {
-    /// What the format calls itself.
+    /// The display name.
     pub(in super::super) name: &'static str,
-    /// By which it is asked for.
+    /// The name in expressions.
     key: &'static str,
-    /// What is wrong with a text.
+    /// Returns the validation messages for a string.
     check: fn(&str) -> Vec<String>,
-    /// How long a pattern for it would be, from which the cost follows.
+    /// The length of an equivalent regular expression, which determines the cost.
     pub(in super::super) pattern_length: u64,
 }
 

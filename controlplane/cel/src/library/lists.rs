@@ -1,6 +1,4 @@
-//! Functions on lists, and on lists as sets.
-//!
-//! Owns: sorting, cutting, sums, and which items two lists share.
+//! The list and set libraries: sorting, slicing, sums and set comparisons.
 
 use super::super::collection::List;
 use super::super::cost::Cost::{self, Flatten, NewList, One, Range, Sets, Slice, Sort, Traverse};
@@ -42,7 +40,7 @@ pub(super) const TABLE: &[Definition] = &[
     ("sets.equivalent", sets, &[("(list(T), list(T)) bool", Sets(2))]),
 ];
 
-/// One overload for each type whose values have an order.
+/// One overload for each comparable type.
 macro_rules! each {
     ($name:ident, $cost:expr, $before:literal, $after:literal) => {
         each!($name, $cost, $before, $after, "");
@@ -172,7 +170,7 @@ fn flatten<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         _ => return Err(Fault::no_overload()),
     };
     let mut all = items(context.meter, args.first())?;
-    // Each round takes one level away, as long as there is one.
+    // Each pass removes one level of nesting.
     for _ in 0..depth {
         if !all.iter().any(|item| matches!(item, Value::List(_))) {
             break;
@@ -196,7 +194,7 @@ fn sort<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     if keys.iter().any(|key| key.type_name() != keys[0].type_name()) {
         return Err(Fault::new("list elements must have the same type"));
     }
-    // What has no order, such as NaN, would make the sort panic.
+    // An unordered value such as NaN would make the sort panic.
     if let Some(why) = keys.iter().find_map(|key| key.compare(key).err()) {
         return Err(why);
     }

@@ -1,6 +1,4 @@
-//! The functions of the language and of Kubernetes' libraries.
-//!
-//! Owns: one file a library, each with the table of its functions.
+//! CEL's standard functions and Kubernetes' libraries, one file per library.
 
 pub(super) mod access;
 mod convert;
@@ -21,7 +19,7 @@ pub(super) use operators::append;
 
 use super::functions::Definition;
 
-/// All tables. A function stands in one of them only.
+/// All function tables. Each function name appears in exactly one.
 pub(super) const TABLES: [&[Definition]; 12] = [
     operators::TABLE,
     convert::TABLE,

@@ -1,6 +1,4 @@
-//! IP addresses and networks.
-//!
-//! Owns: which texts are one, and what is asked of them.
+//! The IP address and CIDR libraries.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,6 +1,4 @@
-//! Operators on numbers, texts, times and collections.
-//!
-//! Owns: their results, with the errors of numbers that become too large.
+//! Operators on numbers, strings, timestamps and collections. Integer overflow is an error.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -13,7 +11,7 @@ use super::super::meter::{Fault, Meter};
 use super::super::value::{Outcome, Text, Value};
 
 pub(super) const TABLE: &[Definition] = &[
-    // These are evaluated in their own ways, since they do not need all of their arguments.
+    // These short-circuit, so the interpreter evaluates them itself.
     ("_?_:_", never, &[("(bool, A, A) A", Choice)]),
     ("_&&_", never, &[("(bool, bool) bool", Logic)]),
     ("_||_", never, &[("(bool, bool) bool", Logic)]),
@@ -154,7 +152,7 @@ fn fits<'a>(result: Option<Value<'a>>, what: &'static str) -> Outcome<'a> {
 const INT: &str = "integer overflow";
 const UINT: &str = "unsigned integer overflow";
 
-/// `add` on what [`TABLE`] says of it, and on nothing else.
+/// `+`, for exactly the overloads in [`TABLE`].
 fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [one, other] = args else { return Err(Fault::no_overload()) };
     match (one, other) {
@@ -183,7 +181,7 @@ fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-/// A list with another behind it. One that nobody else holds grows in its place.
+/// Concatenates two lists, in place if the first is not shared.
 pub(in super::super) fn append<'a>(
     list: List<'a>,
     other: &Value<'a>,
@@ -293,12 +291,12 @@ fn insert<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-/// A text that was made.
+/// An owned string value.
 pub(super) fn made<'a>(text: &str) -> Value<'a> {
     Value::Text(Text::Made(Arc::from(text)))
 }
 
-/// The least or the greatest first.
+/// Whether `order` favours the first value: less for a minimum, greater for a maximum.
 pub(super) fn is_before(order: Ordering, function: &str) -> bool {
     if function == "min" { order.is_lt() } else { order.is_gt() }
 }

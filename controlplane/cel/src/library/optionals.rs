@@ -1,7 +1,4 @@
-//! Values that may be missing.
-//!
-//! Owns: making them and taking them apart. `or` and `orValue` are evaluated elsewhere, since they look
-//! at their second argument only if they need it.
+//! Optional values. `or` and `orValue` short-circuit, so the interpreter evaluates them itself.
 
 use super::super::cost::Cost::One;
 use super::super::functions::{Context, Definition};

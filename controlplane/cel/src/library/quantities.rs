@@ -1,6 +1,4 @@
-//! Kubernetes' quantities, and comparisons that versions share with them.
-//!
-//! Owns: their functions; what a quantity is stands in `quantity.rs`.
+//! The quantity library, and the comparison functions that it shares with semantic versions.
 
 use std::sync::Arc;
 

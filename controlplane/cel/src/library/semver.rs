@@ -1,6 +1,4 @@
-//! Semantic versions.
-//!
-//! Owns: reading them and their order.
+//! The semver library: parsing and precedence.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -18,7 +16,7 @@ pub(super) const TABLE: &[Definition] = &[
     ("patch", number, &[("semver.() int", One)]),
 ];
 
-/// A version.
+/// A semantic version.
 #[derive(Clone, Debug)]
 pub struct Version {
     numbers: [u64; 3],
@@ -53,7 +51,7 @@ impl Version {
         })
     }
 
-    /// Reads also `v1.2` and `01.2.3`.
+    /// Also accepts `v1.2` and `01.2.3`.
     fn parse_tolerant(text: &str) -> Result<Self, String> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<String> = text.splitn(3, '.').map(str::to_owned).collect();
@@ -105,7 +103,7 @@ fn part(name: &str, text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("strconv.ParseUint: parsing {text:?}: value out of range"))
 }
 
-/// Numbers come before words and count as such.
+/// Numeric pre-release identifiers compare as numbers, and sort before alphanumeric ones.
 fn pre_order(one: &str, other: &str) -> Ordering {
     match (is_number(one), is_number(other)) {
         (true, true) => one.len().cmp(&other.len()).then_with(|| one.cmp(other)),

@@ -1,6 +1,4 @@
-//! Functions on texts.
-//!
-//! Owns: searching, cutting, joining and patterns. Places in a text count letters, not bytes.
+//! The string and regular expression libraries. Indexes count characters, not bytes.
 
 use regex::Regex;
 
@@ -80,7 +78,7 @@ fn test<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }))
 }
 
-/// Does something with the pattern, which was compiled beforehand if it was known.
+/// Uses the precompiled regular expression if there is one, and compiles it otherwise.
 fn with_pattern<T>(
     context: &mut Context<'_>,
     pattern: &str,
@@ -129,7 +127,7 @@ fn char_at<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-/// Where something is in a text or in a list, from the start or from the end.
+/// `indexOf` and `lastIndexOf`, for strings and lists.
 fn index_of<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let is_last = context.function == "lastIndexOf";
     let (text, part, from) = match args {
@@ -163,7 +161,7 @@ fn index_of<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
     let byte_of = |letter: usize| text.char_indices().nth(letter).map_or(text.len(), |(at, _)| at);
     let found = if is_last {
-        // The last place may be the start of what is looked for.
+        // A match may begin at the offset and extend beyond it.
         let end = (byte_of(from) + part.len()).min(text.len());
         let end = (0..=end).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text[..end].rfind(&**part)
@@ -218,7 +216,7 @@ fn split<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     if !separator.is_empty() {
         return Ok(text.splitn(most, &**separator).map(made).collect::<Vec<_>>().into());
     }
-    // Without a separator each letter is a part, and the last one has what is left.
+    // An empty separator splits into characters; the last part takes the remainder.
     let mut parts = Vec::new();
     let mut rest = &**text;
     while let Some(letter) = rest.chars().next() {

@@ -1,6 +1,4 @@
-//! URLs, as Go reads them.
-//!
-//! Owns: which texts are one, and their parts.
+//! The URL library, which parses as Go's `net/url` does.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -29,12 +27,12 @@ pub struct Url {
     host: String,
     path: String,
     query: String,
-    /// What came in, which tells URLs apart.
+    /// The original string, by which URLs are compared.
     text: String,
 }
 
 impl Url {
-    /// Reads a URL, or says why Go would not.
+    /// Parses a URL. Errors have Go's messages.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let failed = |why: String| format!("parse {text:?}: {why}");
         if text.is_empty() {
@@ -113,7 +111,7 @@ fn check_host(host: &str) -> Result<(), String> {
     }
 }
 
-/// The text without percent signs. In queries, a plus is a space.
+/// Percent-decodes a string. In a query, `+` is a space.
 fn unescaped(text: &str, is_query: bool) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -136,7 +134,7 @@ fn unescaped(text: &str, is_query: bool) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The path with percent signs for what may not stand in one.
+/// Percent-encodes a path.
 fn escaped(path: &str) -> String {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~!$&'()*+,;=:@/[]%".contains(&byte);
     if path.bytes().all(fits) {

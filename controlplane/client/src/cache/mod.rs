@@ -1,7 +1,7 @@
-//! A set of API objects kept up to date by a watch, with indexes, and subscribers told of changes.
+//! An informer cache: API objects kept current by a watch, with indexes and change handlers.
 //!
-//! Owns: the local copy. Must not know: why anyone wants it. A newcomer's trap: subscribers run on
-//! the watch's own task, in order, after the copy changed; they must only note keys, never wait.
+//! Handlers run in order on the watch's task, after the cache is updated. They must not block, and
+//! should only enqueue keys.
 
 mod objects;
 
@@ -60,23 +60,23 @@ impl fmt::Display for Key {
     }
 }
 
-/// One object appeared (`old` is none), changed, or went (`new` is none).
+/// An add (`old` is `None`), update, or delete (`new` is `None`).
 #[derive(Debug)]
 pub struct ObjectChange<K> {
-    /// As it was known before.
+    /// The previous version.
     pub old: Option<Arc<K>>,
-    /// As it is now.
+    /// The current version.
     pub new: Option<Arc<K>>,
 }
 
 impl<K> ObjectChange<K> {
-    /// The newest form there is of the object.
+    /// The last known version of the object.
     pub fn latest(&self) -> &Arc<K> {
         self.new.as_ref().or(self.old.as_ref()).expect("a change has a before or an after")
     }
 }
 
-/// Which index entries an object belongs to.
+/// Returns the index values of an object.
 pub type IndexFn<K> = fn(&K) -> Vec<String>;
 
 type Subscriber<K> = Box<dyn Fn(&ObjectChange<K>) + Send + Sync>;
@@ -92,7 +92,7 @@ pub struct Cache<K> {
 /// How far a cache has followed its collection.
 #[derive(Default)]
 struct Progress {
-    /// Every change up to this resource version is in.
+    /// Every change up to this resource version has been applied.
     version: u64,
     /// When the last complete list was requested.
     listed: Option<Instant>,
@@ -128,7 +128,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         })
     }
 
-    /// Calls `subscriber` for every change from now on. It runs on the watch's task: never wait.
+    /// Registers a handler for all future changes. It runs on the watch's task and must not block.
     pub fn subscribe(&self, subscriber: impl Fn(&ObjectChange<K>) + Send + Sync + 'static) {
         self.subscribers.write().push(Box::new(subscriber));
     }
@@ -154,7 +154,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         all_typed(self.objects.read().in_namespace(namespace, usize::MAX))
     }
 
-    /// Whether a namespace has any of them.
+    /// Whether the namespace has any cached object.
     pub fn has_any_in(&self, namespace: &str) -> bool {
         !self.objects.read().in_namespace(namespace, 1).is_empty()
     }
@@ -179,7 +179,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         self.len() == 0
     }
 
-    /// Whether the first list is in.
+    /// Whether the initial list has completed.
     pub fn is_synced(&self) -> bool {
         *self.synced.borrow()
     }
@@ -196,26 +196,26 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         progress.version >= version || progress.listed.is_some_and(|listed| listed > answered)
     }
 
-    /// True once the first list is in, and marked as changed by each later list.
+    /// Becomes true after the initial list, and is marked as changed by each relist.
     pub fn synced(&self) -> watch::Receiver<bool> {
         self.synced.subscribe()
     }
 
-    /// Resolves when the first list is in.
+    /// Resolves when the initial list has completed.
     pub async fn wait_synced(&self) {
         let mut synced = self.synced.subscribe();
         // The sender lives in self, so it cannot have been dropped.
         let _ = synced.wait_for(|synced| *synced).await;
     }
 
-    /// Puts `object` in, in place of what was there.
+    /// Inserts or replaces an object.
     pub fn upsert(&self, object: K) {
         self.put(shared(object));
     }
 
     fn put(&self, new: Arc<K>) {
         let old = self.insert(&new);
-        // Before the subscribers run: whoever they wake asks for it.
+        // Set before the handlers run, because the workers that they wake read it.
         self.progress.lock().version = version_of(new.meta());
         self.tell_update(old, new);
     }
@@ -228,7 +228,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
     fn tell_update(&self, old: Option<Arc<K>>, new: Arc<K>) {
         match old {
             Some(old) if old.meta().resource_version == new.meta().resource_version => {}
-            // The same name with another identity: the old object was deleted unseen.
+            // The same name with a new UID: the watch missed the old object's deletion.
             Some(old) if old.meta().uid != new.meta().uid => {
                 self.tell(&ObjectChange { old: Some(old), new: None });
                 self.tell(&ObjectChange { old: None, new: Some(new) });
@@ -237,7 +237,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         }
     }
 
-    /// Takes the object at `key` out.
+    /// Removes the object at `key`.
     pub fn remove(&self, key: &Key) {
         let old = self.objects.write().remove(key).map(typed);
         if let Some(old) = old {
@@ -250,7 +250,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         self.replace_except(objects.into_iter().map(shared).collect(), Vec::new(), clock::now());
     }
 
-    /// The same, but what is cached under the keys `kept` stays.
+    /// Like `replace`, but keeps the objects cached under `kept`.
     fn replace_except(&self, objects: Vec<Arc<K>>, kept: Vec<Key>, requested: Instant) {
         let listed = objects.iter().map(|object| Key::of(&**object)).collect();
         let gone = self.objects.read().keys_except(listed, kept);
@@ -262,7 +262,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
             version = version.max(version_of(object.meta()));
             self.tell_update(self.insert(&object), object);
         }
-        // Only now: a list is not in the order of versions.
+        // Set last, because a list is not ordered by resource version.
         *self.progress.lock() = Progress { version, listed: Some(requested) };
         self.synced.send_replace(true);
     }
@@ -277,7 +277,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
     }
 }
 
-/// Apart from the generic code, which is compiled for each kind.
+/// Kept out of the generic code, which is compiled for each kind.
 fn log_skipped(object: &Key) {
     tracing::error!(%object, "change skipped");
 }
@@ -310,7 +310,7 @@ where
     spawn_watch_with(name, api, config, cache, shutdown, decode)
 }
 
-/// The same with the caller's own way from an object's JSON to what is kept of it.
+/// Like `spawn_watch`, with a custom decoder.
 pub fn spawn_watch_with<K: Resource + Send + Sync + 'static>(
     name: &'static str,
     api: Api<K>,
@@ -323,7 +323,7 @@ pub fn spawn_watch_with<K: Resource + Send + Sync + 'static>(
     tasks::spawn_until(name, shutdown, fill(name, events, cache))
 }
 
-/// Feeds a watcher's events into `cache`. A whole relist is put in at once.
+/// Feeds a watcher's events into `cache`. A relist is applied only once it is complete.
 pub async fn follow<K, S>(name: &'static str, events: S, cache: Arc<Cache<K>>)
 where
     K: Resource + Clone + Send + Sync + 'static,
@@ -333,7 +333,7 @@ where
     fill(name, retrying(name, events), cache).await;
 }
 
-/// Of an object that cannot be decoded, the last version that could stays in the cache.
+/// If an object cannot be decoded, its last good version stays in the cache.
 async fn fill<K: Resource + Send + Sync + 'static>(
     name: &'static str,
     events: impl Stream<Item = Event<Decoded<Arc<K>>>>,

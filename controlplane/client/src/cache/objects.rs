@@ -1,4 +1,4 @@
-//! The objects of a cache and their indexes, whatever their kind: this code is compiled once.
+//! A cache's objects and indexes, type-erased so that this code is compiled once.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ struct Index {
 }
 
 impl Objects {
-    /// To be called while there is no object.
+    /// Adds an index. The store must still be empty.
     pub(super) fn index(&mut self, name: &'static str, values_of: ValuesOf) {
         self.indexes.push(Index { name, values_of, entries: BTreeMap::new() });
     }
@@ -63,13 +63,13 @@ impl Objects {
         self.indexes.iter().find(|index| index.name == name).map(|index| &index.entries)
     }
 
-    /// The keys that are in neither of the two.
+    /// The keys that are in neither `listed` nor `kept`.
     pub(super) fn keys_except(&self, listed: Vec<Key>, kept: Vec<Key>) -> Vec<Arc<Key>> {
         let listed: BTreeSet<Key> = listed.into_iter().chain(kept).collect();
         self.all.keys().filter(|key| !listed.contains(&***key)).cloned().collect()
     }
 
-    /// Returns what was there.
+    /// Returns the previous object.
     pub(super) fn insert(&mut self, key: Key, object: &Object) -> Option<Object> {
         let entry = self.all.entry(Arc::new(key));
         let key = entry.key().clone();

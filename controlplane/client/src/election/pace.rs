@@ -1,5 +1,5 @@
-//! How long a holder asks its Lease to last: briefly while renewals are quick, so that a lost holder
-//! is soon replaced, and up to client-go's 15 s while they are slow.
+//! Adapts the Lease duration to renewal latency: short while renewals are fast, so that failover is
+//! quick, and up to client-go's 15 s while they are slow.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,7 +50,7 @@ impl Pace {
         if self.is_quick() { now.max(sent + self.period) } else { now + RETRY_PERIOD }
     }
 
-    /// The wait after an attempt that did not end with the Lease.
+    /// The wait after an unsuccessful attempt.
     pub(super) fn retry(&self) -> Duration {
         if self.is_quick() { self.period / 2 } else { RETRY_PERIOD }
     }

@@ -44,13 +44,13 @@ fn a_released_lease_is_taken_at_once_and_ones_own_is_renewed() {
 /// The Lease as the server has it, with its version.
 type Stored = Arc<Mutex<Option<(u64, Value)>>>;
 
-/// How the way to the server is, by the time since the test began.
+/// The state of the network as a function of the time since the test began.
 type Line = fn(Duration) -> Way;
 
 enum Way {
     Open,
     Refused,
-    /// Requests arrive, but so much later.
+    /// Requests arrive after this delay.
     Slow(Duration),
     /// Requests arrive, and their answers are lost.
     Deaf,
@@ -113,7 +113,7 @@ fn answer(code: u16, body: &Value) -> Response<Body> {
 /// Who led when.
 type Terms = Arc<Mutex<Vec<(&'static str, Instant, Option<Instant>)>>>;
 
-/// A candidate that notes its terms. Its work takes `stopping` to stop.
+/// A candidate that records its terms. Its work takes `stopping` to stop.
 fn candidate(
     identity: &'static str,
     client: Client,
@@ -154,7 +154,7 @@ fn paced_candidate(
     })
 }
 
-/// Notes the end of a term, also of one that is cut off.
+/// Records the end of a term, even if it is cancelled.
 struct Ended(Terms, usize);
 
 impl Drop for Ended {
@@ -233,8 +233,8 @@ async fn a_leader_that_is_asked_to_stop_makes_room_though_the_api_is_away_for_a_
     second.trigger();
 }
 
-/// A machine whose process has crashed and is there again need not wait for its own Lease to end.
-/// What its last process had sent before may still be under way.
+/// A restarted process need not wait for its own Lease to expire, although requests of its
+/// predecessor may still be in flight.
 #[tokio::test(start_paused = true)]
 async fn who_comes_back_by_the_same_name_goes_on_at_once_and_nobody_else_does() {
     let slow: Line = |since| match since.as_secs() {
@@ -257,7 +257,8 @@ async fn who_comes_back_by_the_same_name_goes_on_at_once_and_nobody_else_does() 
     shutdown.trigger();
 }
 
-/// The terms of five minutes, as seconds, when the first holder has this line and is slow to stop.
+/// The terms within five minutes, in seconds, when the first holder has this network and is slow to
+/// stop.
 async fn quick_terms(line: Line) -> Vec<(f64, Option<f64>)> {
     let (stored, terms, shutdown) = (Stored::default(), Terms::default(), Shutdown::new());
     let (start, open): (_, Line) = (clock::now(), |_| Way::Open);

@@ -1,7 +1,7 @@
-//! Decides what becomes of a note: a new Event, one more of an Event already sent, or nothing.
+//! Event correlation in bounded memory, after client-go's `EventCorrelator`.
 //!
-//! Owns: the memory of events sent, bounded. Must not know: how they are sent. A newcomer's trap:
-//! three things are counted apart: the same event, similar events, and all events about an object.
+//! Identical events are counted, similar events are aggregated, and all events about one object
+//! share a rate limit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, Hash, RandomState};
@@ -21,13 +21,13 @@ pub(super) struct Action {
     pub(super) note: Entry,
     /// The Event's name; the same for each repeat.
     pub(super) name: String,
-    /// How often it happened by now. 1 makes a new Event.
+    /// The number of occurrences so far. 1 creates a new Event.
     pub(super) count: i32,
     pub(super) first_at: Timestamp,
 }
 
-/// Stands for what makes notes the same, in a tenth of the memory. Its keys are secret, so nobody can
-/// make two collide.
+/// A hash of an event's identity, which takes a tenth of the memory. It is keyed with a secret, so
+/// collisions cannot be forced.
 type Digest = [u64; 2];
 
 struct Sent {
@@ -72,7 +72,7 @@ impl<V> Memory<V> {
     }
 }
 
-/// The memory of what was sent.
+/// The history of sent events.
 pub(super) struct Correlator {
     api: EventApi,
     keys: [RandomState; 2],
@@ -92,7 +92,7 @@ impl Correlator {
             sent: Memory::new(),
             similar: Memory::new(),
             allowances: Memory::new(),
-            // Another component may note something about the same object in the same millisecond.
+            // Another component may record an event about the same object in the same millisecond.
             names: rng::below(1_000_000),
         }
     }
@@ -135,7 +135,7 @@ impl Correlator {
         self.keys.each_ref().map(|key| key.hash_one(&parts))
     }
 
-    /// Many events that differ only in their message, or in the part of the object, become one.
+    /// Aggregates many events that differ only in their message or field path.
     fn combine(&mut self, key: Digest, mut note: Entry, now: Instant) -> Entry {
         let similar = self.similar.entry(key, || Similar { first: now, messages: Vec::new() });
         if now - similar.first > limits::EVENT_SIMILAR_WINDOW {
@@ -152,7 +152,7 @@ impl Correlator {
         note
     }
 
-    /// A bucket of [`limits::EVENT_BURST_MAX`] for each object, refilled slowly.
+    /// A token bucket of [`limits::EVENT_BURST_MAX`] for each object, refilled slowly.
     fn allowed(&mut self, object: Digest, now: Instant) -> bool {
         let burst = f64::from(limits::EVENT_BURST_MAX);
         let allowance = self.allowances.entry(object, || Allowance { left: burst, at: now });
@@ -181,7 +181,7 @@ impl Correlator {
     }
 }
 
-/// `<object>.<hex of the time>`, the object's part cut so that the whole is a valid name.
+/// `<object>.<hex time>`, with the object's name truncated to keep the result valid.
 fn event_name(object: &str, nanos: u64) -> String {
     const NAME_BYTES_MAX: usize = 253;
     let suffix = format!(".{nanos:x}");

@@ -1,7 +1,6 @@
-//! Tells users what a component did, as Event objects. Never waits and never fails its caller.
+//! The event recorder, which never blocks or fails its caller.
 //!
-//! Owns: the recorder and the task that sends. Must not know: what the messages mean. A newcomer's
-//! trap: events are best effort: a full queue drops them, and only the counter tells.
+//! Events are best effort: when the queue is full they are dropped, which only a counter shows.
 
 mod correlate;
 
@@ -30,12 +29,12 @@ use crate::errors::code_of;
 use crate::limits;
 use crate::time::{now, now_time, whole_seconds};
 
-/// Whether all is well.
+/// An Event's `type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EventType {
-    /// Things go as they should.
+    /// Informational.
     Normal,
-    /// Someone may want to look.
+    /// Something may need attention.
     Warning,
 }
 
@@ -51,24 +50,24 @@ impl EventType {
 /// Which of the two Event APIs a component writes, as its Kubernetes counterpart does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventApi {
-    /// `v1`: repeats raise `count`. The controllers.
+    /// `v1`, used by controllers: repeats increment `count`.
     Core,
-    /// `events.k8s.io/v1`: repeats form a series. The scheduler.
+    /// `events.k8s.io/v1`, used by the scheduler: repeats form a series.
     Series,
 }
 
-/// One thing to tell.
+/// An event to record.
 #[derive(Clone, Debug)]
 pub struct Note {
-    /// What it is about.
+    /// The involved object.
     pub about: ObjectReference,
-    /// Whether all is well.
+    /// `Normal` or `Warning`.
     pub kind: EventType,
     /// One CamelCase word.
     pub reason: &'static str,
     /// What was done; only `events.k8s.io/v1` has it.
     pub action: &'static str,
-    /// For people.
+    /// A human-readable description.
     pub message: String,
 }
 
@@ -114,7 +113,7 @@ impl Sink for Client {
     }
 }
 
-/// Takes notes and sends them as Events in the background.
+/// Queues events and writes them in the background.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     notes: mpsc::Sender<Queued>,
@@ -139,7 +138,7 @@ impl Recorder {
         Self::start(target, component, limits::EVENT_QUEUE_MAX, shutdown)
     }
 
-    /// The same for a component on `node`, whose events are written one by one, in order.
+    /// Like `spawn`, for a component on `node`. Its events are written one at a time, in order.
     pub fn spawn_on_node(
         sink: Box<dyn Sink>,
         component: &str,
@@ -158,7 +157,7 @@ impl Recorder {
         Self { notes, dropped: Arc::default() }
     }
 
-    /// Notes something about `object`.
+    /// Records an event about `object`.
     pub fn note<K: Resource<DynamicType = ()>>(
         &self,
         object: &K,
@@ -170,13 +169,13 @@ impl Recorder {
         self.send(Note { about: reference_to(object), kind, reason, action, message });
     }
 
-    /// Notes something; drops it if the queue is full.
+    /// Records an event, or drops it if the queue is full.
     pub fn send(&self, note: Note) {
         let Note { about, kind, reason, action, message } = note;
         self.queue(Entry { about, kind, reason: reason.into(), action, message });
     }
 
-    /// The same for a reason that is not a constant.
+    /// Records an event whose reason is not a constant.
     pub fn record(&self, about: ObjectReference, kind: EventType, reason: &str, message: String) {
         self.queue(Entry { about, kind, reason: reason.to_owned().into(), action: "", message });
     }
@@ -187,7 +186,7 @@ impl Recorder {
         }
     }
 
-    /// Notes dropped because the queue was full.
+    /// The number of events dropped because the queue was full.
     pub fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
@@ -233,8 +232,8 @@ async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Queued>) {
             let action = correlator.correlate(note, clock::now(), at);
             async move { action }
         });
-    // The last write of each Event that has one under way. Writes of one Event would conflict, and
-    // an older count could come last.
+    // The latest in-flight write of each Event. Concurrent writes to one Event would conflict, and
+    // an older count could land last.
     let mut writes: Vec<(String, oneshot::Receiver<()>)> = Vec::new();
     actions
         .for_each_concurrent(requests_max, |action| {

@@ -22,7 +22,7 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) fn begin<B>(mut component: Component, request: &Request<B>) -> Self {
-        // The agent has one client, and follows these for its service proxy.
+        // The agent has one client, and watches these for its service proxy.
         let is_of_proxy =
             |path: &str| path.ends_with("/services") || path.ends_with("/endpointslices");
         if component == Component::Kubelet && is_of_proxy(request.uri().path()) {

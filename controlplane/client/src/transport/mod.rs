@@ -96,7 +96,7 @@ fn connector(config: &kube::Config) -> Result<Connector, BoxError> {
 struct Pool {
     component: Option<Component>,
     connector: Connector,
-    /// Each request in progress holds a reference to its connection, which so counts them.
+    /// Each request in flight holds an `Arc` of its connection, so the reference count is its load.
     connections: Mutex<Vec<Arc<Connection>>>,
 }
 

@@ -1,6 +1,6 @@
-//! Which requests the transport repeats: as in client-go, those answered with `Retry-After`.
+//! Retries requests that are answered with `Retry-After`, as client-go does.
 //!
-//! A write is repeated only after 429 or 503. After any other server error it may have been stored.
+//! A write is retried only after 429 or 503. After any other server error it may have been stored.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub struct RetryAfter {
 }
 
 impl RetryAfter {
-    /// Also repeats a read after 429, 503 or 504 without the header: for a command that has no loop
+    /// Also retries a read after 429, 503 or 504 without the header: for a command that has no loop
     /// of its own and should outlast a leader election in the store.
     pub fn with_patient_reads() -> Self {
         Self { retries: 0, has_patient_reads: true }

@@ -1,7 +1,7 @@
-//! The one way to follow a kind: list, watch, retry with backoff, and survive a bad object.
+//! The reflector that all clients use: list, watch, and retry with backoff.
 //!
-//! Each object is decoded by itself. A bad one is reported with its identity, so that it neither fails
-//! the list nor is taken for deleted.
+//! Each object is decoded separately. A bad one is reported with its identity, so that it neither
+//! fails the list nor appears deleted.
 
 mod texts;
 
@@ -25,13 +25,13 @@ pub use self::texts::{Collection, Text};
 use crate::{limits, metrics};
 
 const RETRY: Backoff = Backoff { min: limits::WATCH_BACKOFF_MIN, max: limits::WATCH_BACKOFF_MAX };
-/// The failure of a watch in a row that is logged.
+/// The number of consecutive failures at which a watch logs its error.
 const FAILURES_TO_LOG: u32 = 4;
 
 /// An object, or the namespace, name and UID of one that cannot be decoded.
 pub type Decoded<K> = Result<K, Box<ObjectMeta>>;
 
-/// The lists and changes of what `api` and `config` select, without end.
+/// An endless stream of list and watch events for what `api` and `config` select.
 pub fn events<K>(
     name: &'static str,
     api: Api<K>,
@@ -43,7 +43,7 @@ where
     events_with(name, api, config, kijabi_codec::decode)
 }
 
-/// The same with the caller's own decoder.
+/// Like `events`, with a custom decoder.
 pub fn events_with<K: Resource, T>(
     name: &'static str,
     api: Api<K>,
@@ -58,7 +58,7 @@ pub fn events_with<K: Resource, T>(
     texts(name, api.into_client(), collection).map(decoded).boxed()
 }
 
-/// The same without decoding.
+/// Like `events`, but yields raw JSON.
 pub fn texts(
     name: &'static str,
     client: Client,
@@ -67,7 +67,7 @@ pub fn texts(
     retrying(name, collection.follow(client)).boxed()
 }
 
-/// One object from its present state on, `None` while it does not exist. Errors are passed on at once.
+/// Watches one object, yielding `None` while it does not exist. Errors are yielded without backoff.
 pub fn object<K: Resource + DeserializeOwned + Send + 'static>(
     api: Api<K>,
     name: &str,
@@ -94,7 +94,7 @@ pub fn object<K: Resource + DeserializeOwned + Send + 'static>(
     changes.boxed()
 }
 
-/// The same, with a wait after each error.
+/// Like `object`, with backoff after each error.
 pub fn object_paced<K: Resource + DeserializeOwned + Send + 'static>(
     api: Api<K>,
     name: &str,
@@ -114,7 +114,7 @@ pub fn object_paced<K: Resource + DeserializeOwned + Send + 'static>(
     paced.boxed()
 }
 
-/// A server that says so is back, and the list that follows need not wait long.
+/// Such a response shows that the server is up, so the relist needs no long backoff.
 fn is_expired(error: &Error) -> bool {
     matches!(error, Error::WatchError(status) if status.code == 410)
 }

@@ -1,4 +1,4 @@
-//! Watches against a server that gives prepared answers.
+//! Tests of watches against a server with scripted responses.
 
 use std::time::Duration;
 

@@ -19,19 +19,19 @@ use serde::Deserialize;
 use crate::json::{items, member, members};
 use crate::limits::{LIST_PAGE_OBJECTS, WATCH_SECONDS, WATCH_SILENCE_MARGIN};
 
-/// The JSON of one object: a part of a page or of a watch event.
+/// The raw JSON of one object, as a slice of a list page or watch event.
 #[derive(Clone, Debug)]
 pub struct Text {
     whole: Arc<String>,
     part: Range<usize>,
 }
 
-/// What is followed.
+/// The collection to list and watch.
 #[derive(Clone, Debug)]
 pub struct Collection {
     /// Its URL path, such as `/api/v1/pods`.
     pub path: String,
-    /// Selectors and times. The first objects always come from a list in pages.
+    /// Selectors and timeouts. The initial state always comes from a paginated list.
     pub config: Config,
     /// Whether only the objects' metadata is asked for.
     pub is_metadata_only: bool,
@@ -41,7 +41,7 @@ enum State {
     Unlisted,
     /// The rest of a page, and what follows it.
     Listing(std::vec::IntoIter<Text>, Next),
-    /// With the last object, bookmark or list, whose version the watch goes on from.
+    /// Holds the last object, bookmark or list, from whose resource version the watch resumes.
     Listed(Last),
     Watching(Last, Pin<Box<dyn AsyncBufRead + Send>>),
 }
@@ -237,7 +237,7 @@ fn page(text: &str) -> serde_json::Result<(Metadata, Vec<&str>)> {
     Ok((serde_json::from_str(member(&parts, "metadata"))?, items(member(&parts, "items"))?))
 }
 
-/// 410 says that the changes since the last version are no longer known.
+/// 410 Gone means that the resource version is too old to resume from.
 fn after_error(code: u16, last: Last) -> State {
     if code == 410 { State::Unlisted } else { State::Listed(last) }
 }

@@ -1,7 +1,7 @@
-//! Values against their schema, with the errors that Kubernetes gives.
+//! Validates values against an OpenAPI schema, with Kubernetes' messages.
 //!
-//! Owns: types, limits and their combinations. A value that an update leaves as it was is not refused,
-//! however wrong: the schema may have become stricter since it was written.
+//! Validation ratchets: a value that an update leaves unchanged is accepted even if invalid,
+//! because the schema may have become stricter since it was written.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use super::trail::{Errors, PathSegment, Trail};
 use crate::field::{FieldError, Reason, go_quoted};
 use crate::kinds::check::{too_long, too_many};
 
-/// 2^53: from here on a floating point number does not tell one integer from the next.
+/// 2^53, from which `f64` cannot represent every integer.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
-/// What is wrong with a value that stands at `place`, empty for a whole object.
+/// Validates the value at the path `place`, which is empty for a whole object.
 pub(crate) fn check(
     schema: &Schema,
     value: &Value,
@@ -27,8 +27,7 @@ pub(crate) fn check(
     checker.value(schema, value, old).errors.into_vec()
 }
 
-/// Errors, and how many checks there were that say something: where one of several schemas must hold,
-/// the errors of the best are told.
+/// Errors and a match count. When all alternatives fail, the closest match's errors are reported.
 #[derive(Debug, Default)]
 struct Found {
     errors: Errors,
@@ -83,7 +82,7 @@ impl Checker<'_> {
         found
     }
 
-    /// The path as field errors have it.
+    /// The current field path.
     fn field(&self) -> String {
         match (self.place, self.trail.path()) {
             ("", "") => "<nil>".into(),
@@ -98,7 +97,7 @@ impl Checker<'_> {
         FieldError::invalid(self.field(), value, &detail)
     }
 
-    /// Errors of combinations name the place in their text only.
+    /// Errors from `anyOf` and the like carry the path only in their message.
     fn general(&self, text: &str) -> FieldError {
         let place = if self.place.is_empty() { "<nil>" } else { self.place };
         FieldError::invalid(place, &"".into(), text)
@@ -270,7 +269,7 @@ impl Checker<'_> {
         }
         let path = go_quoted(self.trail.path());
         let mut tried = |all: &[Schema]| -> Vec<Found> {
-            // An unchanged value must not count as valid here: that decides which schema holds.
+            // No ratcheting here: it would change which alternative matches.
             all.iter().map(|one| self.plain(one, value, None)).collect()
         };
         let (any, one, all) = (tried(&limits.any_of), tried(&limits.one_of), tried(&limits.all_of));
@@ -310,13 +309,13 @@ impl Checker<'_> {
     }
 }
 
-/// The errors of the schema that fits best, the first of several.
+/// The errors of the closest match; the first wins a tie.
 fn best(results: Vec<Found>) -> Vec<FieldError> {
     let best = results.into_iter().reduce(|a, b| if b.score > a.score { b } else { a });
     best.map(|found| found.errors.into_vec()).unwrap_or_default()
 }
 
-/// The items that a list had, by their keys. Other lists are compared as a whole only.
+/// The old items of a map list, by key. Other lists ratchet only as a whole.
 struct Before<'a> {
     keys: &'a [String],
     items: BTreeMap<String, &'a Value>,
@@ -372,7 +371,7 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// Whether two values are one to JSON, where 1 and 1.0 are.
+/// JSON equality, in which 1 equals 1.0.
 fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
@@ -396,8 +395,7 @@ fn out_of_range(schema: &Schema, number: &Number) -> Option<&'static str> {
     }
 }
 
-/// How far the number lies above `bound`. Whole numbers are compared as such, with the whole part of
-/// the bound.
+/// How far the number is above `bound`. Integers are compared exactly, with the truncated bound.
 fn distance(number: &Number, bound: f64) -> f64 {
     match number.as_i64() {
         Some(whole) => match whole.cmp(&(bound as i64)) {
@@ -419,11 +417,11 @@ fn is_multiple(number: &Number, factor: f64) -> bool {
     }
 }
 
-/// A bound beside a number, whole if the number is.
+/// Formats a bound, as an integer if `number` is one.
 fn shown(number: &Number, bound: f64) -> String {
     if number.as_i64().is_some() {
         return (bound as i64).to_string();
     }
-    // Go turns to exponents from 21 digits on.
+    // Go switches to exponent notation at 1e21.
     if bound.abs() >= 1e21 { format!("{bound:e}") } else { bound.to_string() }
 }

@@ -1,7 +1,6 @@
-//! Conversion of custom resources by the webhook of their definition: the question and the answer.
+//! Builds and validates the ConversionReviews (v1 and v1beta1) of CRD conversion webhooks.
 //!
-//! Owns: ConversionReviews, v1 and v1beta1, and what a webhook may change: all but the metadata, of which
-//! it may change labels and annotations. Must not know: how the webhook is reached.
+//! Of an object's metadata, a webhook may change only labels and annotations.
 
 use serde_json::{Map, Value};
 
@@ -9,18 +8,17 @@ use crate::kinds::client_config::REVIEW_VERSIONS;
 use crate::kinds::look::Look as _;
 use crate::objectmeta::{annotation_errors, label_errors};
 
-/// What a definition says of its webhook.
+/// A CRD's conversion webhook.
 #[derive(Clone, Debug)]
 pub struct Conversion {
-    /// Another one when the definition has changed.
+    /// Changes whenever the CRD does.
     pub identity: String,
-    /// Where the webhook is.
+    /// The webhook's `clientConfig`.
     pub client_config: Value,
     review_version: Option<&'static str>,
 }
 
 impl Conversion {
-    /// The webhook of a definition, if it has one.
     pub(super) fn of(definition: &Value) -> Option<Self> {
         let conversion = definition.get_or_null("spec").get_or_null("conversion");
         if conversion.text("strategy") != "Webhook" {
@@ -37,7 +35,7 @@ impl Conversion {
         })
     }
 
-    /// The question: `objects` in JSON, to be converted to `api_version`.
+    /// Builds the request to convert `objects`, which are JSON, to `api_version`.
     pub fn question(
         &self,
         uid: &str,
@@ -53,7 +51,7 @@ impl Conversion {
         ))
     }
 
-    /// The converted objects of an answer, with the metadata of the `originals`.
+    /// Extracts the converted objects from a response and restores the metadata of the `originals`.
     pub fn answer(
         &self,
         answer: &[u8],
@@ -102,7 +100,7 @@ impl Conversion {
     }
 }
 
-/// A converted object, if it is still the same one.
+/// Checks that conversion preserved the object's identity.
 fn checked(original: &Value, mut converted: Value, api_version: &str) -> Result<Value, String> {
     let given = converted.text("apiVersion");
     if given != api_version {
@@ -132,7 +130,7 @@ fn checked(original: &Value, mut converted: Value, api_version: &str) -> Result<
     Ok(converted)
 }
 
-/// The metadata from before, with the labels and annotations from after.
+/// The original metadata with the converted object's labels and annotations.
 fn restored(before: &Value, after: &Value) -> Result<Value, String> {
     if !after.is_object() {
         return Err("missing metadata in converted object".into());

@@ -1,7 +1,6 @@
-//! From a CustomResourceDefinition to the kinds that it makes.
+//! Builds the served kinds of a CustomResourceDefinition.
 //!
-//! Owns: which versions are served and how they are named. The names are those in the status, which
-//! were accepted; a definition whose names were not makes no kind.
+//! Names come from `status.acceptedNames`, so a CRD whose names were not accepted is not served.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,11 +19,11 @@ use crate::kinds::table;
 
 pub(crate) const VERBS: &[&str] =
     &["delete", "deletecollection", "get", "list", "patch", "create", "update", "watch"];
-/// What discovery offers while the definition is being deleted. What is there may still change, so that
-/// finalizers can go.
+/// The verbs that discovery lists for a terminating CRD. Existing objects can still be updated, so
+/// that their finalizers can be removed.
 const VERBS_TERMINATING: &[&str] = &["delete", "deletecollection", "get", "list", "watch"];
 
-/// The kinds of a definition, one a served version; or why it cannot be served.
+/// One kind per served version of a CRD, or the reason why it cannot be served.
 pub fn kinds(definition: &Value) -> Result<Vec<Arc<Kind>>, String> {
     let is_accepted = ["NamesAccepted", "Established"];
     if !is_accepted.iter().any(|condition| status::is_true(definition, condition)) {
@@ -49,7 +48,7 @@ pub fn kinds(definition: &Value) -> Result<Vec<Arc<Kind>>, String> {
     let stored = read.iter().find(|(one, _)| one.flag("storage"));
     let (_, stored) = stored.ok_or("no version is stored")?;
     let is_terminating = is_terminating(definition);
-    // What is stored must be reached to be deleted, even if no version is served.
+    // Stored objects must be reachable for deletion even if no version is served.
     let is_served = |one: &Value| one.flag("served") || (is_terminating && one.flag("storage"));
     read.iter()
         .filter(|(source, _)| is_served(source))
@@ -59,8 +58,8 @@ pub fn kinds(definition: &Value) -> Result<Vec<Arc<Kind>>, String> {
         .collect()
 }
 
-/// Whether the definition is of one of the program's own resources, in whatever version. Those stay
-/// as they are, and their objects are none of the definition's.
+/// Whether the CRD names a built-in resource, in any version. Such a CRD neither replaces the
+/// resource nor owns its objects.
 pub fn overlaps(definition: &Value) -> bool {
     let spec = definition.get_or_null("spec");
     let (group, plural) = (spec.text("group"), spec.get_or_null("names").text("plural"));
@@ -154,7 +153,7 @@ fn columns(version: &Value) -> Vec<Column> {
             path: path::parse(".metadata.creationTimestamp").unwrap_or_default(),
         }];
     }
-    // As in Kubernetes, the first column that is not understood ends the table.
+    // As in Kubernetes, the table ends at the first column that does not parse.
     let column = |source: &Value| {
         let json_path = source.text("jsonPath");
         let given = source.text("description");

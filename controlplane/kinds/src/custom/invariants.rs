@@ -1,7 +1,5 @@
-//! What must hold of a custom resource beyond its schema's limits.
-//!
-//! Owns: lists whose items may not come twice, and objects inside of objects, which must say what they
-//! are and whose metadata is checked as that of any other.
+//! Validation of custom resources beyond OpenAPI: uniqueness in set and map lists, and the type and
+//! object metadata of embedded resources.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +10,7 @@ use super::trail::{Errors, PathSegment, Trail};
 use crate::field::FieldError;
 use crate::{codec, name, objectmeta, schema};
 
-/// Items that come twice in lists that are sets or maps.
+/// Reports duplicates in lists whose `x-kubernetes-list-type` is `set` or `map`.
 pub(super) fn repetitions(schema: &Schema, object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let mut each = |schema: &Schema, value: &Value, trail: &mut Trail| {
@@ -39,7 +37,7 @@ pub(super) fn repetitions(schema: &Schema, object: &Value) -> Vec<FieldError> {
     errors.into_vec()
 }
 
-/// Tells each value at its second appearance.
+/// Reports each duplicate at its second occurrence.
 fn repeated(items: &[Value], key: impl Fn(&Value) -> Value, trail: &Trail, errors: &mut Errors) {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for (at, item) in items.iter().enumerate() {
@@ -52,7 +50,7 @@ fn repeated(items: &[Value], key: impl Fn(&Value) -> Value, trail: &Trail, error
     }
 }
 
-/// What is wrong with objects inside of the object.
+/// Validates the values marked `x-kubernetes-embedded-resource`.
 pub(super) fn embedded(schema: &Schema, object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let mut each = |schema: &Schema, value: &Value, trail: &mut Trail| {
@@ -110,7 +108,7 @@ fn embedded_one(object: &Value, trail: &Trail) -> Vec<FieldError> {
     errors
 }
 
-/// Visits every value that the schema says something of.
+/// Visits every value that the schema describes.
 fn walk(
     schema: &Schema,
     value: &Value,

@@ -1,7 +1,7 @@
-//! Kinds that CustomResourceDefinitions make, by the schema they bring.
+//! The strategy for custom resources: pruning, defaulting, validation, printer columns and
+//! `/scale`.
 //!
-//! Owns: the rules of custom resources: what a schema takes away, adds and refuses, columns, scales. A
-//! stored object is always shown through the schema of today, which may have changed since.
+//! A stored object is always served through the current schema, which may be newer than it.
 
 pub(crate) mod check;
 pub mod conversion;
@@ -32,36 +32,36 @@ use path::{Part, Plain};
 use rules::Rules;
 use schema::Schema;
 
-/// What a definition says of a kind in one version.
+/// One served version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {
     version: Arc<Form>,
-    /// The version whose form is stored.
+    /// The storage version.
     stored: Arc<Form>,
     list_kind: String,
     has_status: bool,
     scale: Option<Scale>,
     columns: Vec<Column>,
-    /// The fields that objects of this version can be selected by.
+    /// The `selectableFields` of this version.
     selectable: Vec<&'static str>,
-    /// The same for all versions: what caches keep.
+    /// The selectable fields of all versions, which the watch cache keeps.
     indexed: Vec<&'static str>,
     is_terminating: bool,
     uid: String,
     conversion: Option<Conversion>,
 }
 
-/// One version of a definition.
+/// One version of a CRD.
 #[derive(Debug)]
 struct Form {
     api_version: String,
     source: Value,
     schema: Schema,
-    /// Compiled when the first object comes.
+    /// Compiled on first use.
     rules: OnceLock<Option<Rules>>,
 }
 
-/// Where replicas stand in the objects of a kind.
+/// The JSON paths of the scale subresource.
 #[derive(Clone, Debug)]
 pub struct Scale {
     spec: String,
@@ -80,18 +80,18 @@ struct Column {
 }
 
 impl Custom {
-    /// Removes what the schema does not name; says what that was, for strict clients.
+    /// Prunes unknown fields and returns their paths, for strict field validation.
     pub fn prune(&self, object: &mut Value) -> Vec<String> {
         let gone = prune::prune(object, &self.version.schema);
         gone.into_iter().map(|path| format!("unknown field {path:?}")).collect()
     }
 
-    /// The schema as the definition has it, for merging and for OpenAPI.
+    /// The CRD's schema as written, for server-side apply and OpenAPI.
     pub fn schema(&self) -> &Value {
         &self.version.source
     }
 
-    /// The kind of lists.
+    /// The `kind` of its lists.
     pub fn list_kind(&self) -> &str {
         &self.list_kind
     }
@@ -101,27 +101,27 @@ impl Custom {
         &self.stored.api_version
     }
 
-    /// The webhook between the versions, if there is one.
+    /// The conversion webhook, if there is one.
     pub fn conversion(&self) -> Option<&Conversion> {
         self.conversion.as_ref()
     }
 
-    /// Whether the definition is being deleted, so that no new objects are taken.
+    /// Whether the CRD is being deleted, in which case creates are rejected.
     pub fn is_terminating(&self) -> bool {
         self.is_terminating
     }
 
-    /// Changes when a cache of the kind's objects is to be made anew.
+    /// Changes whenever the kind's watch cache must be rebuilt.
     pub fn cache_identity(&self) -> String {
         format!("{}/{}", self.uid, self.indexed.join(","))
     }
 
-    /// Where replicas stand, if there is a `/scale`.
+    /// The scale subresource, if it is enabled.
     pub fn scale(&self) -> Option<&Scale> {
         self.scale.as_ref()
     }
 
-    /// The columns of a table, as clients get them.
+    /// The `columnDefinitions` of a Table response.
     pub fn column_definitions(&self) -> Value {
         let name = &crate::kinds::table::NAME;
         let first = json!({"name": name.name, "type": name.kind, "format": name.format,
@@ -146,7 +146,7 @@ impl Custom {
         errors
     }
 
-    /// Rules look only at what has the right form.
+    /// CEL rules run only on structurally valid objects.
     fn check_rules(&self, errors: &mut Vec<FieldError>, object: &Value, old: Option<&Value>) {
         let rules = self.version.rules.get_or_init(|| Rules::of(&self.version.schema));
         let Some(rules) = rules else { return };
@@ -169,7 +169,7 @@ impl Custom {
         }
     }
 
-    /// Repeated items, unless there were some before.
+    /// Reports duplicate list items, unless the old object had some too.
     fn repetitions(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let schema = &self.version.schema;
         let found = invariants::repetitions(schema, object);
@@ -199,7 +199,7 @@ impl Strategy for Custom {
     fn prepare_create(&self, object: &mut Value) {
         if self.has_status {
             object.drop_field("status");
-            // A default status, as the Gateway API has, is there from the start.
+            // A defaulted status, as in the Gateway API, is set on create.
             self.default(object);
         }
         objectmeta::set(object, "generation", 1.into());
@@ -266,7 +266,7 @@ impl Strategy for Custom {
         if let Ok(Some(value)) = path.get(object) {
             return Some(shown(value));
         }
-        // One that was stored before the schema had its default.
+        // The object may have been stored before the schema had the default.
         let mut object = object.clone();
         self.default(&mut object);
         Some(path.get(&object).ok().flatten().map(shown).unwrap_or_default())
@@ -327,27 +327,27 @@ impl Column {
 }
 
 impl Scale {
-    /// The wanted replicas; none if the object does not say.
+    /// The desired replicas, if set.
     pub fn replicas(&self, object: &Value) -> Option<i64> {
         Plain::new(&self.spec).integer(object).ok().flatten()
     }
 
-    /// The path of the wanted replicas, as the definition has it.
+    /// The CRD's `specReplicasPath`.
     pub fn replicas_path(&self) -> &str {
         &self.spec
     }
 
-    /// Sets the wanted replicas; `false` if something else stands in the way.
+    /// Sets the desired replicas. Returns `false` if the path crosses a non-object.
     pub fn set_replicas(&self, object: &mut Value, replicas: i64) -> bool {
         Plain::new(&self.spec).set(object, replicas.into())
     }
 
-    /// The replicas there are.
+    /// The observed replicas.
     pub fn status_replicas(&self, object: &Value) -> i64 {
         Plain::new(&self.status).integer(object).ok().flatten().unwrap_or_default()
     }
 
-    /// The selector of the replicas, as text.
+    /// The serialized label selector.
     pub fn selector<'a>(&self, object: &'a Value) -> &'a str {
         if self.selector.is_empty() {
             return "";

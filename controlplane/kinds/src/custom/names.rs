@@ -1,23 +1,22 @@
-//! The names of custom kinds, each kept once for the life of the process.
+//! Interns the names of custom kinds for the life of the process.
 //!
-//! Owns: their texts and the bound on them. The program's own kinds are named by constants. For custom
-//! kinds to stand beside them, their names stay in memory, whatever definition brings them; one that
-//! comes again costs nothing, and beyond the bound no new one is taken.
+//! Built-in kinds have `&'static str` names, so custom kinds need them too. A repeated name costs
+//! nothing, and new names are refused once the pool reaches its limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::kind::Subresource;
 
-/// Bytes that all names may take: some 200,000 definitions.
-// Differs from Kubernetes: definitions with further names are not served until the next start.
+/// The pool's limit, enough for about 200,000 CRDs.
+// Differs from Kubernetes: beyond it, CRDs with new names are not served until a restart.
 const BYTES_MAX: usize = 64 << 20;
-/// What an entry costs beside its text.
+/// The overhead of an entry.
 const ENTRY_BYTES: usize = 32;
 
 const SUBRESOURCE_VERBS: &[&str] = &["get", "patch", "update"];
 
-/// There is no room for more names.
+/// The pool is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many names of custom resources since this server was started")]
 pub(super) struct TooManyNames;
@@ -41,12 +40,12 @@ fn pool() -> MutexGuard<'static, Pool> {
     POOL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A name.
+/// Interns a name.
 pub(super) fn text(text: &str) -> Result<&'static str, TooManyNames> {
     pool().text(text)
 }
 
-/// A list of names.
+/// Interns a list of names.
 pub(super) fn list<'a>(
     texts: impl IntoIterator<Item = &'a str>,
 ) -> Result<&'static [&'static str], TooManyNames> {

@@ -1,9 +1,9 @@
-//! Definitions of custom resources as kube-apiserver stores them: in their form v1beta1, whose fields
-//! for all versions stand once beside the versions.
+//! Converts CRDs from v1beta1, the version in which kube-apiserver stores them. There, fields
+//! common to all versions appear once, at the top of the spec.
 
 use serde_json::{Map, Value, json};
 
-/// The `apiVersion` of that form.
+/// The `apiVersion` of stored CRDs.
 pub const OLD_VERSION: &str = "apiextensions.k8s.io/v1beta1";
 /// Fields that v1 has in each version, by their old names.
 const FOR_ALL_VERSIONS: [(&str, &str); 4] = [
@@ -13,7 +13,7 @@ const FOR_ALL_VERSIONS: [(&str, &str); 4] = [
     ("selectableFields", "selectableFields"),
 ];
 
-/// Brings a definition to v1.
+/// Converts a CRD to v1.
 pub fn to_v1(definition: &mut Value) {
     definition["apiVersion"] = "apiextensions.k8s.io/v1".into();
     let Some(spec) = definition.get_mut("spec").and_then(Value::as_object_mut) else { return };
@@ -32,7 +32,7 @@ pub fn to_v1(definition: &mut Value) {
             rename(column, "JSONPath", "jsonPath");
         }
     }
-    // What was not said meant yes there, and no in v1.
+    // The default is true in v1beta1 and false in v1.
     if spec.get("preserveUnknownFields").is_none_or(Value::is_null) {
         spec.insert("preserveUnknownFields".into(), true.into());
     } else if spec["preserveUnknownFields"] == false {

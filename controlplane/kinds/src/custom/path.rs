@@ -1,10 +1,10 @@
-//! Paths into an object: those of printer columns, and the plain ones of scales and selectable fields.
+//! JSON paths of printer columns, the scale subresource and selectable fields.
 //!
-//! Owns: as much of kubectl's JSONPath as columns use: fields, indexes, slices, `[*]` and filters.
+//! Columns use a subset of kubectl's JSONPath: fields, indexes, slices, `[*]` and filters.
 
 use serde_json::Value;
 
-/// One part of a path.
+/// One segment of a path.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Part {
     Field(String),
@@ -13,7 +13,7 @@ pub(super) enum Part {
     /// From the first index up to the second; negative from the end.
     Slice(i64, i64),
     All,
-    /// Items whose value at a path compares so with a constant, or is there at all.
+    /// Selects items whose value at a path satisfies the comparison or, without one, exists.
     Filter(Vec<Part>, Option<(Test, Value)>),
 }
 
@@ -36,9 +36,9 @@ const TESTS: [(&str, Test); 6] = [
     (">", Test::Greater),
 ];
 
-/// Reads a path; `None` for what is not understood.
-// Differs from Kubernetes: `..` and lists of indexes are not understood in the paths of
-// printer columns; such a column and those after it are not shown.
+/// Parses a path; `None` if it is invalid or unsupported.
+// Differs from Kubernetes: `..` and lists of indexes are not supported in the paths of printer
+// columns; such a column and those after it are not shown.
 pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
     let mut parts = Vec::new();
     let mut rest = path;
@@ -101,7 +101,7 @@ fn bracket(text: &str) -> Option<Part> {
         return Some(Part::Field(name));
     }
     let filter = text.strip_prefix("?(").and_then(|text| text.strip_suffix(')'));
-    // None inside of another: a definition could exhaust the stack with them.
+    // Nested filters are rejected: a CRD could use them to overflow the stack.
     if let Some(filter) = filter.filter(|filter| !filter.contains("?(")) {
         let found = TESTS.iter().find_map(|(word, test)| Some((filter.split_once(word)?, *test)));
         let (left, test) = match found {
@@ -189,7 +189,7 @@ impl Plain {
         Self(path.strip_prefix('.').unwrap_or(path).split('.').map(str::to_owned).collect())
     }
 
-    /// The value, or why there can be none: something on the way is no object.
+    /// The value at this path. Fails if the path crosses a non-object.
     pub(super) fn get<'a>(&self, object: &'a Value) -> Result<Option<&'a Value>, String> {
         let mut at = object;
         for (depth, name) in self.0.iter().enumerate() {
@@ -235,7 +235,7 @@ impl Plain {
         format!(".{path} accessor error: {shown} is of the type {found}, expected {wanted}")
     }
 
-    /// Sets the value, with the objects on the way to it; `false` if one of them is something else.
+    /// Sets the value, creating parents as needed. Returns `false` if one is not an object.
     pub(super) fn set(&self, object: &mut Value, value: Value) -> bool {
         let Some((last, way)) = self.0.split_last() else { return false };
         let mut at = object;

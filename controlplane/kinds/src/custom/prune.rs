@@ -1,7 +1,6 @@
-//! What a schema does to an object before anybody looks at it.
+//! Pruning and defaulting of custom resources, which run before validation.
 //!
-//! Owns: pruning (fields that the schema does not name go), and defaulting. A null where none may be is
-//! no value: it goes, or the default takes its place.
+//! A null in a non-nullable field counts as absent: it is dropped or replaced by the default.
 
 use serde_json::Value;
 
@@ -10,12 +9,12 @@ use super::trail::{PathSegment, Trail};
 use crate::codec;
 use crate::schema as table;
 
-/// What every object has, whatever the schema says.
+/// Fields that are never pruned from a resource.
 const META: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// Kubernetes reports at most this many unknown fields.
 const REPORTED_MAX: usize = 100;
 
-/// Removes what the schema of a whole object does not name; the paths of what went.
+/// Prunes a whole object and returns the paths of the removed fields.
 pub(super) fn prune(object: &mut Value, schema: &Schema) -> Vec<String> {
     let mut pruner = Pruner::default();
     pruner.fields(object, Some(schema), schema.preserves, true);
@@ -24,7 +23,7 @@ pub(super) fn prune(object: &mut Value, schema: &Schema) -> Vec<String> {
     pruner.gone
 }
 
-/// The same for a part of an object, such as a default.
+/// Prunes a fragment, such as a default value.
 pub(crate) fn prune_part(value: &mut Value, schema: &Schema) {
     Pruner::default().value(value, Some(schema), false);
 }
@@ -36,7 +35,7 @@ struct Pruner {
 }
 
 impl Pruner {
-    /// `keeps` says that what is above keeps what it does not know, here too.
+    /// `keeps` is set when `x-kubernetes-preserve-unknown-fields` is inherited from the parent.
     fn value(&mut self, value: &mut Value, schema: Option<&Schema>, keeps: bool) {
         let keeps = keeps || schema.is_some_and(|schema| schema.preserves);
         match value {
@@ -69,7 +68,7 @@ impl Pruner {
         let Value::Object(fields) = value else { return };
         fields.retain(|name, value| {
             if has_metadata && META.contains(&name.as_str()) {
-                // That of the whole object was brought to its form when it was read.
+                // The root's metadata was normalised during decoding.
                 if name == "metadata" && !self.trail.path().is_empty() {
                     self.metadata(value);
                 }
@@ -99,7 +98,7 @@ impl Pruner {
         });
     }
 
-    /// Brings metadata to the form that Go would write; one that is malformed is found by validation.
+    /// Normalises metadata as a round trip through Go would. Validation reports malformed metadata.
     fn metadata(&mut self, value: &mut Value) {
         let known = table::type_named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta");
         let Some(Ok(normal)) = known.map(|known| codec::normal(value.clone(), known)) else {
@@ -114,7 +113,7 @@ impl Pruner {
     }
 }
 
-/// Removes nulls that mean nothing: the field may not be null and has no default.
+/// Removes nulls from fields that are not nullable and have no default.
 fn drop_nulls(value: &mut Value, schema: Option<&Schema>) {
     match value {
         Value::Object(fields) => fields.retain(|name, value| {
@@ -135,7 +134,7 @@ fn drop_nulls(value: &mut Value, schema: Option<&Schema>) {
     }
 }
 
-/// Fills in defaults, in what defaults bring, too.
+/// Applies defaults recursively, including within defaulted values.
 pub(crate) fn default(value: &mut Value, schema: &Schema) {
     let is_missing = |value: Option<&Value>, schema: &Schema| match value {
         None => true,

@@ -1,7 +1,7 @@
-//! The rules that a schema has for its values (`x-kubernetes-validations`).
+//! Compiles and evaluates CEL validation rules (`x-kubernetes-validations`).
 //!
-//! Owns: compiling them, and which old value a rule sees: an item of a list is known again by its keys. A
-//! rule that fails for a part that an update leaves as it was is no error, since the rule may be newer.
+//! For `oldSelf`, list items are correlated by their map keys. Rules ratchet: a failure on a value
+//! that the update leaves unchanged is ignored, since the rule may be newer than the value.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -19,24 +19,24 @@ use crate::cel::{
 };
 use crate::field::{FieldError, Reason};
 
-/// What all rules for one object may cost.
+/// The runtime cost budget of all rules for one object.
 const BUDGET: u64 = 10_000_000;
-/// Bytes of a message that an expression makes.
+/// The longest result of a `messageExpression`, in bytes.
 const MESSAGE_MAX: usize = 5 * 1024;
 
-/// A rule that was compiled, or why it could not be.
+/// A compiled rule, or its compile error.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     rule: Rule,
     pub(crate) program: Result<Program, String>,
-    /// What makes the message, if there is something.
+    /// The `messageExpression`, if there is one.
     pub(crate) message: Option<Result<Program, String>>,
-    /// The field that errors name, below the value.
+    /// The `fieldPath` of errors, relative to the value.
     field: Option<String>,
 }
 
 impl Compiled {
-    /// Compiles a rule for values of a schema that look like `shape`.
+    /// Compiles a rule of `schema`, with `shape` as the type of `self`.
     pub(crate) fn new(rule: &Rule, schema: &Schema, shape: &Shape) -> Self {
         let ty = shape.type_of().unwrap_or_default();
         let old = match rule.optional_old_self {
@@ -72,7 +72,7 @@ impl Compiled {
     }
 }
 
-/// The path of a field as errors write it, if the schema has such a field.
+/// Normalises a rule's `fieldPath`; `None` if the schema has no such field.
 pub(crate) fn field_path(path: &str, schema: &Schema) -> Option<String> {
     let mut trail = Trail::default();
     let mut schema = schema;
@@ -130,21 +130,21 @@ fn unquoted(text: &str) -> Option<String> {
     Some(out)
 }
 
-/// The rules of a schema and of its parts, as far as there are any.
+/// The compiled rules of a schema node and its descendants.
 #[derive(Debug)]
 pub(crate) struct Rules {
     shape: Arc<Shape>,
     kind: &'static str,
     own: Vec<Compiled>,
-    /// What tells the items of a list apart.
+    /// The list's `x-kubernetes-list-map-keys`.
     keys: Vec<String>,
     properties: BTreeMap<String, Self>,
-    /// Of the items of a list or the values of a map.
+    /// The rules of a list's items or a map's values.
     inner: Option<Box<Self>>,
 }
 
 impl Rules {
-    /// The rules of a whole kind, or none if there are none.
+    /// Compiles the rules of a resource's root schema; `None` if there are none.
     pub(crate) fn of(schema: &Schema) -> Option<Self> {
         if !schema.has_rules() {
             return None;
@@ -152,7 +152,7 @@ impl Rules {
         Self::part(schema, &Arc::new(Shape::of_schema(schema, true, "selfType")))
     }
 
-    /// The same for a schema below the root.
+    /// Compiles the rules of a nested schema.
     pub(crate) fn of_part(schema: &Schema) -> Option<Self> {
         let shape =
             schema.has_rules().then(|| Shape::of_schema(schema, schema.embedded, "selfType"))?;
@@ -160,7 +160,7 @@ impl Rules {
     }
 
     fn part(schema: &Schema, shape: &Arc<Shape>) -> Option<Self> {
-        // What expressions cannot see has no rules.
+        // Values hidden from CEL have no rules.
         shape.type_of()?;
         let own: Vec<_> =
             schema.rules.iter().map(|rule| Compiled::new(rule, schema, shape)).collect();
@@ -187,17 +187,17 @@ impl Rules {
         has_any.then(|| Self { shape: shape.clone(), kind, own, keys, properties, inner })
     }
 
-    /// What is wrong with an object by these rules.
+    /// Evaluates the rules against an object.
     pub(crate) fn check(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut run = Run { trail: Trail::default(), errors: Errors::default(), budget: BUDGET };
         let same = Same { here: old.map(|old| Pair::new(object, old)), above: None };
-        // Where it stopped is among the errors.
+        // An abort has already recorded its error.
         let _ = run.value(self, object, old, &same);
         run.errors.into_vec()
     }
 }
 
-/// A value with the one that it was before.
+/// A value correlated with its old value.
 struct Pair<'a> {
     new: &'a Value,
     old: &'a Value,
@@ -210,11 +210,11 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// Whether an update leaves something as it was.
+/// Decides whether an update leaves a value unchanged.
 #[derive(Clone, Default)]
 struct Same<'a> {
     here: Option<Rc<Pair<'a>>>,
-    /// The next value above that is known again, if this one is not.
+    /// The nearest correlated ancestor, used if this value has no old counterpart.
     above: Option<Rc<Pair<'a>>>,
 }
 
@@ -234,7 +234,7 @@ impl<'a> Same<'a> {
     }
 }
 
-/// Ends the whole check.
+/// Aborts the validation.
 struct Stop;
 
 struct Run {
@@ -279,7 +279,8 @@ impl Run {
                         _ => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
-                    // Both versions are shown in the same version, so these two say nothing.
+                    // Old and new are in the same API version, so these two fields are no evidence
+                    // of a change.
                     let is_root = same.above.is_none() && same.here.is_some();
                     let same = match name.as_str() {
                         "apiVersion" | "kind" if is_root => Same::default(),
@@ -361,7 +362,7 @@ impl Run {
             Ok(_) => {}
             Err(why) => return self.not_evaluated(rules, &why, rule.shown()),
         }
-        // Differs from Kubernetes: what an update leaves as it was gives no warning either.
+        // Differs from Kubernetes: a ratcheted failure does not produce a warning.
         let is_left = !uses_old && same.is_same();
         if is_left {
             return Ok(());
@@ -379,7 +380,7 @@ impl Run {
         }
     }
 
-    /// Refuses the value because a rule has no result; nothing is looked at after one that costs too much.
+    /// Reports an evaluation error. Exceeding the cost limit aborts the validation.
     fn not_evaluated(&mut self, rules: &Rules, why: &Fault, shown: &str) -> Result<(), Stop> {
         if matches!(why, Fault::TooCostly) {
             let text = "no further validation rules will be run due to call cost exceeds limit \
@@ -422,7 +423,7 @@ impl Run {
         }
     }
 
-    /// What a failed rule says, or why that ends the check.
+    /// The message of a failed rule. An error aborts the validation.
     fn message(
         &mut self,
         rules: &Rules,

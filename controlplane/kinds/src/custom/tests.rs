@@ -1,4 +1,4 @@
-//! Custom resources as a definition describes them: what a client notices.
+//! Tests of custom resources as clients see them.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ fn served(mut definition: Value) -> Vec<Arc<Kind>> {
     definition::kinds(&definition).unwrap()
 }
 
-/// The schema of the recorded answers, but for its rule.
+/// The schema of the recorded responses, without its CEL rule.
 fn widget() -> Arc<Kind> {
     let schema = json!({"type": "object", "properties": {
         "spec": {"type": "object", "required": ["size"], "properties": {
@@ -239,7 +239,7 @@ fn rules_refuse_in_the_words_of_kubernetes() {
     ] {
         assert_eq!(errors(&kind, spec.clone()), wanted, "{spec}");
     }
-    // Each item with each other: 4,000 of them are stopped long before they end.
+    // The rule is quadratic, so with 4,000 items it hits the cost limit early.
     let mut numbers = vec![7; 4_000];
     numbers.push(1);
     let many = errors(&kind, json!({"numbers": numbers}));
@@ -257,7 +257,7 @@ fn rules_compare_an_update_with_what_was_there() {
         let ports = ports.iter().map(|(name, number)| json!({"name": name, "number": number}));
         json!({"min": 1, "ports": ports.collect::<Vec<_>>()})
     };
-    // The order may change, and ports may come and go; each is compared with that of its name.
+    // Ports are correlated by name, whatever is reordered, added or removed.
     assert_eq!(
         check(ports(&[("a", 1), ("b", 2)]), ports(&[("c", 3), ("b", 2), ("a", 1)])),
         [""; 0]
@@ -266,7 +266,7 @@ fn rules_compare_an_update_with_what_was_there() {
         check(ports(&[("a", 1), ("b", 2)]), ports(&[("b", 2), ("a", 9)])),
         ["spec.ports[1]: Invalid value: ports stay"]
     );
-    // What was wrong before and stays as it was is let through; what changes is not.
+    // An invalid value is accepted only while it is unchanged.
     let wrong = json!({"min": 3, "max": 2, "mode": "odd"});
     assert_eq!(check(wrong.clone(), wrong.clone()), [""; 0]);
     assert_eq!(

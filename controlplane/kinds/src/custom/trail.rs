@@ -1,19 +1,17 @@
-//! Where a check is in an object, and what it has found so far.
+//! The current field path and a bounded error list, for walks over an object or schema.
 //!
-//! Owns: the path as field errors write it, and the bound on errors: an object of three megabytes may
-//! have a million wrong items, each with a long path. Further errors are not told.
+//! A 3 MB object can have a million invalid items with long paths, so excess errors are dropped.
 
 use std::fmt::Write as _;
 
 use crate::field::FieldError;
 
-/// Errors that one check tells.
-// Differs from Kubernetes: further errors of the same object are not told.
+/// The most errors that one validation reports.
+// Differs from Kubernetes: further errors of the same object are not reported.
 const ERRORS_MAX: usize = 1_000;
-/// Bytes of their texts after which no other is taken.
+/// The limit on the total size of their messages.
 const ERRORS_BYTES_MAX: usize = 1 << 20;
 
-/// One step down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PathSegment<'a> {
     Field(&'a str),
@@ -34,7 +32,7 @@ impl Trail {
         &self.0
     }
 
-    /// Goes one step down; [`Trail::back_to`] with what this returns goes up again.
+    /// Appends a segment. Pass the result to [`Trail::back_to`] to remove it.
     pub(crate) fn down(&mut self, step: PathSegment<'_>) -> usize {
         let before = self.0.len();
         match step {
@@ -60,13 +58,13 @@ impl Trail {
         self.0.truncate(before);
     }
 
-    /// The path of a field here, which may have several parts.
+    /// The path of a child field; `name` may be dotted.
     pub(crate) fn field(&self, name: &str) -> String {
         if self.0.is_empty() { name.into() } else { format!("{}.{name}", self.0) }
     }
 }
 
-/// Errors in the order they were found, each once.
+/// Deduplicated errors, in the order found.
 #[derive(Debug, Default)]
 pub(crate) struct Errors {
     found: Vec<FieldError>,

@@ -1,4 +1,4 @@
-//! Fields of gates that are off. A write drops them, unless the stored object uses the gate already.
+//! Drops the fields of disabled feature gates on write, unless the stored object already uses them.
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, OnceLock};
@@ -79,7 +79,7 @@ fn visit(tree: &[Branch], holder: &Value, found: &mut dyn FnMut(&'static Gate)) 
     }
 }
 
-/// Removes the fields of a gate, and notes the name of one that said something.
+/// Removes a gate's fields, and records the name of one that was neither empty nor false.
 fn remove(tree: &[Branch], holder: &mut Value, gate: &Gate, lost: &mut Option<&'static str>) {
     for branch in tree {
         let Some(value) = holder.get_mut(branch.name) else { continue };
@@ -108,7 +108,7 @@ fn remove(tree: &[Branch], holder: &mut Value, gate: &Gate, lost: &mut Option<&'
     }
 }
 
-/// The lowest level that keeps as much of an object as any does.
+/// The lowest API level that enables all the supported gated fields that `object` uses.
 pub fn level_needed(kind: &'static Type, object: &Value) -> Level {
     let mut needed = Level::OLDEST;
     visit(tree(kind), object, &mut |gate| needed = needed.max(gate.since.unwrap_or(needed)));

@@ -1,6 +1,4 @@
-//! Expressions of admission policies and webhooks: whether they compile, and the checks of match conditions.
-//!
-//! Owns: the words of these errors. Must not know: whose expressions they are.
+//! Validation of CEL expressions and `matchConditions` in admission policies and webhooks.
 
 use serde_json::Value;
 
@@ -12,7 +10,7 @@ use crate::policy::{Sight, Wrong, compile};
 
 const CONDITIONS_MAX: usize = 64;
 
-/// Compiles an expression, whose values must be of one of the types if any are named.
+/// Compiles an expression and checks its result type against the allowed types, if any.
 pub(crate) fn expression(
     path: &str,
     source: &str,

@@ -1,7 +1,4 @@
-//! Which requests an admission webhook or policy is asked about: the checks of one rule.
-//!
-//! Owns: operations, groups, versions, resources and scope, in Kubernetes' order and words. Must not
-//! know: whose rule it is.
+//! Validation of a `RuleWithOperations` in an admission webhook or policy.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +11,6 @@ use crate::field::FieldError;
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const SCOPES: &[&str] = &["*", "Cluster", "Namespaced"];
 
-/// Checks a rule with its operations.
 pub(crate) fn check(path: &str, rule: &Value) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let mut errors = not_empty(&at("operations"), rule.list("operations"));
@@ -43,7 +39,7 @@ fn not_empty(path: &str, list: &[Value]) -> Vec<FieldError> {
     if list.is_empty() { vec![FieldError::required(path, "")] } else { Vec::new() }
 }
 
-/// `*` stands for all, so nothing may stand beside it.
+/// `*` must be the only entry of its list.
 fn wildcard_alone(path: &str, rule: &Value, field: &str, what: &str) -> Option<FieldError> {
     let list = rule.list(field);
     let is_mixed = list.len() > 1 && list.iter().any(|one| *one == "*");

@@ -1,7 +1,6 @@
-//! APIServices: which server answers for a group and version.
+//! Defaults, validation and table rows for apiregistration.k8s.io/v1 APIService.
 //!
-//! Owns: the rules of apiregistration.k8s.io/v1 APIService. Must not know: how requests get there. A
-//! newcomer's trap: one without a Service is the API server's own, and is there for lists and order only.
+//! An APIService without a Service is local, and matters only for discovery and its order.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -14,7 +13,7 @@ use crate::{name, objectmeta};
 
 const STATUSES: &[&str] = &["True", "False", "Unknown"];
 
-/// The rules of APIServices.
+/// The strategy for APIServices.
 #[derive(Debug)]
 pub struct ApiService;
 
@@ -116,13 +115,13 @@ impl Strategy for ApiService {
     }
 }
 
-/// The condition that says whether the server can be reached.
+/// The `Available` condition.
 pub fn available(object: &Value) -> Option<&Value> {
     let mut conditions = object.get_or_null("status").list("conditions").iter();
     conditions.find(|one| one.text("type") == "Available")
 }
 
-/// Checks where the server is and how it proves itself.
+/// Validates the Service reference and its TLS settings.
 fn place(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (bundle, any) = (spec.text("caBundle"), spec.flag("insecureSkipTLSVerify"));

@@ -1,7 +1,4 @@
-//! Bindings: the request that puts a pod on a node.
-//!
-//! Owns: what a Binding must say. Must not know: how the pod is updated. A newcomer's trap: a
-//! Binding is never stored; the kind has no verb but `create`.
+//! Validation of a Binding, the request that assigns a pod to a node. It is never stored.
 
 use serde_json::Value;
 
@@ -10,7 +7,7 @@ use super::look::Look;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Bindings.
+/// The strategy for Bindings.
 #[derive(Debug)]
 pub struct Binding;
 

@@ -1,8 +1,6 @@
-//! Checks that several kinds share, as field errors.
+//! Validation helpers that several kinds share: names, selectors, ports and addresses.
 //!
-//! Owns: the step from a text check to a field error, and checks of common parts (selectors,
-//! ports, addresses). Must not know: any one kind. A newcomer's trap: a check answers with all
-//! that is wrong, in Kubernetes' order, since clients compare whole lists of causes.
+//! Each returns all errors in Kubernetes' order, since clients compare whole lists of causes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -17,7 +15,7 @@ pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
 pub(crate) const IMMUTABLE: &str = "field is immutable";
 pub(crate) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
-/// Each text as an `Invalid value` of the field.
+/// Turns each message into an `Invalid value` error.
 pub(crate) fn texts(path: &str, value: &str, texts: Vec<String>) -> Vec<FieldError> {
     texts.iter().map(|text| FieldError::invalid(path, &value.into(), text)).collect()
 }
@@ -39,12 +37,12 @@ pub(crate) fn label_name(name: &str, prefix: bool) -> Vec<String> {
     text::name_is_label(name, prefix)
 }
 
-/// A name that only has to fit into a path.
+/// A name that only has to be a valid URL path segment.
 pub(crate) fn path_segment_name(name: &str, prefix: bool) -> Vec<String> {
     text::path_segment(name, prefix)
 }
 
-// === texts ===
+// === strings ===
 
 pub(crate) fn dns_label(path: &str, value: &str) -> Vec<FieldError> {
     texts(path, value, text::dns1123_label(value))
@@ -82,7 +80,7 @@ pub(crate) fn count_or_percent(path: &str, value: &Value) -> Vec<FieldError> {
     }
 }
 
-// === numbers, sizes, choices ===
+// === numbers, sizes, enums ===
 
 pub(crate) fn not_negative(path: &str, value: &Value) -> Vec<FieldError> {
     match value.as_i64() {
@@ -91,7 +89,7 @@ pub(crate) fn not_negative(path: &str, value: &Value) -> Vec<FieldError> {
     }
 }
 
-/// Whether a number lies within bounds, as an error text if not.
+/// A number within inclusive bounds.
 pub(crate) fn within(path: &str, value: i64, low: i64, high: i64) -> Vec<FieldError> {
     text::in_range(value, low, high)
         .iter()
@@ -124,7 +122,7 @@ pub(crate) fn too_many(path: &str, have: usize, most: usize) -> FieldError {
     FieldError::with(Reason::TooMany, path, &format!("Too many: {have}"), &detail)
 }
 
-/// One of several words.
+/// An enum value.
 pub(crate) fn one_of(path: &str, value: &str, words: &[&str]) -> Vec<FieldError> {
     if words.contains(&value) {
         return Vec::new();
@@ -140,7 +138,7 @@ pub(crate) fn immutable(path: &str, new: &Value, old: &Value) -> Vec<FieldError>
     vec![FieldError::invalid(path, new, IMMUTABLE)]
 }
 
-/// The same for the structure at a dotted path of an object.
+/// An immutable structure at a dotted path of an object.
 pub(crate) fn unchanged(path: &str, object: &Value, old: &Value) -> Vec<FieldError> {
     if !changed(object, old, path) {
         return Vec::new();
@@ -148,7 +146,7 @@ pub(crate) fn unchanged(path: &str, object: &Value, old: &Value) -> Vec<FieldErr
     vec![FieldError::invalid(path, path.split('.').fold(object, Look::get_or_null), IMMUTABLE)]
 }
 
-/// The text fields of `owner` that are empty, as errors.
+/// Reports each of these string fields of `owner` that is empty.
 pub(crate) fn required(path: &str, owner: &Value, fields: &[&str]) -> Vec<FieldError> {
     let missing = fields.iter().filter(|field| owner.text(field).is_empty());
     missing.map(|field| FieldError::required(format!("{path}.{field}"), "")).collect()
@@ -207,17 +205,17 @@ pub(crate) fn label_selector(path: &str, selector: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a label selector takes everything because it asks for nothing.
+/// Whether a label selector is empty, and so matches everything.
 pub(crate) fn selects_all(selector: &Value) -> bool {
     selector.size("matchLabels") + selector.list("matchExpressions").len() == 0
 }
 
-/// Whether a label selector can be read at all.
+/// Whether a label selector is valid.
 pub(crate) fn is_selector(selector: &Value) -> bool {
     label_selector("", selector).is_empty()
 }
 
-/// Whether a readable label selector takes a map of labels. An absent selector takes nothing.
+/// Whether a valid label selector matches the labels. An absent selector matches nothing.
 pub(crate) fn selects(selector: &Value, labels: &Value) -> bool {
     if !selector.is_object() {
         return false;
@@ -238,7 +236,7 @@ pub(crate) fn selects(selector: &Value, labels: &Value) -> bool {
 
 // === addresses ===
 
-/// An IP address as fields older than 1.36 take it: any form but leading zeros and mapped IPv4.
+/// An IP address in a field older than 1.36: any form except leading zeros and IPv4-mapped IPv6.
 pub(crate) fn ip(path: &str, value: &str) -> Vec<FieldError> {
     match value.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
@@ -274,7 +272,7 @@ pub(crate) fn ip_warning(path: &str, value: &str) -> Option<String> {
     }
 }
 
-/// Whether a text is an IPv4 address but for leading zeros.
+/// Whether a string would be an IPv4 address without its leading zeros.
 fn with_leading_zeros(value: &str) -> bool {
     let octets: Vec<_> = value.split('.').collect();
     let octet = |text: &&str| {
@@ -286,7 +284,7 @@ fn with_leading_zeros(value: &str) -> bool {
     octets.len() == 4 && octets.iter().all(octet)
 }
 
-/// A network such as `10.0.0.0/24`.
+/// A CIDR such as `10.0.0.0/24`.
 pub(crate) fn cidr(path: &str, value: &str) -> Vec<FieldError> {
     let bad = || {
         vec![invalid(
@@ -315,7 +313,7 @@ pub(crate) fn cidr(path: &str, value: &str) -> Vec<FieldError> {
     Vec::new()
 }
 
-/// An address that endpoints may have: none that only this machine or link understands.
+/// An endpoint address, which must be meaningful beyond one host or link.
 pub(crate) fn endpoint_ip(path: &str, value: &str) -> Vec<FieldError> {
     let Ok(address) = value.parse::<IpAddr>() else {
         let detail = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
@@ -361,12 +359,10 @@ pub(crate) fn one_of_each_family(all: &[&str]) -> bool {
     sixes <= 1 && all.len() - sixes <= 1
 }
 
-/// Whether a text is an IPv4 address.
 pub(crate) fn is_ipv4(value: &str) -> bool {
     value.parse::<Ipv4Addr>().is_ok()
 }
 
-/// Whether a text is an IPv6 address.
 pub(crate) fn is_ipv6(value: &str) -> bool {
     value.parse::<Ipv6Addr>().is_ok()
 }

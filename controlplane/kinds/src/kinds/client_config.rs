@@ -1,7 +1,6 @@
-//! How a webhook is reached: the checks of a `clientConfig`, which all webhooks share.
+//! Validation of a webhook's `clientConfig`: its URL or Service reference.
 //!
-//! Owns: URLs and references to Services, in Kubernetes' order and words. Must not know: what is asked
-//! there. A URL is split as Go splits it, so that the same ones are refused.
+//! URLs are split as in Go, so that the same ones are rejected.
 
 use serde_json::Value;
 
@@ -10,7 +9,7 @@ use super::look::{Look, Repeats};
 use crate::field::{FieldError, go_quoted};
 use crate::name;
 
-/// The versions of AdmissionReview and ConversionReview that are spoken.
+/// The supported versions of AdmissionReview and ConversionReview.
 pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const FORM: &str = "; desired format: https://host[/path]";
 
@@ -25,12 +24,11 @@ pub(crate) fn errors(path: &str, config: &Value) -> Vec<FieldError> {
     }
 }
 
-/// Whether a version of reviews is spoken here.
 pub(crate) fn is_known_version(version: &Value) -> bool {
     version.as_str().is_some_and(|version| REVIEW_VERSIONS.contains(&version))
 }
 
-/// Checks the versions of reviews that a webhook speaks; `missing` says that there must be some.
+/// Validates a webhook's review versions. `missing` is the message for an empty list.
 pub(crate) fn review_versions(
     path: &str,
     versions: &Value,
@@ -172,7 +170,7 @@ fn check_escapes(text: &str) -> Result<(), String> {
 
 fn service(path: &str, service: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    // Kubernetes names the one where the other is missing.
+    // Kubernetes swaps these two paths.
     for (field, other) in [("name", "namespace"), ("namespace", "name")] {
         if service.text(other).is_empty() {
             errors.push(FieldError::required(format!("{path}.{field}"), ""));
@@ -200,7 +198,7 @@ fn service_path(path: &str, given: &str) -> Vec<FieldError> {
     if !given.starts_with('/') {
         errors.push(refuse("must start with a '/'"));
     }
-    // Kubernetes leaves out the first letter, whatever it is.
+    // Kubernetes skips the first character, whatever it is.
     let rest = given.char_indices().nth(1).map_or("", |(at, _)| &given[at..]);
     for (at, segment) in rest.strip_suffix('/').unwrap_or(rest).split('/').enumerate() {
         if segment.is_empty() {

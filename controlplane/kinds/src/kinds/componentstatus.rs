@@ -15,7 +15,7 @@ pub(crate) const COLUMNS: &[Column] = &[
     text("Error", "Why it could not be checked."),
 ];
 
-/// The rules of v1 ComponentStatus.
+/// The strategy for v1 ComponentStatus.
 #[derive(Debug)]
 pub struct ComponentStatus;
 

@@ -10,7 +10,7 @@ use crate::name;
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
-/// Checks the `conditions` of `owner`, which stands at `path`.
+/// Validates the `conditions` of `owner`, whose path is `path`.
 pub(super) fn validate(owner: &Value, path: &str) -> Vec<FieldError> {
     let all = owner.list("conditions");
     let repeats = Repeats::by(all, "type");

@@ -1,7 +1,5 @@
-//! ConfigMaps.
-//!
-//! Owns: the rules of core/v1 ConfigMap. Must not know: who mounts them. A newcomer's trap: keys
-//! of `data` and `binaryData` share one space.
+//! Validation and table rows for core/v1 ConfigMap. Keys must be unique across `data` and
+//! `binaryData`.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -16,7 +14,7 @@ use crate::kind::Strategy;
 /// The most bytes that the values of a ConfigMap or Secret may have together.
 pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
 
-/// The rules of ConfigMaps.
+/// The strategy for ConfigMaps.
 #[derive(Debug)]
 pub struct ConfigMap;
 
@@ -65,14 +63,13 @@ impl Strategy for ConfigMap {
     }
 }
 
-/// The bytes that a base64 text stands for.
 pub(crate) fn decoded_length(base64: &Value) -> usize {
     let text = base64.as_str().unwrap_or("");
     let padding = text.bytes().rev().take_while(|byte| *byte == b'=').count();
     (text.len() / 4 * 3).saturating_sub(padding)
 }
 
-/// What may not change once `immutable` is set.
+/// Rejects changes to `fields` once `immutable` is set.
 pub(crate) fn frozen(object: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
     let detail = "field is immutable when `immutable` is set";
     if !old.flag("immutable") {

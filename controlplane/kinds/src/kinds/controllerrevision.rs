@@ -1,7 +1,5 @@
-//! ControllerRevisions.
-//!
-//! Owns: the rules of apps/v1 ControllerRevision. Must not know: what is in the data. A newcomer's
-//! trap: the data never changes; only the revision number may.
+//! Validation and table rows for apps/v1 ControllerRevision. `data` is immutable; `revision` is
+//! not.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -12,7 +10,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of ControllerRevisions.
+/// The strategy for ControllerRevisions.
 #[derive(Debug)]
 pub struct ControllerRevision;
 

@@ -1,7 +1,6 @@
-//! CronJobs.
+//! Defaults, validation and table rows for batch/v1 CronJob.
 //!
-//! Owns: the rules of batch/v1 CronJob. Must not know: when a schedule comes round. A newcomer's
-//! trap: the job template is not defaulted as a job would be, only its pod template is.
+//! The job template does not get a Job's defaults; only its pod template is defaulted.
 
 use jiff::Timestamp;
 use kijabi_model::cron;
@@ -18,7 +17,7 @@ use crate::kind::Strategy;
 /// Longest name: the jobs' names add eleven characters to it.
 const NAME_MAX: usize = 52;
 
-/// The rules of CronJobs.
+/// The strategy for CronJobs.
 #[derive(Debug)]
 pub struct CronJob;
 
@@ -92,7 +91,7 @@ impl Strategy for CronJob {
     }
 }
 
-/// Whether the machine knows the zone, in just this spelling. One without a database takes any.
+/// Whether the time zone database has exactly this name. Without a database, any name passes.
 fn is_known_zone(name: &str) -> bool {
     let zones = jiff::tz::db();
     zones.is_definitively_empty()

@@ -1,6 +1,4 @@
-//! CSIDrivers, CSINodes and CSIStorageCapacities: what drivers say of themselves, of nodes and of room.
-//!
-//! Owns: the rules of these three. Must not know: how a driver is called.
+//! Strategies for storage.k8s.io/v1 CSIDriver, CSINode and CSIStorageCapacity.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -17,7 +15,7 @@ const NODE_ID_MAX: usize = 256;
 const SECONDS_MIN: i64 = 600;
 const SECONDS_MAX: i64 = 1 << 32;
 
-/// The rules of CSIDrivers.
+/// The strategy for CSIDrivers.
 #[derive(Debug)]
 pub struct CsiDriver;
 
@@ -65,7 +63,7 @@ impl Strategy for CsiDriver {
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = self.validate_create(object);
         let of = |object: &Value, field: &str| object["spec"][field].clone();
-        // The first path is what Kubernetes writes.
+        // The first path is misspelt as in Kubernetes.
         for (field, path) in [
             ("attachRequired", "spec.attachedRequired"),
             ("volumeLifecycleModes", "spec.volumeLifecycleModes"),
@@ -136,7 +134,7 @@ fn token_requests(requests: &[Value]) -> Vec<FieldError> {
     errors
 }
 
-/// The rules of CSINodes.
+/// The strategy for CSINodes.
 #[derive(Debug)]
 pub struct CsiNode;
 
@@ -201,7 +199,7 @@ impl Strategy for CsiNode {
     }
 }
 
-/// The rules of CSIStorageCapacities.
+/// The strategy for CSIStorageCapacities.
 #[derive(Debug)]
 pub struct CsiStorageCapacity;
 

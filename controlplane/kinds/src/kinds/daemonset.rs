@@ -1,7 +1,6 @@
-//! DaemonSets.
+//! Defaults, validation and table rows for apps/v1 DaemonSet.
 //!
-//! Owns: the rules of apps/v1 DaemonSet. Must not know: nodes. A newcomer's trap: an annotation
-//! still counts the changes of the template beside the generation, as older clients expect.
+//! Older clients expect a deprecated annotation that counts changes of the template.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -19,7 +18,7 @@ use crate::kind::Strategy;
 
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
-/// The rules of DaemonSets.
+/// The strategy for DaemonSets.
 #[derive(Debug)]
 pub struct DaemonSet;
 

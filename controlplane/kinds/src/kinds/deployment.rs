@@ -1,7 +1,6 @@
-//! Deployments.
+//! Defaults, validation and table rows for apps/v1 Deployment.
 //!
-//! Owns: the rules of apps/v1 Deployment. Must not know: how a rollout goes. A newcomer's trap:
-//! the generation grows with annotations too, not only with the spec.
+//! The generation is also incremented when annotations change.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -16,7 +15,7 @@ use super::template::{self, Owner};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Deployments.
+/// The strategy for Deployments.
 #[derive(Debug)]
 pub struct Deployment;
 
@@ -169,12 +168,12 @@ fn rolling_update(rolling: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// The figure of a percent text, if it is one.
+/// Parses a percentage such as `25%`.
 pub(super) fn percent(value: &Value) -> Option<i64> {
     value.as_str().and_then(|text| text.strip_suffix('%')).and_then(|text| text.parse().ok())
 }
 
-/// The number in a count or percent text, 0 for what is none.
+/// The number in an integer or percentage; 0 if it is neither.
 pub(super) fn amount(value: &Value) -> i64 {
     let number = value.as_str().and_then(|text| text.parse().ok());
     percent(value).or(number).or(value.as_i64()).unwrap_or(0)

@@ -1,7 +1,5 @@
-//! Endpoints.
-//!
-//! Owns: the rules of core/v1 Endpoints. Must not know: who writes them. A newcomer's trap: the
-//! kind is deprecated, and every answer about it carries a warning.
+//! Defaults, validation and table rows for core/v1 Endpoints. The kind is deprecated, so every
+//! response carries a warning.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -12,12 +10,12 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Endpoints.
+/// The strategy for Endpoints.
 #[derive(Debug)]
 pub struct Endpoints;
 
-// Differs from Kubernetes: subsets are kept as they are written; there they are regrouped so that
-// each set of ports stands once, in an order that follows from a hash.
+// Differs from Kubernetes: subsets are stored as written. Kubernetes repacks them so that each set
+// of ports appears once, in hash order.
 impl Strategy for Endpoints {
     fn default(&self, object: &mut Value) {
         for subset in object.items_mut("subsets") {

@@ -1,7 +1,6 @@
-//! EndpointSlices.
+//! Defaults, validation and table rows for discovery.k8s.io/v1 EndpointSlice.
 //!
-//! Owns: the rules of discovery.k8s.io/v1 EndpointSlice. Must not know: which service a slice
-//! belongs to. A newcomer's trap: the generation grows with labels, and with anything but metadata.
+//! The generation is incremented when the labels or anything outside the metadata change.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -18,7 +17,7 @@ const ADDRESSES_MAX: usize = 100;
 const PORTS_MAX: usize = 20000;
 const ZONES_MAX: usize = 8;
 
-/// The rules of EndpointSlices.
+/// The strategy for EndpointSlices.
 #[derive(Debug)]
 pub struct EndpointSlice;
 

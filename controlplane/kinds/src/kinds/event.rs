@@ -1,8 +1,6 @@
-//! Events, in both of their forms.
+//! Strategies for core/v1 and events.k8s.io/v1 Event, and conversion between them.
 //!
-//! Owns: the rules of core/v1 and events.k8s.io/v1 Event and the way from one form to the other.
-//! Must not know: how long events are kept. A newcomer's trap: there is one stored object, in the
-//! core/v1 form; the newer form only renames fields, and only asks more of a client that uses it.
+//! Both are stored as core/v1. The newer API only renames fields and validates more strictly.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -13,11 +11,11 @@ use super::show::{self, UNKNOWN, or};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of core/v1 Events.
+/// The strategy for core/v1 Events.
 #[derive(Debug)]
 pub struct CoreEvent;
 
-/// The rules of events.k8s.io/v1 Events.
+/// The strategy for events.k8s.io/v1 Events.
 #[derive(Debug)]
 pub struct NewEvent;
 
@@ -41,7 +39,7 @@ fn rename(object: &mut Value, pairs: impl Iterator<Item = (&'static str, &'stati
     }
 }
 
-/// Makes an events.k8s.io/v1 Event a core/v1 one.
+/// Converts an events.k8s.io/v1 Event to core/v1.
 pub fn to_core(object: &mut Value) {
     rename(object, RENAMED.iter().map(|(core, new)| (*new, *core)));
     object.put("apiVersion", "v1");
@@ -61,7 +59,7 @@ pub fn to_core(object: &mut Value) {
     }
 }
 
-/// Makes a core/v1 Event an events.k8s.io/v1 one.
+/// Converts a core/v1 Event to events.k8s.io/v1.
 pub fn from_core(object: &mut Value) {
     rename(object, RENAMED.iter().copied());
     object.put("apiVersion", "events.k8s.io/v1");
@@ -278,7 +276,7 @@ fn series(series: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// What every event must keep to, in its core/v1 form.
+/// The validation common to both APIs, on the core/v1 form.
 fn legacy(object: &Value, controller_field: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let namespace = object.get_or_null("metadata").text("namespace");

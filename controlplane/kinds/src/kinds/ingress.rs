@@ -1,7 +1,4 @@
-//! Ingresses.
-//!
-//! Owns: the rules of networking.k8s.io/v1 Ingress. Must not know: ingress controllers. A
-//! newcomer's trap: a path must start with a slash unless its type leaves it to the controller.
+//! Validation and table rows for networking.k8s.io/v1 Ingress.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -12,7 +9,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Ingresses.
+/// The strategy for Ingresses.
 #[derive(Debug)]
 pub struct Ingress;
 

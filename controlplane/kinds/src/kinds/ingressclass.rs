@@ -1,7 +1,5 @@
-//! IngressClasses.
-//!
-//! Owns: the rules of networking.k8s.io/v1 IngressClass. Must not know: ingress controllers. A
-//! newcomer's trap: the controller never changes.
+//! Defaults, validation and table rows for networking.k8s.io/v1 IngressClass. `spec.controller` is
+//! immutable.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -14,7 +12,7 @@ use crate::kind::Strategy;
 
 const CONTROLLER_BYTES_MAX: usize = 250;
 
-/// The rules of IngressClasses.
+/// The strategy for IngressClasses.
 #[derive(Debug)]
 pub struct IngressClass;
 

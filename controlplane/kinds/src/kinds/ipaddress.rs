@@ -1,6 +1,4 @@
-//! IPAddresses and ServiceCIDRs: which service has which address, and where addresses come from.
-//!
-//! Owns: the rules of both kinds of networking.k8s.io/v1. Must not know: how an address is chosen.
+//! Strategies for networking.k8s.io/v1 IPAddress and ServiceCIDR.
 
 use std::net::IpAddr;
 
@@ -19,11 +17,11 @@ pub(crate) const IP_ADDRESS: &[Column] =
 pub(crate) const SERVICE_CIDR: &[Column] =
     &[NAME, text("CIDRs", "Ranges from which services get their addresses."), AGE];
 
-/// The rules of IPAddresses.
+/// The strategy for IPAddresses.
 #[derive(Debug)]
 pub struct IpAddress;
 
-/// The rules of ServiceCIDRs.
+/// The strategy for ServiceCIDRs.
 #[derive(Debug)]
 pub struct ServiceCidr;
 

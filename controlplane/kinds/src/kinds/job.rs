@@ -1,7 +1,6 @@
-//! Jobs.
+//! Defaults, validation and table rows for batch/v1 Job.
 //!
-//! Owns: the rules of batch/v1 Job. Must not know: how pods are run. A newcomer's trap: the
-//! selector and its labels are made from the job's uid, which the server sets before this runs.
+//! The selector and its labels are generated from the UID, which the server must set first.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -18,7 +17,7 @@ use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
-/// The labels by which a Job knows its pods, each with the field of metadata that is its value.
+/// The generated pod labels, each with the metadata field that supplies its value.
 const GENERATED_LABELS: [(&str, &str); 4] = [
     ("controller-uid", "uid"),
     (UID_LABEL, "uid"),
@@ -26,7 +25,7 @@ const GENERATED_LABELS: [(&str, &str); 4] = [
     ("batch.kubernetes.io/job-name", "name"),
 ];
 
-/// The rules of Jobs.
+/// The strategy for Jobs.
 #[derive(Debug)]
 pub struct Job;
 
@@ -178,7 +177,7 @@ impl Strategy for Job {
     }
 }
 
-/// A template with the other's placement and resources, which may change while the Job is suspended.
+/// Copies the scheduling directives and resources of `other`, which are mutable while suspended.
 fn with_open_fields_of(template: &Value, other: &Value) -> Value {
     let mut template = template.clone();
     for field in ["labels", "annotations"] {
@@ -197,7 +196,7 @@ fn with_open_fields_of(template: &Value, other: &Value) -> Value {
     template
 }
 
-/// The spec with its selector, and the name.
+/// Validates the spec, its selector and the name.
 fn whole_job(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = job_spec(spec, "spec");
@@ -273,7 +272,7 @@ fn state(object: &Value) -> &'static str {
     states.iter().find(|(kind, _)| holds(kind)).map_or("Running", |(_, shown)| *shown)
 }
 
-/// The labels by which a job knows its pods, and the selector for them.
+/// Generates the pod labels and their selector.
 fn generate_selector(object: &mut Value) {
     // Only a Job whose labels are those of its template gets them too.
     let shares_labels = object["metadata"]["labels"]
@@ -292,7 +291,7 @@ fn generate_selector(object: &mut Value) {
     }
 }
 
-/// The spec of a job, or of a job template, but for its selector.
+/// Validates the spec of a Job or job template, except for its selector.
 pub(crate) fn job_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in [

@@ -1,7 +1,5 @@
-//! What a Job says about failures, successes and who looks after it.
-//!
-//! Owns: the rules of `podFailurePolicy`, `successPolicy`, `managedBy` and the limits for each index.
-//! Must not know: the rest of a Job. A newcomer's trap: most of them are for indexed jobs only.
+//! Validation of a Job's `podFailurePolicy`, `successPolicy`, `managedBy` and per-index limits.
+//! Several of these apply only to Indexed Jobs.
 
 use std::collections::BTreeSet;
 
@@ -15,9 +13,9 @@ const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 const MANAGER_MAX: usize = 63;
 const SUCCESS_INDEXES_MAX: usize = 64 * 1_024;
-/// Indexed jobs: pods at a time, and indexes that may fail.
+/// The limit on parallelism and failed indexes of an Indexed Job.
 const INDEXED_MAX: i64 = 100_000;
-/// The same for jobs with more indexes than that and a limit for each.
+/// The lower limit for Jobs with more completions than that and `backoffLimitPerIndex`.
 const HUGE_MAX: i64 = 10_000;
 
 /// Checks the policies of a job's spec.
@@ -59,7 +57,7 @@ pub(crate) fn policies(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// A success policy as Kubernetes has it inside.
+/// A success policy in the form of Kubernetes' internal type.
 fn inside(rules: &[Value]) -> Value {
     let rule = |rule: &Value| {
         json!({"SucceededIndexes": rule.get_or_null("succeededIndexes"),
@@ -151,7 +149,7 @@ fn failure_policy(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// A word that must be there, with the words there are.
+/// Validates a required enum value.
 fn word(path: &str, value: &str, words: &[&str]) -> Vec<FieldError> {
     if !value.is_empty() {
         return check::one_of(path, value, words);
@@ -260,7 +258,7 @@ fn success_rule(rule: &Value, completions: i64, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// How many indexes a text such as `1,3-5` names.
+/// Counts the indexes in a string such as `1,3-5`.
 pub(super) fn indexes(text: &str, completions: i64) -> Result<i64, String> {
     let number = |text: &str| {
         let index: i64 = text

@@ -70,7 +70,7 @@ fn invalid(job: &Value, field: &str, detail: &str) -> FieldError {
     FieldError::invalid(format!("status.{field}"), &job["status"][field], detail)
 }
 
-/// Times and counts against the conditions.
+/// Checks that times and counts agree with the conditions.
 fn fields(job: &Value) -> Vec<FieldError> {
     let status = &job["status"];
     let is_complete = holds(job, "Complete");
@@ -148,7 +148,7 @@ fn indexes(job: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// What only grows, and what is set once.
+/// Checks that counters do not decrease and that write-once fields do not change.
 fn changes(job: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, status, before) = (&job["spec"], &job["status"], &old["status"]);
     let is_elastic =

@@ -1,7 +1,4 @@
-//! Leases.
-//!
-//! Owns: the rules of coordination.k8s.io/v1 Lease. Must not know: who holds them. A newcomer's
-//! trap: an update may create a lease.
+//! Validation and table rows for coordination.k8s.io/v1 Lease. An update may create one.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -12,7 +9,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Leases.
+/// The strategy for Leases.
 #[derive(Debug)]
 pub struct Lease;
 

@@ -1,8 +1,6 @@
-//! LimitRanges.
+//! Defaults, validation and table rows for core/v1 LimitRange.
 //!
-//! Owns: the rules of core/v1 LimitRange. Must not know: the pods that are limited. A newcomer's
-//! trap: for containers, what is missing among default and default request follows from max and
-//! min.
+//! For containers, a missing `default` or `defaultRequest` is derived from `max` and `min`.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -18,13 +16,13 @@ use crate::quantity::Quantity;
 
 const FIELDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
-/// The rules of LimitRanges.
+/// The strategy for LimitRanges.
 #[derive(Debug)]
 pub struct LimitRange;
 
 impl Strategy for LimitRange {
     fn prepare_create(&self, object: &mut Value) {
-        // Kubernetes names one that has no name with a UUID.
+        // Kubernetes gives an unnamed LimitRange a UUID as its name.
         let metadata = object.child("metadata");
         let uid = metadata.text("uid").to_owned();
         metadata.default_text("name", &uid);
@@ -112,11 +110,11 @@ fn limit_type(path: &str, kind: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The five figures of each resource must lie in order.
+/// Checks that the five limits of each resource are consistent.
 fn order(limit: &Value, path: &str) -> Vec<FieldError> {
     let names: std::collections::BTreeSet<&str> =
         FIELDS.iter().flat_map(|field| limit.entries(field)).map(|(name, _)| name).collect();
-    // Where the error stands and whose value it shows; what may not exceed what.
+    // The field that the error names, the field whose value it shows, and the two fields compared.
     type Rule =
         (&'static str, &'static str, (&'static str, &'static str), (&'static str, &'static str));
     const RULES: &[Rule] = &[

@@ -1,8 +1,7 @@
-//! The rules of each kind: one file a kind, and what they share.
+//! The strategies of the built-in kinds, one module each, and their shared helpers.
 //!
-//! Owns: defaults, preparation, validation and table rows. Must not know: requests or storage. A
-//! newcomer's trap: what admission and allocators do (service accounts, priorities, cluster IPs)
-//! is not here; these rules see one object, or its old and new form, and nothing else.
+//! A strategy sees only the object and its old version. Service accounts, priorities and cluster
+//! IPs are set elsewhere, by admission and allocators. Errors have Kubernetes' wording and order.
 
 pub(crate) mod admission_expression;
 pub(crate) mod admission_rule;

@@ -1,8 +1,7 @@
-//! Namespaces.
+//! Defaults, validation and table rows for core/v1 Namespace.
 //!
-//! Owns: the rules of core/v1 Namespace. Must not know: how a namespace is emptied. A newcomer's
-//! trap: `spec.finalizers` changes through `/finalize` only, and deletion sets the phase, so the
-//! handlers of those two use [`prepare_finalize`] and [`prepare_deletion`].
+//! `spec.finalizers` changes only through `/finalize`, and deletion sets the phase: see
+//! [`prepare_finalize`] and [`prepare_deletion`].
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -16,7 +15,7 @@ use crate::kind::Strategy;
 /// The finalizer that keeps a namespace until it is empty.
 pub const FINALIZER: &str = "kubernetes";
 
-/// The rules of Namespaces.
+/// The strategy for Namespaces.
 #[derive(Debug)]
 pub struct Namespace;
 
@@ -102,7 +101,7 @@ fn finalizers(object: &Value, by_index: bool) -> Vec<FieldError> {
     errors
 }
 
-/// Prepares an update through `/finalize`: of all but the metadata only the finalizers change.
+/// Prepares a `/finalize` update, which changes only the finalizers and the metadata.
 pub fn prepare_finalize(object: &mut Value, old: &Value) {
     let finalizers = object.get_or_null("spec").list("finalizers").to_vec();
     object.copy_field("spec", old);
@@ -115,12 +114,12 @@ pub fn prepare_finalize(object: &mut Value, old: &Value) {
     }
 }
 
-/// What is wrong with an update through `/finalize`, `metadata` apart.
+/// Validates a `/finalize` update, except for `metadata`.
 pub fn validate_finalize(object: &Value) -> Vec<FieldError> {
     finalizers(object, true)
 }
 
-/// Makes a namespace whose deletion was asked for `Terminating`.
+/// Sets the phase to `Terminating`.
 pub fn prepare_deletion(object: &mut Value) {
     object.child("status").put("phase", "Terminating");
 }

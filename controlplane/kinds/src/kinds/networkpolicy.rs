@@ -1,7 +1,6 @@
-//! NetworkPolicies.
+//! Defaults, validation and table rows for networking.k8s.io/v1 NetworkPolicy.
 //!
-//! Owns: the rules of networking.k8s.io/v1 NetworkPolicy. Must not know: packets. A newcomer's
-//! trap: the policy types that are not given follow from which rules are.
+//! If `policyTypes` is omitted, it is derived from the rules that are present.
 
 use ipnet::IpNet;
 use jiff::Timestamp;
@@ -13,7 +12,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of NetworkPolicies.
+/// The strategy for NetworkPolicies.
 #[derive(Debug)]
 pub struct NetworkPolicy;
 

@@ -1,7 +1,6 @@
-//! Nodes.
+//! Defaults, validation and table rows for core/v1 Node.
 //!
-//! Owns: the rules of core/v1 Node. Must not know: what the agent reports or admission adds. A
-//! newcomer's trap: roles are labels, and a node's capacity may change through the status only.
+//! Roles are read from labels. Capacity changes only through `/status`.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +14,7 @@ use super::show::{self, NONE, UNKNOWN, or};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Nodes.
+/// The strategy for Nodes.
 #[derive(Debug)]
 pub struct Node;
 
@@ -125,7 +124,7 @@ impl Strategy for Node {
     }
 }
 
-/// `podCIDR` is the first of `podCIDRs`, and decides if they differ.
+/// `podCIDR` is the first of `podCIDRs`, and wins if they differ.
 fn align_pod_cidrs(spec: &mut Value) {
     let first = spec.list("podCIDRs").first().cloned().filter(|first| first != "");
     match (spec.get("podCIDR").cloned(), first) {
@@ -234,14 +233,13 @@ fn pod_cidrs(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// What is wrong with a node's taints.
 fn taints(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let all = spec.list("taints");
     let repeats =
         Repeats::of(all, |one| (one.text("key").to_owned(), one.text("effect").to_owned()));
     for (index, taint) in all.iter().enumerate() {
-        // Kubernetes has them under this path.
+        // Kubernetes reports taints under this path.
         let path = format!("metadata.taints[{index}]");
         errors.extend(check::qualified_name(&format!("{path}.key"), taint.text("key")));
         let value = taint.text("value");

@@ -1,7 +1,7 @@
-//! PersistentVolumeClaims.
+//! Defaults, validation and table rows for core/v1 PersistentVolumeClaim, and helpers shared with
+//! PersistentVolume.
 //!
-//! Owns: the rules of core/v1 PersistentVolumeClaim, and what volumes share with it. Must not know:
-//! volumes. A claim without a class may get one later, once; all else but the size asked for is fixed.
+//! The spec is mostly immutable, but a claim can be resized, and given a class if it has none.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ const SIZE: &str = "spec.resources.requests.storage";
 const FIXED: &str = "spec is immutable after creation except resources.requests and \
                      volumeAttributesClassName for bound claims";
 
-/// The rules of PersistentVolumeClaims.
+/// The strategy for PersistentVolumeClaims.
 #[derive(Debug)]
 pub struct PersistentVolumeClaim;
 
@@ -118,7 +118,7 @@ pub(crate) fn default_claim_spec(spec: &mut Value) {
     }
 }
 
-/// The class of a volume or claim: what the old annotation says counts first.
+/// The storage class of a volume or claim. The beta annotation takes precedence.
 pub fn class_of(object: &Value) -> &str {
     let notes = object.get_or_null("metadata").get_or_null("annotations");
     if notes.has(CLASS_NOTE) {
@@ -127,12 +127,12 @@ pub fn class_of(object: &Value) -> &str {
     object.get_or_null("spec").text("storageClassName")
 }
 
-/// Whether a claim names a class; the empty name is one, and means none.
+/// Whether a claim sets a storage class. The empty string counts, and means no class.
 pub fn names_class(claim: &Value) -> bool {
     claim["metadata"]["annotations"].has(CLASS_NOTE) || claim["spec"].has("storageClassName")
 }
 
-/// Access modes in short, in a fixed order.
+/// Abbreviates access modes, in a fixed order.
 pub(crate) fn access_modes(modes: &[Value]) -> String {
     let order = ["ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod"];
     let short =
@@ -141,7 +141,7 @@ pub(crate) fn access_modes(modes: &[Value]) -> String {
     given.filter_map(short).collect::<Vec<_>>().join(",")
 }
 
-/// Whether each access mode is one, and goes with the others.
+/// Checks that the access modes are valid and compatible.
 pub(crate) fn modes(modes: &[Value], path: &str) -> Vec<FieldError> {
     let known: Vec<&str> = ACCESS_MODES.iter().map(|(long, _)| *long).collect();
     let mut errors: Vec<_> = modes
@@ -158,7 +158,6 @@ pub(crate) fn modes(modes: &[Value], path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The spec of a claim.
 pub(crate) fn claim_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let at = format!("{path}.accessModes");
@@ -190,16 +189,16 @@ pub(crate) fn claim_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-// === what a claim is filled from ===
+// === data sources ===
 
-/// Whether a data source is of the kinds that `dataSource` has always taken.
+/// Whether a data source is of the kinds that `dataSource` has always accepted.
 fn is_old_kind(source: &Value) -> bool {
     let is = |kind, group| source.text("kind") == kind && source.text("apiGroup") == group;
     is("PersistentVolumeClaim", "") || is("VolumeSnapshot", "snapshot.storage.k8s.io")
 }
 
-/// Brings `dataSource` and `dataSourceRef` to the same, as far as only one of them is given. Volumes
-/// are not filled from other namespaces: that is not on by default in Kubernetes either.
+/// Copies `dataSource` to `dataSourceRef` or the reverse, if only one is set. Cross-namespace
+/// sources are unsupported, as by default in Kubernetes.
 fn align_sources(spec: &mut Value, before: &Value) {
     let (old, new) = ("dataSource", "dataSourceRef");
     if !before.has(new) && !spec.get_or_null(new).text("namespace").is_empty() {
@@ -288,7 +287,7 @@ fn fixed(object: &Value, old: &Value) -> Vec<FieldError> {
     }
     let has = amount(&old["status"]["capacity"]["storage"]);
     let (wanted, asked) = (amount(&size(spec)), amount(&size(&before)));
-    // A claim may shrink back to what its volume has, when growing it fails.
+    // After a failed expansion, the request may shrink back towards the actual capacity.
     if wanted < asked && wanted <= has {
         errors.push(FieldError::forbidden(SIZE, "field can not be less than status.capacity"));
     }
@@ -338,7 +337,7 @@ fn status(status: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// The name of something that a claim has an amount of.
+/// Validates a resource name in a claim's status.
 fn resource(name: &str, path: &str) -> Vec<FieldError> {
     let errors = check::qualified_name(path, name);
     let is_native = !name.contains('/') || name.contains("kubernetes.io/");

@@ -1,7 +1,5 @@
-//! PodDisruptionBudgets.
-//!
-//! Owns: the rules of policy/v1 PodDisruptionBudget. Must not know: how many pods there are. A
-//! newcomer's trap: exactly one of the two bounds may be given.
+//! Validation and table rows for policy/v1 PodDisruptionBudget. `minAvailable` and `maxUnavailable`
+//! are mutually exclusive.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -14,7 +12,7 @@ use super::template;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of PodDisruptionBudgets.
+/// The strategy for PodDisruptionBudgets.
 #[derive(Debug)]
 pub struct PodDisruptionBudget;
 

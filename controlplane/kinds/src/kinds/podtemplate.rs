@@ -1,7 +1,5 @@
-//! PodTemplates.
-//!
-//! Owns: the rules of core/v1 PodTemplate. Must not know: who uses them. A newcomer's trap: the
-//! template stands beside `metadata`, there is no `spec`.
+//! Defaults, validation and table rows for core/v1 PodTemplate, which has a top-level `template`
+//! and no `spec`.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -12,7 +10,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of PodTemplates.
+/// The strategy for PodTemplates.
 #[derive(Debug)]
 pub struct PodTemplate;
 

@@ -1,7 +1,6 @@
-//! PriorityClasses.
+//! Defaults, validation and table rows for scheduling.k8s.io/v1 PriorityClass.
 //!
-//! Owns: the rules of scheduling.k8s.io/v1 PriorityClass. Must not know: who preempts whom. A
-//! newcomer's trap: the two `system-` classes may exist only with their own values.
+//! The two `system-` classes must keep their fixed values.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -17,7 +16,7 @@ const USER_VALUE_MAX: i64 = 1_000_000_000;
 pub const SYSTEM: &[(&str, i64)] =
     &[("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];
 
-/// The rules of PriorityClasses.
+/// The strategy for PriorityClasses.
 #[derive(Debug)]
 pub struct PriorityClass;
 

@@ -1,7 +1,6 @@
-//! Roles and their bindings.
+//! Strategies for the roles and bindings of rbac.authorization.k8s.io/v1.
 //!
-//! Owns: the rules of the four kinds of rbac.authorization.k8s.io/v1. Must not know: who may do
-//! what. A newcomer's trap: a binding's `roleRef` never changes; it is made anew instead.
+//! `roleRef` is immutable, so a binding must be recreated to change it.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -15,17 +14,17 @@ use crate::kind::Strategy;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// The rules of Roles, and with `cluster` of ClusterRoles.
+/// The strategy for Roles and ClusterRoles.
 #[derive(Debug)]
 pub struct Role {
-    /// Whether the role holds in the whole cluster.
+    /// Whether this is ClusterRole.
     pub cluster: bool,
 }
 
-/// The rules of RoleBindings, and with `cluster` of ClusterRoleBindings.
+/// The strategy for RoleBindings and ClusterRoleBindings.
 #[derive(Debug)]
 pub struct Binding {
-    /// Whether the binding holds in the whole cluster.
+    /// Whether this is ClusterRoleBinding.
     pub cluster: bool,
 }
 

@@ -1,7 +1,6 @@
-//! ReplicaSets.
+//! Defaults, validation and table rows for apps/v1 ReplicaSet.
 //!
-//! Owns: the rules of apps/v1 ReplicaSet. Must not know: how pods are made. A newcomer's trap: the
-//! status must add up, or the controller's update is refused.
+//! A status update is rejected if its replica counts are inconsistent.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -14,7 +13,7 @@ use super::template::{self, Owner};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of ReplicaSets.
+/// The strategy for ReplicaSets.
 #[derive(Debug)]
 pub struct ReplicaSet;
 

@@ -1,7 +1,6 @@
-//! ReplicationControllers.
+//! Defaults, validation and table rows for core/v1 ReplicationController.
 //!
-//! Owns: the rules of core/v1 ReplicationController. Must not know: how pods are made. A newcomer's
-//! trap: the selector is a plain map, and is taken from the template when it is missing.
+//! The selector is a plain map, and defaults to the template's labels.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -14,7 +13,7 @@ use super::template;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of ReplicationControllers.
+/// The strategy for ReplicationControllers.
 #[derive(Debug)]
 pub struct ReplicationController;
 

@@ -1,7 +1,5 @@
-//! ResourceQuotas.
-//!
-//! Owns: the rules of core/v1 ResourceQuota. Must not know: what is used. A newcomer's trap: the
-//! table shows the status, since that is what is enforced.
+//! Validation and table rows for core/v1 ResourceQuota. The table shows the status, since that is
+//! what is enforced.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +14,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of ResourceQuotas.
+/// The strategy for ResourceQuotas.
 #[derive(Debug)]
 pub struct ResourceQuota;
 
@@ -98,8 +96,7 @@ const SCOPES: &[&str] = &[
 const CONFLICTS: [[&str; 2]; 2] =
     [["BestEffort", "NotBestEffort"], ["NotTerminating", "Terminating"]];
 
-/// Whether a quota with this scope may limit the resource; of others than Kubernetes' own nothing is
-/// known.
+/// Whether a scope applies to the resource. Non-standard resources are not checked.
 fn may_limit(scope: &str, name: &str) -> bool {
     if !resource_check::is_standard_quota(name) {
         return true;
@@ -117,14 +114,14 @@ fn conflicts(scopes: &[&str]) -> usize {
     CONFLICTS.iter().filter(|pair| pair.iter().all(|one| scopes.contains(one))).count()
 }
 
-// Differs from Kubernetes: it tells all of them. Each shows all scopes, and there may be one for each scope
-// and each resource.
-/// Errors about scopes that are told of one quota.
+// Differs from Kubernetes: it reports every error. Each quotes all scopes, and there can be one per
+// scope and resource.
+/// The most scope errors reported for one quota.
 const ERRORS_MAX: usize = 100;
-/// The same in bytes.
+/// The limit on their total size.
 const ERROR_BYTES_MAX: usize = 256 << 10;
 
-/// Errors up to these bounds.
+/// An error list bounded by those limits.
 #[derive(Default)]
 struct Errors {
     all: Vec<FieldError>,
@@ -144,7 +141,7 @@ impl Errors {
     }
 }
 
-/// For each known scope, how many of the limited resources it does not fit.
+/// For each known scope, the number of limited resources that it does not apply to.
 fn unfit(spec: &Value) -> BTreeMap<&'static str, usize> {
     let hard = spec.entries("hard");
     let count = |scope: &str| hard.iter().filter(|(name, _)| !may_limit(scope, name)).count();
@@ -216,7 +213,7 @@ fn selector(spec: &Value) -> Vec<FieldError> {
     errors.all
 }
 
-/// The selector under the names that Kubernetes' own types have.
+/// Formats the selector with the field names of Kubernetes' internal type.
 fn as_go_shows(selector: &Value) -> String {
     let each = selector.list("matchExpressions").iter().map(|one| {
         let text = |field: &str| Value::from(one.text(field));

@@ -1,7 +1,4 @@
-//! RuntimeClasses.
-//!
-//! Owns: the rules of node.k8s.io/v1 RuntimeClass. Must not know: container runtimes. A newcomer's
-//! trap: the handler never changes.
+//! Validation and table rows for node.k8s.io/v1 RuntimeClass. `handler` is immutable.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +12,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of RuntimeClasses.
+/// The strategy for RuntimeClasses.
 #[derive(Debug)]
 pub struct RuntimeClass;
 

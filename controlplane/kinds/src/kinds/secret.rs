@@ -1,7 +1,6 @@
-//! Secrets.
+//! Defaults, validation and table rows for core/v1 Secret.
 //!
-//! Owns: the rules of core/v1 Secret. Must not know: how secrets are sealed at rest. A newcomer's
-//! trap: `stringData` is write-only; it is folded into `data` when the object is read.
+//! `stringData` is write-only: defaulting merges it into `data`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +14,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Secrets.
+/// The strategy for Secrets.
 #[derive(Debug)]
 pub struct Secret;
 
@@ -87,7 +86,7 @@ impl Strategy for Secret {
     }
 }
 
-/// What the secret's type asks of its data.
+/// Validates the keys that the Secret's type requires.
 fn of_type(object: &Value) -> Vec<FieldError> {
     let data = object.get_or_null("data");
     let missing = |key: &str| FieldError::required(format!("data[{key}]"), "");
@@ -131,7 +130,7 @@ fn json_data(data: &Value, key: &str) -> Vec<FieldError> {
     }
 }
 
-/// What Go's TLS library says of a certificate and key that are not PEM.
+/// The message of Go's TLS library for a certificate or key that is not PEM.
 fn key_pair(data: &Value) -> Option<String> {
     let is_key = |kind: &String| kind == "PRIVATE KEY" || kind.ends_with(" PRIVATE KEY");
     let certificate = pem_kinds(data.text("tls.crt"));

@@ -1,7 +1,4 @@
-//! ServiceAccounts.
-//!
-//! Owns: the rules of core/v1 ServiceAccount. Must not know: how tokens are signed. A newcomer's
-//! trap: of the references in `secrets` only the names are kept.
+//! The strategy for core/v1 ServiceAccount. References in `secrets` are reduced to their names.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -10,7 +7,7 @@ use super::look::{EditFields, Look};
 use super::show;
 use crate::kind::Strategy;
 
-/// The rules of ServiceAccounts.
+/// The strategy for ServiceAccounts.
 #[derive(Debug)]
 pub struct ServiceAccount;
 

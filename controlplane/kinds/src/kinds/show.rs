@@ -1,19 +1,14 @@
-//! How table cells are written: durations, selectors, lists that are cut.
-//!
-//! Owns: the texts that `kubectl get` shows. Must not know: any one kind. A newcomer's trap: ages
-//! are rounded as Kubernetes' `HumanDuration` does it, in seven steps.
+//! Formats table cells for `kubectl get`: ages, selectors and truncated lists.
 
 use jiff::Timestamp;
 use serde_json::Value;
 
 use super::look::Look;
 
-/// What a table shows for nothing.
 pub(crate) const NONE: &str = "<none>";
-/// What a table shows for what it does not know.
 pub(crate) const UNKNOWN: &str = "<unknown>";
 
-/// A span of seconds in at most three figures, as Kubernetes writes it.
+/// Formats seconds like Kubernetes' `HumanDuration`.
 pub fn human_duration(seconds: i64) -> String {
     let two = |big: i64, big_unit: &str, small: i64, small_unit: &str| {
         if small == 0 {
@@ -67,7 +62,7 @@ pub(crate) fn name(object: &Value) -> Value {
     object.get_or_null("metadata").text("name").into()
 }
 
-/// `text`, or a stand-in when it is empty.
+/// `text`, or `other` if it is empty.
 pub(crate) fn or<'a>(text: &'a str, other: &'a str) -> &'a str {
     if text.is_empty() { other } else { text }
 }
@@ -82,7 +77,8 @@ pub(crate) fn labels(owner: &Value, key: &str) -> String {
     if all.is_empty() { NONE.into() } else { all.join(",") }
 }
 
-/// A label selector: `a=b,c in (d,e),!f`, sorted by key. Empty for a selector that takes all.
+/// A label selector: `a=b,c in (d,e),!f`, sorted by key. Empty for a selector that matches
+/// everything.
 pub(crate) fn selector(selector: &Value) -> String {
     let mut parts: Vec<(String, String)> = selector
         .entries("matchLabels")
@@ -128,7 +124,7 @@ pub(crate) fn first_three(all: &[String]) -> String {
     if all.len() > SHOWN { format!("{shown} + {} more...", all.len() - SHOWN) } else { shown }
 }
 
-/// `address:port`, with brackets about an IPv6 address.
+/// `address:port`, with brackets around an IPv6 address.
 pub(crate) fn host_port(address: &str, port: i64) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }

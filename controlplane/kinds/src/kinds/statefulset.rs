@@ -1,7 +1,6 @@
-//! StatefulSets.
+//! Defaults, validation and table rows for apps/v1 StatefulSet.
 //!
-//! Owns: the rules of apps/v1 StatefulSet. Must not know: how pods get their names. A newcomer's
-//! trap: most of the spec may never change, claim templates among it.
+//! Most of the spec is immutable, including `volumeClaimTemplates`.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +30,7 @@ const OPEN_FIELDS: &[&str] = &[
     "minReadySeconds",
 ];
 
-/// The rules of StatefulSets.
+/// The strategy for StatefulSets.
 #[derive(Debug)]
 pub struct StatefulSet;
 
@@ -153,7 +152,7 @@ impl Strategy for StatefulSet {
     }
 }
 
-/// What is wrong with a set; its claim templates are only checked when it is made, as they never change.
+/// Validates everything except the claim templates, which are immutable and checked on create.
 fn all_but_claims(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = policies(spec);
@@ -167,7 +166,7 @@ fn all_but_claims(object: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// The spec as its pods have it: the claims are volumes, too, in place of those of the same names.
+/// Adds a volume for each claim template, replacing any of the same name, as its pods will have.
 fn with_volumes(spec: &Value) -> Value {
     let mut spec = spec.clone();
     let claims = spec.list("volumeClaimTemplates").to_vec();
@@ -230,7 +229,7 @@ fn policies(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-// Differs from Kubernetes: which drops the field unless its gate is turned on.
+// Differs from Kubernetes: it drops the field unless its gate is turned on.
 fn max_unavailable(value: &Value) -> Vec<FieldError> {
     let path = "spec.updateStrategy.rollingUpdate.maxUnavailable";
     let mut errors = check::count_or_percent(path, value);

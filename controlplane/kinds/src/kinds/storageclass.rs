@@ -1,7 +1,6 @@
-//! StorageClasses.
+//! Defaults, validation and table rows for storage.k8s.io/v1 StorageClass.
 //!
-//! Owns: the rules of storage.k8s.io/v1 StorageClass. Must not know: provisioners. A newcomer's
-//! trap: what volumes were made with may not change, so almost nothing may.
+//! The fields that volumes are provisioned from are immutable.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -15,7 +14,7 @@ use crate::kind::Strategy;
 const PARAMETERS_MAX: usize = 512;
 const PARAMETER_BYTES_MAX: usize = 256 * 1024;
 
-/// The rules of StorageClasses.
+/// The strategy for StorageClasses.
 #[derive(Debug)]
 pub struct StorageClass;
 
@@ -90,7 +89,7 @@ fn topologies(terms: &[Value]) -> Vec<FieldError> {
         }
     }
     let same = Repeats::of(terms, ToString::to_string);
-    // Kubernetes takes an empty term for a repeated one.
+    // Kubernetes reports an empty term as a duplicate.
     let is_empty = |index: usize| terms[index].list("matchLabelExpressions").is_empty();
     for index in (0..terms.len()).filter(|index| same.at(*index) || is_empty(*index)) {
         let path = format!("allowedTopologies[{index}].matchLabelExpressions");
@@ -99,7 +98,7 @@ fn topologies(terms: &[Value]) -> Vec<FieldError> {
     errors
 }
 
-/// The name of who makes or changes volumes.
+/// Validates a provisioner or driver name.
 pub(crate) fn provisioner(name: &str, path: &str) -> Vec<FieldError> {
     if name.is_empty() {
         return vec![FieldError::required(path, "")];
@@ -107,7 +106,7 @@ pub(crate) fn provisioner(name: &str, path: &str) -> Vec<FieldError> {
     check::texts(path, name, crate::name::label_key(&name.to_lowercase()))
 }
 
-/// What a driver is told.
+/// Validates the driver's `parameters`.
 pub(crate) fn parameters(object: &Value) -> Vec<FieldError> {
     let all = object.entries("parameters");
     if all.len() > PARAMETERS_MAX {

@@ -1,7 +1,5 @@
-//! The columns of each kind's table.
-//!
-//! Owns: headers, types and priorities, as `kubectl get` asks for them. Must not know: the cells
-//! (each kind's `row`). A newcomer's trap: the order here and the order of the cells must agree.
+//! The column definitions of each kind's table. Their order must match the cells of the kind's
+//! `row`.
 
 pub(crate) mod storage;
 
@@ -311,7 +309,7 @@ pub(crate) const REPLICATION_CONTROLLER: &[Column] = &[
     wide("Selector", "Selector is a label query over pods that should match the Replicas count."),
 ];
 
-/// The columns of what is measured, named as metrics-server names them.
+/// The columns of resource metrics, named as in metrics-server.
 pub(crate) const USAGE: &[Column] = &[
     NAME,
     measured("cpu", "quantity"),

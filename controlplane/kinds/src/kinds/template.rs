@@ -1,7 +1,6 @@
-//! What Deployments, ReplicaSets and their kin share: a selector, a pod template, and counts in the status.
+//! Validation shared by the workload kinds: the selector, the pod template and status counts.
 //!
-//! Owns: those checks. Must not know: what a rollout is. A newcomer's trap: an absent selector
-//! selects nothing, an empty one everything, and the two get different errors.
+//! An absent selector matches nothing and an empty one everything, and they get different errors.
 
 use serde_json::Value;
 
@@ -10,7 +9,7 @@ use super::look::{Look, same};
 use super::pod;
 use crate::field::FieldError;
 
-/// Whose template it is: a few texts differ.
+/// The workload kind, on which a few messages depend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     /// Deployments and ReplicaSets.
@@ -22,7 +21,7 @@ pub(crate) enum Owner {
 }
 
 impl Owner {
-    /// As the text about an empty selector has it.
+    /// The kind's name in the error about an empty selector.
     fn of_empty_selector(self) -> &'static str {
         match self {
             Self::Replica => "deployment",
@@ -40,7 +39,7 @@ impl Owner {
     }
 }
 
-/// The selector of a spec, and its template against it.
+/// Validates the selector, and that the template matches it.
 pub(crate) fn selector_and_template(spec: &Value, owner: Owner) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let selector = spec.get_or_null("selector");
@@ -85,7 +84,6 @@ fn template(spec: &Value, selector: &Value, owner: Owner) -> Vec<FieldError> {
     errors
 }
 
-/// The selector may not change.
 pub(crate) fn selector_is_immutable(object: &Value, old: &Value) -> Vec<FieldError> {
     let of = |one: &Value| one.get_or_null("spec").get_or_null("selector").clone();
     let (new, old) = (of(object), of(old));

@@ -1,6 +1,4 @@
-//! What nodes and pods use: the kinds of `metrics.k8s.io`, which are measured and never stored.
-//!
-//! Owns: their rows. Must not know: who measures.
+//! Table rows for `metrics.k8s.io`, whose objects are computed and never stored.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +10,11 @@ use super::show;
 use crate::kind::Strategy;
 use crate::quantity::Quantity;
 
-/// The figures of a node.
+/// The strategy for NodeMetrics.
 #[derive(Debug)]
 pub struct NodeMetrics;
 
-/// The figures of a pod, container by container.
+/// The strategy for PodMetrics.
 #[derive(Debug)]
 pub struct PodMetrics;
 
@@ -32,7 +30,7 @@ impl Strategy for PodMetrics {
     }
 }
 
-/// Name, CPU, memory and the time in which they were measured.
+/// The name, CPU, memory and window cells.
 fn row<'a>(object: &Value, parts: impl Iterator<Item = &'a Value>) -> Vec<Value> {
     let mut sums: BTreeMap<&str, Quantity> = BTreeMap::new();
     for (name, amount) in parts.flat_map(|part| part.entries("usage")) {

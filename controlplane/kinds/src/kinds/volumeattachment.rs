@@ -1,7 +1,6 @@
-//! VolumeAttachments: that a volume is to be attached to a node, and whether it is.
+//! Validation and table rows for storage.k8s.io/v1 VolumeAttachment.
 //!
-//! Owns: the rules of storage.k8s.io/v1 VolumeAttachment. Must not know: who attaches. The spec never
-//! changes; a volume that moves gets another object.
+//! The spec is immutable: a volume that moves gets a new attachment.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -17,7 +16,7 @@ use crate::kind::Strategy;
 const METADATA_BYTES_MAX: usize = 256 * 1024;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// The rules of VolumeAttachments.
+/// The strategy for VolumeAttachments.
 #[derive(Debug)]
 pub struct VolumeAttachment;
 
@@ -76,7 +75,7 @@ impl Strategy for VolumeAttachment {
     }
 }
 
-/// The checks of both a new and a changed object.
+/// The validation common to create and update.
 fn at_any_time(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = source(spec.get_or_null("source"));
@@ -113,7 +112,7 @@ fn status(status: &Value) -> Vec<FieldError> {
     for field in ["attachError", "detachError"] {
         let error = status.get_or_null(field);
         if error.text("message").len() > MESSAGE_BYTES_MAX {
-            // The bound in the text is the one that Kubernetes names there.
+            // Kubernetes' message names this limit, not the one that it enforces.
             let path = format!("status.{field}.message");
             errors.push(check::too_long(&path, METADATA_BYTES_MAX));
         }

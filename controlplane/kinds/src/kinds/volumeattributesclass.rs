@@ -1,6 +1,4 @@
-//! VolumeAttributesClasses: what a volume is like beyond its size, as its driver understands it.
-//!
-//! Owns: the rules of storage.k8s.io/v1 VolumeAttributesClass. Must not know: volumes.
+//! Validation and table rows for storage.k8s.io/v1 VolumeAttributesClass.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -11,7 +9,7 @@ use super::storageclass::{parameters, provisioner};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of VolumeAttributesClasses.
+/// The strategy for VolumeAttributesClasses.
 #[derive(Debug)]
 pub struct VolumeAttributesClass;
 

@@ -1,7 +1,7 @@
-//! MutatingWebhookConfigurations and ValidatingWebhookConfigurations.
+//! Defaults, validation and table rows for mutating and validating webhook configurations
+//! (admissionregistration.k8s.io/v1).
 //!
-//! Owns: the rules of admissionregistration.k8s.io/v1 webhook configurations. Must not know: how webhooks
-//! are called. An update is held to a newer rule only if the old object kept it already.
+//! A newer rule applies to an update only if the old object already satisfied it.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -16,14 +16,14 @@ use crate::name;
 const NO_SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun"];
 const SIDE_EFFECTS: &[&str] = &["None", "NoneOnDryRun", "Some", "Unknown"];
 
-/// The rules of webhook configurations.
+/// The strategy for webhook configurations.
 #[derive(Debug)]
 pub struct WebhookConfiguration {
-    /// Whether its webhooks may change objects.
+    /// Whether this is MutatingWebhookConfiguration.
     pub is_mutating: bool,
 }
 
-/// What is asked of a configuration beside what always was.
+/// Which of the newer rules are enforced.
 #[derive(Clone, Copy, Debug)]
 struct Demands {
     no_side_effects: bool,
@@ -159,7 +159,7 @@ impl WebhookConfiguration {
     }
 }
 
-/// A name with a domain, as webhooks must have.
+/// A webhook's name must be fully qualified.
 fn full_name(path: &str, name: &str) -> Vec<FieldError> {
     let wrong = name::dns1123_subdomain(name);
     if name.is_empty() {

@@ -1,12 +1,11 @@
-//! The operations of subresources that are connections, such as `exec`, and of proxies.
-//!
-//! Owns: their names, which Kubernetes' generators of clients know. Must not know: other operations.
+//! OpenAPI operations of connect subresources, such as `exec` and `proxy`. Client generators depend
+//! on their operation IDs.
 
 use serde_json::{Map, Value, json};
 
 use super::{Served, ServedSubresource, Style};
 
-/// The parameters of a query, by the kind of the options.
+/// The query parameters of each options kind.
 const QUERIES: [(&str, &[(&str, &str)]); 6] = [
     ("NodeProxyOptions", &[("path", "string")]),
     ("PodAttachOptions", STREAMS),
@@ -23,12 +22,11 @@ const STREAMS: &[(&str, &str)] = &[
     ("tty", "boolean"),
 ];
 
-/// Whether a subresource is one of these.
 pub(super) fn is_connection(one: &ServedSubresource) -> bool {
     QUERIES.iter().any(|query| query.0 == one.gvk.2)
 }
 
-/// Adds the paths of such a subresource at `path`.
+/// Adds the paths of a connect subresource at `path`.
 pub(super) fn add(
     paths: &mut Map<String, Value>,
     served: &Served,

@@ -1,7 +1,6 @@
-//! Definitions: the schema table's types as OpenAPI schemas.
+//! Renders the schema table's types as OpenAPI definitions.
 //!
-//! Owns: the schema of every shape, and which definitions a document needs. Must not know: paths. A
-//! newcomer's trap: v3 wraps references in `allOf` (to put a default beside them), v2 does not.
+//! v3 wraps a reference in `allOf` so that it can carry a default; v2 does not.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +13,7 @@ const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const CRD: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1";
 const PRESERVES_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// The definitions of a document: what was asked for and all that this refers to.
+/// The definitions of a document: the requested ones and everything they refer to.
 pub(super) struct Definitions {
     pub(super) style: Style,
     done: Map<String, Value>,
@@ -307,7 +306,7 @@ fn registered(target: &Type) -> Option<Value> {
     target.kind.then(|| json!({ "group": group, "version": package.version, "kind": target.short }))
 }
 
-/// Takes out of a custom resource's schema what v2 cannot say.
+/// Removes from a CRD's schema what OpenAPI v2 cannot express.
 fn weaken(schema: &mut Value) {
     let Some(fields) = schema.as_object_mut() else { return };
     let is_nullable = |schema: &Value| schema["nullable"] == true;

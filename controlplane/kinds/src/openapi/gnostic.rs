@@ -1,7 +1,6 @@
-//! The protobuf form of an OpenAPI v2 document, which older clients download.
+//! Encodes an OpenAPI v2 document as gnostic's protobuf, which older clients download.
 //!
-//! Owns: the numbers of that format's messages. Must not know: what the document describes. A
-//! newcomer's trap: extensions and defaults are carried as YAML text; JSON text is YAML too.
+//! Extensions and defaults are embedded as YAML; JSON is written, since it is valid YAML.
 
 use serde_json::Value;
 

@@ -1,8 +1,7 @@
-//! OpenAPI documents, v3 and v2, made from the schema table and the table of kinds.
+//! Builds the OpenAPI v2 and v3 documents from the schema table and the served kinds.
 //!
-//! Owns: what the documents hold and their encodings. Must not know: HTTP, caching. A newcomer's trap:
-//! clients use them to find merge keys and to see whether a server checks fields, so the markers and
-//! the parameters must be exact.
+//! Clients read them for merge keys and to detect server-side field validation, so extensions and
+//! parameters must be exact.
 
 mod connect;
 mod definitions;
@@ -21,10 +20,10 @@ use definitions::Definitions;
 
 /// What clients write in `Accept` to get the protobuf form of the v2 document.
 pub const V2_PROTOBUF_ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-/// The `Content-Type` of that answer: not the text above, whose `@` clients fail to parse.
+/// The response's `Content-Type`. It differs from `Accept` because clients cannot parse the `@`.
 pub const V2_PROTOBUF_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// Which OpenAPI.
+/// The OpenAPI version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Style {
     V2,

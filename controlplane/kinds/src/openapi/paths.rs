@@ -1,8 +1,7 @@
-//! Paths: the operations of every resource, with the parameters that clients look for.
+//! The OpenAPI paths and operations of each resource.
 //!
-//! Owns: which operations a resource's verbs make. Must not know: definitions' insides. A newcomer's
-//! trap: clients decide by the `fieldValidation` and `dryRun` parameters of PATCH whether the server
-//! checks fields and can run dry.
+//! Clients detect field validation and dry run by the `fieldValidation` and `dryRun` parameters of
+//! PATCH.
 
 use serde_json::{Map, Value, json};
 
@@ -18,7 +17,7 @@ const PATCHES: [&str; 4] = [
     "application/strategic-merge-patch+json",
     "application/apply-patch+yaml",
 ];
-/// Those that custom resources take; kubectl chooses by this list.
+/// The patch types of custom resources; kubectl chooses from this list.
 const CUSTOM_PATCHES: [&str; 3] =
     ["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"];
 type Parameters = &'static [(&'static str, &'static str)];

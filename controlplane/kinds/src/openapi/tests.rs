@@ -1,4 +1,4 @@
-//! What clients look for in the documents.
+//! Tests of what clients rely on in the OpenAPI documents.
 
 use serde_json::{Value, json};
 

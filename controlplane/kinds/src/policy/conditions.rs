@@ -1,6 +1,4 @@
-//! Match conditions: whether a policy or webhook is asked about a request at all.
-//!
-//! Owns: what follows from several conditions, some of which may fail.
+//! Evaluates `matchConditions`, which decide whether a policy or webhook applies to a request.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +9,7 @@ use super::sight::Sight;
 use crate::cel::{Type, Value};
 use crate::kinds::look::Look as _;
 
-/// What the conditions of one policy or webhook may cost.
+/// The cost budget of one policy's or webhook's conditions.
 const BUDGET: u64 = 2_500_000;
 
 /// The conditions of a policy or webhook, compiled.
@@ -19,7 +17,7 @@ const BUDGET: u64 = 2_500_000;
 pub struct Conditions(Vec<Expression>);
 
 impl Conditions {
-    /// Those in the field `matchConditions`. Only a policy with parameters has the variable `params`.
+    /// Compiles `matchConditions`. Only a policy with parameters has the variable `params`.
     pub fn new(source: &Json, has_params: bool) -> Self {
         let environment = Sight { params: has_params, authorizer: true }.environment();
         let all = source.list("matchConditions").iter();
@@ -33,8 +31,8 @@ impl Conditions {
         self.0.is_empty()
     }
 
-    /// Whether all of them hold. One that does not is enough, whatever is wrong with the others; if only
-    /// errors are left, the failure policy decides.
+    /// Whether all conditions are true. Any false condition wins over errors; otherwise the failure
+    /// policy decides what an error means.
     pub fn hold(&self, subject: &Subject<'_>, fails_open: bool) -> Result<bool, String> {
         // As in Kubernetes, they do not see the namespace.
         let subject = Subject { namespace: &Json::Null, ..subject.clone() };
@@ -53,7 +51,7 @@ impl Conditions {
     }
 }
 
-/// Several errors in one text, each once.
+/// Joins distinct errors into one message.
 fn joined(errors: &[String]) -> String {
     let mut seen = BTreeSet::new();
     let all: Vec<&str> =

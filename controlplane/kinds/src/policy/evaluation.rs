@@ -1,7 +1,6 @@
-//! Evaluating the expressions of one policy on one request.
+//! Evaluates a policy's expressions for one request, within a shared cost budget.
 //!
-//! Owns: the values of the variables, and the budget that all expressions share. A variable of the policy
-//! is evaluated when it is first named, and once.
+//! The policy's variables are evaluated lazily, and at most once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -16,33 +15,32 @@ use crate::cel::{
     Scope, Type, Value,
 };
 
-/// The deepest that variables may name each other, in levels of their expressions.
+/// The limit on the combined expression depth of variables that refer to each other.
 const DEPTH_MAX: usize = 250;
 
-/// What is said when the budget is spent.
 pub(super) const SPENT: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// What expressions are evaluated on.
+/// The inputs of an evaluation.
 #[derive(Clone, Debug)]
 pub struct Subject<'a> {
     /// The object, null on a deletion.
     pub object: &'a Json,
-    /// The object as it was, null on a creation.
+    /// `oldObject`, null on create.
     pub old: &'a Json,
-    /// The object that the policy has as parameters, or null.
+    /// The policy's parameter object, or null.
     pub params: &'a Json,
     /// The request.
     pub request: &'a Json,
     /// The object's namespace, or null.
     pub namespace: &'a Json,
-    /// Who knows what users may do.
+    /// Backs the `authorizer` variable.
     pub authorizer: &'a dyn Authorizer,
-    /// The question about the resource of the request, but for its verb.
+    /// The attributes of `authorizer.requestResource`, without a verb.
     pub resource: Question,
 }
 
-/// An expression with its text, or with what is wrong with it.
+/// An expression's source, and its program or compile error.
 #[derive(Debug)]
 pub(super) struct Expression {
     pub(super) source: String,
@@ -58,7 +56,7 @@ impl Expression {
         Self { source: source.to_owned(), program }
     }
 
-    /// The type of its values, as far as others may build on it.
+    /// The result type as other expressions see it.
     pub(super) fn result(&self) -> Type {
         self.program.as_ref().map_or(Type::Dyn, |program| program.result().clone())
     }
@@ -68,9 +66,9 @@ impl Expression {
 #[derive(Debug)]
 pub(super) struct Variables {
     all: Vec<(Arc<str>, Expression)>,
-    /// Of several with one name the last one counts.
+    /// Indexes by name. Of duplicates, the last wins.
     places: HashMap<Arc<str>, usize>,
-    /// Each name with nothing, for those who only ask whether there is one.
+    /// A map of just the names, for presence tests.
     names: Value<'static>,
 }
 
@@ -85,17 +83,16 @@ impl Variables {
     }
 }
 
-/// The budget is spent.
 pub(super) struct Spent;
 
-/// One round of expressions.
+/// A series of evaluations that share variable values and a budget.
 pub(super) struct Run<'a, 's> {
     subject: &'s Subject<'a>,
     variables: Option<&'s Variables>,
     known: RefCell<Vec<Option<Outcome<'a>>>>,
-    /// What variables have cost during the present expression.
+    /// The cost of the variables evaluated for the current expression.
     cost: Cell<u64>,
-    /// How deep the expressions go down that are being evaluated, one inside of another.
+    /// The combined depth of the nested evaluations in progress.
     depth: Cell<usize>,
     budget: u64,
 }
@@ -115,7 +112,7 @@ impl<'a, 's> Run<'a, 's> {
         self.budget
     }
 
-    /// The value of an expression, or why there is none.
+    /// Evaluates an expression. The inner error is its compile or evaluation error.
     pub(super) fn evaluate(
         &mut self,
         expression: &Expression,
@@ -140,7 +137,7 @@ impl<'a, 's> Run<'a, 's> {
         }
         let known = self.known.borrow()[at].clone();
         Some(known.unwrap_or_else(|| {
-            // One that names itself finds this.
+            // A variable that refers to itself gets this error.
             let open = Fault::Failed(format!("no such key: {name}").into());
             self.known.borrow_mut()[at] = Some(Err(open));
             let (name, expression) = &variables.all[at];
@@ -155,8 +152,8 @@ impl<'a, 's> Run<'a, 's> {
             Fault::Failed(format!("composited variable {name:?} fails to {how}: {why}").into())
         };
         let program = expression.program.as_ref().map_err(|why| failed("compile", why))?;
-        // Differs from Kubernetes: each variable that names another one is evaluated inside of it, and
-        // the stack is not endless.
+        // Differs from Kubernetes: variables are evaluated recursively, so their depth is limited
+        // to protect the stack.
         let above = self.depth.get();
         let depth = above + program.depth();
         if depth > DEPTH_MAX {

@@ -1,8 +1,6 @@
-//! What expressions of admission policies and of webhooks say to a request.
+//! Evaluates the CEL of admission policies and webhook match conditions.
 //!
-//! Owns: the variables that they see, match conditions, and the verdict of a policy. Must not know: which
-//! requests a policy is for, or where objects come from. A newcomer's trap: an expression that cannot be
-//! evaluated is neither a yes nor a no; the failure policy decides what follows.
+//! An evaluation error neither admits nor denies by itself: the failure policy decides.
 
 mod conditions;
 mod evaluation;

@@ -1,6 +1,5 @@
-//! MutatingAdmissionPolicies, compiled.
-//!
-//! Owns: what changes a policy wants. Must not know: how they are made, or which policies are asked again.
+//! Compiles a MutatingAdmissionPolicy and computes its patches. The caller applies them and handles
+//! reinvocation.
 
 use serde_json::Value as Json;
 
@@ -11,7 +10,7 @@ use super::validating::{BUDGET, variables};
 use crate::cel::{Object, Type};
 use crate::kinds::look::Look as _;
 
-/// A policy.
+/// A compiled MutatingAdmissionPolicy.
 #[derive(Debug)]
 pub struct MutatingPolicy {
     fails_open: bool,
@@ -26,22 +25,22 @@ struct Mutation {
     expression: Expression,
 }
 
-/// A change that a policy wants.
+/// The result of one mutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PolicyPatch {
     /// A JSON patch.
     Patch(Json),
-    /// Fields to be merged into the object.
+    /// An apply configuration to merge into the object.
     Apply(Json),
 }
 
-/// What the expression of a mutation must make.
+/// The required result type of a mutation's expression.
 pub(crate) fn wanted(is_patch: bool) -> Type {
     if is_patch { Type::list(Object::patch()) } else { Object::any("Object") }
 }
 
 impl MutatingPolicy {
-    /// Compiles the `spec` of a policy. What cannot be compiled fails when it is needed.
+    /// Compiles a policy's `spec`. Compile errors surface at evaluation.
     pub fn new(spec: &Json) -> Self {
         let sight = Sight { params: spec.has("paramKind"), authorizer: true };
         let (variables, environment) = variables(spec, sight);
@@ -71,7 +70,7 @@ impl MutatingPolicy {
         self.mutations.len()
     }
 
-    /// The change that one of the mutations wants, by its place.
+    /// Evaluates the mutation at `index`.
     pub fn change(&self, index: usize, subject: &Subject<'_>) -> Result<PolicyPatch, String> {
         let Some(Mutation { is_patch, expression }) = self.mutations.get(index) else {
             return Err("there is no such mutation".into());

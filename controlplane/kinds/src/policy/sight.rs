@@ -1,25 +1,25 @@
-//! What expressions of policies may name, and compiling them.
+//! The CEL environment of admission expressions, and their compilation.
 //!
-//! Owns: the types of the variables. `object`, `oldObject` and `params` have none, since a policy may be
-//! for several kinds.
+//! `object`, `oldObject` and `params` are dynamically typed, since a policy may match several
+//! kinds.
 
 use std::sync::LazyLock;
 
 use crate::cel::{Environment, Object, Program, Refusal, Type};
 
-/// Which variables there are beside those that there always are.
+/// Which of the optional variables are declared.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sight {
     pub(crate) params: bool,
     pub(crate) authorizer: bool,
 }
 
-/// Why an expression is not taken.
+/// Why an expression does not compile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Wrong {
-    /// The text is at fault.
+    /// The expression is invalid.
     Invalid(String),
-    /// It could never be evaluated.
+    /// It is well-typed but could never be evaluated.
     Internal(String),
 }
 
@@ -104,7 +104,7 @@ static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
 });
 
 impl Sight {
-    /// What expressions may name that know no variables of a policy.
+    /// The base environment, without a policy's own variables.
     pub(crate) fn environment(self) -> Environment {
         let mut environment = Environment::default()
             .with("object", Type::Dyn)
@@ -124,12 +124,12 @@ impl Sight {
     }
 }
 
-/// Lets expressions name a variable of the policy.
+/// Declares one of the policy's `variables`.
 pub(crate) fn add_variable(environment: &mut Environment, name: &str, ty: Type) {
     environment.add_field("variables", name, ty);
 }
 
-/// The type of a variable whose expression has this one: what is special is taken for anything.
+/// The declared type of a variable whose expression has type `ty`. Special types become `dyn`.
 pub(crate) fn simple(ty: &Type) -> Type {
     match ty {
         Type::List(items) => Type::list(simple(items)),
@@ -147,7 +147,7 @@ pub(crate) fn simple(ty: &Type) -> Type {
     }
 }
 
-/// Compiles an expression. Its values must be of one of the types, if any are named.
+/// Compiles an expression and checks its result type against the allowed types, if any.
 pub(crate) fn compile(
     source: &str,
     environment: &Environment,
@@ -173,7 +173,7 @@ pub(crate) fn compile(
     Err(Wrong::Invalid(format!("must evaluate to {wanted} but got {found}")))
 }
 
-/// The type of an expression's values, whatever it is to be used for, or what is wrong with it.
+/// Type-checks an expression and returns its result type.
 pub(super) fn type_of(source: &str, environment: &Environment) -> Result<Type, String> {
     match Program::new(source, environment, None) {
         Ok(program) => Ok(program.result().clone()),

@@ -1,11 +1,11 @@
-//! Whole policies on single requests.
+//! Tests of whole policies against single requests.
 
 use serde_json::{Value, json};
 
 use super::*;
 use crate::cel::{Authorizer, Decision, Question};
 
-/// Lets everybody read.
+/// An authorizer that allows all reads.
 #[derive(Debug)]
 struct Readers;
 
@@ -111,7 +111,7 @@ fn failures_follow_the_failure_policy() {
     };
     assert_eq!(fails("Fail", json!({"validations": broken})), 2);
     assert_eq!(fails("Ignore", json!({"validations": broken})), 1);
-    // One condition that does not hold is enough, whatever is wrong with the others.
+    // A false condition wins over errors in the others.
     let condition = |expression: &str| json!({"name": "a", "expression": expression});
     for (conditions, fail, ignore) in [
         (json!([condition("true")]), 1, 1),

@@ -1,7 +1,6 @@
-//! Checks the expressions of a policy against the types of the kinds that it is for.
+//! Type-checks a policy against the kinds that it matches, for `status.typeChecking`.
 //!
-//! Owns: the warnings in the policy's status. A policy is taken whatever they say, since a kind may change
-//! after it.
+//! The results are only warnings, since a kind's schema may change after the policy is written.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +13,16 @@ use crate::custom::schema::Schema;
 use crate::kinds::look::Look as _;
 use crate::schema::type_of_kind;
 
-/// Kinds that one rule may name.
+/// The most kinds that are checked for one rule.
 const KINDS_MAX: usize = 10;
 
-/// A warning: the field of the policy, and what is wrong there.
+/// A field of the policy and the warning about it.
 pub type Warning = (String, String);
 
-/// Group, version and kind, in the order in which warnings tell them.
+/// Group, version and kind. Warnings are sorted by it.
 type Place = (String, String, String);
 
-/// What is wrong with the validations of a ValidatingAdmissionPolicy. `definitions` are the
-/// CustomResourceDefinitions that there are.
+/// Type-checks a ValidatingAdmissionPolicy. `definitions` are the cluster's CRDs.
 pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
     let spec = policy.get_or_null("spec");
     let places = places(spec, definitions).into_iter();
@@ -62,7 +60,7 @@ pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
     warnings
 }
 
-/// What expressions may name if objects are of this type.
+/// The environment in which `object` and `params` have these types.
 fn environment(spec: &Json, object: &Type, params: Option<&Type>) -> Environment {
     let sight = Sight { params: params.is_some(), authorizer: true };
     let known = sight.environment();
@@ -78,7 +76,7 @@ fn environment(spec: &Json, object: &Type, params: Option<&Type>) -> Environment
     known
 }
 
-/// The kinds that the rules of a policy name, those with wildcards apart.
+/// The kinds that a policy's rules match, ignoring wildcards.
 fn places(spec: &Json, definitions: &[Json]) -> BTreeSet<Place> {
     let mut found = BTreeSet::new();
     for rule in spec.get_or_null("matchConstraints").list("resourceRules") {
@@ -172,7 +170,7 @@ mod tests {
         );
         let things = warnings(json!(["example.com"]), json!(["things"]), "object.spec.sise == 1");
         assert!(things[0].1.contains("Kind=Thing: ERROR: <input>:1:12: undefined field 'sise'"));
-        // What is for everything cannot be checked.
+        // Wildcard rules are not checked.
         assert_eq!(warnings(json!(["*"]), json!(["*"]), "object.nothing"), []);
         let both = warnings(json!(["", "apps"]), json!(["pods", "deployments"]), "object.nothing");
         assert_eq!(both[0].1.matches("undefined field").count(), 2);

@@ -1,7 +1,5 @@
-//! ValidatingAdmissionPolicies, compiled.
-//!
-//! Owns: what a policy says to a request: refusals in its own words, and annotations for the audit log.
-//! Must not know: bindings, which decide what follows from a refusal.
+//! Compiles and evaluates a ValidatingAdmissionPolicy, giving denials and audit annotations. The
+//! caller applies the binding's `validationActions`.
 
 use serde_json::Value as Json;
 
@@ -11,12 +9,12 @@ use super::sight::{Sight, add_variable};
 use crate::cel::{Environment, Type, Value};
 use crate::kinds::look::Look as _;
 
-/// What the expressions of a policy may cost for each binding and parameter.
+/// The cost budget of a policy for each binding and parameter.
 pub(super) const BUDGET: u64 = 10_000_000;
-/// Bytes of a message that an expression makes.
+/// The longest result of a `messageExpression`, in bytes.
 const MESSAGE_MAX: usize = 5 * 1024;
 
-/// A policy.
+/// A compiled ValidatingAdmissionPolicy.
 #[derive(Debug)]
 pub struct ValidatingPolicy {
     fails_open: bool,
@@ -34,30 +32,30 @@ struct Validation {
     reason: String,
 }
 
-/// What a policy says to a request.
+/// The result of evaluating a policy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Why the request is refused; if there is nothing, it is not.
+    /// The failed validations; empty if the request is admitted.
     pub refusals: Vec<Refusal>,
-    /// Keys and values for the audit log.
+    /// Audit annotations.
     pub annotations: Vec<(String, String)>,
-    /// Annotations that could not be made, which refuses the request, whatever the binding says.
+    /// Errors in audit annotations, which deny the request whatever the binding says.
     pub broken: Vec<String>,
 }
 
-/// One refusal.
+/// A failed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The place of the validation in the policy.
+    /// Its index in `validations`.
     pub index: usize,
-    /// Why.
+    /// The message for the client.
     pub message: String,
     /// The reason of the Status, empty for `Invalid`.
     pub reason: String,
 }
 
-/// The variables of a policy, and what expressions may name that know them. Each may name those before
-/// it.
+/// Compiles a policy's variables and returns an environment that declares them. Each may refer to
+/// earlier ones.
 pub(super) fn variables(spec: &Json, sight: Sight) -> (Variables, Environment) {
     let (mut all, mut environment) = (Vec::new(), sight.environment());
     for one in spec.list("variables") {
@@ -69,7 +67,7 @@ pub(super) fn variables(spec: &Json, sight: Sight) -> (Variables, Environment) {
 }
 
 impl ValidatingPolicy {
-    /// Compiles the `spec` of a policy. What cannot be compiled fails when it is needed.
+    /// Compiles a policy's `spec`. Compile errors surface at evaluation.
     pub fn new(spec: &Json) -> Self {
         let sight = Sight { params: spec.has("paramKind"), authorizer: true };
         let (variables, environment) = variables(spec, sight);
@@ -96,7 +94,7 @@ impl ValidatingPolicy {
         }
     }
 
-    /// What the policy says.
+    /// Evaluates the policy.
     pub fn judge(&self, subject: &Subject<'_>) -> Verdict {
         match self.conditions.hold(subject, self.fails_open) {
             Ok(true) => {}
@@ -111,7 +109,7 @@ impl ValidatingPolicy {
         }
     }
 
-    /// What follows when the policy as a whole cannot be evaluated.
+    /// Applies the failure policy when the policy as a whole cannot be evaluated.
     fn failed(&self, why: &str) -> Verdict {
         let refusal = Refusal { index: 0, message: why.to_owned(), reason: String::new() };
         let refusals = if self.fails_open { Vec::new() } else { vec![refusal] };
@@ -128,7 +126,7 @@ impl ValidatingPolicy {
                 outcome => failed.push((index, validation, outcome.err())),
             }
         }
-        // Messages have variables of their own and what the validations have left.
+        // Message expressions re-evaluate variables, within the remaining budget.
         let mut run = Run::new(subject, Some(&self.variables), run.left());
         let mut refusals = Vec::new();
         for (index, validation, error) in failed {
@@ -157,7 +155,7 @@ impl ValidatingPolicy {
 }
 
 impl Validation {
-    /// What is said when it fails: its own expression's words, its message, or its text.
+    /// The failure message: from `messageExpression`, else `message`, else the expression's source.
     fn message(&self, run: &mut Run<'_, '_>) -> String {
         let made = match &self.message_expression {
             None => None,

@@ -1,6 +1,6 @@
-//! Brings a value to the normal form of its type where it stands, if there is nothing to report.
+//! The fast path of normalisation: in place, for values without errors or warnings.
 //!
-//! [`super::typed`] builds every map anew and keeps the path for its reports; most objects need neither.
+//! [`super::typed`] rebuilds every map and tracks the field path, which most objects do not need.
 
 use serde_json::{Map, Value};
 
@@ -8,7 +8,7 @@ use super::special;
 use super::typed::{self, is_left_out, is_written_when_absent, zero};
 use crate::schema::{Element, Field, Shape, Type};
 
-/// Whether `object` is in normal form now. If not, parts of it may be.
+/// Returns whether `object` is now in normal form. If not, it may be partly normalised.
 pub(super) fn normalize(object: &mut Value, target: &'static Type) -> bool {
     object.as_object_mut().and_then(|fields| structure(fields, target)).is_some()
 }
@@ -63,7 +63,7 @@ fn value(given: &mut Value, element: &Element) -> Option<()> {
     Some(())
 }
 
-/// Other numbers may have to be written in another way.
+/// Other numbers may need reformatting.
 fn has_only_integers(value: &Value) -> bool {
     match value {
         Value::Number(number) => number.is_i64(),
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use crate::schema;
 
-    /// Values that suit the element, and one time in `odd` one that may not.
+    /// Generates values for the element, of which one in `odd` may be invalid.
     fn sample(element: &Element, depth: usize, odd: usize, turn: &mut usize) -> Value {
         *turn = turn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let draw = *turn >> 33;

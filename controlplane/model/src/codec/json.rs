@@ -1,7 +1,6 @@
-//! JSON text to a tree that still knows duplicate fields and the text of numbers.
+//! A JSON parser that keeps duplicate fields and the text of numbers, and has Go's error messages.
 //!
-//! Owns: the grammar and its error texts (those of Go's decoder). Must not know: types. A newcomer's
-//! trap: `serde_json` cannot be used here, for it hides duplicates and words its errors differently.
+//! `serde_json` cannot be used: it hides duplicates and words its errors differently.
 
 use serde_json::{Map, Number, Value};
 
@@ -106,7 +105,7 @@ pub(super) fn float_value(float: f64) -> Value {
     Number::from_f64(float).map_or(Value::Null, Value::Number)
 }
 
-/// Reads a JSON text; the error is Go's text.
+/// Parses JSON. Errors have Go's messages.
 pub fn parse(text: &[u8]) -> Result<Node, String> {
     let mut parser = Parser { text, at: 0, depth: 0 };
     parser.skip_space();
@@ -300,7 +299,7 @@ impl Parser<'_> {
                 byte => return Err(unexpected(byte, "in string literal")),
             }
         }
-        // Differs from Kubernetes: which stores U+FFFD in place of such bytes.
+        // Differs from Kubernetes: it stores U+FFFD in place of such bytes.
         String::from_utf8(out).map_err(|_| "invalid UTF-8 in string literal".into())
     }
 

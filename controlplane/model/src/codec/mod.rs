@@ -1,9 +1,7 @@
-//! Bodies to objects and back: JSON, YAML and protobuf.
+//! Decodes and encodes request bodies in JSON, YAML and protobuf, with Kubernetes' error messages.
 //!
-//! Owns: how a request's body becomes an object of the expected kind, with the error texts that
-//! Kubernetes gives. Must not know: HTTP. A newcomer's trap: the result always has `kind` and
-//! `apiVersion`, and the fields that Go would write even if the client left them out, so rules may
-//! rely on the normal form.
+//! A decoded object is in *normal form*, as after a round trip through its Go type: it has `kind`,
+//! `apiVersion` and every field that Go always writes. Strategies rely on this.
 
 mod in_place;
 pub mod json;
@@ -50,7 +48,7 @@ pub struct Expected<'a> {
 #[error("{0}")]
 pub struct DecodeError(pub String);
 
-/// The group, version and kind that a body names.
+/// The type that a body declares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Named {
     group: String,
@@ -153,7 +151,7 @@ fn is_encoded_as_v1(named: &Named) -> bool {
 }
 
 // Differs from Kubernetes: other versions that are no longer served cannot be read.
-/// Reads an object as kube-apiserver stores it: protobuf, which says itself what it is.
+/// Decodes an object as kube-apiserver stores it: protobuf, with its type in the envelope.
 pub fn decode_stored(value: &[u8]) -> Result<Value, DecodeError> {
     decode_stored_strict(value).map(|it| it.object)
 }
@@ -214,7 +212,7 @@ fn summary(body: &[u8]) -> String {
     }
 }
 
-/// What the body says it is.
+/// Reads the body's `apiVersion` and `kind`.
 fn named(node: &Node) -> Result<Named, String> {
     const HEAD: &str = "struct { APIVersion string \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }";
     match node {
@@ -238,7 +236,7 @@ fn named(node: &Node) -> Result<Named, String> {
     Named::from_parts(&api_version, kind)
 }
 
-/// The same of a value, unless that is an error.
+/// Reads `apiVersion` and `kind` from a parsed value; `None` if they are malformed.
 fn plainly_named(object: &Value) -> Option<Named> {
     let fields = object.as_object()?;
     let text = |name: &str| fields.get(name).map_or(Some(""), Value::as_str);
@@ -253,7 +251,7 @@ fn decode_as(
     decode_with(named, expected, |target| typed::decode(read(target)?, target))
 }
 
-/// Decodes a body as what it says it is, and checks that this is what is expected.
+/// Decodes a body as its declared type, and checks that this is the expected one.
 fn decode_with(
     mut named: Named,
     expected: Expected<'_>,
@@ -268,7 +266,7 @@ fn decode_with(
     if named.version.is_empty() && named.group == expected.group {
         named.version = expected.version.into();
     }
-    // kubectl before 1.22 says so; both versions have the same fields.
+    // kubectl before 1.22 sends v1beta1; both versions have the same fields.
     let is_eviction = expected.kind == "Eviction" && named.group == expected.group;
     if is_eviction && named.version == "v1beta1" {
         named.version = expected.version.into();
@@ -332,8 +330,7 @@ fn internal_package(group: &str) -> &str {
     }
 }
 
-/// Brings an object that the server itself built or changed to the normal form of its type; what is
-/// not of the right type becomes null.
+/// Normalises an object that the server built or changed. Values of the wrong type become null.
 pub fn normalized(object: Value, target: &'static Type) -> Value {
     typed::normal(object, target).map(|decoded| decoded.object).unwrap_or_default()
 }

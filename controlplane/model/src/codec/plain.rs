@@ -1,7 +1,7 @@
-//! Ordinary JSON text to a value and back, quickly.
+//! The fast path for reading and writing JSON.
 //!
-//! Nearly all text has nothing to report and no number but integers. Anything else is left to
-//! [`super::json`], which knows the errors.
+//! Nearly all input is well-formed and has only integers. The rest falls back to [`super::json`],
+//! which produces the errors.
 
 use serde_json::{Map, Value};
 
@@ -22,7 +22,7 @@ pub fn read(text: &[u8]) -> Option<Value> {
 struct Reader<'a> {
     text: &'a str,
     at: usize,
-    /// Those read so far of all objects that are open.
+    /// A stack of the fields read so far, shared by all open objects.
     fields: Vec<(String, Value)>,
 }
 
@@ -33,7 +33,7 @@ impl Reader<'_> {
         Some(byte)
     }
 
-    /// The next byte that is no space.
+    /// The next byte that is not whitespace.
     fn token(&mut self) -> Option<u8> {
         loop {
             let byte = self.next()?;
@@ -56,7 +56,7 @@ impl Reader<'_> {
             b't' => self.word("rue", true.into()),
             b'f' => self.word("alse", false.into()),
             b'n' => self.word("ull", Value::Null),
-            // What follows a number is judged by the caller: a fraction is no comma.
+            // The caller expects a delimiter next, and so rejects a fraction.
             b'0' => Some(0.into()),
             b'-' | b'1'..=b'9' => {
                 let start = self.at - 1;
@@ -146,7 +146,7 @@ impl Reader<'_> {
     }
 }
 
-/// What a backslash and this one byte stand for.
+/// The character that a single-byte escape denotes.
 pub(super) fn escaped_by(byte: u8) -> Option<char> {
     Some(match byte {
         b'"' | b'\\' | b'/' => byte.into(),
@@ -159,7 +159,7 @@ pub(super) fn escaped_by(byte: u8) -> Option<char> {
     })
 }
 
-/// An object of these fields; of equal names the last counts.
+/// Builds a map. Of duplicate names, the last wins.
 pub(crate) fn map_of(fields: impl ExactSizeIterator<Item = (String, Value)>) -> Map<String, Value> {
     if fields.len() > INSERTED_MAX {
         return fields.collect();
@@ -169,7 +169,7 @@ pub(crate) fn map_of(fields: impl ExactSizeIterator<Item = (String, Value)>) -> 
     object
 }
 
-/// How many bytes stand before the first quote, backslash or control character.
+/// The number of bytes before the first quote, backslash or control character.
 #[inline]
 fn literal_bytes(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 255;

@@ -1,7 +1,7 @@
-//! Values that decode themselves in Go: quantities, times, bytes, numbers-or-text.
+//! Types with their own `UnmarshalJSON` or special encoding in Go: quantities, times, bytes and
+//! `IntOrString`.
 //!
-//! Owns: their syntax, normal form and error texts. Must not know: where they stand. A newcomer's
-//! trap: an error here ends the decoding at once; only errors of type are told with the field.
+//! An error here aborts decoding, and only type mismatches name the field.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,17 +12,18 @@ use super::json::Node;
 use crate::quantity::Quantity;
 use crate::schema::{self, Type};
 
-// Differs from Kubernetes: which stores other years too, and then writes lists that no client can read.
+// Differs from Kubernetes: it stores other years too, and then writes lists that no client can
+// read.
 /// The years 0 to 9999 in Unix seconds: all that RFC 3339 can write.
 const YEARS: std::ops::RangeInclusive<i64> = -62_167_219_200..=253_402_300_799;
 const OUTSIDE_YEARS: &str = "year outside of range [0,9999]";
 
-/// Why a value ends the decoding.
+/// An error that aborts decoding.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// A text of its own.
+    /// A complete message.
     Text(String),
-    /// One kind of value where another is wanted; the decoder adds the field.
+    /// A type mismatch, to which the decoder adds the field.
     Mismatch {
         /// What was found.
         found: String,
@@ -31,7 +32,7 @@ pub(super) enum Stop {
     },
 }
 
-/// How fine a time is kept.
+/// The precision of a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
     /// `Time`.
@@ -65,7 +66,7 @@ pub(super) fn bytes(text: &str) -> Result<String, String> {
 pub(super) fn quantity(node: Node) -> Result<Value, Stop> {
     let text = match &node {
         Node::String(text) | Node::Number(text) => text.trim(),
-        // Lists and objects are read as text by Kubernetes too, and so are no quantities.
+        // Kubernetes parses the raw text of these too, and fails.
         Node::Bool(_) | Node::Array(_) | Node::Object(_) | Node::Null => "x",
     };
     Quantity::canonical(text).map(Value::String).map_err(|error| Stop::Text(error.to_string()))
@@ -194,7 +195,7 @@ pub fn parse_time(text: &str, precision: Precision) -> Result<Timestamp, String>
     Timestamp::from_nanosecond(nanos - nanos.rem_euclid(unit)).map_err(|_| out_of_range(text))
 }
 
-/// Which part of a well-formed time does not exist, as Go says it.
+/// Go's message for the out-of-range component of a well-formed time.
 fn out_of_range(text: &str) -> String {
     let number = |range: std::ops::Range<usize>| text[range].parse::<u32>().unwrap_or_default();
     let part = if !(1..=12).contains(&number(5..7)) {

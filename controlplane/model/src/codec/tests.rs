@@ -1,4 +1,4 @@
-//! Bodies and what becomes of them: the cases recorded from a real API server.
+//! Decoding tests, with cases recorded from kube-apiserver.
 
 use serde_json::{Value, json};
 

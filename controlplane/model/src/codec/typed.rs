@@ -1,8 +1,7 @@
-//! From a tree to an object of a schema type, as Go's decoder would fill the structure.
+//! Decodes a JSON tree into a schema type as Go's decoder would: checks types, drops and reports
+//! unknown and duplicate fields, and applies zero values and `omitempty`.
 //!
-//! Owns: type checks, pruning and reporting of unknown and duplicate fields, zero values, what
-//! `omitempty` leaves out. Must not know: media types, kinds. A newcomer's trap: the result is what Go
-//! would write back after reading, so required fields appear even if the client left them out.
+//! The result is what Go would write back, so it can have fields that the client omitted.
 
 use serde_json::{Map, Value};
 
@@ -13,7 +12,7 @@ use crate::schema::{Element, Field, Shape, Type};
 /// Kubernetes reports at most this many unknown or duplicate fields.
 const REPORTED_MAX: usize = 100;
 
-/// A decoded object and what strict clients want to hear about it.
+/// A decoded object and its strict decoding errors.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
     /// The object.
@@ -22,7 +21,7 @@ pub struct Decoded {
     pub strict: Vec<String>,
 }
 
-/// Fills a type from a tree. The error is the text of Go's decoder.
+/// Decodes a tree as `target`. Errors have Go's messages.
 pub(super) fn decode(node: Node, target: &'static Type) -> Result<Decoded, String> {
     let mut decoder = Decoder::default();
     let object = match node {
@@ -39,7 +38,7 @@ pub(super) fn decode(node: Node, target: &'static Type) -> Result<Decoded, Strin
     }
 }
 
-/// A value of a type, checked and brought to the form that Go would write.
+/// Type-checks a value and converts it to normal form.
 pub fn normal(mut value: Value, target: &'static Type) -> Result<Decoded, String> {
     if in_place::normalize(&mut value, target) {
         return Ok(Decoded { object: value, strict: Vec::new() });
@@ -63,14 +62,14 @@ pub fn untyped(node: Node) -> Decoded {
 
 #[derive(Default)]
 struct Decoder {
-    /// The first type error; later ones are not told.
+    /// The first type error; later ones are not reported.
     saved: Option<String>,
     strict: Vec<String>,
     /// Path of field names, for type errors: each with the type that holds it.
     fields: Vec<(&'static Type, &'static str)>,
     /// Path with keys and indexes, for unknown fields.
     path: String,
-    /// Set below types that decode themselves: Go is not strict there.
+    /// Set below types with a custom unmarshaler, where Go is not strict.
     lenient: bool,
 }
 
@@ -93,7 +92,7 @@ impl Decoder {
         format!("json: cannot unmarshal {found} into {place} of type {wanted}")
     }
 
-    /// The error of a value that decodes itself: it ends the decoding, whatever was saved before.
+    /// Formats a custom unmarshaler's error, which takes precedence over any saved error.
     fn stop(&self, stop: special::Stop) -> String {
         match stop {
             special::Stop::Text(text) => text,
@@ -177,7 +176,7 @@ impl Decoder {
         result
     }
 
-    /// A value of some shape. `Err` is for types that decode themselves: Go stops there at once.
+    /// Decodes one value. `Err` comes from custom unmarshalers, at which Go stops immediately.
     fn value(&mut self, node: Node, element: &Element) -> Result<Value, String> {
         if node == Node::Null {
             return Ok(zero(element));
@@ -275,7 +274,7 @@ impl Decoder {
         }
     }
 
-    /// The unions in a CRD's schema, which decode themselves and so are not strict inside.
+    /// The union types of a CRD's schema. They have custom unmarshalers, so they are not strict.
     fn schema_union(&mut self, node: Node, element: &Element) -> Result<Value, String> {
         let schema = special::schema_type();
         let lenient = std::mem::replace(&mut self.lenient, true);
@@ -298,7 +297,7 @@ impl Decoder {
     }
 }
 
-/// A field as a type error tells it: behind the names of embedded types.
+/// A field's name in a type error, prefixed by the names of embedded types.
 fn told(holder: &'static Type, name: &str) -> String {
     if holder.own.iter().any(|one| one.name == name) {
         return name.into();
@@ -312,7 +311,7 @@ fn told(holder: &'static Type, name: &str) -> String {
     name.into()
 }
 
-/// Leaves out what `omitempty` leaves out and adds what Go would write as zero.
+/// Applies `omitempty` and adds the zero values that Go would write.
 fn finish(object: &mut Map<String, Value>, target: &'static Type) {
     for field in &target.fields {
         match object.get(field.name) {

@@ -1,8 +1,7 @@
-//! YAML to the same tree as JSON, by the rules of YAML 1.1 that Kubernetes' parser follows.
+//! Parses YAML into the same tree as JSON, following YAML 1.1 as Kubernetes does.
 //!
-//! Owns: which plain scalars are booleans, numbers or null; anchors, merge keys, duplicates. Must not
-//! know: types. A newcomer's trap: `y`, `on` and `off` are booleans here, `010` is eight, and aliases
-//! are counted, for a small text can ask for terabytes.
+//! So `y`, `on` and `off` are booleans, and `010` is eight. Alias expansion is bounded, because a
+//! small document could otherwise expand to terabytes.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +15,7 @@ use super::json::{self, NESTING_MAX, Node};
 /// Nodes that aliases and merges may copy in one document.
 const COPIED_NODES_MAX: usize = 100_000;
 
-/// A YAML document and the duplicates that strict clients want to hear about.
+/// A YAML document and its duplicate keys, for strict field validation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Document {
     /// The document, without duplicates: the last one won.
@@ -41,7 +40,7 @@ pub fn documents(manifest: &str) -> Vec<(usize, &str)> {
     all
 }
 
-// Differs from Kubernetes: the lines of a quoted text must be indented, as YAML prescribes.
+// Differs from Kubernetes: the lines of a quoted string must be indented, as YAML prescribes.
 /// Reads the first document of a YAML text.
 pub fn parse(text: &[u8]) -> Result<Document, String> {
     // Client libraries send JSON to server-side apply, and its parser is much faster.
@@ -189,7 +188,7 @@ impl<'a> Reader<'a> {
 
     fn mapping(&mut self) -> Result<Node, String> {
         let mut fields: Vec<(String, Node)> = Vec::new();
-        // Each key's place in `fields`, and whether it was written here rather than merged.
+        // Each key's index in `fields`, and whether it was written here rather than merged.
         let mut seen: BTreeMap<String, (usize, bool)> = BTreeMap::new();
         loop {
             let (event, span) = self.next()?;
@@ -292,7 +291,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Node, Str
     if fits { Ok(node) } else { Err(format!("yaml: cannot decode !!str `{text}` as a !!{tag}")) }
 }
 
-/// What a plain scalar means.
+/// Resolves a plain scalar to null, a boolean, a number or a string.
 pub(super) fn plain(text: &str) -> Node {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Node::Null,

@@ -1,9 +1,8 @@
-//! Values to YAML text, in the look that Kubernetes gives its answers.
+//! Writes YAML in the style of Kubernetes' responses.
 //!
-//! Owns: order of keys, quoting, block style. Must not know: types. A newcomer's trap: a text is
-//! quoted with double quotes if it would read back as something else, with single quotes if its
-//! characters would confuse a parser.
-// Differs from Kubernetes: long texts are not folded at 80 columns (they read back the same).
+//! A string gets double quotes if it would otherwise read back as another type, and single quotes
+//! if it contains YAML syntax.
+// Differs from Kubernetes: long strings are not folded at 80 columns (they read back the same).
 
 use std::fmt::Write as _;
 
@@ -12,7 +11,7 @@ use serde_json::Value;
 use super::json::Node;
 use super::yaml;
 
-/// A longer key stands behind a `?`: parsers look only so far ahead for a key's colon.
+/// A longer key needs the explicit `?` form: parsers limit their lookahead for the colon.
 const SIMPLE_KEY_BYTES_MAX: usize = 128;
 
 /// The YAML form of a value.
@@ -34,7 +33,7 @@ fn write_fields(out: &mut String, fields: &serde_json::Map<String, Value>, inden
     let mut keys: Vec<_> = fields.iter().collect();
     keys.sort_by(|(a, _), (b, _)| parts(a).cmp(parts(b)));
     for (at, (key, value)) in keys.into_iter().enumerate() {
-        // The first field of a list's item stands behind its dash.
+        // The first field of a list item follows the dash on the same line.
         if at > 0 || !out.ends_with("- ") {
             out.push_str(&" ".repeat(indent));
         }
@@ -92,7 +91,7 @@ fn is_special(char: char) -> bool {
     !matches!(char, '\t' | '\n' | ' '..='~' | '\u{85}' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}' | '\u{ff00}'..='\u{fffd}' | '\u{10000}'..)
 }
 
-/// Whether a text of several lines can be written as a block.
+/// Whether a multi-line string can be written as a block scalar.
 fn is_block(text: &str) -> bool {
     !text.contains(is_special) && !text.contains(" \n") && !text.ends_with(' ')
 }

@@ -1,7 +1,6 @@
-//! Server-side apply.
+//! Server-side apply: merges a configuration, detects conflicts, and prunes fields.
 //!
-//! Owns: merging a configuration, finding conflicts, dropping what is no longer applied. Must not know:
-//! HTTP. A newcomer's trap: what one manager stops applying goes only if no other manager has it.
+//! A field that a manager stops applying is removed only if no other manager owns it.
 
 use serde_json::{Map, Value};
 
@@ -16,7 +15,7 @@ use crate::objectmeta;
 
 /// The annotation of client-side apply.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// The manager whose client-side past is taken over.
+/// The manager that is upgraded from client-side apply.
 const KUBECTL: &str = "kubectl";
 
 /// Why an apply is refused.
@@ -38,7 +37,7 @@ pub enum ApplyError {
     Internal(String),
 }
 
-/// Reads the body of an apply. Besides the object, the report of duplicate keys for strict clients.
+/// Parses an apply patch. Also returns the report of duplicate keys, for strict validation.
 pub fn read_patch(body: &[u8]) -> Result<(Value, Option<String>), ApplyError> {
     let document = yaml::parse(body)
         .map_err(|why| ApplyError::BadRequest(format!("error decoding YAML: {why}")))?;
@@ -73,7 +72,7 @@ pub fn apply(
     let live = unmanaged;
     let exists = live["metadata"]["uid"].as_str().is_some_and(|uid| !uid.is_empty());
     if found.is_empty() && exists {
-        // What was there before the first apply belongs to a manager of its own.
+        // Fields set before the first apply get their own manager.
         let before = Write { manager: "before-first-apply", ..*write };
         record(rules, &empty(rules), &live, &mut found, &before);
     }
@@ -145,7 +144,7 @@ impl Request<'_> {
         })
     }
 
-    /// Merges, drops what is no longer applied, settles who manages what.
+    /// Merges, prunes and updates ownership.
     fn run(&self, live: &Value, mut entries: Vec<Entry>, force: bool) -> Result<Value, Failure> {
         let place = self.rules.place();
         let merged = merge(place, live, self.config).map_err(|why| {
@@ -169,7 +168,7 @@ impl Request<'_> {
             None => merged,
         };
         self.settle(live, &object, &mut entries, &manager, force)?;
-        // The time moves only if the object does.
+        // The timestamp changes only if the object does.
         let same = equal(live, &object);
         for entry in entries.iter_mut().filter(|one| one.manager == manager) {
             entry.set.subtract(&STRIPPED);
@@ -183,7 +182,7 @@ impl Request<'_> {
         Ok(object)
     }
 
-    /// Takes changed and removed fields from other managers, or tells who is in the way.
+    /// Takes changed and removed fields from other managers, or reports the conflicts.
     fn settle(
         &self,
         live: &Value,
@@ -211,7 +210,7 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Fields that client-side apply set and nobody changed since: no conflicts for its successor.
+    /// Fields still as client-side apply set them, which do not conflict during the upgrade.
     fn last_applied(&self, live: &Value) -> Option<Set> {
         let text = live["metadata"]["annotations"][LAST_APPLIED].as_str()?;
         let last: Value = serde_json::from_str(text).ok()?;
@@ -229,7 +228,7 @@ impl Request<'_> {
         )
     }
 
-    /// Keeps the annotation of client-side apply in step, for clients that still use it.
+    /// Updates the last-applied annotation for clients that still use it.
     fn renew_last_applied(&self, object: &mut Value) {
         let annotation = &object["metadata"]["annotations"][LAST_APPLIED];
         if annotation.as_str().is_none_or(str::is_empty) {
@@ -243,7 +242,7 @@ impl Request<'_> {
     }
 }
 
-/// Drops what the manager applied last time and not this time, unless someone else has it.
+/// Removes the fields that the manager no longer applies, unless another manager owns them.
 fn pruned(place: Place<'_>, merged: Value, entries: &[Entry], last: &Set) -> Value {
     let named = |set: &Set| set.with_named(place, &|place: Place<'_>, step: &str| place.step(step));
     let without = |gone: &Set| remove(place, &merged, gone).unwrap_or(Value::Null);
@@ -251,9 +250,9 @@ fn pruned(place: Place<'_>, merged: Value, entries: &[Entry], last: &Set) -> Val
     let merged_set = named(&field_set(place, &merged));
     let cut = named(&field_set(place, &without(&last)));
     let managed = entries.iter().fold(Set::default(), |all, one| all.union(&one.set));
-    // Add back what any manager (this one's new configuration too) has …
+    // Add back fields that any manager owns, including the new configuration.
     let kept = without(&merged_set.difference(&cut.union(&named(&managed))));
-    // … and what nobody has but this manager did not have either.
+    // Add back unowned fields that this manager did not apply last time.
     let kept = named(&field_set(place, &kept));
     without(&merged_set.difference(&kept).intersection(&last))
 }
@@ -286,7 +285,7 @@ fn conflict_error(mut conflicts: Vec<(Manager, Vec<PathElement>)>) -> ApplyError
     ApplyError::Conflict { message, causes }
 }
 
-/// A manager as conflicts tell it.
+/// Formats a manager for a conflict message.
 fn told(manager: &Manager) -> String {
     let Manager { name, subresource, version, .. } = manager;
     let below = if subresource.is_empty() {

@@ -1,8 +1,7 @@
-//! What differs between two objects, as sets of paths.
+//! Compares two objects into sets of field paths, and computes an object's field set.
 //!
-//! Owns: the comparison and the paths that an object mentions. Must not know: managers. A newcomer's
-//! trap: a field that appears counts with all its parents that appeared with it, while the field set of
-//! an applied configuration counts only leaves and items.
+//! An added field counts together with any parents added with it, whereas the field set of an
+//! applied configuration has only leaves and list items.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -20,7 +19,6 @@ pub(super) struct Comparison {
     pub(super) added: Set,
 }
 
-/// Compares two objects at a place.
 pub(super) fn compare(place: Place<'_>, old: &Value, new: &Value) -> Comparison {
     let mut found = Difference::default();
     found.compare(place, Some(old), Some(new));
@@ -29,7 +27,7 @@ pub(super) fn compare(place: Place<'_>, old: &Value, new: &Value) -> Comparison 
 }
 
 impl Comparison {
-    /// Without fields that do not count for the request.
+    /// Removes the fields that the request ignores.
     pub(super) fn without(mut self, ignored: &Set) -> Self {
         for set in [&mut self.removed, &mut self.modified, &mut self.added] {
             set.remove_trees(ignored);
@@ -46,7 +44,7 @@ struct Difference {
     added: Entry,
 }
 
-/// A list or map that holds nothing, or is not there.
+/// Whether a list or map is empty or absent.
 fn is_void(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,
@@ -82,7 +80,7 @@ impl Difference {
         }
     }
 
-    /// Compares by what the place holds; whether that was a leaf.
+    /// Compares by the schema's atom, and returns whether it was a leaf.
     fn atom(
         &mut self,
         atom: Atom<'_>,
@@ -180,7 +178,7 @@ impl Difference {
         }
     }
 
-    /// Compares what stands under one step. Duplicates are a unit: they come and go as one.
+    /// Compares the items under one path element. Duplicates are treated as one atomic value.
     fn item(&mut self, item: Place<'_>, was: &[&Value], is: &[&Value]) {
         match (was, is) {
             ([] | [_], [] | [_]) => {
@@ -203,7 +201,7 @@ impl Difference {
     }
 }
 
-/// Items by their steps; items without a step are left out.
+/// Groups items by path element, omitting those that have none.
 fn grouped<'v>(
     list: List,
     holder: Place<'_>,
@@ -233,7 +231,7 @@ pub(super) fn equal(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// The paths that an object mentions: leaves and items of lists.
+/// The paths of an object's leaves and list items.
 pub(super) fn field_set(place: Place<'_>, value: &Value) -> Set {
     let mut out = Set::default();
     mentioned(place, value, &mut Vec::new(), &mut out);

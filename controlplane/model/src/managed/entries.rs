@@ -1,8 +1,7 @@
-//! `metadata.managedFields`: who manages which fields.
+//! Decodes, encodes, sorts and caps `metadata.managedFields`.
 //!
-//! Owns: reading, writing, sorting and bounding the entries. Must not know: how ownership changes. A
-//! newcomer's trap: a manager is told apart by name, operation and subresource, and for updates by
-//! version too; its time is that of the last change it made.
+//! An entry is identified by manager, operation and subresource, and for updates also by API
+//! version. Its time is that of the manager's last change.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -10,10 +9,10 @@ use serde_json::{Map, Value, json};
 use super::set::Set;
 use crate::codec::special::{self, Precision};
 
-/// Entries of updates that an object keeps; older ones are merged.
+/// The most `Update` entries that an object keeps; older ones are merged.
 const UPDATE_MANAGERS_MAX: usize = 10;
 
-/// What an entry is told apart by.
+/// The identity of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Manager {
     pub(super) name: String,
@@ -23,23 +22,24 @@ pub(super) struct Manager {
     pub(super) subresource: String,
 }
 
-/// One entry.
+/// A `ManagedFieldsEntry`.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) manager: Manager,
     pub(super) api_version: String,
     pub(super) time: Option<Timestamp>,
     pub(super) set: Set,
-    /// The stored `fieldsV1`, in place of `set`: most writes leave most entries as they are.
+    /// The unparsed `fieldsV1`, used instead of `set`: most writes leave most entries unchanged.
     pub(super) unread: Option<Value>,
 }
 
-/// Reads the entries; `Err` if one of them is not what the server writes.
+/// Decodes the entries. Fails if one is malformed.
 pub(super) fn read(value: &Value) -> Result<Vec<Entry>, String> {
     read_with(value, |_, fields| (Set::from_json(fields), None))
 }
 
-/// Whether stored entries need not be read: none is empty, and a write cannot make them too many.
+/// Whether parsing the field sets can be deferred: none is empty, and a write cannot exceed the
+/// cap.
 pub(super) fn may_stay_unread(value: &Value) -> bool {
     let has_fields = |one: &Value| one["fieldsV1"].as_object().is_some_and(|it| !it.is_empty());
     value
@@ -47,7 +47,7 @@ pub(super) fn may_stay_unread(value: &Value) -> bool {
         .is_some_and(|all| all.len() < UPDATE_MANAGERS_MAX && all.iter().all(has_fields))
 }
 
-/// Like [`read`], but the sets stay as they are stored.
+/// Like [`read`], but leaves the field sets unparsed.
 pub(super) fn unread(mut value: Value) -> Result<Vec<Entry>, String> {
     let items = value.as_array_mut().into_iter().flatten();
     let mut sets: Vec<Value> = items.map(|one| one["fieldsV1"].take()).collect();
@@ -97,7 +97,7 @@ fn read_with(
     Ok(entries)
 }
 
-/// Whether a client asks to forget all managers: an empty list, or one empty entry.
+/// Whether a client asks to reset managed fields: an empty list, or one empty entry.
 pub(super) fn is_reset(value: &Value) -> bool {
     match value.as_array().map(Vec::as_slice) {
         Some([]) => true,
@@ -108,7 +108,7 @@ pub(super) fn is_reset(value: &Value) -> bool {
     }
 }
 
-/// The entries as they stand in an object; null if there are none.
+/// Encodes the entries; null if there are none.
 pub(super) fn write(mut entries: Vec<Entry>) -> Value {
     entries.sort_by_cached_key(|one| {
         let seconds = one.time.map_or(0, Timestamp::as_second);

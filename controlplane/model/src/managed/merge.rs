@@ -1,7 +1,6 @@
-//! Merging an applied configuration into an object, taking paths out of one, and checking one.
+//! The schema-guided walks of server-side apply: merging, removing paths, and validation.
 //!
-//! Owns: these three walks over a value. Must not know: managers. A newcomer's trap: merging never
-//! removes anything; what a manager no longer applies is taken out afterwards.
+//! Merging never removes anything; pruning is a separate step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +9,7 @@ use serde_json::{Map, Value};
 use super::place::{Atom, List, Place, item_step};
 use super::set::{PathElement, Set};
 
-/// The object with the configuration's values, or why a list cannot be merged.
+/// Merges `config` into `live`. Fails if a list cannot be merged.
 pub(super) fn merge(place: Place<'_>, live: &Value, config: &Value) -> Result<Value, String> {
     Ok(merged(place, Some(live), Some(config))?.unwrap_or(Value::Null))
 }
@@ -180,7 +179,7 @@ pub(super) fn remove(place: Place<'_>, value: &Value, gone: &Set) -> Option<Valu
     }
 }
 
-/// What stays of a list or map of which all was taken.
+/// What remains of a list or map after all its items are removed.
 fn emptied(value: &Value) -> Value {
     match value {
         Value::Object(_) => Value::Object(Map::new()),
@@ -189,7 +188,7 @@ fn emptied(value: &Value) -> Value {
     }
 }
 
-/// What is wrong with a configuration: undeclared fields, wrong types, duplicate items.
+/// Validates a configuration: undeclared fields, wrong types and duplicate items.
 pub(super) fn check(place: Place<'_>, value: &Value) -> Result<(), String> {
     let mut errors = Vec::new();
     check_at(place, value, &mut Vec::new(), &mut errors);

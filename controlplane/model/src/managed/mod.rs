@@ -1,8 +1,7 @@
-//! Managed fields: who set what, and server-side apply.
+//! Field management: ownership tracking for updates, and server-side apply.
 //!
-//! Owns: tracking of updates, the merge of applied configurations, conflicts. Must not know: HTTP,
-//! storage, clocks (the time comes in). A newcomer's trap: tracking runs on the object as the client
-//! made it (after defaulting), before admission and before the kind's own preparation change it.
+//! Tracking sees the object as the client sent it, after defaulting but before admission and the
+//! strategy change it.
 
 mod apply;
 mod compare;
@@ -57,7 +56,7 @@ pub struct Write<'a> {
     pub api_version: &'a str,
     /// The subresource, empty for the object itself.
     pub subresource: &'a str,
-    /// When.
+    /// The time of the write.
     pub time: Timestamp,
     /// Fields that this request cannot change and so does not own, such as `["status"]`.
     pub reset: &'a [&'a [&'a str]],
@@ -116,7 +115,7 @@ pub fn track_update(rules: Rules<'_>, live: &Value, object: &mut Value, write: &
     objectmeta::set(object, "managedFields", entries::write(entries));
 }
 
-/// The entries to start from: those the client sent, if it may and they are well-formed.
+/// The entries to start from: the client's, if permitted and well-formed, or else the live ones.
 fn live_or_new(live: &Value, object: &Value, subresource: bool) -> Vec<Entry> {
     let old = || entries::read(&live["metadata"]["managedFields"]).unwrap_or_default();
     let sent = &object["metadata"]["managedFields"];
@@ -132,7 +131,7 @@ fn live_or_new(live: &Value, object: &Value, subresource: bool) -> Vec<Entry> {
     }
 }
 
-/// Gives the writer what it changed, and takes that from the others.
+/// Transfers ownership of the changed fields to the writer.
 fn record(
     rules: Rules<'_>,
     live: &Value,
@@ -175,7 +174,7 @@ fn record(
     entries::cap(entries);
 }
 
-/// Fields that nobody manages.
+/// Fields that are never owned.
 static STRIPPED: LazyLock<Set> = LazyLock::new(|| {
     let mut set = Set::default();
     for name in ["apiVersion", "kind", "metadata"] {
@@ -197,14 +196,14 @@ static STRIPPED: LazyLock<Set> = LazyLock::new(|| {
     set
 });
 
-/// If nothing but the times of managed fields differs, keeps the old ones, so that the write is none.
+/// Restores the old timestamps of managed fields if nothing else changed, making the write a no-op.
 pub fn keep_times_if_same(object: &mut Value, old: &Value) {
     if same_but(object, old, &["metadata", "managedFields"], &same_but_times) {
         objectmeta::set(object, "managedFields", old["metadata"]["managedFields"].clone());
     }
 }
 
-/// Whether two values are the same, if `judge` finds so of what stands at the path.
+/// Compares two values, using `judge` for the part at `path`.
 fn same_but(a: &Value, b: &Value, path: &[&str], judge: &dyn Fn(&Value, &Value) -> bool) -> bool {
     let Some((apart, path)) = path.split_first() else { return judge(a, b) };
     let (Some(one), Some(other)) = (a.as_object(), b.as_object()) else { return a == b };

@@ -1,8 +1,7 @@
-//! What the schema says of a place in an object: scalar, list or map, and how each is merged.
+//! The merge topology at a position in a built-in or CRD schema: scalar, list or map, and whether
+//! it is atomic.
 //!
-//! Owns: reading that from the schema table, or from a custom resource's schema. Must not know: values
-//! beyond their JSON kind. A newcomer's trap: a list without markers is one unit (atomic), a map without
-//! markers is merged by key.
+//! Without markers, a list is atomic and a map is granular.
 
 use serde_json::Value;
 
@@ -10,7 +9,7 @@ use super::set::PathElement;
 use crate::codec::{plain, zero};
 use crate::schema::{self, Element, Field, ListKind, Shape, Type};
 
-/// A place in the schema.
+/// A position in a schema.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Place<'a> {
     /// A structure of the table.
@@ -21,15 +20,15 @@ pub(super) enum Place<'a> {
     Item(&'static Element),
     /// A whole custom resource: its metadata is that of any object.
     CustomObject(&'a Value),
-    /// A place in a custom resource's schema.
+    /// A node of a CRD's schema.
     Custom(&'a Value),
-    /// Anything: maps are merged by key, lists are units.
+    /// Untyped: maps are granular and lists atomic.
     Anything,
-    /// Anything below a unit, or nothing at all.
+    /// Untyped and atomic: below an atomic value, or undeclared.
     Unit,
 }
 
-/// What a place holds.
+/// The kind of value at a schema node, as in structured-merge-diff.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Atom<'a> {
     Scalar,
@@ -55,7 +54,7 @@ pub(super) enum Keys {
 }
 
 impl<'a> Place<'a> {
-    /// What the place holds, given a value there (the kind of value decides where anything goes).
+    /// Resolves the atom. For an untyped node, it is deduced from `value`.
     pub(super) fn atom(self, value: Option<&Value>) -> Atom<'a> {
         match self {
             Self::Structure(target) => Atom::Map { atomic: target.atomic, place: self },
@@ -67,7 +66,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// The place of a field of a map, and whether the schema names the field.
+    /// The schema of a map's field, and whether the field is declared.
     pub(super) fn field(self, name: &str) -> (Option<Place<'a>>, bool) {
         match self {
             Self::Structure(target) => match target.field(name) {
@@ -92,7 +91,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// The default of a field of an item, which counts where the item leaves out a key.
+    /// The default of an item's field, used when the item omits a list key.
     fn default_of(self, name: &str) -> Option<Value> {
         match self.field(name).0? {
             Self::Field(Field { default: Some(text), .. }) => serde_json::from_str(text).ok(),
@@ -105,7 +104,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Below a step of a path: whether the schema names it, and the place there.
+    /// Whether a path element is a declared field, and the schema below it.
     pub(super) fn step(self, step: &str) -> (bool, Place<'a>) {
         if let Some(name) = step.strip_prefix("f:") {
             let Atom::Map { place, .. } = self.atom(None) else { return (false, Self::Unit) };
@@ -191,7 +190,7 @@ fn custom_atom<'a>(schema: &'a Value, value: Option<&Value>) -> Atom<'a> {
     }
 }
 
-/// What every object has, whatever its schema says.
+/// The fields that every resource has, whatever its schema.
 fn metadata_field<'a>(name: &str) -> Option<(Option<Place<'a>>, bool)> {
     let known = schema::custom_object().field(name)?;
     Some((Some(Place::Field(known)), true))
@@ -226,7 +225,7 @@ impl Keys {
     }
 }
 
-/// The step that leads to an item of a list that is merged. `holder` is the list's place.
+/// The path element of an item of an associative list. `holder` is the list's schema.
 pub(super) fn item_step(
     list: List,
     holder: Place<'_>,

@@ -1,7 +1,6 @@
-//! Sets of field paths, the form in which `fieldsV1` records who owns what.
+//! Sets of field paths, and their `fieldsV1` encoding.
 //!
-//! Owns: set algebra and the JSON form. Must not know: schemas. A newcomer's trap: owning a field does
-//! not mean owning what is below it: a path is in the set or not, each for itself.
+//! Membership is per path: owning a field does not imply owning its children.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::codec::plain;
 
-/// A step of a path as `fieldsV1` writes it: `f:name`, `k:{"name":"c"}`, `v:"x"` or `i:0`.
+/// A path element as `fieldsV1` writes it: `f:name`, `k:{"name":"c"}`, `v:"x"` or `i:0`.
 pub(super) type PathElement = String;
 
 /// A set of paths.
@@ -32,7 +31,7 @@ impl Entry {
 }
 
 impl Set {
-    /// Adds a path; the empty path is nothing.
+    /// Adds a path. The empty path is ignored.
     pub(super) fn insert(&mut self, path: &[PathElement]) {
         let Some((first, rest)) = path.split_first() else { return };
         let entry = match self.entries.get_mut(first) {
@@ -60,7 +59,7 @@ impl Set {
         }
     }
 
-    /// Whether one of its paths is among those of a `fieldsV1` form.
+    /// Whether the set intersects an encoded `fieldsV1`.
     pub(super) fn meets(&self, fields: &Value) -> bool {
         self.entries.iter().any(|(step, mine)| {
             fields
@@ -69,12 +68,12 @@ impl Set {
         })
     }
 
-    /// Whether the set holds the single step.
+    /// Whether the set contains this one-element path.
     pub(super) fn has_step(&self, step: &str) -> bool {
         self.entries.get(step).is_some_and(|one| one.member)
     }
 
-    /// What the set holds below a step, if anything.
+    /// The subset below a path element, if any.
     pub(super) fn below(&self, step: &str) -> Option<&Set> {
         self.entries.get(step).map(|one| &one.below).filter(|below| !below.is_empty())
     }
@@ -96,7 +95,7 @@ impl Set {
         }
     }
 
-    /// Adds the paths that begin with a step.
+    /// Adds the paths that begin with `step`.
     pub(super) fn add(&mut self, step: PathElement, entry: Entry) {
         let own = self.entries.entry(step).or_default();
         own.member |= entry.member;
@@ -118,7 +117,7 @@ impl Set {
         self.combined(other, |mine, theirs| mine && theirs, Set::intersection)
     }
 
-    /// The paths that `other` does not hold; those below a path that it holds stay.
+    /// The paths that are not in `other`. Children of a removed path stay.
     pub(super) fn difference(&self, other: &Set) -> Set {
         self.combined(other, |mine, theirs| mine && !theirs, Set::difference)
     }
@@ -171,8 +170,8 @@ impl Set {
         }
     }
 
-    /// Makes steps members that have something below them and that `named` says yes to. `named`
-    /// gives, for a step, whether it is such a step and what to ask for those below it.
+    /// Makes declared fields that have children members themselves. For a path element, `named`
+    /// returns whether it is a declared field, and the context for its children.
     pub(super) fn with_named<P: Copy>(
         &self,
         place: P,
@@ -207,7 +206,7 @@ impl Set {
         Value::Object(plain::map_of(fields.into_iter()))
     }
 
-    /// Reads the `fieldsV1` form; steps of unknown kinds are skipped.
+    /// Decodes `fieldsV1`, skipping path elements of unknown types.
     pub(super) fn from_json(value: &Value) -> Set {
         let steps = value.as_object().into_iter().flatten();
         let known = steps
@@ -217,12 +216,12 @@ impl Set {
     }
 }
 
-/// Whether a step with this below it is itself in the set.
+/// Whether a path element with these encoded children is itself a member.
 fn is_member(below: &Value) -> bool {
     below.as_object().is_none_or(|one| one.is_empty() || one.contains_key("."))
 }
 
-/// A path as error texts show it: `.spec.containers[name="c"].image`.
+/// Formats a path for errors: `.spec.containers[name="c"].image`.
 pub(super) fn shown(path: &[PathElement]) -> String {
     path.iter().map(|step| shown_step(step)).collect()
 }

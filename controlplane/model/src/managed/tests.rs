@@ -1,4 +1,4 @@
-//! Ownership as a real API server records it.
+//! Tests of field ownership against kube-apiserver's results.
 
 use serde_json::{Value, json};
 
@@ -64,7 +64,7 @@ fn an_update_takes_what_it_changes() {
         owners(&object),
         json!([["one", "Update", {"f:data": {}}], ["two", "Update", {"f:data": {"f:k": {}, "f:new": {}}}]])
     );
-    // Whoever was not tracked at creation is not tracked later.
+    // An object that was not tracked at creation is not tracked later.
     let untracked = json!({"metadata": {"name": "a", "uid": "u"}});
     let mut object = json!({"metadata": {"name": "a", "uid": "u"}, "data": {"k": "v"}});
     track_update(config_map(), &untracked, &mut object, &write("two"));

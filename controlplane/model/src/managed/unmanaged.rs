@@ -1,6 +1,6 @@
-//! Fields that are merged into an object without a manager, as admission policies do.
+//! Merges an apply configuration without a field manager, for mutating admission policies.
 //!
-//! Owns: refusing what would be replaced as a whole: all that is not said of it would go.
+//! Atomic values are rejected, since merging one would drop whatever the configuration omits.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use super::merge::{check, merge};
 use super::place::{Atom, List, Place};
 use super::set::{PathElement, shown};
 
-/// The object with the fields.
+/// Merges `fields` into `object`.
 pub fn merge_fields(rules: Rules<'_>, object: &Value, fields: &Value) -> Result<Value, String> {
     let place = rules.place();
     check(place, fields)
@@ -25,7 +25,7 @@ pub fn merge_fields(rules: Rules<'_>, object: &Value, fields: &Value) -> Result<
     merge(place, object, fields).map_err(|why| format!("failed to merge patch: {why}"))
 }
 
-/// The places of all that is merged as a unit.
+/// Collects the paths of atomic values.
 fn units(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, found: &mut Vec<String>) {
     match (place.atom(Some(value)), value) {
         (Atom::List(list, item), Value::Array(items)) => {

@@ -1,7 +1,6 @@
-//! JSON patch (RFC 6902), with Kubernetes' bounds.
+//! JSON patch (RFC 6902), with Kubernetes' limits.
 //!
-//! Owns: the operations. Must not know: types. A newcomer's trap: negative array indexes count from
-//! the end, and clients never learn why an operation failed.
+//! Negative array indexes count from the end, and clients are not told why an operation failed.
 
 use serde_json::Value;
 
@@ -70,7 +69,7 @@ fn operation(
     let mut seen: Vec<String> = Vec::new();
     for (name, node) in fields {
         let mut report = |what: &str| {
-            // Kubernetes tells at most a hundred of these.
+            // Kubernetes reports at most a hundred of these.
             if strict.len() < 100 {
                 strict.push(format!("json patch {what} field {:?}", format!("[{at}].{name}")));
             }
@@ -204,8 +203,8 @@ fn find<'a>(object: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     child(at, &last)
 }
 
-/// How deep a value is nested. Never deeper than [`NESTING_MAX`] by much, as all ways to make a value
-/// deeper are checked.
+/// The nesting depth. Recursion is safe: every operation that deepens a value is checked against
+/// about [`NESTING_MAX`].
 fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or_default(),
@@ -214,7 +213,7 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Thousands of moves could nest a value without end, and whoever walks it would run out of stack.
+/// Thousands of moves could otherwise nest a value deeply enough to overflow the stack.
 fn check_depth(path: &str, value: &Value) -> Result<(), PatchError> {
     // Objects that are stored are a little deeper than bodies: they have managed fields.
     let most = NESTING_MAX + 20;
@@ -235,7 +234,7 @@ fn add(object: &mut Value, path: &str, value: Value) -> Result<(), PatchError> {
         Value::Array(items) if last == "-" => items.push(value),
         Value::Array(items) => {
             let length = items.len();
-            // A negative index counts from behind the new item.
+            // A negative index counts from the end of the list including the new item.
             let index = index(&last, length + 1).filter(|at| *at <= length).ok_or(ABSENT)?;
             items.insert(index, value);
         }

@@ -1,6 +1,4 @@
-//! Merge patch (RFC 7386).
-//!
-//! Owns: the merge. Must not know: types. A newcomer's trap: null removes, and lists are replaced.
+//! JSON merge patch (RFC 7386): null removes a field, and lists are replaced.
 
 use serde_json::{Map, Value};
 

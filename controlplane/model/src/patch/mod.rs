@@ -1,8 +1,6 @@
-//! Patches: JSON patch, merge patch and strategic merge patch.
+//! JSON patch, merge patch and strategic merge patch. Server-side apply is in `managed`.
 //!
-//! Owns: applying a patch to an object, and the errors in the words of Kubernetes. Must not know:
-//! server-side apply (see `managed`). A newcomer's trap: what comes out is not yet an object of its
-//! kind; [`applied`] checks it and brings it to normal form.
+//! A patch's raw result is not yet a valid object; [`applied`] type-checks and normalises it.
 
 mod json_patch;
 mod merge;
@@ -32,7 +30,7 @@ pub enum PatchFormat {
     Strategic,
 }
 
-/// Why a patch is refused. Each is a status of its own.
+/// Why a patch is rejected, which determines the response's Status.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PatchError {
     /// 400 with this message.
@@ -41,10 +39,10 @@ pub enum PatchError {
     /// 413 with this message.
     #[error("{0}")]
     TooLarge(String),
-    /// 422 without a word of why: `the server rejected our request due to an error in our request`.
+    /// 422 without details: `the server rejected our request due to an error in our request`.
     #[error("the server rejected our request due to an error in our request")]
     Unprocessable,
-    /// The same because an operation `test` found another value.
+    /// The same response, for a failed `test` operation.
     #[error("the server rejected our request due to an error in our request")]
     Untrue,
     /// 422 with one cause for the field `patch`: an invalid value and why.
@@ -60,7 +58,7 @@ pub enum PatchError {
     Internal(String),
 }
 
-/// A patched object and what strict clients want to hear about the patch.
+/// A patched object and the patch's strict decoding errors.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Patched {
     /// The object, not yet checked.
@@ -84,7 +82,7 @@ pub fn apply(
     }
 }
 
-/// Applies a patch to an object and brings what comes out to the normal form of its type.
+/// Applies a patch and normalises the result.
 pub fn applied(
     kind: PatchFormat,
     object: &Value,

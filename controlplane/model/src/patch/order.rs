@@ -1,8 +1,7 @@
-//! The order of a list that a strategic merge patch merged.
+//! Orders the items of a list after a strategic merge.
 //!
-//! Owns: how items of the patch and items only the server has come together. Must not know: merging. A
-//! newcomer's trap: items of the patch keep the patch's order, the others the server's, and where
-//! both orders say nothing the patch's come first.
+//! Items in the patch keep the patch's order and the others keep the server's. Where neither order
+//! decides, the patch's items come first.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +18,7 @@ fn identity<'a>(item: &'a Value, key: Option<&str>) -> Option<&'a Value> {
     }
 }
 
-/// Where items stand in a list, by what identifies them: lists may be long, so they are not searched
-/// again and again.
+/// An index from item identity to position, which avoids repeated searches of long lists.
 #[derive(Clone, Default)]
 pub(super) struct Places {
     strings: BTreeMap<String, usize>,
@@ -29,7 +27,7 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// The first place of each item.
+    /// Indexes the first occurrence of each item.
     pub(super) fn of(list: &[Value], key: Option<&str>) -> Self {
         let mut places = Self::default();
         for (at, item) in list.iter().enumerate() {
@@ -38,7 +36,7 @@ impl Places {
         places
     }
 
-    /// The place of an item like this one.
+    /// The position of the item with the same identity.
     pub(super) fn find(&self, item: &Value, key: Option<&str>) -> Option<usize> {
         match identity(item, key)? {
             Value::String(text) => self.strings.get(text).copied(),
@@ -46,7 +44,6 @@ impl Places {
         }
     }
 
-    /// Adds an item at a place.
     pub(super) fn add(&mut self, item: &Value, key: Option<&str>, at: usize) {
         let entry = match identity(item, key) {
             Some(Value::String(text)) => self.strings.entry(text.clone()),
@@ -74,7 +71,7 @@ pub(super) fn check_keys(list: &[Value], key: Option<&str>) -> Result<(), PatchE
     Ok(())
 }
 
-/// Orders merged items: by `wanted` those it names, by `server` the others.
+/// Orders merged items: those in `wanted` by that list, the others by `server`.
 pub(super) fn ordered(
     merged: Vec<Value>,
     wanted: &[Value],
@@ -87,7 +84,7 @@ pub(super) fn ordered(
     Ok(by_places(merged, &Places::of(wanted, key), &Places::of(server, key), key))
 }
 
-/// The same for items that have their keys.
+/// Orders items whose merge keys are already checked.
 pub(super) fn by_places(
     merged: Vec<Value>,
     wanted: &Places,

@@ -1,8 +1,7 @@
-//! Strategic merge patch: a merge that knows which lists are merged, by which key.
+//! Strategic merge patch and its directives: `$patch`, `$retainKeys`, `$deleteFromPrimitiveList`
+//! and `$setElementOrder`.
 //!
-//! Owns: the merge and its directives (`$patch`, `$retainKeys`, `$deleteFromPrimitiveList`,
-//! `$setElementOrder`). Must not know: kinds. A newcomer's trap: directives stand in the patch beside
-//! the data, and must never reach the object.
+//! Directives are mixed in with the patch's data and must never reach the object.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +30,7 @@ pub(super) fn apply(object: Value, patch: &[u8], target: &'static Type) -> Resul
     Ok(Patched { object, strict })
 }
 
-/// What the schema says of the object being merged.
+/// The schema of the object being merged.
 #[derive(Clone, Copy)]
 enum Place {
     Structure(&'static Type),
@@ -39,7 +38,7 @@ enum Place {
     Other(&'static str),
 }
 
-/// What the schema says of a field.
+/// A field's patch strategy and merge key.
 struct Meta {
     place: Place,
     merge: bool,
@@ -160,7 +159,7 @@ fn merge_fields(mut object: Fields, mut patch: Fields, place: Place) -> Result<F
     Ok(object)
 }
 
-/// `$retainKeys`: fields not in the list go, and the patch must not have others.
+/// `$retainKeys`: unlisted fields are removed, and the patch must not set any.
 fn retain_keys(object: &mut Fields, patch: &mut Fields) -> Result<()> {
     let Some(keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let bad = || PatchError::BadRequest("invalid patch format of retainKeys".into());
@@ -354,7 +353,7 @@ fn without_directives(mut value: Value) -> Option<Value> {
     drop_directives(&mut value).then_some(value)
 }
 
-/// Whether the value stays.
+/// Strips directives, and returns whether the value should be kept.
 fn drop_directives(value: &mut Value) -> bool {
     match value {
         Value::Object(fields) if fields.contains_key(DIRECTIVE) => return false,

@@ -1,4 +1,4 @@
-//! Patches and what becomes of objects: the cases recorded from a real API server, and hostile ones.
+//! Patch tests: cases recorded from kube-apiserver, and hostile input.
 
 use serde_json::{Value, json};
 

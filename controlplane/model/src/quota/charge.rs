@@ -1,7 +1,6 @@
-//! What one object counts for.
+//! Computes the quota usage of one object, like Kubernetes' quota evaluators.
 //!
-//! Owns: the names under which objects are counted, and how much each counts. Must not know: quotas. A
-//! newcomer's trap: `pods` counts pods that have not ended, `count/pods` all that there are.
+//! `pods` counts only non-terminal pods, whereas `count/pods` counts all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,12 +15,12 @@ use crate::quantity::{Format, Quantity};
 
 const OF_STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 pub(super) const OF_DEVICE_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
-/// Before the name of a DeviceClass, the extended resource that each class has.
+/// The prefix of the implicit extended resource of each DeviceClass.
 pub(super) const OF_ANY_CLASS: &str = "deviceclass.resource.kubernetes.io/";
 const RESOURCE_CLAIMS: &str = "count/resourceclaims.resource.k8s.io";
 /// What a request for all devices is charged: the most that a claim can get.
 const ALL_DEVICES: i64 = 32;
-/// Resources that each container must say something about if they are limited.
+/// Resources that every container must specify if a quota limits them.
 const TO_BE_SAID: [&str; 6] =
     ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
@@ -29,36 +28,36 @@ const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 /// How objects of a resource are counted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sort {
-    /// By what they ask for.
+    /// By requests and limits.
     Pod,
-    /// By the ports and balancers they need.
+    /// By node ports and load balancers.
     Service,
     /// By storage.
     Claim,
     /// By devices of each class.
     ResourceClaim,
-    /// By their number, under this name, and for some of the core group by the plain plural.
+    /// By object count under this name, and for some core resources also under the plain plural.
     Other(String, Option<String>),
 }
 
-/// What an object counts for.
+/// The quota usage of one object.
 #[derive(Clone, Debug)]
 pub struct Charge {
     /// How it is counted.
     pub sort: Sort,
-    /// How much.
+    /// The usage by resource name.
     pub usage: Amounts,
     pub(super) pod: Option<PodFacts>,
 }
 
-/// What scopes and constraints want to know of a pod.
+/// The properties of a pod that scopes and constraints depend on.
 #[derive(Clone, Debug)]
 pub(super) struct PodFacts {
     pub(super) has_deadline: bool,
     pub(super) is_best_effort: bool,
     pub(super) looks_at_other_namespaces: bool,
     pub(super) priority_class: Option<String>,
-    /// Containers that do not say what they need, by resource.
+    /// For each resource, the containers that do not specify it.
     unsaid: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
@@ -81,7 +80,7 @@ impl Sort {
         }
     }
 
-    /// Whether such objects count under this name of a quota.
+    /// Whether such objects consume the quota resource `name`.
     pub fn counts(&self, name: &str) -> bool {
         match self {
             Self::Pod => {
@@ -143,7 +142,7 @@ fn of_resource_claim(claim: &Value) -> Amounts {
 }
 
 impl Charge {
-    /// What an object of a resource counts for at `now`.
+    /// The usage of an object at `now`.
     pub fn of(group: &str, plural: &str, object: &Value, now: Timestamp) -> Self {
         let sort = Sort::of(group, plural);
         let (usage, pod) = match &sort {
@@ -159,7 +158,7 @@ impl Charge {
         Self { sort, usage, pod }
     }
 
-    /// Which of the limited resources the containers should have said something about.
+    /// The error for limited resources that some container does not specify.
     pub(super) fn lacks(&self, names: &[&str]) -> Option<String> {
         let unsaid = &self.pod.as_ref()?.unsaid;
         let lacking = unsaid.iter().filter(|(name, _)| names.contains(*name));
@@ -172,7 +171,7 @@ impl Charge {
         (!lacking.is_empty()).then(|| format!("must specify {}", lacking.join("; ")))
     }
 
-    /// What it counts for beyond what it did `before`.
+    /// The increase in usage over `before`.
     pub(super) fn beyond(&self, before: Option<&Self>) -> Amounts {
         let had = |name: &String| before.and_then(|one| one.usage.get(name)).copied();
         let each = self.usage.iter().map(|(name, amount)| {
@@ -226,7 +225,7 @@ fn of_service(spec: &Value) -> Amounts {
     let count = |number: usize| Quantity::from_units(number as i64, Format::Decimal);
     let (node_ports, balancers) = match spec.text("type") {
         "NodePort" => (count(ports.len()), Quantity::ZERO),
-        // Only those that are asked for by number.
+        // Only explicitly requested node ports count.
         "LoadBalancer" if spec.get("allocateLoadBalancerNodePorts") == Some(&false.into()) => {
             (count(ports.iter().filter(|port| port.int("nodePort") != 0).count()), one())
         }

@@ -11,7 +11,7 @@ use crate::look::Look as _;
 
 const MARK: &str = "resource.kubernetes.io/extended-resource-claim";
 
-/// The reference to the pod for whose extended resources a claim says it was made.
+/// The owner reference of a claim that is marked as backing a pod's extended resources.
 pub fn extended_claim_owner(claim: &Value) -> Option<&Value> {
     let metadata = &claim["metadata"];
     let owner = metadata.list("ownerReferences").iter().find(|it| it.flag("controller"))?;
@@ -22,7 +22,7 @@ pub fn extended_claim_owner(claim: &Value) -> Option<&Value> {
 }
 
 impl Charge {
-    /// What a ResourceClaim counts for, given all DeviceClasses, the claims of its namespace, and the
+    /// The usage of a ResourceClaim, given all DeviceClasses, the claims of its namespace, and the
     /// pod that [`extended_claim_owner`] names. What that pod is charged is not charged again.
     pub fn of_resource_claim(
         claim: &Value,

@@ -1,8 +1,6 @@
-//! ResourceQuotas: what is counted, what is still free, and how it is said.
+//! ResourceQuota arithmetic, shared by admission and the quota controller.
 //!
-//! Owns: the arithmetic that admission and the controller share. Must not know: how a quota's status is
-//! written. A newcomer's trap: what counts is `status.hard`, not `spec.hard`; a quota without a status
-//! limits nothing yet.
+//! `status.hard` is enforced, not `spec.hard`, so a quota without a status limits nothing yet.
 
 mod charge;
 mod extended;
@@ -30,22 +28,22 @@ pub type Amounts = BTreeMap<String, Quantity>;
 pub struct Quota {
     /// Its name.
     pub name: String,
-    /// What may be used, as far as it is in force.
+    /// `status.hard`, the enforced limits.
     pub hard: Amounts,
-    /// What is used.
+    /// `status.used`.
     pub used: Amounts,
-    /// What is to be in force.
+    /// `spec.hard`, the desired limits.
     pub wanted: Amounts,
     scopes: Vec<Scope>,
 }
 
-/// The amounts in a map of quantities.
+/// Parses a resource list.
 pub fn amounts(map: &Value) -> Amounts {
     let each = map.as_object().into_iter().flatten();
     each.filter_map(|(name, value)| Some((name.clone(), amount(value)?))).collect()
 }
 
-/// The same the other way round.
+/// Serializes a resource list.
 pub fn to_map(amounts: &Amounts) -> Value {
     let each = amounts.iter().map(|(name, amount)| (name.clone(), amount.to_string().into()));
     Value::Object(each.collect::<Map<_, _>>())
@@ -54,7 +52,7 @@ pub fn to_map(amounts: &Amounts) -> Value {
 // === impl Quota ===
 
 impl Quota {
-    /// Reads one.
+    /// Reads a ResourceQuota object.
     pub fn of(object: &Value) -> Self {
         let (spec, status) = (object.get_or_null("spec"), object.get_or_null("status"));
         let plain = spec.list("scopes").iter().filter_map(Value::as_str).map(Scope::exists);
@@ -77,7 +75,7 @@ impl Quota {
         self.selects(charge) && self.hard.keys().any(|name| charge.sort.counts(name))
     }
 
-    /// What would be used with `more`, or why that is too much.
+    /// The usage after adding `more`, or the message that the quota is exceeded.
     fn with(&self, more: &Amounts) -> Result<Amounts, String> {
         let more: Amounts =
             more.iter().filter(|(name, _)| self.hard.contains_key(*name)).map(owned).collect();
@@ -105,7 +103,7 @@ fn owned((name, amount): (&String, &Quantity)) -> (String, Quantity) {
     (name.clone(), *amount)
 }
 
-/// All of both.
+/// Adds two resource lists.
 pub fn sum(one: &Amounts, other: &Amounts) -> Amounts {
     let mut sum = one.clone();
     for (name, amount) in other {
@@ -115,8 +113,8 @@ pub fn sum(one: &Amounts, other: &Amounts) -> Amounts {
     sum
 }
 
-/// Charges an object that is created, or changed from `before`, to all quotas it is under. If none
-/// refuses it, each that has more used then is changed; tells whether any was.
+/// Charges a new or updated object to every matching quota. Quotas are changed only if all admit
+/// it. Returns whether any changed.
 pub fn admit(quotas: &mut [Quota], now: &Charge, before: Option<&Charge>) -> Result<bool, String> {
     let concerned: Vec<usize> = (0..quotas.len()).filter(|at| quotas[*at].concerns(now)).collect();
     for quota in concerned.iter().map(|at| &quotas[*at]) {

@@ -1,14 +1,12 @@
-//! The scopes of a quota: which pods it is about.
-//!
-//! Owns: what each scope means. Must not know: amounts. A newcomer's trap: nothing but pods is in any
-//! scope, so a quota with a scope counts pods only.
+//! Matches pods against quota scopes. No other kind is in any scope, so a scoped quota counts only
+//! pods.
 
 use serde_json::Value;
 
 use super::charge::{Charge, PodFacts};
 use crate::look::Look;
 
-/// One condition.
+/// One scope requirement.
 #[derive(Clone, Debug)]
 pub(super) struct Scope {
     pub(super) name: String,

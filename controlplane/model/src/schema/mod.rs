@@ -1,8 +1,8 @@
-//! The schema table: every type of the Kubernetes API, its fields, numbers and markers.
+//! The schema table: every Kubernetes API type with its fields, protobuf numbers and merge markers,
+//! parsed from `schema/kubernetes.txt`.
 //!
-//! Owns: the compact table in `schema/kubernetes.txt` and its parsed form. Must not know: which
-//! kinds are served, or how a value is read. A newcomer's trap: [`Type::fields`] is flattened (what
-//! JSON shows), while [`Type::own`] and [`Type::inlines`] keep the nesting that protobuf shows.
+//! [`Type::fields`] is flattened as in JSON, while [`Type::own`] and [`Type::inlines`] keep the
+//! nesting of protobuf.
 
 mod parse;
 
@@ -44,13 +44,13 @@ pub struct Type {
     pub name: &'static str,
     /// Name within its package, such as `Pod`.
     pub short: &'static str,
-    /// Where it lives.
+    /// Its package.
     pub package: &'static Package,
     /// Whether it is registered as a kind under the package's group and version.
     pub kind: bool,
     /// Whether server-side apply treats a value as one unit (`structType=atomic`).
     pub atomic: bool,
-    /// Whether fields that the table does not name are kept as they come.
+    /// Whether unknown fields are preserved.
     pub open: bool,
     /// All fields as JSON shows them, those of embedded types too, sorted by name.
     pub fields: Vec<Field>,
@@ -88,8 +88,7 @@ pub struct Field {
     pub list: Option<ListKind>,
     /// The keys of a list of kind map.
     pub keys: &'static [&'static str],
-    /// Whether server-side apply treats the map or structure here as one unit; what is said here
-    /// goes before what the type says.
+    /// Whether server-side apply treats this map or struct as atomic. Overrides the type's marker.
     pub atomic: Option<bool>,
     /// Strategic merge: lists are merged rather than replaced.
     pub merge: bool,
@@ -162,7 +161,7 @@ pub enum Shape {
 /// How server-side apply merges a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListKind {
-    /// As one unit.
+    /// Replaced as a whole.
     Atomic,
     /// Items are values, each once.
     Set,
@@ -178,7 +177,7 @@ struct Table {
     types: Vec<Type>,
     by_name: BTreeMap<&'static str, TypeRef>,
     enums: parse::Enums,
-    /// By kind, group and version: what tells most comes first.
+    /// Keyed by kind, group and version: the most selective part first.
     by_kind: BTreeMap<(&'static str, &'static str, &'static str), TypeRef>,
 }
 

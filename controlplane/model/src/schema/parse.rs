@@ -1,8 +1,7 @@
-//! Reads the schema table's text.
+//! Parses the schema table, whose format is described at the top of its file.
 //!
-//! Owns: the text format (described in the table's head). Must not know: what the types are for. A
-//! newcomer's trap: the text is compiled in, so what does not parse is a bug and panics; tests read
-//! the whole table. The parsed form is kept for the life of the process (`Box::leak`).
+//! The text is compiled in and fully parsed by tests, so a syntax error is a bug and panics. The
+//! result is leaked, as it lives as long as the process.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +70,7 @@ pub(super) fn parse(texts: &[&'static str]) -> (Vec<Type>, Enums) {
     (types, enums)
 }
 
-/// First pass: every type's place in the table.
+/// First pass: assigns every type its index.
 fn names(texts: &[&'static str]) -> Names {
     let mut names = Names::new();
     let mut alias = "";

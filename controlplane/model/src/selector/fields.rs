@@ -1,7 +1,7 @@
 //! Field selectors: `metadata.name=x,status.phase!=Running`.
 //!
-//! Owns: syntax and matching of terms. Must not know: which fields exist. A newcomer's trap: `=` and
-//! `==` mean the same, terms are sorted, and backslash escapes `,`, `=` and itself in values.
+//! `=` and `==` are equivalent, terms are sorted, and a backslash escapes `,`, `=` or itself in a
+//! value.
 
 use super::SelectorError;
 
@@ -24,7 +24,7 @@ pub struct FieldSelector {
 }
 
 impl FieldSelector {
-    /// Reads a field selector.
+    /// Parses a field selector.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let mut parts = split_terms(text);
         parts.sort_unstable();
@@ -39,7 +39,7 @@ impl FieldSelector {
         Ok(Self { terms })
     }
 
-    /// Whether nothing is asked.
+    /// Whether the selector has no terms.
     pub fn is_empty(&self) -> bool {
         self.terms.is_empty()
     }
@@ -55,12 +55,12 @@ impl FieldSelector {
         Some(&found.value)
     }
 
-    /// The text for a field that a kind does not support.
+    /// The error for a field that a kind does not support.
     pub fn unsupported(field: &str) -> SelectorError {
         SelectorError(format!("field label not supported: {field}"))
     }
 
-    /// The text for a field of a kind that supports none but the two of metadata.
+    /// The error for a kind that supports only `metadata.name` and `metadata.namespace`.
     pub fn unknown(field: &str) -> SelectorError {
         SelectorError(format!(
             "{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""

@@ -1,13 +1,12 @@
-//! The text form of label selectors: `app=x,tier in (a,b),!gone`.
+//! Parses label selectors such as `app=x,tier in (a,b),!gone`, with Kubernetes' error messages.
 //!
-//! Owns: tokens and grammar with Kubernetes' error texts. Must not know: matching. A newcomer's trap:
-//! `in` and `notin` are words that may also be keys and values.
+//! `in` and `notin` are not reserved: they may also be keys and values.
 
 use std::collections::BTreeSet;
 
 use super::labels::{Operator, Requirement, key_error};
 
-/// The requirements of a selector, in the order they stand.
+/// Parses a selector into its requirements, in source order.
 pub(super) fn parse(text: &str) -> Result<Vec<Requirement>, String> {
     Parser { tokens: tokens(text), at: 0 }.selector()
 }
@@ -156,7 +155,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `(a,b)`; empty places count as empty values.
+    /// Parses `(a,b)`. An empty position is an empty value.
     fn values(&mut self) -> Result<BTreeSet<String>, String> {
         let open = self.next();
         if open != Token::Symbol("(") {

@@ -1,7 +1,6 @@
-//! Label selectors: the text form and the `LabelSelector` object.
+//! Label selectors, from a string or a `LabelSelector` object.
 //!
-//! Owns: requirements, matching, error texts. Must not know: where selectors stand. A newcomer's trap:
-//! an absent LabelSelector object selects nothing, an empty one everything.
+//! An absent `LabelSelector` matches nothing, and an empty one everything.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -60,7 +59,7 @@ impl LabelSelector {
         Self { requirements: Vec::new(), nothing: true }
     }
 
-    /// Reads the text form.
+    /// Parses the string form.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let mut requirements = grammar::parse(text).map_err(SelectorError)?;
         requirements.sort_by(|a, b| a.key.cmp(&b.key));

@@ -1,7 +1,7 @@
-//! Label and field selectors: what `?labelSelector=` and `?fieldSelector=` ask for.
+//! Label and field selectors, as in `?labelSelector=` and `?fieldSelector=`.
 //!
-//! Owns: their syntax, matching and error texts. Must not know: which fields a kind supports (the
-//! caller rewrites field terms). A newcomer's trap: `!=` and `notin` match objects without the label.
+//! `!=` and `notin` also match objects that lack the label. The caller decides which fields a kind
+//! supports.
 
 mod fields;
 mod grammar;
@@ -10,7 +10,7 @@ mod labels;
 pub use fields::{FieldSelector, FieldTerm};
 pub use labels::{LabelSelector, Operator, Requirement};
 
-/// Why a selector does not parse, in the words of Kubernetes.
+/// A selector's parse error, with Kubernetes' message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(pub String);

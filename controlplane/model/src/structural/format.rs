@@ -1,7 +1,5 @@
-//! The formats that a schema may ask of a text.
-//!
-//! Owns: which there are, and what they take. A format that is not among them asks for nothing, and the
-//! author of the schema is told so.
+//! The string `format`s of CRD schemas. An unknown format accepts everything, and the CRD's author
+//! gets a warning.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;
@@ -48,12 +46,12 @@ fn find(format: &str) -> Option<Check> {
     FORMATS.iter().find(|(name, _)| *name == plain).map(|(_, check)| *check)
 }
 
-/// Whether a text has the format; one that is not known takes all.
+/// Whether a string is valid in the format. An unknown format accepts everything.
 pub fn matches(format: &str, text: &str) -> bool {
     format.is_empty() || find(format).is_none_or(|check| check(text))
 }
 
-/// Whether the format says anything of values of a type.
+/// Whether the format is recognised for this type.
 pub fn is_known(type_name: &str, format: &str) -> bool {
     match type_name {
         "" | "string" => find(format).is_some(),
@@ -70,8 +68,8 @@ macro_rules! regex {
     };
 }
 
-// What Go's `ParseRequestURI` takes: `*`, or an absolute path after an optional scheme and authority, or
-// a scheme with anything but a path. Escapes are checked in the path only.
+// What Go's `ParseRequestURI` accepts: `*`, or an absolute path after an optional scheme and
+// authority, or a scheme with anything but a path. Escapes are checked in the path only.
 regex!(
     URI,
     r"(?x)^(?: \*
@@ -114,7 +112,7 @@ fn is_date_time(text: &str) -> bool {
     text.split_once(['t', 'T']).is_some_and(|(date, time)| is_date(date) && TIME.is_match(time))
 }
 
-/// Zeros in front are taken, as Go once did.
+/// Leading zeros are accepted, as older versions of Go did.
 fn is_ipv4(text: &str) -> bool {
     let plain = |part: &str| match part.trim_start_matches('0') {
         "" if !part.is_empty() => "0".to_owned(),
@@ -136,7 +134,7 @@ fn is_cidr(text: &str) -> bool {
 fn is_uuid(text: &str, version: Option<char>) -> bool {
     let mut plain = String::with_capacity(32);
     for (at, letter) in text.char_indices() {
-        // Dashes may stand between the five groups only.
+        // Dashes are allowed only between the five groups.
         match letter {
             '-' if [8, 12, 16, 20].contains(&plain.len()) && !text[..at].ends_with('-') => {}
             letter if letter.is_ascii_hexdigit() => plain.push(letter.to_ascii_lowercase()),
@@ -196,7 +194,7 @@ fn is_isbn13(text: &str) -> bool {
     plain.len() == 13 && sum.is_some_and(|sum| sum % 10 == 0)
 }
 
-/// A number of the usual length whose digits have the right sum.
+/// Checks the length and the Luhn checksum.
 fn is_credit_card(text: &str) -> bool {
     let digits: Vec<u32> = text.chars().filter_map(|letter| letter.to_digit(10)).collect();
     // Every second digit from the end counts twice, as the sum of its own digits.

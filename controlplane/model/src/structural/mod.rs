@@ -1,7 +1,7 @@
-//! The schema of a custom resource, read once from its definition.
+//! The parsed structural schema of a custom resource.
 //!
-//! Owns: its parsed form. What is said of a value stands in two places: the structure (properties,
-//! items), which pruning and defaulting follow, and limits, which may be nested in `allOf` and the like.
+//! Pruning and defaulting follow the structure (`properties`, `items`). Value validations may also
+//! be nested in `allOf` and the like.
 #![allow(missing_docs, reason = "fields and variants are the keywords of JSON Schema")]
 
 pub mod format;
@@ -31,12 +31,12 @@ pub enum Type {
 /// A schema, or a part of one.
 #[derive(Debug, Default)]
 pub struct Schema {
-    /// What a value may be; empty for anything.
+    /// The allowed types; empty for any.
     pub types: Vec<Type>,
     pub nullable: bool,
-    /// Whether fields that are not named stay.
+    /// `x-kubernetes-preserve-unknown-fields`.
     pub preserves: bool,
-    /// Whether the value is an object with kind, apiVersion and metadata.
+    /// `x-kubernetes-embedded-resource`.
     pub embedded: bool,
     pub properties: BTreeMap<String, Schema>,
     pub additional: Option<Additional>,
@@ -47,7 +47,7 @@ pub struct Schema {
     pub rules: Vec<Rule>,
 }
 
-/// A rule as the definition has it.
+/// An entry of `x-kubernetes-validations`.
 #[derive(Clone, Debug, Default)]
 pub struct Rule {
     pub expression: String,
@@ -78,14 +78,14 @@ impl Rule {
     }
 }
 
-/// Fields beside the named ones.
+/// `additionalProperties`.
 #[derive(Debug)]
 pub enum Additional {
     Any(bool),
     Of(Box<Schema>),
 }
 
-/// What must hold between the items of a list.
+/// `x-kubernetes-list-type`.
 #[derive(Debug, Default)]
 pub enum List {
     #[default]
@@ -94,21 +94,21 @@ pub enum List {
     Map(Vec<String>),
 }
 
-/// The least and the most of something that is counted.
+/// Bounds on a length or count.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Span {
     pub min: Option<usize>,
     pub max: Option<usize>,
 }
 
-/// The end of a range of numbers.
+/// A `minimum` or `maximum`.
 #[derive(Clone, Copy, Debug)]
 pub struct Bound {
     pub value: f64,
     pub exclusive: bool,
 }
 
-/// What is said of values beyond their structure.
+/// The value validations of a schema node.
 #[derive(Debug, Default)]
 pub struct Limits {
     pub required: Vec<String>,
@@ -179,7 +179,7 @@ impl Schema {
         }
     }
 
-    /// Whether there are rules for values of it or of its parts.
+    /// Whether this node or a descendant has CEL rules.
     pub fn has_rules(&self) -> bool {
         let additional = match &self.additional {
             Some(Additional::Of(values)) => Some(values),
@@ -194,7 +194,7 @@ impl Schema {
         source.get(name).filter(|one| one.is_object()).map(|one| Box::new(Self::of(one)))
     }
 
-    /// The schema of a field, whether it is named or not.
+    /// The schema of a field, from `properties` or `additionalProperties`.
     pub fn field(&self, name: &str) -> Option<&Self> {
         self.properties.get(name).or(match &self.additional {
             Some(Additional::Of(schema)) => Some(schema),
@@ -235,7 +235,7 @@ fn texts(source: &Value, name: &str) -> Vec<String> {
     source.list(name).iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// The schemas directly below one.
+/// The direct subschemas.
 pub fn parts(source: &Value) -> impl Iterator<Item = &Value> {
     let named = source.get("properties").and_then(Value::as_object).into_iter().flatten();
     let single = ["additionalProperties", "items", "not"]
@@ -245,7 +245,7 @@ pub fn parts(source: &Value) -> impl Iterator<Item = &Value> {
     named.map(|(_, one)| one).chain(single).chain(lists)
 }
 
-/// A regular expression, compiled when the first value comes.
+/// A regular expression, compiled on first use.
 #[derive(Debug)]
 pub struct Pattern {
     pub text: String,

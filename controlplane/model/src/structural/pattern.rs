@@ -11,7 +11,7 @@ pub const PATTERN_BYTES_MAX: usize = 2 << 20;
 
 /// How often a part of a pattern may be repeated, which is Go's limit.
 const TIMES_MAX: u64 = 1_000;
-/// Letters that are looked at to see whether a brace begins a repetition.
+/// The lookahead, in characters, for deciding whether a brace begins a repetition.
 const REPETITION_LETTERS_MAX: usize = 24;
 
 /// Compiles a pattern in Go's syntax.
@@ -19,17 +19,17 @@ pub fn compile(pattern: &str) -> Result<Regex, regex::Error> {
     compile_within(pattern, PATTERN_BYTES_MAX)
 }
 
-/// The same for a pattern that may take no more than `bytes` when it is compiled.
+/// Compiles a pattern with a limit of `bytes` on its compiled size.
 pub fn compile_within(pattern: &str, bytes: usize) -> Result<Regex, regex::Error> {
     RegexBuilder::new(&translated(pattern)?).size_limit(bytes).build()
 }
 
-/// Go's syntax in that of the regex crate: there `\d` and its like are ASCII, and what is special
-/// inside brackets differs.
+/// Translates Go's syntax for the regex crate. In Go, `\d` and the like are ASCII-only, and other
+/// characters are special inside brackets.
 fn translated(pattern: &str) -> Result<String, regex::Error> {
     let mut out = String::with_capacity(pattern.len() + 16);
     let mut letters = pattern.chars().peekable();
-    // How many repetition operators came just before this letter.
+    // How many repetition operators came just before this character.
     let mut repeated = 0;
     while let Some(letter) = letters.next() {
         let before = std::mem::take(&mut repeated);
@@ -102,7 +102,7 @@ fn quoted(letters: &mut Peekable<Chars<'_>>, out: &mut String) {
     }
 }
 
-/// A class behind its opening bracket. Go has no nested classes and no set operations.
+/// Translates a class after its opening bracket. Go has no nested classes and no set operations.
 fn class(letters: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), regex::Error> {
     out.push('[');
     out.extend(letters.next_if_eq(&'^'));
@@ -123,7 +123,7 @@ fn class(letters: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), rege
             Atom::Class(text) => out.push_str(&text),
             Atom::Anchor(_) => return Err(syntax("invalid escape sequence")),
         }
-        // A bracket that comes first is a letter.
+        // A leading `]` is a literal.
         if letters.next_if_eq(&']').is_some() {
             out.push(']');
             return Ok(());
@@ -144,7 +144,7 @@ fn member(letters: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
     }
 }
 
-/// Translates what comes behind a backslash.
+/// Translates an escape sequence after its backslash.
 fn escape(letters: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
     let invalid = || syntax("invalid escape sequence");
     let class = |text: &str| Atom::Class(text.into());
@@ -189,7 +189,7 @@ fn escape(letters: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
     })
 }
 
-/// What follows `\p` or `\x`: a text in braces, or so many letters.
+/// The argument of `\p` or `\x`: text in braces, or `length` characters.
 fn argument(letters: &mut Peekable<Chars<'_>>, length: usize) -> Option<String> {
     if letters.next_if_eq(&'{').is_none() {
         return (0..length).map(|_| letters.next()).collect();
@@ -198,7 +198,7 @@ fn argument(letters: &mut Peekable<Chars<'_>>, length: usize) -> Option<String> 
     letters.next().map(|_| text)
 }
 
-/// The letters of a repetition such as `{2,5}` behind its first brace; none if that is a letter itself.
+/// The length of a repetition such as `{2,5}` after its `{`; `None` if the brace is a literal.
 fn repetition(letters: &Peekable<Chars<'_>>) -> Result<Option<usize>, regex::Error> {
     let inner: String = letters.clone().take(REPETITION_LETTERS_MAX).collect();
     let Some((inner, _)) = inner.split_once('}') else { return Ok(None) };

@@ -2,8 +2,8 @@
 //! inter-pod affinity look up a count instead of scanning the cluster for each pod.
 //!
 //! Two things are counted: the pods that a recent query selects, and the pods that carry each
-//! distinct affinity term. Counts by node are the record; counts by domain are derived from them on
-//! first use and dropped when a node moves to another domain.
+//! distinct affinity term. Counts by node are authoritative; counts by domain are derived from them
+//! on first use and dropped when a node moves to another domain.
 
 mod tags;
 #[cfg(test)]
@@ -44,7 +44,7 @@ pub(crate) struct Census {
     scanned: usize,
 }
 
-/// Where the pods of one set are.
+/// The counts of one set of pods, by node and by domain.
 #[derive(Default)]
 struct Tally {
     by_slot: BTreeMap<Slot, i64>,
@@ -54,7 +54,7 @@ struct Tally {
 // === impl Census ===
 
 impl Census {
-    /// A pod came to a node (`by` is 1) or left it (-1).
+    /// Records that a pod was added to a node (`by` is 1) or removed (-1).
     pub(crate) fn record(&mut self, pod: &PodInfo, slot: Slot, by: i64) {
         for (query, tally) in &mut self.queries {
             if query.selects(pod, &self.namespaces) {
@@ -87,7 +87,8 @@ impl Census {
         counts
     }
 
-    /// For each term of placed pods that selects `pod` and has a weight: that, and who carries it.
+    /// For each weighted term of existing pods that selects `pod`: the weight, and the counts of
+    /// the pods with that term.
     pub(crate) fn selecting(
         &mut self,
         pod: &PodInfo,
@@ -133,7 +134,7 @@ impl Census {
         &self.namespaces
     }
 
-    /// Sets the labels of a namespace; none if it is gone. True if they changed.
+    /// Sets a namespace's labels, or `None` on deletion. Returns whether they changed.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<Labels>) -> bool {
         if self.namespaces.get(name) == labels.as_ref() {
             return false;

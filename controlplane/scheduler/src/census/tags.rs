@@ -46,7 +46,8 @@ impl TagIndex {
         entries.map(|((_, slot), _)| *slot)
     }
 
-    /// Tags of which every pod that all `selectors` select has one, chosen to occur on few nodes.
+    /// A set of tags, chosen to occur on few nodes, such that every pod matching all `selectors`
+    /// has one.
     pub(super) fn rarest(&self, selectors: &[PodSelector]) -> Vec<Tag> {
         let by_label = selectors.iter().flat_map(|one| &one.labels).filter_map(|test| match test {
             Expression::Equal(key, value) => Some(vec![tag((key, value))]),

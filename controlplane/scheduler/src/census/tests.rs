@@ -1,4 +1,4 @@
-//! The census against a full recount, and what it scans in a large cluster.
+//! Compares the incremental counts with a full recount, and bounds the scans in a large cluster.
 
 use serde_json::{Value, json};
 

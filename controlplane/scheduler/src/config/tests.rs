@@ -1,4 +1,4 @@
-//! What a configuration does to placements, and which ones are rejected.
+//! Tests of how configurations affect placement, and of their validation.
 
 use serde_json::{Value, json};
 

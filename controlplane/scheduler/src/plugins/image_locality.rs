@@ -17,7 +17,7 @@ struct Locality {
     nodes: f64,
 }
 
-/// Concerns pods with an image that some node has.
+/// Applies to pods with an image that some node has.
 pub fn prepare_score(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     pod.images.iter().find(|name| cluster.images.sizes.contains_key(*name))?;
     Some(Box::new(Locality { nodes: cluster.order().len() as f64 }))

@@ -1,7 +1,6 @@
-//! The plugins, one file each, and the order in which they are asked.
+//! The in-tree plugins and the default profile.
 //!
-//! Owns: the default profile. Must not know: queues and binding. A newcomer's trap: the first filter
-//! that refuses a node gives the reason users see, so the order is part of the behaviour.
+//! The first filter that rejects a node gives the reason that users see, so their order matters.
 
 pub mod dynamic_resources;
 pub mod image_locality;

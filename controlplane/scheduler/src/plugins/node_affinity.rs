@@ -1,7 +1,6 @@
-//! NodeAffinity: node selector, required and preferred node affinity.
+//! NodeAffinity: `nodeSelector`, and required and preferred node affinity.
 //!
-//! Owns: what a pod says about its node's labels. Must not know: other pods. A newcomer's trap: when
-//! the affinity names its nodes one by one, the others are refused with a text of its own.
+//! If the affinity lists nodes by name, all other nodes are rejected with a separate message.
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
@@ -16,7 +15,7 @@ struct NodeAffinity {
 
 struct Preferred;
 
-/// Concerns pods that require something of their node.
+/// Applies to pods with a node selector or required node affinity.
 pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     let enforced = pod.profile.args.added_affinity.as_ref().and_then(required_nodes);
     if pod.node_labels.is_empty() && enforced.is_none() && pod.required_nodes.is_none() {
@@ -27,7 +26,7 @@ pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     Some(Box::new(NodeAffinity { names, enforced }))
 }
 
-/// Concerns pods that prefer nodes.
+/// Applies to pods with preferred node affinity.
 pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     (!pod.preferred_nodes.is_empty()).then(|| Box::new(Preferred) as Box<dyn Score>)
 }

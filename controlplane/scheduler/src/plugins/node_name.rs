@@ -1,7 +1,5 @@
-//! NodeName: a pod that names its node goes nowhere else.
-//!
-//! Owns: that comparison. Must not know: anything else. A newcomer's trap: pods that name a node
-//! rarely reach the scheduler at all; they are bound already.
+//! NodeName: restricts a pod to its `spec.nodeName`. Such pods are already bound, so they rarely
+//! reach the scheduler.
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
@@ -9,7 +7,7 @@ use crate::pod::PodInfo;
 
 struct NodeName;
 
-/// Concerns pods that name a node.
+/// Applies to pods that name a node.
 pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     pod.node_name.as_ref().map(|_| Box::new(NodeName) as Box<dyn Filter>)
 }

@@ -1,7 +1,6 @@
-//! NodePorts: two pods on one node cannot have the same port of it.
+//! NodePorts: rejects nodes where a pod's host ports (not Service node ports) are in use.
 //!
-//! Owns: what makes two host ports collide. Must not know: Services' node ports, which are another
-//! thing. A newcomer's trap: the address 0.0.0.0 collides with every address.
+//! The address 0.0.0.0 conflicts with every address.
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
@@ -9,7 +8,7 @@ use crate::pod::{HostPort, PodInfo};
 
 struct NodePorts;
 
-/// Concerns pods that want ports of their node.
+/// Applies to pods with host ports.
 pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     (!pod.host_ports.is_empty()).then(|| Box::new(NodePorts) as Box<dyn Filter>)
 }

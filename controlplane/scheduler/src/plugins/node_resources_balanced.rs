@@ -1,7 +1,7 @@
-//! NodeResourcesBalancedAllocation: prefers nodes where cpu and memory fill up evenly.
+//! NodeResourcesBalancedAllocation: prefers nodes where CPU and memory are used evenly.
 //!
-//! Owns: that one score. Must not know: whether the pod fits. A newcomer's trap: it counts what pods
-//! asked for, not the assumed amounts LeastAllocated uses; pods that ask for nothing skip it.
+//! It uses actual requests, without the defaults of LeastAllocated, and skips pods without
+//! requests.
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{SCORE_MAX, Score, View};
@@ -10,7 +10,7 @@ use crate::resources::Resource;
 
 struct Balanced(Vec<Resource>);
 
-/// Concerns pods that ask for something.
+/// Applies to pods with requests.
 pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     if pod.requests.is_nothing() {
         return None;
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn the_node_that_stays_even_wins() {
-        // Both nodes are equally full on average, but only `b` gets even by a pod of much cpu.
+        // Both nodes are equally full on average, but a CPU-heavy pod balances only `b`.
         let mut world = World::of(&[node("a", json!({})), node("b", json!({}))]);
         world.cluster.place(pod("x", json!({"requests": {"cpu": "2", "memory": "1Gi"}})), "a");
         world.cluster.place(pod("y", json!({"requests": {"cpu": "1", "memory": "2Gi"}})), "b");

@@ -1,8 +1,6 @@
-//! NodeResourcesFit: a node must have room for what a pod asks; emptier nodes score higher.
+//! NodeResourcesFit: filters nodes by free resources, and scores them by the profile's strategy.
 //!
-//! Owns: the comparison with what is left, and the scoring strategies. Must not know: what is really used. A
-//! newcomer's trap: room is counted with what pods asked for, scores with an assumed amount where
-//! they asked for nothing.
+//! The filter uses actual requests; scores substitute a default for missing ones.
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, SCORE_MAX, Score, Shortage, View};
@@ -15,12 +13,12 @@ struct Fit;
 /// The resources that count for a pod, and their weights.
 struct Weighted(Vec<(Resource, i64)>);
 
-/// Concerns every pod.
+/// Applies to every pod.
 pub fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     Some(Box::new(Fit))
 }
 
-/// Concerns every pod.
+/// Applies to every pod.
 pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     let all = pod.profile.args.scoring_strategy.resources.iter();
     let scored = all.filter(|one| pod.scored.scores_on(&one.name));
@@ -28,7 +26,8 @@ pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<d
     Some(Box::new(Weighted(weighted.collect())))
 }
 
-/// Whether a pod only shows a part of the node's `kijabi` process. The agent does not count it either.
+/// Whether a pod only represents a part of the node's `kijabi` process. The agent does not count it
+/// either.
 fn has_no_container(pod: &PodInfo) -> bool {
     let [image] = pod.images.as_slice() else { return false };
     let is_component = || pod.labels.get("tier").is_some_and(|tier| tier == "control-plane");
@@ -36,7 +35,7 @@ fn has_no_container(pod: &PodInfo) -> bool {
         && (image == "kijabi:built-in" || (image.starts_with("kijabi:") && is_component()))
 }
 
-/// What is short on the node, and whether any of it is more than the whole node has.
+/// The insufficient resources, and whether a request exceeds the node's whole allocatable amount.
 fn shortage(view: View<'_>, slot: Slot) -> (Shortage, bool) {
     let node = view.node(slot);
     let wanted = &view.pod.requests;
@@ -115,7 +114,7 @@ pub(super) fn interpolate(shape: &[Point], utilization: i64) -> i64 {
     }
 }
 
-/// The share left of `all`, or none if the node has none of it.
+/// The unused share of `all`; `None` if the node lacks the resource.
 fn left(all: i64, taken: i64) -> Option<i64> {
     if all == 0 {
         return None;

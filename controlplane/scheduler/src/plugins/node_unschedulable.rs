@@ -1,7 +1,5 @@
-//! NodeUnschedulable: cordoned nodes take no new pods.
-//!
-//! Owns: `spec.unschedulable`. Must not know: taints in general. A newcomer's trap: a pod that
-//! tolerates the taint `node.kubernetes.io/unschedulable` may still go there, as daemons do.
+//! NodeUnschedulable: rejects cordoned nodes, unless the pod tolerates the taint
+//! `node.kubernetes.io/unschedulable`, as DaemonSet pods do.
 
 use kijabi_client::well_known::UNSCHEDULABLE as TAINT;
 
@@ -11,7 +9,7 @@ use crate::pod::{NO_SCHEDULE, PodInfo};
 
 struct NodeUnschedulable;
 
-/// Concerns pods that do not tolerate cordoned nodes.
+/// Applies to pods that do not tolerate cordoned nodes.
 pub fn prepare(pod: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     (!pod.tolerates(TAINT, "", NO_SCHEDULE)).then(|| Box::new(NodeUnschedulable) as Box<dyn Filter>)
 }

@@ -1,4 +1,4 @@
-//! NodeVolumeLimits: a node takes no more volumes of a CSI driver than the driver allows there.
+//! NodeVolumeLimits: enforces each CSI driver's limit on volumes per node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::PodInfo;
 use crate::storage::Storage;
 
-/// Volumes by driver. One that is still to be made has the name of its claim.
+/// Volumes by driver. An unprovisioned one is identified by its claim.
 type Volumes = BTreeMap<String, BTreeSet<String>>;
 
 struct Limits(Volumes);

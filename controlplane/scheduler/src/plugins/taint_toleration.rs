@@ -1,7 +1,5 @@
-//! TaintToleration: keeps pods off nodes whose taints they do not tolerate.
-//!
-//! Owns: the three effects at scheduling time. Must not know: eviction, which is a controller's. A
-//! newcomer's trap: `PreferNoSchedule` never refuses, it only counts against a node.
+//! TaintToleration: keeps pods off nodes whose taints they do not tolerate. `PreferNoSchedule` only
+//! lowers the score.
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
@@ -9,12 +7,12 @@ use crate::pod::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, PodInfo};
 
 struct TaintToleration;
 
-/// Concerns every pod.
+/// Applies to every pod.
 pub fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
     Some(Box::new(TaintToleration))
 }
 
-/// Concerns every pod.
+/// Applies to every pod.
 pub fn prepare_score(_: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     Some(Box::new(TaintToleration))
 }

@@ -1,7 +1,7 @@
-//! VolumeBinding: pods go where their volumes are, or where they can get some.
+//! VolumeBinding: finds nodes where a pod's volumes are accessible or can be provisioned.
 //!
-//! Owns: choosing volumes for claims that wait for a pod. Must not know: how that is written to the API
-//! (`volumes.rs`). Claims of a class that binds at once are the binder's affair: a pod waits for them.
+//! It chooses volumes for `WaitForFirstConsumer` claims, and `volumes.rs` writes the result. For
+//! `Immediate` claims, the pod waits for the volume controller.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::pod::PodInfo;
 use crate::selector::Labels;
 use crate::storage::{Reserved, Storage};
 
-/// A claim that waits for a pod.
+/// An unbound `WaitForFirstConsumer` claim.
 struct Waiting {
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
-    /// The node that another pod had it given to.
+    /// The node already selected for it through another pod.
     selected: Option<String>,
-    /// Volumes that may suit it somewhere.
+    /// Candidate volumes, on any node.
     volumes: Vec<Arc<PersistentVolume>>,
     /// The nodes with space for a new volume, and how much; `None` if the driver does not report it.
     space: Option<Vec<(Selector, i64)>>,
@@ -40,11 +40,11 @@ struct Waiting {
 struct Volumes {
     bound: Vec<Arc<PersistentVolume>>,
     is_any_gone: bool,
-    /// The smallest first, so that large volumes are left for those who need them.
+    /// Smallest first, so that large volumes are left for large claims.
     waiting: Vec<Waiting>,
 }
 
-/// Why no node can take the pod yet, whatever it is like.
+/// Why the pod's claims make it unschedulable on every node, if they do.
 pub fn barred(pod: &PodInfo, storage: &Storage) -> Option<String> {
     let mut is_waiting = false;
     for one in &pod.claims {
@@ -85,7 +85,7 @@ fn is_owner(pod: &PodInfo, claim: &PersistentVolumeClaim) -> bool {
     owners.any(|owner| owner.controller == Some(true) && owner.uid == pod.uid)
 }
 
-/// The class of a claim that is to be bound when a pod uses it.
+/// The claim's class, if its binding mode is `WaitForFirstConsumer`.
 fn class_that_waits(claim: &PersistentVolumeClaim, storage: &Storage) -> Option<Arc<StorageClass>> {
     let class = storage.classes.get(&Key::new("", class_of_claim(claim)))?;
     let waits = class.volume_binding_mode.as_deref() == Some(WAIT_FOR_FIRST_CONSUMER);
@@ -108,7 +108,7 @@ pub(crate) fn prepare_score(
     (!volumes.waiting.is_empty()).then(|| Box::new(volumes) as Box<dyn Score>)
 }
 
-/// What the pod's claims get on this node, as far as they have nothing yet.
+/// Chooses volumes on this node for the pod's unbound claims.
 pub fn decide(pod: &PodInfo, cluster: &Cluster, node: &str) -> Option<Reserved> {
     let volumes = Volumes::of(pod, &cluster.storage);
     if volumes.waiting.is_empty() {
@@ -156,7 +156,7 @@ impl Volumes {
         all
     }
 
-    /// What the waiting claims get on a node, or why one of them can get none there.
+    /// Matches or provisions each unbound claim on a node.
     fn choose(&self, node: &Node) -> Result<Reserved, Reason> {
         let place = Place { name: &node.name, labels: &node.labels };
         let mut chosen = Reserved::default();
@@ -169,7 +169,7 @@ impl Volumes {
             let is_left = |volume: &&Arc<PersistentVolume>| {
                 !chosen.volumes.iter().any(|(_, taken)| *taken == name(volume))
             };
-            // A claim for which a volume is being made does not take another one.
+            // A claim that is being provisioned is not matched to an existing volume.
             let volumes = one.volumes.iter().filter(|_| one.selected.is_none()).filter(is_left);
             let has_space = || {
                 one.space.as_ref().is_none_or(|all| all.iter().any(|it| it.0.matches(&node.labels)))
@@ -204,7 +204,7 @@ fn space_for(
     driver.spec.storage_capacity?.then(|| segments.collect())
 }
 
-/// Whether a class makes volumes for a node.
+/// Whether a class can provision volumes for a node with these labels.
 fn can_be_made(class: &StorageClass, labels: &Labels) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     let holds = |term: &TopologySelectorTerm| {

@@ -1,4 +1,4 @@
-//! VolumeZone: a volume that says in its labels which zones it is in is used from there.
+//! VolumeZone: restricts a pod to the zones and regions in its volumes' labels.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::PodInfo;
 
-/// Each label with the one that nodes have in its place by now.
+/// Each topology label with its GA equivalent.
 const LABELS: [(&str, &str); 4] = [
     ("topology.kubernetes.io/zone", "topology.kubernetes.io/zone"),
     ("topology.kubernetes.io/region", "topology.kubernetes.io/region"),
@@ -25,7 +25,7 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
         .flat_map(|volume| {
             LABELS.iter().filter_map(|(label, newer)| {
                 let zones = volume.metadata.labels.as_ref()?.get(*label)?;
-                // A volume may be in several, joined by two underscores.
+                // Multiple zones are separated by two underscores.
                 Some((*label, *newer, zones.split("__").map(str::to_owned).collect()))
             })
         })

@@ -195,7 +195,7 @@ impl Args {
         given.and_then(Result::ok).unwrap_or(Duration::from_secs(600))
     }
 
-    /// Whether NodeResourcesFit leaves this extended resource to somebody else.
+    /// Whether NodeResourcesFit ignores this extended resource.
     pub(crate) fn ignores(&self, resource: &str) -> bool {
         resource.split_once('/').is_some_and(|(group, _)| {
             self.ignored_resources.iter().any(|one| one == resource)

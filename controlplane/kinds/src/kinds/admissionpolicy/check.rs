@@ -1,4 +1,4 @@
-//! What is wrong with policies and bindings, in Kubernetes' order and words.
+//! Validation of admission policies and their bindings.
 
 use serde_json::Value;
 
@@ -13,11 +13,11 @@ use crate::policy::{Sight, add_variable, simple};
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const ANNOTATIONS_MAX: usize = 20;
-/// Bytes of an expression that makes an annotation.
+/// The longest `valueExpression` of an audit annotation.
 const ANNOTATION_BYTES_MAX: usize = 5 * 1024;
 const NEEDS_ONE: &str = "validations or auditAnnotations must contain at least one item";
 
-/// Checks a policy; its match conditions only `with_conditions`.
+/// Validates a policy. Match conditions are checked only `with_conditions`.
 pub(super) fn policy(object: &Value, with_conditions: bool) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = common(spec, &[], with_conditions);
@@ -37,7 +37,7 @@ pub(super) fn policy(object: &Value, with_conditions: bool) -> Vec<FieldError> {
     errors
 }
 
-/// What all kinds of policies have. If there are any `operations`, only those may be meant.
+/// Validates the fields common to both policy kinds. Non-empty `operations` restricts the rules.
 pub(super) fn common(spec: &Value, operations: &[&str], with_conditions: bool) -> Vec<FieldError> {
     let mut errors =
         check::one_of("spec.failurePolicy", spec.text("failurePolicy"), &["Fail", "Ignore"]);
@@ -60,7 +60,7 @@ pub(super) fn common(spec: &Value, operations: &[&str], with_conditions: bool) -
     errors
 }
 
-/// Refuses rules that mean other operations, if there are any that may be meant.
+/// Rejects rules with operations outside `operations`, unless that is empty.
 pub(super) fn only(path: &str, resources: &Value, operations: &[&str]) -> Vec<FieldError> {
     let path = format!("{path}.resourceRules.operations");
     let rules = resources.list("resourceRules").iter();
@@ -70,7 +70,7 @@ pub(super) fn only(path: &str, resources: &Value, operations: &[&str]) -> Vec<Fi
         .collect()
 }
 
-/// One error with all that is wrong with a name.
+/// Joins all messages about a name into one error.
 fn named(path: &str, shown: &str, before: &str, wrong: &[String]) -> Option<FieldError> {
     let text = || format!("{before}{}", wrong.join(","));
     (!wrong.is_empty()).then(|| check::invalid(path, shown, &text()))
@@ -107,7 +107,7 @@ fn param_kind(path: &str, kind: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Which requests are meant.
+/// Validates a `MatchResources`.
 fn resources(path: &str, wanted: &Value) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let policies = &["Equivalent", "Exact"];
@@ -134,7 +134,8 @@ fn resources(path: &str, wanted: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Checks the variables, and says what expressions may name that know them. Each may name those before it.
+/// Validates the variables and returns an environment that declares them. Each may refer to earlier
+/// ones.
 pub(super) fn variables(spec: &Value, sight: Sight, errors: &mut Vec<FieldError>) -> Environment {
     let mut environment = sight.environment();
     for (index, variable) in spec.list("variables").iter().enumerate() {
@@ -250,7 +251,7 @@ pub(super) fn binding(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// What all kinds of bindings have: the policy, its parameters and which requests are meant.
+/// Validates the fields common to both binding kinds: the policy, `paramRef` and `matchResources`.
 pub(super) fn reference(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     match spec.text("policyName") {
@@ -294,7 +295,7 @@ fn param_ref(path: &str, reference: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Checks a status: the warnings of a type check.
+/// Validates the type checking warnings in a status.
 pub(super) fn status(status: &Value) -> Vec<FieldError> {
     let warnings = status.get_or_null("typeChecking").list("expressionWarnings");
     let mut errors = Vec::new();

@@ -1,7 +1,7 @@
-//! Admission policies, validating and mutating, and their bindings.
+//! Strategies for validating and mutating admission policies and their bindings
+//! (admissionregistration.k8s.io/v1).
 //!
-//! Owns: the rules of these kinds of admissionregistration.k8s.io/v1. Must not know: how a policy is applied.
-//! A newcomer's trap: an update that leaves the match conditions alone is not held to their checks.
+//! An update that leaves the match conditions unchanged does not revalidate them.
 
 mod check;
 mod mutations;
@@ -14,21 +14,21 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of policies.
+/// The strategy for admission policies.
 #[derive(Debug)]
 pub struct AdmissionPolicy {
-    /// Whether it changes objects.
+    /// Whether this is MutatingAdmissionPolicy.
     pub is_mutating: bool,
 }
 
-/// The rules of bindings.
+/// The strategy for admission policy bindings.
 #[derive(Debug)]
 pub struct AdmissionPolicyBinding {
-    /// Whether it is of a policy that changes objects.
+    /// Whether this is MutatingAdmissionPolicyBinding.
     pub is_mutating: bool,
 }
 
-/// Fills in what says which requests are meant.
+/// Defaults a `MatchResources`.
 fn default_match(resources: &mut Value) {
     resources.default_to("matchPolicy", "Equivalent");
     resources.default_to("namespaceSelector", json!({}));
@@ -220,7 +220,7 @@ mod tests {
         ] {
             assert_eq!(errors(&change), wanted, "{change}");
         }
-        // What was taken once stays good while it stays as it is.
+        // Stored conditions stay valid while they are unchanged.
         let old = policy(&json!({"matchConditions": [{"name": "a", "expression": "nothing"}]}));
         assert_eq!(POLICY.validate_update(&old, &old), []);
         assert_eq!(POLICY.validate_update(&old, &policy(&json!({}))).len(), 1);

@@ -1,4 +1,4 @@
-//! What is wrong with policies that change objects, and with their bindings.
+//! Validation of MutatingAdmissionPolicies and their bindings.
 
 use serde_json::Value;
 
@@ -10,10 +10,10 @@ use crate::kinds::check;
 use crate::kinds::look::Look as _;
 use crate::policy::{Sight, wanted};
 
-/// What is deleted cannot be changed.
+/// `DELETE` is absent: there is no object to mutate.
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];
 
-/// Checks the `spec` of a policy; its match conditions only `with_conditions`.
+/// Validates a policy's `spec`. Match conditions are checked only `with_conditions`.
 pub(super) fn policy(spec: &Value, with_conditions: bool) -> Vec<FieldError> {
     let mut errors = common(spec, OPERATIONS, with_conditions);
     let sight = Sight { params: spec.has("paramKind"), authorizer: true };

@@ -1,7 +1,5 @@
-//! What is wrong with a CertificateSigningRequest.
-//!
-//! Owns: the checks, in Kubernetes' order. A newcomer's trap: what is wrong with a stored object
-//! already is no reason to refuse an update of something else.
+//! Validation of CertificateSigningRequests. Errors that the stored object already has do not block
+//! updates to other fields.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -47,7 +45,7 @@ const USAGES: [&str; 23] = [
     "timestamping",
 ];
 
-/// The way an update takes.
+/// The endpoint through which an update arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
     Object,
@@ -55,7 +53,7 @@ pub(super) enum Way {
     Approval,
 }
 
-/// What is wrong with an object; `old` is what is stored, if anything is.
+/// Validates a request. `old` is the stored object on update.
 pub(super) fn object(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = Vec::new();
@@ -83,7 +81,6 @@ pub(super) fn object(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// What is wrong with an update that takes `way`.
 pub(super) fn update(new: &Value, old: &Value, way: Way) -> Vec<FieldError> {
     let mut errors = object(new, Some(old));
     let at = "status.conditions";
@@ -140,7 +137,7 @@ fn usages(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// The name of a signer: `example.com/name`.
+/// Validates a signer name such as `example.com/name`.
 pub(crate) fn signer_name(path: &str, signer: &str) -> Vec<FieldError> {
     if signer.is_empty() {
         return vec![FieldError::required(path, "")];
@@ -167,7 +164,7 @@ pub(crate) fn signer_name(path: &str, signer: &str) -> Vec<FieldError> {
     errors
 }
 
-/// What is wrong with the first bad label of `text`.
+/// Reports the first invalid label of `text`.
 fn labels(path: &str, text: &str, rule: fn(&str) -> Vec<String>) -> Vec<FieldError> {
     let bad = text.split('.').map(|label| (label, rule(label))).find(|(_, bad)| !bad.is_empty());
     let Some((label, texts)) = bad else { return Vec::new() };

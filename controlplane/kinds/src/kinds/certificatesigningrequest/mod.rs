@@ -1,8 +1,7 @@
-//! CertificateSigningRequests.
+//! The strategy for certificates.k8s.io/v1 CertificateSigningRequest.
 //!
-//! Owns: the rules of certificates.k8s.io/v1 CertificateSigningRequest. Must not know: who approves or
-//! signs. A newcomer's trap: three ways lead to the status, each to its own part: `/approval` to the
-//! conditions, `/status` to the certificate and other conditions, the object itself to neither.
+//! `/approval` writes the conditions, `/status` writes the certificate and the conditions other
+//! than approval, and the main resource writes neither.
 
 mod check;
 
@@ -20,7 +19,7 @@ const APPROVED: &str = "Approved";
 const DENIED: &str = "Denied";
 const FAILED: &str = "Failed";
 
-/// The rules of CertificateSigningRequests.
+/// The strategy for CertificateSigningRequests.
 #[derive(Debug)]
 pub struct CertificateSigningRequest;
 
@@ -111,7 +110,7 @@ pub fn prepare_approval(object: &mut Value, old: &Value) {
     object.child("status").copy_field("conditions", &wished);
 }
 
-/// What is wrong with an update through `/approval`.
+/// Validates an `/approval` update.
 pub fn validate_approval(object: &Value, old: &Value) -> Vec<FieldError> {
     check::update(object, old, Way::Approval)
 }
@@ -137,7 +136,7 @@ fn keep_conditions(object: &mut Value, old: &Value, wanted: &str) {
     }
 }
 
-/// How far the request is, in the one word or three of a table.
+/// The `Condition` column, such as `Approved,Issued`.
 fn condition(object: &Value) -> String {
     let has = |wanted| of_type(object, wanted).next().is_some();
     let mut text = match () {

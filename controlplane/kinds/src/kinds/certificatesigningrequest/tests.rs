@@ -1,4 +1,4 @@
-//! What is refused of a request and of each way to change it, in Kubernetes' words.
+//! Tests of CertificateSigningRequest validation through each endpoint.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,7 +1,7 @@
-//! What is wrong with a definition, its schemas apart.
+//! Validation of a CustomResourceDefinition, except for its schemas.
 //!
-//! Owns: the checks in Kubernetes' order and words. What all versions have in common stands at the top
-//! of its internal form, so errors name it there: `spec.validation` for the schema of a single version.
+//! Error paths follow Kubernetes' internal type, which hoists fields that all versions share: the
+//! schema of a single version is at `spec.validation`.
 
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ const COLUMN_FORMATS: [&str; 8] =
 const APPROVAL: &str = "api-approved.kubernetes.io";
 const SELECTABLE_MAX: usize = 8;
 
-/// Checks a new definition, or a changed one against the `old`.
+/// Validates a CRD. `old` is the stored object on update.
 pub(super) fn definition(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = Vec::new();
@@ -111,7 +111,7 @@ fn spec(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// What each version may have for itself, and its name where all have the same.
+/// The per-version fields, each with its top-level name when all versions agree.
 const PARTS: [(&str, &str); 4] = [
     ("schema", "validation"),
     ("subresources", "subresources"),
@@ -167,7 +167,7 @@ fn version_errors(versions: &[Value]) -> Vec<FieldError> {
     errors
 }
 
-/// Several texts about one name are one error.
+/// Joins all messages about a name into one error.
 fn label(path: &str, value: &str, texts: &[String]) -> Option<FieldError> {
     (!texts.is_empty()).then(|| FieldError::invalid(path, &value.into(), &texts.join(",")))
 }
@@ -204,7 +204,7 @@ fn required_names(given: &Value) -> Vec<FieldError> {
     missing.chain(names("spec.names", given)).collect()
 }
 
-/// Checks the names that a definition asks for, or has.
+/// Validates a CRD's requested or accepted names.
 pub(super) fn names(path: &str, names: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["plural", "singular", "kind", "listKind"] {
@@ -343,7 +343,7 @@ fn conversion(conversion: &Value) -> Vec<FieldError> {
         return vec![FieldError::required(at("strategy"), "")];
     }
     let mut errors = one_of(&at("strategy"), strategy, &["None", "Webhook"]);
-    // The internal form names these otherwise, and errors follow it.
+    // Error paths use the internal type's field names.
     let (config_at, versions_at) = (at("webhookClientConfig"), at("conversionReviewVersions"));
     let webhook = conversion.get_or_null("webhook");
     let (config, versions) =
@@ -394,7 +394,7 @@ fn stored_versions(stored: &Value, versions: &[Value]) -> Vec<FieldError> {
     .collect()
 }
 
-/// Whether an API in one of Kubernetes' own groups was approved.
+/// The state of the `api-approved.kubernetes.io` annotation in a protected group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Approval {
     Missing,
@@ -403,7 +403,7 @@ pub(super) enum Approval {
     Approved,
 }
 
-/// The approval and what is to be said about it; `None` for other groups.
+/// The approval state and its message; `None` if the group is not protected.
 pub(super) fn approval(definition: &Value) -> Option<(Approval, String)> {
     let group = definition.get_or_null("spec").text("group");
     let is_own = |domain: &str| {

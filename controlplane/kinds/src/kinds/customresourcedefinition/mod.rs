@@ -1,7 +1,6 @@
-//! CustomResourceDefinitions.
+//! The strategy for apiextensions.k8s.io/v1 CustomResourceDefinition.
 //!
-//! Owns: the rules of apiextensions.k8s.io/v1 CustomResourceDefinition. What a definition makes is in
-//! `crate::custom`; which names it gets is decided by `status`, not when it is written.
+//! Names are accepted later, by `status`. The custom resources themselves are in `crate::custom`.
 
 mod check;
 mod rules;
@@ -19,10 +18,10 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// Keeps a definition until its objects are gone.
+/// Keeps a CRD until its custom resources are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// The rules of CustomResourceDefinitions.
+/// The strategy for CustomResourceDefinitions.
 #[derive(Debug)]
 pub struct CustomResourceDefinition;
 
@@ -139,7 +138,7 @@ impl Strategy for CustomResourceDefinition {
     }
 }
 
-/// The version whose form is stored.
+/// The name of the storage version.
 fn stored_version(object: &Value) -> Option<String> {
     let versions = object.get_or_null("spec").list("versions");
     versions.iter().find(|one| one.flag("storage")).map(|one| one.text("name").to_owned())

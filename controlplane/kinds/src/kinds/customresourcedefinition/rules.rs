@@ -1,7 +1,7 @@
-//! What is wrong with the rules of a schema (`x-kubernetes-validations`).
+//! Validation of a schema's `x-kubernetes-validations`: their fields, compilation and estimated
+//! cost.
 //!
-//! Owns: their form, whether they compile, and what they may cost together: a rule for each item of a list
-//! that has no `maxItems` may run very often.
+//! Cost is multiplied by cardinality, so a rule inside a list without `maxItems` can be too costly.
 
 use serde_json::Value;
 
@@ -12,18 +12,18 @@ use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::field::{FieldError, Reason};
 use crate::kinds::look::Look as _;
 
-/// What one rule may cost for a whole object.
+/// The estimated cost limit of one rule over a whole object.
 const RULE_MAX: u64 = 10_000_000;
-/// What all of them may cost.
+/// The estimated cost limit of all rules together.
 const TOTAL_MAX: u64 = 100_000_000;
-/// Rules that are named when all cost too much.
+/// How many rules are named when the total is exceeded.
 const NAMED_MAX: usize = 4;
 
 const NAME: &str = "x-kubernetes-validations";
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// What is wrong with the form of the rules of one schema, its parts apart.
+/// Validates the fields of one schema node's rules, without descending.
 pub(super) fn form(source: &Value, trail: &mut Trail) -> Vec<FieldError> {
     let rules = source.list(NAME);
     if rules.is_empty() {
@@ -79,7 +79,7 @@ fn one(rule: &Rule, schema: &Schema, trail: &Trail) -> Vec<FieldError> {
     errors
 }
 
-/// What is wrong with what the rules say. The schema stands at `path` and is fine otherwise.
+/// Compiles the rules and checks their cost. The schema at `path` must be otherwise valid.
 pub(super) fn meaning(source: &Value, path: &str) -> Vec<FieldError> {
     let schema = Schema::of(source);
     if !schema.has_rules() {
@@ -110,8 +110,8 @@ struct Walk {
 }
 
 impl Walk {
-    /// `times` says how many such values an object can have, if that is limited. Below `unknown`, old
-    /// values cannot be told from new ones.
+    /// `times` is the node's maximum cardinality, if bounded. `unknown` is the path below which old
+    /// values cannot be correlated.
     fn node(&mut self, schema: &Schema, shape: &Shape, times: Option<u64>, unknown: Option<&str>) {
         if !schema.has_rules() {
             return;
@@ -229,7 +229,7 @@ fn too_costly(what: &str, cost: u64, most: u64) -> String {
 
 /// A rule as errors show it, with the names that its fields have in Go.
 fn shown(rule: &Rule) -> String {
-    // Go's JSON escapes what might upset a browser.
+    // Go's JSON encoder escapes HTML characters.
     let text = |text: &str| {
         let text = Value::from(text).to_string();
         text.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")

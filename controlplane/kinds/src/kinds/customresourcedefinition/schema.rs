@@ -1,7 +1,5 @@
-//! What is wrong with the schema of a version.
-//!
-//! Owns: what OpenAPI allows but definitions do not, lists and their keys, and defaults, which must fit
-//! the schema they stand in. Whether a schema is structural is checked beside it.
+//! Validation of a CRD version's schema: unsupported OpenAPI features, list types and keys, and
+//! defaults. `structural.rs` checks that it is structural.
 
 use serde_json::Value;
 
@@ -14,7 +12,8 @@ use crate::field::FieldError;
 use crate::kinds::look::Look;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
-/// What may stand at the root if there is a `/status`, which is checked by its part of the schema.
+/// The keywords allowed at the root when `/status` is enabled, since status is validated against
+/// its subschema alone.
 const AT_ROOT: [(&str, &str); 22] = [
     ("description", "Description"),
     ("type", "Type"),
@@ -40,7 +39,7 @@ const AT_ROOT: [(&str, &str); 22] = [
     ("x-kubernetes-validations", "XValidations"),
 ];
 
-/// Checks the schema that stands at `path`.
+/// Validates the schema at `path`.
 pub(super) fn check(schema: &Value, path: &str, has_status: bool) -> Vec<FieldError> {
     let mut errors = Errors::default();
     if has_status {
@@ -78,7 +77,7 @@ fn root_error(schema: &Value, path: &str) -> Option<FieldError> {
     Some(FieldError::invalid(path, schema, &text))
 }
 
-/// Formats that no value is checked against.
+/// Lists the formats that validation will ignore.
 pub(super) fn unknown_formats(definition: &Value) -> Vec<String> {
     fn collect(schema: &Value, found: &mut Vec<String>) {
         let format = schema.text("format");
@@ -119,7 +118,7 @@ fn defaults(
     }
 }
 
-/// A default must be what the schema would leave of it, and valid.
+/// A default must be valid, and unchanged by pruning.
 fn default_by_schema(schema: &Schema, default: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut pruned = default.clone();
@@ -159,7 +158,7 @@ impl Walk {
         self.errors.add(FieldError::invalid(self.trail.field(field), value, text));
     }
 
-    /// `no_default` says why none may stand here.
+    /// `no_default` is the reason why defaults are forbidden here, if they are.
     fn node(&mut self, schema: &Value, no_default: Option<&str>) {
         self.standard(schema, no_default);
         if schema.flag("uniqueItems") {

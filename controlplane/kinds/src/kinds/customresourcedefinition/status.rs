@@ -1,7 +1,7 @@
-//! The status of definitions: which names are whose, and the conditions. Pure.
+//! Computes the accepted names and conditions of CRDs, for the controller to write.
 //!
-//! Owns: what the controller writes. A name that two definitions of one group want belongs to the one
-//! that had it first; the other is not served until it asks for another, or the first is gone.
+//! If two CRDs of a group want one name, the first keeps it. The other is not served until it
+//! changes its names or the first is deleted.
 
 use std::collections::BTreeSet;
 
@@ -31,31 +31,31 @@ const fn condition(
     Condition { kind, status, reason, message: std::borrow::Cow::Borrowed(message) }
 }
 
-/// Somebody wants the definition deleted.
+/// Deletion of the CRD was requested.
 pub const PENDING: Condition = condition(
     "Terminating",
     true,
     "InstanceDeletionPending",
     "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon",
 );
-/// Its objects are being deleted.
+/// Its custom resources are being deleted.
 pub const IN_PROGRESS: Condition = condition(
     "Terminating",
     true,
     "InstanceDeletionInProgress",
     "CustomResource deletion is in progress",
 );
-/// They are gone.
+/// Its custom resources have been deleted.
 pub const COMPLETED: Condition =
     condition("Terminating", false, "InstanceDeletionCompleted", "removed all instances");
-/// They are those of one of the program's own kinds.
+/// It overlaps a built-in resource, whose objects are not deleted.
 pub const OVERLAPPING: Condition = condition(
     "Terminating",
     false,
     "OverlappingBuiltInResource",
     "instances overlap with built-in resources in storage",
 );
-/// There never were any.
+/// It was never established, so it has no objects.
 pub const NEVER_ESTABLISHED: Condition =
     condition("Terminating", false, "NeverEstablished", "resource was never established");
 
@@ -65,7 +65,7 @@ static ESTABLISHED: Condition =
 static NOT_ACCEPTED: Condition =
     condition("Established", false, "NotAccepted", "not all names are accepted");
 
-/// Whether a condition holds.
+/// Whether a condition is `True`.
 pub fn is_true(definition: &Value, kind: &str) -> bool {
     find(definition, kind).is_some_and(|one| one.text("status") == "True")
 }
@@ -75,7 +75,7 @@ fn find<'a>(definition: &'a Value, kind: &str) -> Option<&'a Value> {
     all.iter().find(|one| one.text("type") == kind)
 }
 
-/// Sets a condition; its time moves when its status does.
+/// Sets a condition, and its transition time if the status changes.
 pub fn set(definition: &mut Value, condition: &Condition, now: Timestamp) {
     let status = if condition.status { "True" } else { "False" };
     let before = find(definition, condition.kind);
@@ -97,7 +97,7 @@ pub fn set(definition: &mut Value, condition: &Condition, now: Timestamp) {
     definition.child("status").put("conditions", all);
 }
 
-/// Lets a definition go whose objects are gone.
+/// Removes the finalizer once the custom resources are deleted.
 pub fn release(definition: &mut Value, last: &Condition, now: Timestamp) {
     set(definition, last, now);
     let mut finalizers = definition.get_or_null("metadata").list("finalizers").to_vec();
@@ -105,14 +105,14 @@ pub fn release(definition: &mut Value, last: &Condition, now: Timestamp) {
     definition.child("metadata").put("finalizers", finalizers);
 }
 
-/// Whether the definition waits for its objects to go.
+/// Whether the CRD is waiting for its custom resources to be deleted.
 pub fn is_held(definition: &Value) -> bool {
     let metadata = definition.get_or_null("metadata");
     let finalizers = metadata.list("finalizers");
     metadata.has("deletionTimestamp") && finalizers.iter().any(|one| *one == FINALIZER)
 }
 
-/// Settles whose names are whose among all definitions; the places of those whose status changed.
+/// Resolves name conflicts among all CRDs. Returns the indexes of those whose status changed.
 pub fn settle(definitions: &mut [Value], now: Timestamp) -> Vec<usize> {
     let mut order: Vec<usize> = (0..definitions.len()).collect();
     let age = |one: &Value| {
@@ -120,7 +120,7 @@ pub fn settle(definitions: &mut [Value], now: Timestamp) -> Vec<usize> {
         (metadata.text("creationTimestamp").to_owned(), metadata.text("name").to_owned())
     };
     order.sort_by_cached_key(|at| age(&definitions[*at]));
-    // Names count for one group.
+    // Names are scoped to a group.
     let mut taken = Taken::default();
     for one in definitions.iter() {
         taken.add(one);
@@ -136,7 +136,7 @@ pub fn settle(definitions: &mut [Value], now: Timestamp) -> Vec<usize> {
     changed
 }
 
-/// The names that definitions have, with their groups.
+/// The accepted names, with their groups.
 #[derive(Default)]
 struct Taken {
     resources: BTreeSet<(String, String)>,
@@ -210,7 +210,7 @@ fn settle_one(definition: &mut Value, taken: &mut Taken, now: Timestamp) {
     taken.add(definition);
 }
 
-/// Whether an API in a group of Kubernetes' own was approved.
+/// The API approval condition of a CRD in a protected group.
 fn conformance(definition: &Value) -> Option<Condition> {
     let (approval, message) = approval(definition)?;
     let reason = match approval {

@@ -1,7 +1,5 @@
-//! Whether a schema is structural: every value has a type, and what `allOf` and its like say is about
-//! values that the structure names.
-//!
-//! Owns: that check. Pruning, defaulting and merging rely on it.
+//! Checks that a schema is structural: every node has a type, and `allOf`, `anyOf`, `oneOf` and
+//! `not` constrain only fields declared outside them. Pruning, defaulting and merging rely on this.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +14,7 @@ const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 
-/// What nested schemas may not say, with Kubernetes' words for it.
+/// The keywords forbidden inside `allOf` and the like, with Kubernetes' messages.
 const NOT_NESTED: [(&str, &str); 13] = [
     ("type", "must be empty to be structural"),
     ("additionalProperties", "must be undefined to be structural"),
@@ -33,7 +31,7 @@ const NOT_NESTED: [(&str, &str); 13] = [
     ("x-kubernetes-validations", "must be empty to be structural"),
 ];
 
-/// Different patterns in one schema.
+/// The most distinct patterns in one schema.
 const PATTERNS_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +41,7 @@ enum Level {
     Field,
 }
 
-/// Checks the schema that stands at `path`; the errors are sorted by their texts.
+/// Validates the schema at `path`. Errors are sorted by message.
 pub(super) fn check(schema: &Value, path: &str) -> Vec<FieldError> {
     let mut walk =
         Walk { trail: Trail::at(path), errors: Errors::default(), patterns: BTreeSet::new() };
@@ -56,7 +54,7 @@ pub(super) fn check(schema: &Value, path: &str) -> Vec<FieldError> {
 struct Walk {
     trail: Trail,
     errors: Errors,
-    /// Those that were compiled, which takes time.
+    /// Patterns already compiled; compilation is expensive.
     patterns: BTreeSet<String>,
 }
 
@@ -103,7 +101,7 @@ impl Walk {
                 }
             }
         }
-        // Kubernetes looks for undescribed fields only in what the root says.
+        // Kubernetes looks for undeclared fields only in the root's value validations.
         self.limits(schema, (level == Level::Root).then_some(schema));
         self.types(schema, level);
         self.metadata(schema, level);
@@ -143,7 +141,7 @@ impl Walk {
         }
     }
 
-    /// What every object has may be limited a little, but not described.
+    /// A schema may restrict the standard resource fields slightly, but not redefine them.
     fn metadata(&mut self, schema: &Value, level: Level) {
         let properties = schema.get_or_null("properties");
         if level == Level::Root || schema.flag(EMBEDDED) {
@@ -174,7 +172,7 @@ impl Walk {
         }
     }
 
-    /// What a schema says of its values, here or nested; `structure` is what describes them.
+    /// Checks a node's value validations against `structure`, the schema that declares its fields.
     fn limits(&mut self, schema: &Value, structure: Option<&Value>) {
         let is_either = |list: &[Value]| {
             let types: Vec<&str> = list.iter().map(|one| one.text("type")).collect();
@@ -183,7 +181,7 @@ impl Walk {
         };
         for name in ["anyOf", "allOf", "oneOf"] {
             let all = schema.list(name);
-            // The two ways in which `x-kubernetes-int-or-string` may be said to other readers.
+            // The two permitted OpenAPI spellings of `x-kubernetes-int-or-string`.
             if name == "anyOf" && is_either(all) {
                 continue;
             }
@@ -248,7 +246,7 @@ impl Walk {
         }
     }
 
-    /// What is limited must be described outside of `allOf` and its like.
+    /// A constrained field must be declared outside `allOf` and the like.
     fn known(&mut self, schema: &Value, structure: Option<&Value>) {
         if !structure.is_some_and(Value::is_null) {
             return self.nested(schema, structure);
@@ -256,12 +254,12 @@ impl Walk {
         let here = self.trail.path();
         let text = format!("because it is defined in {here}");
         self.errors.add(FieldError::required(outside(here), &text));
-        // What is below is missing, too; once is enough.
+        // Its children are undeclared too; report only the parent.
         self.nested(schema, None);
     }
 }
 
-/// The place in the structure of a place in a nested schema.
+/// Maps a path inside `allOf` and the like to its structural counterpart.
 fn outside(path: &str) -> String {
     let is_nested = |part: &&str| {
         !["allOf[", "anyOf[", "oneOf["].iter().any(|start| part.starts_with(start))

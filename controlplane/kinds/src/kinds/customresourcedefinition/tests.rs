@@ -1,4 +1,4 @@
-//! Definitions against the recorded answers, and whose names are whose.
+//! Tests of CRD validation against recorded responses, and of name conflicts.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -228,7 +228,7 @@ fn a_name_belongs_to_who_had_it_first() {
     );
     let later = "2026-01-03T00:00:00Z".parse().unwrap();
     assert!(status::settle(&mut all, later).is_empty(), "nothing new");
-    // The first one goes, and the second gets what it asked for.
+    // Deleting the first frees the name for the second.
     all.remove(1);
     assert_eq!(status::settle(&mut all, now), [0]);
     assert!(status::is_true(&all[0], "Established"));

@@ -1,4 +1,4 @@
-//! What is wrong with FlowSchemas and PriorityLevelConfigurations, in Kubernetes' order and words.
+//! Validation of FlowSchemas and PriorityLevelConfigurations.
 
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ use crate::name;
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;
-/// Bits of a flow's hash that choosing its queues may use up.
+/// The bits of a flow's hash that shuffle sharding may consume.
 const HASH_BITS: f64 = 60.0;
 const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
@@ -138,7 +138,7 @@ fn subject(path: &str, subject: &Value) -> Vec<FieldError> {
             namespace => errors.extend(check::dns_label(&at(".namespace"), namespace)),
         }
     }
-    // In the order in which they are looked at there.
+    // In the order of Kubernetes' checks.
     for (other, field) in [kinds[0], kinds[1], kinds[2]] {
         if other != kind && subject.has(field) {
             let detail = format!("{field} is forbidden when subject kind is not '{other}'");
@@ -148,7 +148,7 @@ fn subject(path: &str, subject: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Checks a list in which `*` stands for everything, and then alone.
+/// Validates a list in which `*` must be the only entry.
 fn wildcard(path: &str, list: &Value, lacking: &str, others: &str) -> Option<FieldError> {
     let all = list.as_array().map(Vec::as_slice).unwrap_or_default();
     if all.is_empty() {

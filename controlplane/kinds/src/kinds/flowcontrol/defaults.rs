@@ -1,18 +1,18 @@
-//! The FlowSchemas and PriorityLevelConfigurations that every cluster has.
+//! Kubernetes' bootstrap FlowSchemas and PriorityLevelConfigurations.
 //!
-//! Owns: their contents, which are Kubernetes'. The mandatory ones cannot be changed but for what
-//! `exempt` may take; the others are suggestions, which an administrator may make his own.
+//! The mandatory ones are fixed, except for the limits of `exempt`. An administrator may override
+//! the suggested ones.
 
 use serde_json::{Value, json};
 
-/// The annotation that says whether an object follows these.
+/// The annotation that says whether the server keeps an object's spec at its default.
 pub const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
-/// The level and schema of those who never wait.
+/// The priority level and schema of requests that are never queued.
 pub const EXEMPT: &str = "exempt";
-/// The level and schema of whatever no other schema is for.
+/// The priority level and schema of requests that match no other schema.
 pub const CATCH_ALL: &str = "catch-all";
 
-/// Shares, percent to lend, queues and hand of a suggested level.
+/// The shares, lendable percent, queue count and hand size of each suggested level.
 const LEVELS: [(&str, [i64; 4]); 6] = [
     ("system", [30, 33, 64, 6]),
     ("node-high", [40, 25, 64, 6]),
@@ -69,7 +69,7 @@ fn system_accounts() -> Value {
     json!({"kind": "ServiceAccount", "serviceAccount": {"name": "*", "namespace": "kube-system"}})
 }
 
-/// Everything that these subjects ask.
+/// A rule that matches every request of these subjects.
 fn all_of(subjects: &Value) -> Value {
     json!({"subjects": subjects,
         "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"],

@@ -1,7 +1,5 @@
-//! FlowSchemas and PriorityLevelConfigurations: who waits for whom when the server is busy.
-//!
-//! Owns: the rules of flowcontrol.apiserver.k8s.io/v1, and the objects that every cluster has. Must not
-//! know: requests.
+//! Strategies for API Priority and Fairness: FlowSchema and PriorityLevelConfiguration
+//! (flowcontrol.apiserver.k8s.io/v1).
 
 mod check;
 pub mod defaults;
@@ -35,11 +33,11 @@ pub(crate) const PRIORITY_LEVEL: &[Column] = &[
     AGE,
 ];
 
-/// The rules of FlowSchemas.
+/// The strategy for FlowSchemas.
 #[derive(Debug)]
 pub struct FlowSchema;
 
-/// The rules of PriorityLevelConfigurations.
+/// The strategy for PriorityLevelConfigurations.
 #[derive(Debug)]
 pub struct PriorityLevelConfiguration;
 

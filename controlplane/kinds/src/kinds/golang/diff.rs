@@ -1,17 +1,16 @@
-//! Unified diffs, as the library that Kubernetes uses makes them.
+//! Unified diffs that match those of `difflib`, which Kubernetes puts into validation errors.
 //!
-//! Owns: the Ratcliff-Obershelp matching of lines and the text made from it. Must not know: what
-//! the lines mean. A newcomer's trap: in long texts, lines that are frequent do not start a match
-//! (`difflib`'s "autojunk"), and leaving that out gives other, equally right, diffs.
+//! This is Ratcliff-Obershelp matching with "autojunk": in long inputs, frequent lines do not start
+//! a match. The algorithms of the `similar` crate choose other, equally valid hunks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 const CONTEXT: usize = 3;
-/// Most steps spent on matching; what is left then counts as changed.
+/// The limit on matching steps. Whatever is left then counts as changed.
 const STEPS_MAX: usize = 20_000_000;
 
-/// The lines of `a` that became the lines of `b`, with three lines about each change.
+/// The diff from `a` to `b`, with three lines of context.
 pub(crate) fn unified(a: &str, b: &str) -> String {
     let (a, b): (Vec<&str>, Vec<&str>) = (a.split('\n').collect(), b.split('\n').collect());
     let mut out = String::new();
@@ -58,7 +57,7 @@ struct Block {
     length: usize,
 }
 
-/// Cuts the equal parts to the context and splits where they are long.
+/// Groups changes into hunks, trimming equal runs to the context.
 fn groups(mut changes: Vec<DiffBlock>) -> Vec<Vec<DiffBlock>> {
     if let Some(first) = changes.first_mut().filter(|one| one.same) {
         first.a.0 = first.a.0.max(first.a.1.saturating_sub(CONTEXT));

@@ -1,8 +1,7 @@
-//! Objects in the shape of Kubernetes' own Go structures, for the texts of some field errors.
+//! Prints values as Kubernetes' Go structs, for the field errors that quote them.
 //!
-//! Owns: printing a value with the fields and zero values of a Go structure. Must not know: which
-//! error needs it. A newcomer's trap: Kubernetes checks its *internal* types, whose fields have no
-//! JSON names, so its texts show `"Hostname":""` and every field that is not set.
+//! Kubernetes validates its *internal* types, which have no JSON tags, so its messages show
+//! `"Hostname":""` and every other unset field.
 
 mod diff;
 mod types;
@@ -16,27 +15,26 @@ pub(crate) use diff::unified;
 use super::look::{EditFields, Look};
 use types::{Field, Zero};
 
-/// A value as a Go structure in one line.
+/// Prints a value as a Go struct on one line.
 pub(crate) fn compact(structure: &str, value: &Value) -> String {
     let mut out = Printer { text: String::new(), pretty: false };
     out.structure(structure, value, 0);
     out.text
 }
 
-/// A value as a Go structure, one field a line, indented by one space.
+/// Prints a value as a Go struct with one field per line, indented by one space.
 pub(crate) fn pretty(structure: &str, value: &Value) -> String {
     let mut out = Printer { text: String::new(), pretty: true };
     out.structure(structure, value, 0);
     out.text
 }
 
-/// A label selector, its parts in the order of the Go structure; `null` when there is none.
+/// Prints a label selector in Go's field order, or `null`.
 pub(crate) fn selector(value: &Value) -> String {
     if value.is_object() { compact("LabelSelector", value) } else { "null".into() }
 }
 
-/// A pod spec with the fields where Kubernetes has them inside: what is shared with the host
-/// belongs to the security context.
+/// Converts a pod spec to the internal layout, where host namespaces are in the security context.
 pub(crate) fn internal_pod_spec(spec: &Value) -> Value {
     let mut inside = spec.clone();
     let shared = ["hostNetwork", "hostPID", "hostIPC", "shareProcessNamespace", "hostUsers"];

@@ -1,7 +1,6 @@
-//! The fields of Kubernetes' internal Go structures, as one table.
+//! The field names and zero values of Kubernetes' internal Go structs.
 //!
-//! Owns: names, order and zero values. Must not know: how they are printed. A newcomer's trap: the
-//! order is that of the internal types, which is not always the order of the published ones.
+//! Fields are in the order of the internal types, which can differ from the versioned ones.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -39,10 +38,10 @@ pub(super) struct Field {
     pub(super) external: bool,
 }
 
-/// One structure a line: its name, then its fields. A field is `Name`, with `=json` where the JSON
-/// name does not follow from it, then: nothing for a string, `#` number, `!` flag, `@` quantity,
-/// `?` pointer, list or map of scalars, `:T` structure, `?T` pointer to one, `*T` list of them.
-/// `<T>` stands for the fields of `T`; a structure marked `~` has JSON names.
+/// One structure per line: its name, then its fields. A field is `Name`, with `=json` where the
+/// JSON name does not follow from it, then: nothing for a string, `#` number, `!` flag, `@`
+/// quantity, `?` pointer, list or map of scalars, `:T` structure, `?T` pointer to one, `*T` list of
+/// them. `<T>` stands for the fields of `T`; a structure marked `~` has JSON names.
 const TABLE: &str = "\
 PodSpec Volumes*Volume InitContainers*Container Containers*Container EphemeralContainers*EphemeralContainer RestartPolicy TerminationGracePeriodSeconds? ActiveDeadlineSeconds? DNSPolicy NodeSelector? ServiceAccountName AutomountServiceAccountToken? NodeName SecurityContext?PodSecurityContext ImagePullSecrets*LocalObjectReference Hostname Subdomain SetHostnameAsFQDN? Affinity?Affinity SchedulerName Tolerations*Toleration HostAliases*HostAlias PriorityClassName Priority? PreemptionPolicy? DNSConfig?PodDNSConfig ReadinessGates*PodReadinessGate RuntimeClassName? Overhead? EnableServiceLinks? TopologySpreadConstraints*TopologySpreadConstraint OS?PodOS SchedulingGates*PodSchedulingGate ResourceClaims*PodResourceClaim Resources?ResourceRequirements HostnameOverride? SchedulingGroup?PodSchedulingGroup
 PodSecurityContext HostNetwork! HostPID! HostIPC! ShareProcessNamespace? HostUsers? SELinuxOptions?SELinuxOptions WindowsOptions?WindowsSecurityContextOptions RunAsUser? RunAsGroup? RunAsNonRoot? SupplementalGroups? SupplementalGroupsPolicy? FSGroup? FSGroupChangePolicy? Sysctls*Sysctl SeccompProfile?Profile AppArmorProfile?Profile SELinuxChangePolicy?

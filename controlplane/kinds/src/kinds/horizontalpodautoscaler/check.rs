@@ -1,7 +1,6 @@
-//! What is wrong with an autoscaler's spec.
+//! Validation of a HorizontalPodAutoscaler's defaulted spec.
 //!
-//! Owns: the rules and their words. Must not know: defaults, which are filled in before. References that
-//! an update leaves as they were are not checked again, since older clusters took them without a group.
+//! Unchanged references are not revalidated, since older clusters accepted them without a group.
 
 use serde_json::Value;
 
@@ -12,10 +11,10 @@ use crate::quantity::Quantity;
 
 /// The longest period of a policy, in seconds.
 const PERIOD_MAX: i64 = 1_800;
-/// The longest time for which older recommendations hold, in seconds.
+/// The longest stabilization window, in seconds.
 const WINDOW_MAX: i64 = 3_600;
 
-/// Each source of a metric: the word for it and its field.
+/// Each metric source type, with its field.
 const SOURCES: [(&str, &str); 5] = [
     ("Object", "object"),
     ("External", "external"),
@@ -33,7 +32,7 @@ enum ApiVersion {
     WithGroup,
 }
 
-/// The errors of a spec; `old` is the one before an update.
+/// Validates a spec. `old` is the stored spec on update.
 pub(super) fn spec(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let (least, most) = (spec.int_opt("minReplicas"), spec.int("maxReplicas"));
     let mut errors = crate::kinds::check::not_negative("spec.minReplicas", &spec["minReplicas"]);

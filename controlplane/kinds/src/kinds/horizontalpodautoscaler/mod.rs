@@ -1,8 +1,7 @@
-//! HorizontalPodAutoscalers, in both of their versions.
+//! The strategy for HorizontalPodAutoscaler.
 //!
-//! Owns: defaults, generations of the object's life and the table. Must not know: how replicas are
-//! counted (the controller). The form of autoscaling/v2 is stored; [`v1`] makes the older one of it, in
-//! which most of an autoscaler stands in annotations, and its rules are those of the stored form.
+//! autoscaling/v2 is the storage version. [`v1`] converts to and from it, and shares its
+//! validation.
 
 mod check;
 mod targets;
@@ -17,11 +16,11 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of autoscaling/v2 HorizontalPodAutoscalers.
+/// The strategy for autoscaling/v2 HorizontalPodAutoscalers.
 #[derive(Debug)]
 pub struct HorizontalPodAutoscaler;
 
-/// The share of the requested CPU that is aimed at if nothing is said.
+/// The default target CPU utilization.
 const CPU_PERCENT: i64 = 80;
 
 impl Strategy for HorizontalPodAutoscaler {
@@ -38,7 +37,7 @@ impl Strategy for HorizontalPodAutoscaler {
             up.default_to("stabilizationWindowSeconds", 0);
             up.default_to("selectPolicy", "Max");
             up.default_to("policies", json!([rule("Pods", 4), rule("Percent", 100)]));
-            // How long the highest recommendation holds is the controller's to say.
+            // The scale-down stabilization window is defaulted by the controller.
             let down = behavior.child("scaleDown");
             down.default_to("selectPolicy", "Max");
             down.default_to("policies", json!([rule("Percent", 100)]));
@@ -90,7 +89,7 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 }
 
-/// A share of the requested CPU as a target.
+/// A CPU utilization metric with this target.
 fn cpu_metric(percent: i64) -> Value {
     json!({"type": "Resource", "resource": {
         "name": "cpu",

@@ -1,6 +1,4 @@
-//! The column `Targets` of an autoscaler: what is measured, and what is aimed at.
-//!
-//! Owns: that text. Must not know: the other columns.
+//! The `Targets` column of a HorizontalPodAutoscaler.
 
 use serde_json::Value;
 
@@ -10,7 +8,7 @@ use super::super::show::{NONE, UNKNOWN};
 /// How many metrics are shown.
 const SHOWN: usize = 2;
 
-/// The first metrics, each with its present value and its target.
+/// Formats the first metrics, each with its current and target value.
 pub(super) fn text(metrics: &[Value], current: &[Value]) -> String {
     if metrics.is_empty() {
         return NONE.into();

@@ -1,6 +1,5 @@
-//! The form of autoscaling/v1: one target for the CPU, and everything else in annotations.
-//!
-//! Owns: the way from one form to the other. Must not know: any rule; those are the stored form's.
+//! Conversion between autoscaling/v2 and v1, which has a single CPU target and keeps everything
+//! else in annotations. Validation runs on the v2 form.
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -11,7 +10,7 @@ use super::{HorizontalPodAutoscaler, cpu_metric};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of autoscaling/v1 HorizontalPodAutoscalers.
+/// The strategy for autoscaling/v1 HorizontalPodAutoscalers.
 #[derive(Debug)]
 pub struct Older;
 
@@ -20,7 +19,7 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
-/// A field: where it is in v2, its name in v1, and what v1 shows if there is none.
+/// A field's path in v2, its name in v1, and its v1 value when unset.
 type Renamed = (&'static [&'static str], &'static str, &'static str);
 
 /// The fields of a metric's target, by its source.
@@ -71,7 +70,7 @@ const SOURCES: [(&str, &[Renamed]); 5] = [
     ),
 ];
 
-/// The fields of a metric's present value, by its source.
+/// The fields of a metric's current value, by its source.
 const CURRENT: [(&str, &[Renamed]); 5] = [
     (
         "object",
@@ -121,7 +120,6 @@ const CURRENT: [(&str, &[Renamed]); 5] = [
 
 type Table = [(&'static str, &'static [Renamed]); 5];
 
-/// Metrics in the form of v1.
 fn to_older(table: &Table, metrics: &[Value]) -> Value {
     let one = |metric: &Value| {
         let mut out = json!({"type": metric.text("type")});
@@ -142,7 +140,6 @@ fn to_older(table: &Table, metrics: &[Value]) -> Value {
     metrics.iter().map(one).collect()
 }
 
-/// Metrics in the form of v2.
 fn to_newer(table: &Table, metrics: &[Value]) -> Vec<Value> {
     let one = |metric: &Value| {
         let mut out = json!({"type": metric.text("type")});
@@ -162,7 +159,7 @@ fn to_newer(table: &Table, metrics: &[Value]) -> Vec<Value> {
     metrics.iter().map(one).collect()
 }
 
-/// Says which kind of target each metric has, which v1 leaves to its fields.
+/// Sets each target's `type`, which in v1 is implied by the fields that are set.
 fn name_targets(metrics: &mut [Value]) {
     for metric in metrics {
         for (source, _) in SOURCES {
@@ -186,14 +183,14 @@ fn name_targets(metrics: &mut [Value]) {
     }
 }
 
-/// The share of the CPU that a metric aims at, if it is the one that v1 has a field for.
+/// The target of a CPU utilization metric, the only kind that v1 has a field for.
 fn cpu_percent(metric: &Value) -> Option<i64> {
     let resource = metric.get_or_null("resource");
     let is_cpu = metric.text("type") == "Resource" && resource.text("name") == "cpu";
     resource["target"].int_opt("averageUtilization").filter(|_| is_cpu)
 }
 
-/// Makes the stored form the older one.
+/// Converts v2 to v1.
 pub fn from_stored(object: &mut Value) {
     let (spec, status) = (object.get_or_null("spec").clone(), object.get_or_null("status").clone());
     let (cpu, others): (Vec<_>, Vec<_>) =
@@ -239,7 +236,7 @@ pub fn from_stored(object: &mut Value) {
     object.put("apiVersion", "autoscaling/v1");
 }
 
-/// Makes the older form the stored one. Annotations that say nothing readable are dropped.
+/// Converts v1 to v2. Annotations that do not parse are dropped.
 pub fn to_stored(object: &mut Value) {
     let mut notes = take_notes(object);
     let mut noted = |key: &str| {
@@ -277,7 +274,6 @@ pub fn to_stored(object: &mut Value) {
     object.put("apiVersion", "autoscaling/v2");
 }
 
-/// The annotations, taken out of the object.
 fn take_notes(object: &mut Value) -> Map<String, Value> {
     let notes = object.child("metadata").get_mut("annotations").map(Value::take);
     match notes {
@@ -295,7 +291,7 @@ fn put_notes(object: &mut Value, notes: Map<String, Value>) {
     }
 }
 
-/// Fields by their JSON names instead of Go's, without those that are not set.
+/// Renames Go field names to JSON names, and drops unset fields.
 fn with_small_letters(value: Value) -> Value {
     match value {
         Value::Object(map) => {

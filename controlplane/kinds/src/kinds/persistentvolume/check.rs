@@ -1,7 +1,4 @@
-//! What is wrong with the spec of a PersistentVolume.
-//!
-//! Owns: the checks on the volume's source, capacity and place. Must not know: what an update may
-//! change.
+//! Validation of a PersistentVolume's spec: its source, capacity and node affinity.
 
 use serde_json::{Map, Value};
 
@@ -16,7 +13,7 @@ use crate::kinds::pod::volume_check::{driver_name, host_path, nfs, no_backsteps}
 
 const ONE_TYPE: &str = "may not specify more than 1 volume type";
 
-/// Each kind of volume in the order of Kubernetes' checks, with the text fields it must have.
+/// The volume sources in Kubernetes' validation order, each with its required string fields.
 const SOURCES: &[(&str, &[&str])] = &[
     ("hostPath", &[]),
     ("gcePersistentDisk", &["pdName"]),
@@ -42,7 +39,7 @@ const SOURCES: &[(&str, &[&str])] = &[
     ("csi", &[]),
 ];
 
-/// Kinds of volumes that are mounted with options.
+/// The volume sources that support mount options.
 const WITH_MOUNT_OPTIONS: &[&str] = &[
     "gcePersistentDisk",
     "awsElasticBlockStore",
@@ -59,7 +56,7 @@ const WITH_MOUNT_OPTIONS: &[&str] = &[
     "photonPersistentDisk",
 ];
 
-/// The part of a spec that says what the volume is.
+/// Extracts the `PersistentVolumeSource` from a spec.
 pub(super) fn source_of(spec: &Value) -> Value {
     let given = SOURCES.iter().filter(|(kind, _)| spec.has(kind));
     let source: Map<_, _> =
@@ -67,7 +64,6 @@ pub(super) fn source_of(spec: &Value) -> Value {
     source.into()
 }
 
-/// The whole spec.
 pub(super) fn spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let at = format!("{path}.accessModes");
@@ -104,7 +100,7 @@ pub(super) fn spec(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The spec of a volume that no PersistentVolume stands for.
+/// Validates an `inlineVolumeSpec`.
 pub(crate) fn inline_spec(inline: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
@@ -234,7 +230,7 @@ fn attributes_class(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Mount options in an annotation, for a volume that takes none.
+/// Rejects the mount options annotation on a source that supports none.
 pub(super) fn mount_options(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let notes = object.get_or_null("metadata").get_or_null("annotations");

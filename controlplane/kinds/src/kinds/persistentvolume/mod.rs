@@ -1,7 +1,6 @@
-//! PersistentVolumes: the rules of core/v1 PersistentVolume.
+//! Defaults, update validation and table rows for core/v1 PersistentVolume.
 //!
-//! Owns: defaults, what an update may change, the table row. Must not know: claims, or how a volume
-//! is mounted. The phase is the binder's; the time of its last change is stamped here.
+//! The volume controller sets the phase; its transition time is stamped here.
 
 mod check;
 
@@ -24,7 +23,7 @@ use crate::kind::Strategy;
 const MOUNT_OPTIONS_NOTE: &str = "volume.beta.kubernetes.io/mount-options";
 const LAST_CHANGE: &str = "lastPhaseTransitionTime";
 
-/// The rules of PersistentVolumes.
+/// The strategy for PersistentVolumes.
 #[derive(Debug)]
 pub struct PersistentVolume;
 
@@ -142,12 +141,11 @@ impl Strategy for PersistentVolume {
     }
 }
 
-/// What an update may not change.
 fn fixed(spec: &Value, before: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut source = check::source_of(spec);
     let old_source = check::source_of(before);
-    // The secret for growing a volume may be added later.
+    // The expansion secret may be added later.
     let secret = "controllerExpandSecretRef";
     let had_none = old_source.has("csi") && !old_source["csi"].has(secret);
     if let Some(csi) = source.child_if("csi").filter(|_| had_none) {
@@ -173,7 +171,7 @@ fn fixed(spec: &Value, before: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a node affinity is the old one, but for beta labels that got their stable names.
+/// Whether the node affinity is unchanged, apart from beta labels replaced by their GA names.
 fn same_nodes(new: &Value, old: &Value) -> bool {
     let mut old = old.clone();
     let terms = old.child("required").items_mut("nodeSelectorTerms");

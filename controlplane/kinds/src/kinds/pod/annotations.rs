@@ -17,7 +17,7 @@ pub(super) use crate::well_known::{APPARMOR, MIRROR, SECCOMP_CONTAINER, SECCOMP_
 
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 
-/// Checks the annotations of a pod or a template, which stand at `path`.
+/// Checks the annotations of a pod or a template at `path`.
 pub(super) fn validate(pod: &Value, path: &str) -> Vec<FieldError> {
     let spec = pod.get_or_null("spec");
     let containers = CONTAINER_LISTS.iter().flat_map(|list| spec.list(list));
@@ -70,7 +70,7 @@ fn seccomp(value: &str, path: &str) -> Vec<FieldError> {
     }
 }
 
-/// The field that says what an annotation's value says.
+/// Converts an annotation's value to the equivalent profile field.
 pub(super) fn profile_of(value: &str) -> Option<Value> {
     match value {
         "unconfined" => Some(json!({"type": "Unconfined"})),

@@ -1,8 +1,6 @@
-//! What is wrong with a pod or a pod template.
+//! Validation of pods and pod templates.
 //!
-//! Owns: the order of the checks on a `PodSpec`, and those of its plain fields. Must not know:
-//! admission. A newcomer's trap: errors come in Kubernetes' order, volumes and containers first,
-//! and a few rules hold for pods but not for templates.
+//! Checks run in Kubernetes' order, volumes and containers first. A few apply only to pods.
 
 use serde_json::Value;
 
@@ -14,7 +12,7 @@ use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
 
-/// Checks a new pod, `metadata` apart.
+/// Validates a new pod, except for `metadata`.
 pub(crate) fn new_pod(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = pod(object);
@@ -29,7 +27,7 @@ pub(crate) fn new_pod(object: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Checks a pod, new or changed, `metadata` apart.
+/// Validates a new or updated pod, except for `metadata`.
 pub(crate) fn pod(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = annotations::validate(object, "metadata.annotations");
@@ -157,7 +155,7 @@ fn plain_fields(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// A word that must be there and be one of several.
+/// Validates a required enum value.
 pub(crate) fn required_word(path: &str, word: &str, words: &[&str]) -> Vec<FieldError> {
     if word.is_empty() {
         return vec![FieldError::required(path, "")];

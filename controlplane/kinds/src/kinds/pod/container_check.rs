@@ -1,8 +1,7 @@
-//! What is wrong with containers.
+//! Validation of regular, init and ephemeral containers.
 //!
-//! Owns: the checks on regular, init and ephemeral containers. Must not know: volumes beyond their
-//! names and kinds. A newcomer's trap: names must be unique over all lists, host ports only among
-//! the regular containers, since init containers run one by one.
+//! Names must be unique across all three lists. Host ports conflict only among regular containers,
+//! since init containers run one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +13,10 @@ use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 
-/// The good volumes of a pod, by name.
+/// The valid volumes of a pod, by name.
 pub(super) type Volumes<'a> = BTreeMap<&'a str, &'a Value>;
 
-/// What the checks of one container need to know of its pod.
+/// The pod-level context for validating a container.
 struct Pod<'a> {
     volumes: &'a Volumes<'a>,
     claims: BTreeSet<&'a str>,
@@ -26,7 +25,7 @@ struct Pod<'a> {
     grace_seconds: Option<i64>,
 }
 
-/// All containers of a pod.
+/// Validates all containers of a pod.
 pub(super) fn containers(spec: &Value, volumes: &Volumes<'_>, path: &str) -> Vec<FieldError> {
     let pod = Pod {
         volumes,
@@ -280,7 +279,7 @@ fn host_port_conflicts(containers: &[Value], path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// One text field of all items of a list.
+/// Collects one string field from every item of a list.
 fn texts_of<'a>(owner: &'a Value, list: &str, field: &str) -> BTreeSet<&'a str> {
     owner.list(list).iter().map(|one| one.text(field)).collect()
 }

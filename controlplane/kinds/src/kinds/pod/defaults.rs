@@ -1,8 +1,7 @@
-//! Defaults of pods and pod templates.
+//! Defaulting of pods and pod templates.
 //!
-//! Owns: what Kubernetes fills into a `PodSpec` when it reads one. Must not know: what admission
-//! adds (service account volumes, tolerations, priority). A newcomer's trap: a Pod gets more than
-//! a template: requests from limits, host ports and service links are defaulted on pods only.
+//! Only Pods, not templates, get requests from limits, host ports and `enableServiceLinks`. Token
+//! volumes, tolerations and priority are added by admission.
 
 use std::sync::LazyLock;
 
@@ -13,7 +12,7 @@ use super::resources;
 use crate::kinds::look::{EditFields, Look};
 use crate::kinds::persistentvolumeclaim::default_claim_spec;
 
-/// Fills in what a Pod has beyond its template, then the spec.
+/// Applies the Pod-only defaults, then those of the spec.
 pub(crate) fn pod(object: &mut Value) {
     let spec = object.child("spec");
     for list in ["containers", "initContainers"] {
@@ -39,7 +38,7 @@ pub(crate) fn pod(object: &mut Value) {
     }
 }
 
-/// `podIP` is the first of `podIPs`, and decides if they differ.
+/// `podIP` is the first of `podIPs`, and wins if they differ.
 fn pod_ips(status: &mut Value) {
     let first = status.list("podIPs").first().map_or("", |one| one.text("ip")).to_owned();
     match status.text("podIP") {
@@ -52,7 +51,7 @@ fn pod_ips(status: &mut Value) {
     }
 }
 
-/// A request that is missing is the limit.
+/// Defaults each missing request to its limit.
 fn requests_from_limits(container: &mut Value) {
     let Some(limits) = container.get("resources").and_then(|all| all.get("limits")) else { return };
     let Some(limits) = limits.as_object().cloned() else { return };
@@ -170,8 +169,8 @@ fn http_get(handler: &mut Value) {
     }
 }
 
-/// `Always` for the tag `latest`, spoken or not; `IfNotPresent` for any other tag, a digest, or what is
-/// no image reference.
+/// `Always` for an explicit or implied `latest`; `IfNotPresent` for any other tag, a digest, or an
+/// invalid reference.
 fn default_pull_policy(image: &str) -> &'static str {
     let (name, digest) = image.split_once('@').map_or((image, false), |(name, _)| (name, true));
     let last = name.rsplit('/').next().unwrap_or(name);
@@ -265,7 +264,7 @@ pub(crate) fn plugin_volume(volume: &mut Value) {
     }
 }
 
-/// Completes a pod's own requests and limits from those of its containers.
+/// Defaults pod-level requests and limits from those of the containers.
 pub(crate) fn pod_level(spec: &mut Value) {
     if spec["resources"].size("limits") + spec["resources"].size("requests") == 0 {
         return;

@@ -1,8 +1,6 @@
-//! What is wrong with environment variables and with references to an object's own fields.
+//! Validation of `env`, `envFrom`, and the downward API's `fieldRef` and `resourceFieldRef`.
 //!
-//! Owns: the checks on `env`, `envFrom`, `fieldRef` and `resourceFieldRef`. Must not know: the
-//! values behind them. A newcomer's trap: which fields may be named differs between the
-//! environment and files.
+//! Environment variables and volume files may expose different sets of fields.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +13,7 @@ use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 
-/// Fields that an environment variable may show.
+/// The fields available to environment variables.
 const ENV_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -27,7 +25,7 @@ const ENV_FIELDS: &[&str] = &[
     "status.podIP",
     "status.podIPs",
 ];
-/// Fields that a file may show.
+/// The fields available to downward API volumes.
 pub(super) const FILE_FIELDS: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
@@ -35,7 +33,7 @@ pub(super) const FILE_FIELDS: &[&str] = &[
     "metadata.namespace",
     "metadata.uid",
 ];
-/// Fields that exist, but may not be shown everywhere.
+/// Fields that are recognised but not available everywhere.
 const OTHER_FIELDS: &[&str] =
     &["spec.restartPolicy", "spec.schedulerName", "status.phase", "spec.host"];
 const RESOURCES: &[&str] = &[
@@ -125,7 +123,7 @@ fn file_ref(of: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Files of variables must lie in an `emptyDir` of the pod.
+/// A `fileKeyRef` must refer to an `emptyDir` volume of the pod.
 pub(super) fn file_volumes(spec: &Value, path: &str) -> Vec<FieldError> {
     let volumes: BTreeMap<_, _> =
         spec.list("volumes").iter().map(|one| (one.text("name"), one)).collect();
@@ -181,7 +179,7 @@ pub(super) fn env_from(container: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// `metadata.labels['a']` in its parts.
+/// Splits `metadata.labels['a']` into field and subscript.
 fn subscripted(path: &str) -> Option<(&str, &str)> {
     let (head, rest) = path.split_once("['")?;
     Some((head, rest.strip_suffix("']")?)).filter(|(head, _)| !head.is_empty())

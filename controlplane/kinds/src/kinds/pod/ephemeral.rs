@@ -1,7 +1,5 @@
-//! Updates through `/ephemeralcontainers`: containers for looking into a pod that runs.
-//!
-//! Owns: what such an update may change. Must not know: what a container may be, which is checked with the
-//! rest of the spec.
+//! Updates through `/ephemeralcontainers`. The containers themselves are validated with the rest of
+//! the spec.
 
 use serde_json::Value;
 
@@ -16,7 +14,7 @@ use crate::update::only_new;
 const LIST: &str = "ephemeralContainers";
 const PATH: &str = "spec.ephemeralContainers";
 
-/// Prepares such an update: the list and nothing else.
+/// Discards every change except those to `ephemeralContainers`.
 pub fn prepare_ephemeral(object: &mut Value, old: &Value) {
     let wished = object.child("spec").clone();
     object.copy_field("spec", old);
@@ -37,7 +35,7 @@ fn has_no_container(pod: &Value) -> bool {
         && container.text("image") == "kijabi:built-in"
 }
 
-/// What is wrong with such an update.
+/// Validates an `/ephemeralcontainers` update.
 pub fn validate_ephemeral(object: &Value, old: &Value) -> Vec<FieldError> {
     if old.get_or_null("metadata").get_or_null("annotations").has(MIRROR) {
         let detail = "static pods do not support ephemeral containers";

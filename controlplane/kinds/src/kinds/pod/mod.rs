@@ -1,7 +1,4 @@
-//! Pods.
-//!
-//! Owns: the rules of core/v1 Pod. Must not know: admission, scheduling, the node agent. A
-//! newcomer's trap: most of a pod's spec may never change, and the refusal shows a diff.
+//! The strategy for core/v1 Pod.
 
 mod annotations;
 mod certificate_check;
@@ -42,7 +39,7 @@ pub(crate) use update_check::copy_node_affinity;
 /// The lists of containers in a spec, in the order in which they start.
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-/// Every container of a spec that stands at `path`, with its own path.
+/// Every container of the spec at `path`, with its own path.
 fn all_containers<'a>(spec: &'a Value, path: &'a str) -> impl Iterator<Item = (&'a Value, String)> {
     CONTAINER_LISTS.into_iter().flat_map(move |list| {
         spec.list(list)
@@ -52,7 +49,7 @@ fn all_containers<'a>(spec: &'a Value, path: &'a str) -> impl Iterator<Item = (&
     })
 }
 
-/// The rules of Pods.
+/// The strategy for Pods.
 #[derive(Debug)]
 pub struct Pod;
 
@@ -160,7 +157,7 @@ impl Strategy for Pod {
         table::row_conditions(object)
     }
 
-    /// A pod that was never scheduled, or has ended, goes at once.
+    /// An unscheduled or terminated pod is deleted immediately.
     fn grace_period_seconds(&self, object: &Value, asked: Option<i64>) -> Option<i64> {
         let (spec, status) = (object.get_or_null("spec"), object.get_or_null("status"));
         let own = spec.int_opt("terminationGracePeriodSeconds").unwrap_or(0);

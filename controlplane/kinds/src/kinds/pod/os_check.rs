@@ -11,7 +11,7 @@ use crate::kinds::check;
 use crate::kinds::look::Look;
 
 const LINUX_OF_SPEC: &[&str] = &["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
-/// Of the security context of a pod or a container.
+/// The Linux-only fields of a pod's or container's security context.
 const LINUX_OF_CONTEXT: &[&str] = &[
     "appArmorProfile",
     "seLinuxOptions",
@@ -62,7 +62,7 @@ pub(super) fn os(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The `windowsOptions` of a security context that stands at `path`.
+/// The `windowsOptions` of the security context at `path`.
 pub(super) fn windows_options(context: &Value, path: &str) -> Vec<FieldError> {
     let options = &context["windowsOptions"];
     let at = |field: &str| format!("{path}.windowsOptions.{field}");
@@ -89,7 +89,7 @@ pub(super) fn windows_options(context: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// What is wrong with `user` or `domain\user`.
+/// Validates `user` or `domain\user`.
 fn user_name(name: &str) -> Option<&'static str> {
     let (domain, user) =
         name.split_once('\\').map_or((None, name), |(domain, user)| (Some(domain), user));

@@ -1,7 +1,5 @@
-//! What is wrong with the fields that say where a pod may run.
-//!
-//! Owns: the checks on affinity, tolerations, topology spread and scheduling gates. Must not know:
-//! nodes. A newcomer's trap: an empty toleration key needs the operator `Exists`.
+//! Validation of a pod's scheduling fields: affinity, tolerations, topology spread constraints and
+//! scheduling gates.
 
 use std::collections::BTreeMap;
 

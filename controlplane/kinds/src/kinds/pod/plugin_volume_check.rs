@@ -15,7 +15,7 @@ static ISCSI_NAME: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("a constant pattern compiles")
 });
 
-/// Checks the source of one `kind`, which stands at `path`.
+/// Validates the volume source of type `kind` at `path`.
 pub(crate) fn plugin_source(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = match kind {
         "iscsi" => iscsi(source, path),

@@ -1,7 +1,5 @@
-//! What is wrong with probes and lifecycle hooks.
-//!
-//! Owns: the checks on handlers and thresholds. Must not know: how a probe is run. A newcomer's
-//! trap: only readiness probes may ask for more than one success.
+//! Validation of probes and lifecycle hooks. Only a readiness probe may have a `successThreshold`
+//! above 1.
 
 use serde_json::Value;
 

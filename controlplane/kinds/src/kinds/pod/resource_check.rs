@@ -1,8 +1,7 @@
-//! What is wrong with limits and requests.
+//! Validation of resource names, requests and limits.
 //!
-//! Owns: which resource names and amounts are allowed. Must not know: how much a node has. A
-//! newcomer's trap: extended resources (`example.com/gpu`) and huge pages cannot be overcommitted,
-//! so their request must equal their limit.
+//! Extended resources (`example.com/gpu`) and huge pages cannot be overcommitted, so their request
+//! must equal their limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +87,7 @@ pub(crate) fn container_resource(path: &str, name: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a quota may limit a resource of Kubernetes' own by this name.
+/// Whether this is a standard resource name for quotas.
 pub(crate) fn is_standard_quota(name: &str) -> bool {
     STANDARD.contains(&name) || is_huge_page(name.strip_prefix("requests.").unwrap_or(name))
 }
@@ -107,7 +106,7 @@ pub(crate) fn quota_resource(path: &str, name: &str) -> Vec<FieldError> {
     errors
 }
 
-/// An amount of a resource: not negative, and whole where parts make no sense.
+/// A quantity must be non-negative, and an integer for countable resources.
 pub(crate) fn quantity_of(path: &str, name: &str, value: &Value) -> Vec<FieldError> {
     let Some(amount) = amount(value) else { return Vec::new() };
     let mut errors = Vec::new();
@@ -213,7 +212,7 @@ fn against_limit(resources: &Value, name: &str, value: &Value, path: &str) -> Ve
     Vec::new()
 }
 
-/// The `resources` of a whole pod.
+/// Validates pod-level `resources`.
 pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
     if !spec.has("resources") {
         return Vec::new();
@@ -264,7 +263,7 @@ fn pod_resource(path: &str, name: &str) -> Vec<FieldError> {
     check::one_of(path, name, &["cpu", "hugepages-", "memory"])
 }
 
-/// The name of any resource: one of Kubernetes' own, or one with a domain.
+/// A resource name must be standard or have a domain prefix.
 pub(crate) fn resource_name(path: &str, name: &str) -> Vec<FieldError> {
     let mut errors = check::qualified_name(path, name);
     if errors.is_empty() && !name.contains('/') && !is_standard_quota(name) {

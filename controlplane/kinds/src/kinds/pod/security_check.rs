@@ -1,8 +1,6 @@
-//! What is wrong with a security context.
+//! Validation of pod and container security contexts.
 //!
-//! Owns: the checks on the security contexts of pods and containers, and on what a pod shares with
-//! its node. Must not know: policies of a namespace. A newcomer's trap: host namespaces stand
-//! beside `securityContext` in the published form, and are checked here all the same.
+//! Host namespaces are checked here too: the internal type has them in the security context.
 
 use serde_json::Value;
 
@@ -30,7 +28,7 @@ fn word(owner: &Value, field: &str, path: &str, words: &[&str]) -> Vec<FieldErro
     }
 }
 
-/// What a pod shares with its node, and its security context.
+/// Validates a pod's security context and host namespaces.
 pub(super) fn pod(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError> {
     let context = spec.get_or_null("securityContext");
     let path = format!("{spec_path}.securityContext");
@@ -60,7 +58,7 @@ pub(super) fn pod(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError
     errors
 }
 
-/// Ports of a pod on the host's network: they are the host's ports.
+/// With `hostNetwork`, host ports must equal container ports.
 fn host_ports(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, container) in spec.list("containers").iter().enumerate() {
@@ -76,7 +74,7 @@ fn host_ports(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError> {
     errors
 }
 
-/// A pod with users of its own may not share the host's namespaces.
+/// A pod with `hostUsers: false` may not share the host's namespaces.
 pub(super) fn host_users(spec: &Value, path: &str) -> Vec<FieldError> {
     if !spec.has("hostUsers") || spec.flag("hostUsers") {
         return Vec::new();

@@ -1,8 +1,7 @@
-//! The table row of a pod: what `kubectl get pods` shows.
+//! The row that `kubectl get pods` shows, computed from container statuses as in Kubernetes.
 //!
-//! Owns: READY, STATUS and RESTARTS, worked out from container statuses as Kubernetes does it.
-//! Must not know: how a status comes about. A newcomer's trap: STATUS is not the phase; the last
-//! container that has something to say wins, and init containers speak before all others.
+//! STATUS is not the phase: a container's waiting or termination reason overrides it, and init
+//! containers take precedence over the others.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +11,7 @@ use serde_json::{Value, json};
 use crate::kinds::look::Look;
 use crate::kinds::show;
 
-/// What the containers of a pod add up to.
+/// The READY, STATUS and RESTARTS of a pod.
 #[derive(Debug)]
 struct Tally {
     total: usize,
@@ -50,7 +49,7 @@ pub(crate) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// The conditions of a pod's row: that it ran to its end.
+/// The row's conditions, which mark a completed pod.
 pub(crate) fn row_conditions(pod: &Value) -> Vec<Value> {
     let message = match pod.get_or_null("status").text("phase") {
         "Succeeded" => "The pod has completed successfully.",
@@ -77,7 +76,7 @@ fn is_true(status: &Value, condition: &str) -> bool {
         .any(|one| one.text("type") == condition && one.text("status") == "True")
 }
 
-/// Whether an init container runs on beside the others.
+/// Whether an init container is restartable.
 fn runs_on(container: &Value) -> bool {
     container.text("restartPolicy") == "Always"
 }
@@ -114,8 +113,8 @@ fn tally(pod: &Value) -> Tally {
     tally
 }
 
-/// Counts the init containers. Answers with the restarts of those that run on when the pod is
-/// past initializing, and with nothing when an init container has the word.
+/// Adds the init containers. Returns the sidecars' restarts once the pod is initialized, and `None`
+/// while an init container determines the status.
 fn add_init_containers(
     tally: &mut Tally,
     inits: &[Value],
@@ -176,7 +175,7 @@ fn add_containers(tally: &mut Tally, status: &Value) {
     }
 }
 
-/// When the container's run before this one ended.
+/// When the container's previous instance terminated.
 fn last_end(status: &Value) -> Option<Timestamp> {
     let ended = status.get_or_null("lastState").get_or_null("terminated");
     show::parse_time(ended.get_or_null("finishedAt"))

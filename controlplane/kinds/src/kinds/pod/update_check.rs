@@ -1,8 +1,7 @@
-//! What an update of a pod may not change.
+//! Validation of pod updates, which may change only a few fields of the spec.
 //!
-//! Owns: which fields of a pod are open to change and how. Must not know: resizing and ephemeral
-//! containers, which have paths of their own. A newcomer's trap: the refusal shows a diff of
-//! Kubernetes' internal form of the spec, so it is made from that form.
+//! As in Kubernetes, the error shows a diff of the internal type. Resizes and ephemeral containers
+//! have their own subresources.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +19,7 @@ const OPEN_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].im
 /// Longest spec whose change is shown as a diff.
 const DIFF_LINES_MAX: usize = 20_000;
 
-/// Checks an update of the pod itself, `metadata` apart.
+/// Validates an update of the main resource, except for `metadata`.
 pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
     let mut errors = super::check::pod(object);
@@ -72,7 +71,7 @@ fn diff(before: &Value, after: &Value) -> String {
     golang::unified(&before, &after)
 }
 
-/// A deadline may be set, or come earlier. `Err` ends the checks.
+/// The deadline may be set or shortened. `Err` ends the validation.
 fn active_deadline(spec: &Value, before: &Value) -> Result<Option<FieldError>, FieldError> {
     let path = "spec.activeDeadlineSeconds";
     let (new, old) =
@@ -123,7 +122,7 @@ fn only_fewer_gates(spec: &Value, before: &Value) -> Vec<FieldError> {
         .collect()
 }
 
-/// The new spec with the old one's values of every field that may change.
+/// The new spec with every mutable field reset to its old value.
 fn with_open_fields_of(spec: &Value, before: &Value) -> Value {
     let mut munged = spec.clone();
     for list in ["containers", "initContainers"] {
@@ -150,7 +149,7 @@ pub(crate) fn copy_node_affinity(spec: &mut Value, other: &Value) {
     }
 }
 
-/// A gated pod may be narrowed to fewer nodes.
+/// A gated pod's node selection may only be narrowed.
 fn only_narrower(spec: &Value, before: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let selector = &spec["nodeSelector"];

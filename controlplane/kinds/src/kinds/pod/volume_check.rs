@@ -1,7 +1,6 @@
-//! What is wrong with the volumes of a pod.
+//! Validation of a pod's volumes.
 //!
-//! Owns: the checks on volume sources. Must not know: whether what they name exists. A newcomer's
-//! trap: a volume with an error does not count as one, so its mounts are "not found" as well.
+//! An invalid volume counts as undefined, so its mounts are also reported as "not found".
 
 use serde_json::Value;
 
@@ -16,7 +15,7 @@ use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::claim_spec;
 use crate::objectmeta::annotation_errors;
 
-/// Every kind of volume in the order of Kubernetes' checks, with the text fields it must have.
+/// The volume sources in Kubernetes' validation order, each with its required string fields.
 const SOURCES: &[(&str, &[&str])] = &[
     ("emptyDir", &[]),
     ("hostPath", &[]),
@@ -62,7 +61,7 @@ const HOST_PATH_TYPES: &[&str] = &[
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 const ONE_TYPE: &str = "may not specify more than 1 volume type";
 
-/// The good volumes, and what is wrong with the others.
+/// Returns the valid volumes and the errors of the others.
 pub(super) fn volumes<'a>(spec: &'a Value, path: &str) -> (Volumes<'a>, Vec<FieldError>) {
     let mut good = Volumes::new();
     let mut errors = Vec::new();
@@ -96,7 +95,7 @@ fn source(volume: &Value, path: &str) -> Vec<FieldError> {
         }
         let path = format!("{path}.{kind}");
         if found {
-            // Kubernetes spells these two so in this error.
+            // Kubernetes has these two spellings in this error.
             let path = path.replace(".cephfs", ".cephFS").replace(".downwardAPI", ".downwarAPI");
             errors.push(FieldError::forbidden(path, ONE_TYPE));
             continue;
@@ -153,7 +152,6 @@ fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
     }
 }
 
-/// A volume from an NFS server.
 pub(crate) fn nfs(source: &Value, path: &str) -> Vec<FieldError> {
     let missing = ["server", "path"].into_iter().filter(|field| source.text(field).is_empty());
     let mut errors: Vec<_> =
@@ -165,7 +163,6 @@ pub(crate) fn nfs(source: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// A path of the node.
 pub(crate) fn host_path(source: &Value, path: &str) -> Vec<FieldError> {
     let place = source.text("path");
     if place.is_empty() {
@@ -251,7 +248,8 @@ fn projected(source: &Value, path: &str) -> Vec<FieldError> {
             }
             let own = certificate_check::FILES.into_iter().chain(["path"]).map(|it| one.text(it));
             let items = one.list("items").iter().map(|item| item.text("path"));
-            // Differs from Kubernetes: where a token may take the path of another file, and hide it.
+            // Differs from Kubernetes: there a token may reuse the path of another file, and hide
+            // it.
             for place in items.chain(own).filter(|place| !place.is_empty()) {
                 if !taken.insert(place) {
                     let shown =
@@ -400,7 +398,7 @@ pub(super) fn no_tokens(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// A path that does not step back.
+/// A path must not contain `..`.
 pub(crate) fn no_backsteps(path: &str, value: &str) -> Vec<FieldError> {
     if value.split('/').any(|part| part == "..") {
         return vec![check::invalid(path, value, "must not contain '..'")];
@@ -408,7 +406,7 @@ pub(crate) fn no_backsteps(path: &str, value: &str) -> Vec<FieldError> {
     Vec::new()
 }
 
-/// A relative path that stays below where it starts. An empty one is fine.
+/// A path must be relative and free of `..`. It may be empty.
 pub(super) fn descending_path(path: &str, value: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if value.starts_with('/') {
@@ -418,7 +416,7 @@ pub(super) fn descending_path(path: &str, value: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The same for a file of a volume, whose name may not look like the volume's own.
+/// A descending path that also does not start with `..`, a prefix reserved by the volume.
 pub(super) fn local_path(path: &str, value: &str) -> Vec<FieldError> {
     let mut errors = descending_path(path, value);
     if value.starts_with("..") && !value.starts_with("../") {

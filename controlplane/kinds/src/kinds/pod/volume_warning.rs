@@ -1,4 +1,5 @@
-//! Warnings about a pod's volumes: plugins that are gone, and files that would overwrite each other.
+//! Warnings about a pod's volumes: deprecated or removed plugins, and files that would overwrite
+//! each other.
 
 use serde_json::Value;
 
@@ -47,7 +48,7 @@ pub(super) fn volumes(spec: &Value, path: &str) -> Vec<String> {
     all
 }
 
-/// What a volume or a part of a projected one is called, and the paths of its files.
+/// The description of a volume or projected source, and the paths of its files.
 fn files_of(source: &Value) -> Option<(String, Vec<&str>)> {
     if let Some(token) = source.get("serviceAccountToken") {
         return Some(("ServiceAccountToken".to_owned(), vec![token.text("path")]));

@@ -1,7 +1,7 @@
-//! What a pod or template is warned about: it is taken, but likely not meant.
+//! `Warning` headers for pods and templates that are valid but probably mistaken.
 //!
-//! Owns: the texts of `Warning` headers. Must not know: errors. A newcomer's trap: a later variable
-//! of the same name hides the earlier one, and `kubectl apply` drops one of them.
+//! For example, a duplicate environment variable hides the earlier one, and `kubectl apply` drops
+//! one of the two.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ const NULL_SELECTOR: &str = "labelSelector: a null labelSelector results in matc
 /// How many ports or paths are compared with each other.
 pub(super) const COMPARED_MAX: usize = 128;
 
-/// Labels that have newer names: the old one, since when it is old, the new one.
+/// Deprecated node labels: the key, the version that deprecated it, and its replacement.
 pub(crate) const OLD_LABELS: &[(&str, &str, &str)] = &[
     ("beta.kubernetes.io/arch", "v1.14", "kubernetes.io/arch"),
     ("beta.kubernetes.io/os", "v1.14", "kubernetes.io/os"),
@@ -50,7 +50,7 @@ pub(crate) fn with_template(object: &Value, old: Option<&Value>) -> Vec<String> 
     all
 }
 
-/// The warning about a name that the names of pods are made of.
+/// Warns about a workload name that is unsuitable for its pods' names.
 pub(crate) fn name_of_workload(object: &Value) -> Vec<String> {
     dns_label_is_better(object, "Pod names and hostnames")
 }
@@ -118,7 +118,7 @@ pub(super) fn apparmor_annotations(pod: &Value, prefix: &str) -> Vec<String> {
         .collect()
 }
 
-/// Why a label should not be used, if it has a newer name.
+/// The deprecation message for a label, if it has one.
 fn old_label(key: &str) -> Option<String> {
     let (_, since, new) = OLD_LABELS.iter().find(|(old, ..)| *old == key)?;
     Some(format!("deprecated since {since}; use \"{new}\" instead"))
@@ -209,7 +209,7 @@ fn node_selector_term(term: &Value, path: &str) -> Vec<String> {
     all
 }
 
-/// The warnings about amounts of bytes that are not whole, in a `resources` field at `path`.
+/// Warns about fractional byte quantities in the `resources` at `path`.
 pub(super) fn fractional_bytes(resources: &Value, path: &str, names: &[&str]) -> Vec<String> {
     let mut all = Vec::new();
     for name in names {
@@ -240,7 +240,7 @@ fn of_container(container: &Value, path: &str) -> Vec<String> {
     all
 }
 
-/// Ports of one pod that are in each other's way, in the same container or in two.
+/// Warns about duplicate or overlapping ports, within or across containers.
 fn of_ports(ports: &[(String, &Value)]) -> Vec<String> {
     let (mut all, mut names) = (Vec::new(), BTreeMap::new());
     for (index, (path, port)) in ports.iter().enumerate() {

@@ -14,7 +14,7 @@ use super::{check, show};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The shortest life of a certificate.
+/// The minimum lifetime of a certificate.
 pub(super) const SECONDS_MIN: i64 = 3_600;
 const DAY_SECONDS: i64 = 86_400;
 const UID_BYTES_MAX: usize = 128;
@@ -103,7 +103,7 @@ impl Strategy for PodCertificateRequest {
     }
 }
 
-/// The longest life of a signer's certificates.
+/// The maximum lifetime of a signer's certificates.
 pub(super) fn seconds_max(signer: &str) -> i64 {
     let domain = signer.split('/').next().unwrap_or_default();
     if domain == "kubernetes.io" || domain.ends_with(".kubernetes.io") {
@@ -113,7 +113,7 @@ pub(super) fn seconds_max(signer: &str) -> i64 {
     }
 }
 
-/// What a pod tells its signer: annotations whose keys have a domain.
+/// Validates the annotations for the signer, whose keys need a domain prefix.
 pub(super) fn user_annotations(path: &str, all: &[(&str, &Value)]) -> Vec<FieldError> {
     let (mut errors, mut bytes) = (Vec::new(), 0);
     for (key, value) in all {
@@ -135,7 +135,7 @@ pub(super) fn user_annotations(path: &str, all: &[(&str, &Value)]) -> Vec<FieldE
     errors
 }
 
-/// The public key of a request that proves the possession of a key that is strong enough.
+/// Verifies the proof of possession and the key's strength, and returns the public key.
 fn requested_key(spec: &Value) -> Result<Vec<u8>, FieldError> {
     const PATH: &str = "spec.stubPKCS10Request";
     let der = STANDARD.decode(spec.text("stubPKCS10Request")).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! The status of a PodCertificateRequest, which is written once. The signer's right and the distance of
-//! `notBefore` from the present are checked in admission.
+//! Validation of a PodCertificateRequest's write-once status. Admission checks the signer's
+//! permission, and that `notBefore` is close to the current time.
 
 use kijabi_credentials::pod_certificate::{Block, Certificate, blocks};
 use serde_json::Value;
@@ -12,7 +12,7 @@ use crate::kinds::{check, conditions, show};
 const VERDICTS: [&str; 3] = ["Issued", "Denied", "Failed"];
 const CHAIN: &str = "status.certificateChain";
 const CHAIN_BYTES_MAX: usize = 100 * 1024;
-/// Between either end of a certificate's life and the start of its renewal.
+/// The minimum distance of `beginRefreshAt` from either end of the validity period.
 const MARGIN_SECONDS: i64 = 600;
 
 pub(super) fn verdict(status: &Value) -> Option<&'static str> {

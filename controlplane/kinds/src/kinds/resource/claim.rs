@@ -15,11 +15,11 @@ use crate::objectmeta::{annotation_errors, label_errors};
 
 const SUBREQUESTS_MAX: usize = 8;
 
-/// The rules of ResourceClaims.
+/// The strategy for ResourceClaims.
 #[derive(Debug)]
 pub(crate) struct ResourceClaim;
 
-/// The rules of ResourceClaimTemplates.
+/// The strategy for ResourceClaimTemplates.
 #[derive(Debug)]
 pub(crate) struct ResourceClaimTemplate;
 

@@ -1,9 +1,5 @@
-//! The kinds of dynamic resource allocation, `resource.k8s.io/v1` (KEP-4381).
-//!
-//! Owns: DeviceClass and the checks that all four kinds share.
-//!
-//! Differs from Kubernetes: the fields for consumable capacity, binding conditions and extended
-//! resources are dropped, as with their feature gates off.
+//! Dynamic resource allocation, `resource.k8s.io/v1` (KEP-4381): the strategy for DeviceClass, and
+//! the validation that the group's kinds share.
 
 mod capacity;
 pub(crate) mod claim;
@@ -33,7 +29,7 @@ const TAINTS_MAX: usize = 16;
 const BINDING_CONDITIONS_MAX: usize = 4;
 const TAINT_EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 
-/// The rules of DeviceClasses.
+/// The strategy for DeviceClasses.
 #[derive(Debug)]
 pub(crate) struct DeviceClass;
 
@@ -166,7 +162,7 @@ fn pool_name(name: &str, path: &str) -> Vec<FieldError> {
     too_long.into_iter().chain(parts.flat_map(|part| check::dns_subdomain(path, part))).collect()
 }
 
-/// A field that must have one of some values.
+/// Validates a required enum value.
 fn required_word(owner: &Value, path: &str, field: &str, words: &[&str]) -> Vec<FieldError> {
     match owner.text(field) {
         "" => check::required(path, owner, &[field]),
@@ -188,7 +184,7 @@ fn taint(taint: &Value, path: &str) -> Vec<FieldError> {
     .concat()
 }
 
-/// The conditions that a device, or its allocation, waits for and fails with.
+/// Validates the binding conditions and failure conditions of a device or allocation result.
 fn binding_conditions(owner: &Value, path: &str) -> Vec<FieldError> {
     let (good, bad, mut errors) = ("bindingConditions", "bindingFailureConditions", Vec::new());
     for (field, other) in [(good, bad), (bad, good)] {

@@ -22,7 +22,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 64;
 const PER_DEVICE: &str = "perDeviceNodeSelection";
 const NODE_FIELDS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
 
-/// The rules of ResourceSlices.
+/// The strategy for ResourceSlices.
 #[derive(Debug)]
 pub(crate) struct ResourceSlice;
 

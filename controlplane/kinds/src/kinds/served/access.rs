@@ -1,12 +1,10 @@
-//! The entries of certificates, roles, and questions about users.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds for authentication, authorization, RBAC and certificates.
 
 use super::{COMMON, CREATE, STATUS_VERBS, status, subresource};
 use crate::kind::Kind;
 use crate::kinds::{self, table};
 
-// Reviews are questions: like bindings, they are created and not kept.
+// Like Bindings, reviews are created but never stored.
 pub(super) const SELF_SUBJECT_REVIEW: Kind = Kind {
     group: "authentication.k8s.io",
     kind: "SelfSubjectReview",

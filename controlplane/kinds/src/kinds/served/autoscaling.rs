@@ -1,6 +1,4 @@
-//! The entries of `autoscaling` and `metrics.k8s.io`.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds of `autoscaling` and `metrics.k8s.io`.
 
 use super::{COMMON, status};
 use crate::kind::Kind;
@@ -29,7 +27,7 @@ pub(super) const OLDER_AUTOSCALER: Kind = Kind {
     ..AUTOSCALER
 };
 
-/// Figures are measured and never stored.
+/// Metrics are computed on request and never stored.
 pub(super) const NODE_METRICS: Kind = Kind {
     group: "metrics.k8s.io",
     version: "v1beta1",

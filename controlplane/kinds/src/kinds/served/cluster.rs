@@ -1,6 +1,5 @@
-//! The entries of nodes, endpoints, leases, classes and events.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds for cluster infrastructure: events, leases, classes, flow control, endpoint
+//! slices and Service addresses.
 
 use super::{COMMON, status};
 use crate::kind::Kind;

@@ -1,6 +1,4 @@
-//! The entries of the core group, `v1`.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds of the core group, `v1`.
 
 use super::{COMMON, CONNECT, CREATE, PROXY, SCALE, STATUS_VERBS, status, subresource};
 use crate::kind::Kind;

@@ -1,6 +1,4 @@
-//! The entries of what extends the API: definitions, other servers, admission.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds that extend the API: CRDs, APIServices, and admission webhooks and policies.
 
 use super::{COMMON, status};
 use crate::kind::Kind;

@@ -1,7 +1,6 @@
-//! The table of the kinds that are served.
+//! The table of built-in kinds, in Kubernetes' discovery order.
 //!
-//! Owns: the order, group by group as Kubernetes' discovery has it, which is what `kubectl api-resources`
-//! shows. The entries stand in a file for each family of groups.
+//! A new kind needs an entry here and a module with its strategy.
 
 mod access;
 mod autoscaling;
@@ -18,9 +17,9 @@ use crate::kind::{Kind, Subresource};
 
 pub(super) const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-/// What can be asked of a subresource that is a connection.
+/// The verbs of a connect subresource.
 pub(super) const CONNECT: &[&str] = &["create", "get"];
-/// The same for one to another server.
+/// The verbs of a proxy subresource.
 pub(super) const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
 pub(super) const CREATE: &[&str] = &["create"];
 pub(super) const STATUS_VERBS: &[&str] = &["get", "patch", "update"];

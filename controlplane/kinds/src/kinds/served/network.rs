@@ -1,6 +1,4 @@
-//! The entries of what says who reaches whom, from inside and from outside.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds for ingress and network policy.
 
 use super::{COMMON, status};
 use crate::kind::Kind;

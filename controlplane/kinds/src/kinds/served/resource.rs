@@ -1,4 +1,4 @@
-//! The entries of `resource.k8s.io`: dynamic resource allocation.
+//! The served kinds of `resource.k8s.io`: dynamic resource allocation.
 
 use super::{COMMON, status};
 use crate::kind::Kind;

@@ -1,6 +1,4 @@
-//! The entries of volumes, their claims and classes.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds for storage: volumes, claims, classes and CSI.
 
 use super::{COMMON, status};
 use crate::kind::Kind;

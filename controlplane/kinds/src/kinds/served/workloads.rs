@@ -1,6 +1,4 @@
-//! The entries of `apps`, `batch` and `policy`.
-//!
-//! Owns: what the server must know of these kinds. Their order is in `mod.rs`.
+//! The served kinds of `apps`, `batch` and `policy`.
 
 use super::{COMMON, SCALE, status};
 use crate::kind::Kind;

@@ -1,8 +1,4 @@
-//! What is wrong with a Service.
-//!
-//! Owns: the checks on a Service's fields and on what an update may change. Must not know: which
-//! addresses and ports are free. A newcomer's trap: errors come in Kubernetes' order, which is
-//! neither the order of the fields nor of the types.
+//! Validation of Services. Checks run in Kubernetes' order, which is not that of the fields.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +9,12 @@ use crate::field::FieldError;
 use crate::kinds::look::Look;
 use crate::kinds::{check, golang};
 
-// Differs from Kubernetes: which no longer refuses this port. Load balancers here use the nodes' addresses.
+// Differs from Kubernetes: it no longer refuses this port. Load balancers here use the nodes'
+// addresses.
 const KUBELET_PORT: i64 = 10250;
 const CLIENT_IP_SECONDS_MAX: i64 = 86400;
 
-/// Checks a whole Service, `metadata` apart.
+/// Validates a Service, except for `metadata`.
 pub(super) fn service(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let kind = spec.text("type");

@@ -1,7 +1,9 @@
-//! The IP families of a Service. `cluster` are those of the ranges of Services, the primary one first.
+//! Defaulting and validation of a Service's IP families. `cluster` lists the families of the
+//! Service CIDRs, primary first.
 //!
-//! Kubernetes settles them before it validates the rest, in stages that each end the request, so these
-//! errors come alone. Families are filled in only where they would be: an error shows what was sent.
+//! Kubernetes does this before other validation, in stages that each fail the request, so these
+//! errors come alone. Families are defaulted only where it would, so that errors show what was
+//! sent.
 
 use serde_json::Value;
 
@@ -11,7 +13,7 @@ use crate::kinds::check;
 use crate::kinds::look::{EditFields, Look, Repeats};
 
 const POLICY: &str = "ipFamilyPolicy";
-/// The two lists, and what errors call an item and several.
+/// The two list fields, with the singular and plural that errors use.
 const LISTS: [(&str, &str, &str); 2] =
     [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")];
 
@@ -57,7 +59,7 @@ pub(super) fn default(spec: &mut Value, before: &Value, cluster: &[&str]) {
     spec.put("ipFamilies", families);
 }
 
-/// A Service that prefers both families keeps what it has when the cluster gains or loses one.
+/// A `PreferDualStack` Service keeps its families when the cluster gains or loses one.
 fn stays(spec: &Value, before: &Value) -> bool {
     let is_same = |field: &str| spec[field] == before[field];
     spec.text(POLICY) == "PreferDualStack"

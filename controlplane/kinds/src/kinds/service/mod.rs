@@ -1,8 +1,8 @@
-//! Services.
+//! The strategy for core/v1 Service. It says which cluster IPs and node ports are needed; the API
+//! server allocates them.
 //!
-//! Owns: defaults, what an update carries over, and the row of core/v1 Service. Must not know: how
-//! addresses and node ports are handed out; it only says who needs them. A newcomer's trap:
-//! `clusterIP` is the first of `clusterIPs`; a client may set either, and both must agree after.
+//! A client may set either `clusterIP` or `clusterIPs`; afterwards the former is the latter's
+//! first.
 
 mod check;
 mod families;
@@ -19,12 +19,12 @@ use super::show::{self, NONE, or};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Services in a cluster with IPv4 alone.
+/// The strategy for Services in an IPv4-only cluster.
 #[derive(Debug)]
 pub struct Service;
 
-/// The rules that prepare and validate a Service in a cluster with these IP families, the primary
-/// one first. All other rules are those of [`Service`].
+/// Prepares and validates Services in a cluster with these IP families, primary first. For
+/// everything else, use [`Service`].
 #[derive(Clone, Debug)]
 pub struct WithFamilies(pub Cow<'static, [&'static str]>);
 
@@ -92,7 +92,7 @@ impl Strategy for Service {
 
     fn prepare_status_update(&self, object: &mut Value, old: &Value) {
         object.copy_field("spec", old);
-        // Differs from Kubernetes: which stores null. Clients generated from the schema, the agent
+        // Differs from Kubernetes: it stores null. Clients generated from the schema, the agent
         // among them, could then decode no list of Services.
         for condition in object.child("status").items_mut("conditions") {
             condition.default_text("lastTransitionTime", "1970-01-01T00:00:00Z");
@@ -238,7 +238,6 @@ pub fn needs_health_check_port(spec: &Value) -> bool {
     spec.text("type") == "LoadBalancer" && spec.text("externalTrafficPolicy") == "Local"
 }
 
-/// Whether the service has no cluster IP by its own wish.
 pub(crate) fn is_headless(spec: &Value) -> bool {
     spec.list("clusterIPs").len() == 1 && spec["clusterIPs"][0] == "None"
 }
@@ -251,7 +250,7 @@ pub(crate) fn is_externally_accessible(spec: &Value) -> bool {
     }
 }
 
-/// What was set through one of `clusterIP` and `clusterIPs` is carried to the other.
+/// Propagates a change of `clusterIP` to `clusterIPs`, or the reverse.
 fn agree_on_cluster_ip(spec: &mut Value, before: &Value) {
     let same_ip = spec.text("clusterIP") == before.text("clusterIP");
     let same_ips = spec.list("clusterIPs") == before.list("clusterIPs");
@@ -272,7 +271,7 @@ fn agree_on_cluster_ip(spec: &mut Value, before: &Value) {
     }
 }
 
-/// Fields that only the old type had go, unless the client changed them.
+/// Clears fields that only the old type needed, unless the client changed them.
 fn drop_what_the_type_lost(spec: &mut Value, before: &Value) {
     let lost = |needs: fn(&Value) -> bool, spec: &Value| needs(before) && !needs(spec);
     let unchanged = |spec: &Value, fields: &[&str]| {

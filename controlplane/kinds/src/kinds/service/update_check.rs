@@ -1,7 +1,6 @@
-//! What an update of a Service may not change, and what its status may say.
+//! Validation of Service updates and status.
 //!
-//! Owns: those checks. Must not know: which addresses are free. A newcomer's trap: the first
-//! address and family are fixed for life, the second may come and go with the family policy.
+//! The primary cluster IP and family are immutable. The secondary ones follow `ipFamilyPolicy`.
 
 use serde_json::Value;
 

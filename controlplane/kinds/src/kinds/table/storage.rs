@@ -1,4 +1,4 @@
-//! The columns of the kinds for storage.
+//! The column definitions of the storage kinds.
 
 use super::{AGE, NAME, flag, number, text, wide};
 use crate::kind::Column;

@@ -1,7 +1,7 @@
-//! Protobuf messages to trees, by the schema table.
+//! Decodes protobuf messages into JSON trees, driven by the schema table.
 //!
-//! Owns: which JSON value a message's fields are. Must not know: the envelope. A newcomer's trap: a
-//! repeated field comes in pieces, a map as a list of entries, and an unknown number is a field `#N`.
+//! A repeated field arrives item by item and a map as a list of entries. An unknown field number
+//! `N` becomes the field `#N`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -65,7 +65,7 @@ fn collect(
     Ok(())
 }
 
-/// The place of a field, made if it is not there yet. Pieces of a list usually come in a row.
+/// Finds or creates a field. The items of a repeated field are usually consecutive.
 fn slot<'a>(
     fields: &'a mut Vec<(String, Node)>,
     name: &str,
@@ -228,7 +228,7 @@ fn all(bytes: &[u8], wanted: u32) -> Result<Vec<Wire<'_>>, String> {
     Ok(found)
 }
 
-/// A field's value: the last one counts.
+/// A field's value: the last one wins.
 fn last(bytes: &[u8], wanted: u32) -> Result<Option<Wire<'_>>, String> {
     Ok(all(bytes, wanted)?.pop())
 }

@@ -1,7 +1,6 @@
-//! Objects to protobuf messages, by the schema table.
+//! Encodes objects as protobuf messages, driven by the schema table.
 //!
-//! Owns: the message of every shape. Must not know: the envelope. A newcomer's trap: what is absent or
-//! of the wrong type is left out, and maps are written sorted by key, so equal objects give equal bytes.
+//! Absent and mistyped values are omitted. Maps are sorted by key, so the output is deterministic.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

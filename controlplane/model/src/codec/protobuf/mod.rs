@@ -1,8 +1,7 @@
-//! Kubernetes' protobuf: an envelope with the kind, and messages numbered by the schema table.
+//! Kubernetes' protobuf encoding: the `runtime.Unknown` envelope, lists and watch frames.
 //!
-//! Owns: the envelope, watch frames. Must not know: JSON rules (the result of decoding is brought to
-//! normal form like any other body). A newcomer's trap: `kind` and `apiVersion` stand only in the
-//! envelope, items of a list have none, and embedded Go structures are messages of their own.
+//! `kind` and `apiVersion` appear only in the envelope, so list items have neither. Embedded Go
+//! structs are nested messages. Decoded objects are normalised like any other body.
 
 mod decode;
 mod encode;
@@ -17,7 +16,7 @@ use crate::schema::{self, Type};
 /// What an encoded object starts with.
 pub const PREFIX: &[u8] = b"k8s\0";
 
-/// Takes the envelope off: what the body says it is, and its message.
+/// Splits an envelope into the declared type and the message.
 pub(super) fn opened(body: &[u8]) -> Result<(Named, &[u8]), String> {
     if body.is_empty() {
         return Err("empty data".into());
@@ -65,7 +64,7 @@ pub fn encode(object: &Value, target: &'static Type) -> Vec<u8> {
     enveloped(text("apiVersion"), text("kind"), &encode::message(object, target))
 }
 
-/// The same for an object that says what it is; `None` if it has no form in protobuf.
+/// Encodes an object by its own `apiVersion` and `kind`; `None` if it has no protobuf form.
 pub fn encode_named(object: &Value) -> Option<Vec<u8>> {
     let text = |name: &str| object.get(name).and_then(Value::as_str);
     let (version, kind) = (text("apiVersion")?, text("kind")?);
@@ -73,7 +72,7 @@ pub fn encode_named(object: &Value) -> Option<Vec<u8>> {
     Some(encode(object, schema::type_of_kind(group, version, kind)?))
 }
 
-/// The message of an object without its envelope, as a list has its items.
+/// Encodes a list item: the message without an envelope.
 pub fn item(object: &Value, target: &'static Type) -> Vec<u8> {
     encode::message(object, target)
 }
@@ -106,10 +105,10 @@ pub fn list<'a>(
     out
 }
 
-/// More than an envelope takes, unless the kind has a very long name.
+/// Enough capacity for an envelope, unless the kind has a very long name.
 const AROUND_BYTES: usize = 128;
 
-/// All that comes before the message.
+/// Writes the part of the envelope before the message.
 fn open_envelope(out: &mut Vec<u8>, api_version: &str, kind: &str, message_len: usize) {
     let mut meta = Vec::new();
     wire::put_bytes(&mut meta, 1, api_version.as_bytes());
@@ -119,7 +118,7 @@ fn open_envelope(out: &mut Vec<u8>, api_version: &str, kind: &str, message_len: 
     wire::put_length(out, 2, message_len);
 }
 
-/// All that comes behind it: no encoding, no media type.
+/// Writes the part after the message: an empty content encoding and content type.
 fn close_envelope(out: &mut Vec<u8>) {
     wire::put_bytes(out, 3, b"");
     wire::put_bytes(out, 4, b"");
@@ -145,7 +144,7 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    /// Through protobuf and back an object stays what it is.
+    /// Asserts that an object survives encoding and decoding.
     fn round_trip(group: &str, version: &str, kind: &str, mut object: Value) {
         let api_version =
             if group.is_empty() { version.into() } else { format!("{group}/{version}") };

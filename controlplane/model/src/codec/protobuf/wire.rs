@@ -1,14 +1,13 @@
-//! The wire format of protobuf: tags, varints, lengths.
+//! The protobuf wire format: tags, varints and length-delimited fields.
 //!
-//! Owns: reading and writing single fields. Must not know: the schema. A newcomer's trap: all lengths
-//! come from the other side, so each is checked against what is left before it is used.
+//! Lengths are untrusted, so each is checked against the remaining input before use.
 
 /// A message being read.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
 
-/// A field's value as it stands on the wire.
+/// A field's value by wire type.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wire<'a> {
     Varint(u64),
@@ -148,7 +147,7 @@ pub(super) fn put_length(out: &mut Vec<u8>, number: u32, length: usize) {
     put_varint(out, length as u64);
 }
 
-/// How much [`put_bytes`] writes for so many bytes, if the field's number is below 16.
+/// The size that [`put_bytes`] writes for `length` bytes, if the field number is below 16.
 pub(super) fn bytes_len(length: usize) -> usize {
     let bits = usize::BITS - (length | 1).leading_zeros();
     1 + bits.div_ceil(7) as usize + length

@@ -1,4 +1,4 @@
-//! Chooses devices on one node for all pending claims of a pod, by backtracking. PURE.
+//! Chooses devices on one node for all pending claims of a pod, by backtracking.
 //!
 //! The search is exponential in the worst case, so it is bounded for each node and for the pod.
 
@@ -105,7 +105,7 @@ fn candidates<'a>(
     Ok(is_enough.then_some(Candidates { alternative, devices, count }))
 }
 
-/// Whether the device has enough left for all these requests. An administrator consumes nothing.
+/// Whether the device has enough left for all these requests. Admin access consumes nothing.
 fn has_capacity(inventory: &Inventory, device: &Device, requests: &[&Alternative]) -> bool {
     if !device.is_shareable() && requests.iter().all(|it| it.spec.capacity.is_none()) {
         return true;

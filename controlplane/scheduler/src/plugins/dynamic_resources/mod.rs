@@ -59,7 +59,7 @@ struct PodClaims {
     error: OnceCell<String>,
 }
 
-/// Whether the node's amount of this resource is a matter of this plugin.
+/// Whether this plugin provides the resource on this node.
 pub(super) fn provides(view: View<'_>, node: &Node, resource: &str) -> bool {
     view.cluster.devices.class_for(resource).is_some()
         && node.allocatable.scalar(resource) == 0
@@ -198,7 +198,8 @@ impl PodClaims {
     }
 }
 
-/// The claim for extended resources that a failed binding left. It has to go before the next attempt.
+/// The claim for extended resources that a failed binding left. It must be deleted before the next
+/// attempt.
 pub(crate) fn leftover<'a>(pod: &PodInfo, devices: &'a Devices) -> Option<&'a Arc<ResourceClaim>> {
     pod.extended.first()?;
     devices.claims.get(&extended::key(pod)).filter(|it| check_owner(it, &pod.key, &pod.uid).is_ok())

@@ -1,6 +1,7 @@
-//! The required terms, of the pod and of the pods already placed.
+//! Filters by the required terms of the incoming pod and of existing pods.
 //!
-//! The first of a group that wants to be near itself may go anywhere, or no group could ever start.
+//! The first pod of a group with affinity to itself may go anywhere, or the group could never
+//! start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +22,12 @@ struct Required {
     /// For each anti-affinity term.
     away: Vec<Arc<DomainCounts>>,
     kept_away_by: WeightedSum,
-    /// What imagined moves add to `kept_away_by`, by topology key and value.
+    /// What simulated moves add to `kept_away_by`, by topology key and value.
     corrections: BTreeMap<(String, String), i64>,
 }
 
-/// Concerns pods with required terms, and pods that a placed or nominated pod may keep away.
+/// Applies to pods with required terms, and to those that an existing or nominated pod's
+/// anti-affinity may match.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let wanted = query(pod.terms(Rule::Affinity));
     let mut count = |query: &Query, term: &Term| {

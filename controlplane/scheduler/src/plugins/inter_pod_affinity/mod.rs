@@ -1,6 +1,6 @@
-//! InterPodAffinity: pods that want to be near other pods, or away from them.
+//! InterPodAffinity: co-locates or separates pods by topology domain.
 //!
-//! Terms work both ways: a placed pod can attract or repel a new one that has no terms itself.
+//! Terms work both ways: an existing pod can attract or repel a new one that has no terms itself.
 
 pub mod filter;
 pub mod score;

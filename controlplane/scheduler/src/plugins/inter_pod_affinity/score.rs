@@ -1,6 +1,6 @@
-//! The preferences, of the pod and of the pods already placed.
+//! Scores by the preferred terms of the incoming pod and of existing pods.
 //!
-//! A placed pod's required affinity counts as a preference of `hardPodAffinityWeight`.
+//! An existing pod's required affinity counts as a preference of `hardPodAffinityWeight`.
 
 use super::{WeightedSum, query};
 use crate::affinity::Rule;
@@ -9,7 +9,7 @@ use crate::framework::{SCORE_MAX, Score, View};
 use crate::pod::PodInfo;
 use crate::topology::Partition;
 
-/// Concerns pods with preferences, and pods that a placed pod's terms select.
+/// Applies to pods with preferences, and pods that a placed pod's terms select.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
     let mut parts = Vec::new();
     for term in &pod.affinity_terms {

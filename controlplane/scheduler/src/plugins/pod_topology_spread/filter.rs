@@ -1,4 +1,4 @@
-//! The hard constraints: a placement that would be more uneven than `maxSkew` is refused.
+//! Filters by `DoNotSchedule` constraints: rejects a node where the pod would exceed `maxSkew`.
 //!
 //! The minimum is over the eligible domains; with fewer of them than `minDomains` it is zero.
 
@@ -21,7 +21,7 @@ struct Hard {
 
 struct HardSpread(Vec<Hard>);
 
-/// Concerns pods with hard constraints.
+/// Applies to pods with hard constraints.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let hard = constraints(pod, cluster, true);
     if hard.is_empty() {

@@ -1,8 +1,7 @@
-//! PodTopologySpread: pods that belong together are spread evenly over domains of nodes.
+//! PodTopologySpread: spreads matching pods evenly over topology domains.
 //!
-//! Owns: constraints of the pod and the system's defaults. Must not know: how pods are counted,
-//! which is the cluster's. A newcomer's trap: pods without constraints are spread all the same, over
-//! hostnames and zones, if a Service or their owner says which pods belong together.
+//! A pod without constraints is still spread over hostnames and zones if a Service or its
+//! controller selects it.
 
 pub mod filter;
 pub mod score;
@@ -62,7 +61,8 @@ fn constraints(pod: &PodInfo, cluster: &Cluster, hard: bool) -> Vec<Spread> {
     all
 }
 
-/// The profile's defaults or the system's (soft, hostname 3 and zone 5), for pods that something groups.
+/// The profile's default constraints, or the system's (soft; `maxSkew` 3 by hostname and 5 by
+/// zone).
 fn default_spreads(pod: &PodInfo, cluster: &Cluster) -> Vec<Spread> {
     let selector = grouping_selector(pod, cluster);
     if selector.selects_all() {
@@ -88,7 +88,7 @@ fn default_spreads(pod: &PodInfo, cluster: &Cluster) -> Vec<Spread> {
         .collect()
 }
 
-/// The pods that belong with this one: those of the Services that select it and of its owner.
+/// The selector of default constraints, from the pod's Services and its controller.
 fn grouping_selector(pod: &PodInfo, cluster: &Cluster) -> Selector {
     let mut labels = std::collections::BTreeMap::new();
     for selector in cluster.services.in_namespace(&pod.key.namespace) {

@@ -1,7 +1,7 @@
-//! The soft constraints, the system's defaults among them: even placements score higher.
+//! Scores by `ScheduleAnyway` constraints, including the system defaults.
 //!
-//! Owns: the score and its scale. Must not know: the hard constraints. A newcomer's trap: hostnames
-//! are counted node by node, other domains over all nodes, since domains reach past the feasible ones.
+//! Hostnames are counted per node. Other domains are counted over all nodes, since a domain can
+//! include infeasible ones.
 
 use std::sync::Arc;
 
@@ -12,15 +12,15 @@ use crate::node::HOSTNAME_LABEL;
 use crate::pod::PodInfo;
 use crate::topology::{DomainCounts, Partition, Topology};
 
-/// A score no node can have: the node is left out.
+/// The sentinel score of an ignored node.
 const LEFT_OUT: i64 = -1;
-/// Counts that are copied in the time of one search among them.
+/// How many counts can be copied in the time of one lookup.
 const COPIES_A_SEARCH: usize = 6;
 
 struct Soft {
     max_skew: i64,
     counts: Arc<DomainCounts>,
-    /// The same by domain, where copying costs less than a search for each node.
+    /// A dense copy of the counts, made if that is cheaper than a lookup for each node.
     copied: Option<Vec<i64>>,
     /// Constraints over fewer domains weigh less.
     weight: f64,
@@ -32,7 +32,7 @@ struct SoftSpread {
     needs_all_labels: bool,
 }
 
-/// Concerns pods with soft constraints, and pods without any that something groups.
+/// Applies to pods with soft constraints, explicit or default.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Option<Box<dyn Score>> {
     let spreads = constraints(pod, cluster, false);
     if spreads.is_empty() {
