@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ pub use self::owner::Owner;
 use crate::backoff::Backoff;
 use crate::clock;
 use crate::panics::{self, Panic};
-use crate::tasks::Shutdown;
+use crate::tasks::{GROUP, Group, Shutdown};
 
 const RESTART: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// How long a failed role has to stop by itself before it is dropped.
@@ -47,10 +47,6 @@ static RESTARTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
         .expect("the name is well-formed and registered once")
 });
 
-tokio::task_local! {
-    pub(crate) static GROUP: Option<Arc<Group>>;
-}
-
 /// What is restarted as a whole: a role, or one task of an [`Owner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Unit {
@@ -58,34 +54,6 @@ struct Unit {
     task: &'static str,
     /// The IDs of the owner and of its task; `None` for a whole role.
     numbers: Option<(u64, u64)>,
-}
-
-type Reaction = Box<dyn Fn(&Panic) + Send + Sync>;
-
-/// The tasks of one run of a [`Unit`].
-pub(crate) struct Group {
-    term: Shutdown,
-    panic: OnceLock<Panic>,
-    on_panic: Option<Reaction>,
-}
-
-impl Group {
-    fn new(term: Shutdown, on_panic: Option<Reaction>) -> Arc<Self> {
-        Arc::new(Self { term, panic: OnceLock::new(), on_panic })
-    }
-
-    pub(crate) fn current() -> Option<Arc<Self>> {
-        GROUP.try_with(Clone::clone).ok().flatten()
-    }
-
-    pub(crate) fn fail(&self, panic: Panic) {
-        if let Some(on_panic) = &self.on_panic {
-            on_panic(&panic);
-        }
-        // The first panic is the cause.
-        let _ = self.panic.set(panic);
-        self.term.trigger();
-    }
 }
 
 /// What happens when a role returns an error. After a panic it is always restarted.
@@ -205,6 +173,7 @@ fn report(unit: Unit, failure: Option<String>) {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
+    use std::sync::{Arc, OnceLock};
 
     use super::*;
     use crate::tasks;

@@ -3,7 +3,7 @@
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -12,7 +12,6 @@ use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
 use crate::panics::Panic;
-use crate::supervisor::{GROUP, Group};
 
 /// A shutdown signal, shared by its clones. A [`Shutdown::child`] can be triggered on its own.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +41,38 @@ impl Shutdown {
     /// Resolves once shutdown is requested.
     pub async fn wait(&self) {
         self.0.cancelled().await;
+    }
+}
+
+tokio::task_local! {
+    pub(crate) static GROUP: Option<Arc<Group>>;
+}
+
+type Reaction = Box<dyn Fn(&Panic) + Send + Sync>;
+
+/// The tasks of one run of a supervised role or task.
+pub(crate) struct Group {
+    pub(crate) term: Shutdown,
+    pub(crate) panic: OnceLock<Panic>,
+    on_panic: Option<Reaction>,
+}
+
+impl Group {
+    pub(crate) fn new(term: Shutdown, on_panic: Option<Reaction>) -> Arc<Self> {
+        Arc::new(Self { term, panic: OnceLock::new(), on_panic })
+    }
+
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        GROUP.try_with(Clone::clone).ok().flatten()
+    }
+
+    pub(crate) fn fail(&self, panic: Panic) {
+        if let Some(on_panic) = &self.on_panic {
+            on_panic(&panic);
+        }
+        // The first panic is the cause.
+        let _ = self.panic.set(panic);
+        self.term.trigger();
     }
 }
 
@@ -107,7 +138,10 @@ fn spawn_in<T: Send + 'static>(
 ) -> JoinHandle<T> {
     let caught = AssertUnwindSafe(future).catch_unwind().map(move |ended| {
         ended.unwrap_or_else(|payload| {
-            crate::supervisor::fail(Panic::caught(name, &*payload));
+            let panic = Panic::caught(name, &*payload);
+            if let Some(group) = Group::current() {
+                group.fail(panic);
+            }
             std::panic::resume_unwind(payload)
         })
     });

@@ -15,7 +15,7 @@ use x509_parser::prelude::{GeneralName, X509Certificate};
 
 use super::key::{PrivateKey, PublicKey};
 use super::sign::{self, Leaf, SERIAL_BYTES, Signer, is_for, names_issuer};
-use super::{PkiError, files, rotate};
+use super::{PkiError, files};
 
 const SECONDS_A_DAY: i64 = 86_400;
 const CA_DAYS: i64 = 3_650;
@@ -143,8 +143,7 @@ impl Authority {
     pub(super) fn with_chain(&self, mut pair: KeyCert) -> KeyCert {
         let der = der_of(&pair.cert_pem).unwrap_or_default();
         if !self.cross.is_empty() && sign::parse(&der).is_some_and(|it| self.has_issued(&it)) {
-            pair.cert_pem =
-                format!("{}\n{}", pair.cert_pem.trim_end(), rotate::bundle(&self.cross));
+            pair.cert_pem = format!("{}\n{}", pair.cert_pem.trim_end(), sign::bundle(&self.cross));
         }
         pair
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::issue::{self, Authority};
 use crate::key::pem_block;
-use crate::sign::{self, Signer, certificates};
+use crate::sign::{self, Signer, bundle, certificates};
 use crate::{KeyCert, PkiError, files};
 
 /// How many earlier CAs stay linked by cross-signed certificates.
@@ -147,8 +147,4 @@ fn objection(new: &Signer, chain: &[Vec<u8>], old: &Signer) -> Option<&'static s
 fn read(dir: &Path, stem: &str) -> Result<KeyCert, PkiError> {
     let text = |ending: &str| files::require(&dir.join(format!("{stem}.{ending}")));
     Ok(KeyCert { cert_pem: text("crt")?, key_pem: text("key")? })
-}
-
-pub(crate) fn bundle(all: &[Vec<u8>]) -> String {
-    all.iter().map(|der| pem_block("CERTIFICATE", der)).collect()
 }

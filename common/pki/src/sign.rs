@@ -268,3 +268,7 @@ fn subject_key<'a>(cert: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
         _ => None,
     })
 }
+
+pub(crate) fn bundle(all: &[Vec<u8>]) -> String {
+    all.iter().map(|der| pem_block("CERTIFICATE", der)).collect()
+}

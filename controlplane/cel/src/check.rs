@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::functions::{self, Function, Overload};
+use super::functions::{Function, Overload};
 use super::issues::Issues;
+use super::library;
 use super::macros::qualified;
 use super::shape::Object;
 use super::syntax::{Call, Entry, Expr, Field, Fold, How, Item, Name, Node, Select};
@@ -220,7 +221,7 @@ impl Checker<'_> {
         if call.is_member
             && let Some(prefix) = qualified(&call.args[0].node)
         {
-            found = functions::find(&format!("{prefix}.{}", call.function));
+            found = library::find(&format!("{prefix}.{}", call.function));
             if let Some((name, _)) = found {
                 call.function = name.into();
                 call.is_member = false;
@@ -231,7 +232,7 @@ impl Checker<'_> {
             self.expr(&mut call.args[0]);
         }
         let name = call.function.trim_start_matches('.').to_owned();
-        let Some((name, function)) = found.or_else(|| functions::find(&name)) else {
+        let Some((name, function)) = found.or_else(|| library::find(&name)) else {
             let text = format!("undeclared reference to '{}' (in container '')", call.function);
             self.issues.add(at, text);
             return Type::Error;

@@ -1,8 +1,8 @@
 //! The runtime cost of calls, in Kubernetes' cost units. Static estimates are in `estimate.rs`.
 
-use super::collection::{List, Map};
 use super::meter::{Fault, Meter};
 use super::value::Value;
+use super::value::collection::{List, Map};
 
 /// The cost per character of traversing a string.
 pub(super) const LETTER: f64 = 0.1;

@@ -1,6 +1,6 @@
 //! Escapes property names that are not CEL identifiers: `a-b` becomes `a__dash__b`.
 
-use super::parser::RESERVED;
+use super::lexer::RESERVED;
 
 const MARKS: [(&str, &str); 4] =
     [("__", "underscores"), (".", "dot"), ("-", "dash"), ("/", "slash")];

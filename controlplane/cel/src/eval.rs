@@ -4,14 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use super::collection::{Key, List, Map};
 use super::cost::{Cost, NEW_LIST, NEW_MAP, NEW_OBJECT};
 use super::functions::Context;
-use super::library::append;
-use super::macros::INSERT;
+use super::library::{INSERT, append};
 use super::meter::{Fault, Meter};
 use super::syntax::{Call, Entry, Expr, Fold, How, Item, Name, Node, Select};
 use super::types::Type;
+use super::value::collection::{Key, List, Map};
 use super::value::{Outcome, Value};
 
 /// Resolves the variables of an evaluation (cel-go's `Activation`).

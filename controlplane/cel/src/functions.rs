@@ -1,12 +1,8 @@
-//! The registry of functions and operators, and the parser of their signatures.
-
-use std::collections::HashMap;
-use std::sync::LazyLock;
+//! Declarations of functions and operators, and the parser of their signatures.
 
 use regex::Regex;
 
 use super::cost::Cost;
-use super::library;
 use super::meter::Meter;
 use super::types::Type;
 use super::value::{Outcome, Value};
@@ -46,20 +42,7 @@ pub(super) struct Function {
     pub(super) overloads: Vec<Overload>,
 }
 
-static TABLE: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
-    let all = library::TABLES.iter().flat_map(|table| table.iter());
-    all.map(|(name, run, overloads)| {
-        let overloads = overloads.iter().map(|(text, cost)| overload(text, *cost)).collect();
-        (*name, Function { run: *run, overloads })
-    })
-    .collect()
-});
-
-pub(super) fn find(name: &str) -> Option<(&'static str, &'static Function)> {
-    TABLE.get_key_value(name).map(|(name, function)| (*name, function))
-}
-
-fn overload(text: &'static str, cost: Cost) -> Overload {
+pub(super) fn overload(text: &'static str, cost: Cost) -> Overload {
     let mut reader = Reader { rest: text, letters: Vec::new() };
     let mut params = Vec::new();
     let is_member = !text.starts_with('(');

@@ -5,9 +5,7 @@
 //! it is accepted, and the runtime cost decides when it is aborted.
 
 mod check;
-mod collection;
 mod cost;
-mod data;
 mod device;
 mod escape;
 mod estimate;
@@ -30,20 +28,19 @@ mod types;
 mod value;
 
 pub use check::Environment;
-pub use collection::{Key, List, Map};
 pub use device::{DeviceInput, DeviceSelector};
 pub use escape::escape;
 pub use escape::is_identifier;
 pub use eval::Scope;
-pub use library::access::{Access, Authorizer, Decision, Question};
-pub use library::formats::Format;
-pub use library::semver::Version;
-pub use library::url::Url;
 pub use meter::{CALL_MAX, Fault, Meter};
 pub use shape::{Object, Shape};
 pub use time::Moment;
 pub use types::Type;
-pub use value::{Outcome, Text, Value};
+pub use value::authz::{Access, Authorizer, Decision, Question};
+pub use value::collection::{Key, List, Map};
+pub use value::semver::Version;
+pub use value::url::Url;
+pub use value::{Format, Outcome, Text, Value};
 
 use kijabi_model::structural::compile as compile_pattern;
 use library::is_conversion;

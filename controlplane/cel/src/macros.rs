@@ -1,5 +1,6 @@
 //! Expands macros such as `list.all(x, x > 0)` into comprehensions.
 
+use super::library::INSERT;
 use super::syntax::{Expr, Fold, How, Item, Name, Node};
 use super::value::Value;
 
@@ -7,9 +8,6 @@ use super::value::Value;
 pub(super) const RESULT: &str = "@result";
 /// The accumulator's former name, which stays reserved.
 const RESULT_ONCE: &str = "__result__";
-/// The internal function that inserts an entry, or a whole map, into a map.
-pub(super) const INSERT: &str = "cel.@mapInsert";
-
 /// The target of `cel.bind`. An environment enables that macro by declaring it as an empty list.
 pub(super) const BIND_NAMESPACE: &str = "cel";
 

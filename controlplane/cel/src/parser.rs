@@ -4,7 +4,7 @@
 //! one run reports several errors.
 
 use super::issues::Issues;
-use super::lexer::{self, FIRST, Token, TokenKind};
+use super::lexer::{self, FIRST, RESERVED, Token, TokenKind};
 use super::macros;
 use super::syntax::{Entry, Expr, Field, How, Item, Name, Node, Select};
 use super::value::Value;
@@ -17,27 +17,6 @@ const DEPTH_MAX: usize = 250;
 const SIZE_MAX: usize = 200_000;
 /// Kubernetes does not enable CEL's backquoted identifiers.
 const UNSUPPORTED_QUOTE: &str = "unsupported syntax: '`'";
-
-/// Reserved words, which cannot be identifiers.
-pub(super) const RESERVED: [&str; 17] = [
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "for",
-    "function",
-    "if",
-    "import",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "return",
-    "var",
-    "void",
-    "while",
-];
 
 pub(super) fn parse(source: &[char]) -> Result<Expr, Issues> {
     let mut issues = Issues::default();

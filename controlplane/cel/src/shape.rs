@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::escape::{escape, unescape};
-use super::syntax::Name;
 use super::types::Type;
 use kijabi_model::schema::{self, Element};
 use kijabi_model::structural::{Additional, List, Schema, Type as Json};
@@ -58,7 +57,7 @@ pub(super) enum Items {
 #[derive(Clone, Debug)]
 pub struct Object {
     /// The name of the type.
-    pub(super) name: Name,
+    pub(super) name: Arc<str>,
     /// By their names in JSON.
     pub(super) fields: BTreeMap<String, Arc<Shape>>,
     /// Whether undeclared fields are allowed.

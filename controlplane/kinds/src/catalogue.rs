@@ -2,11 +2,10 @@
 //!
 //! The server swaps in a new catalogue when CRDs change, so every reader sees a consistent set.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::kind::{Kind, KindRef};
+use crate::kind::{Kind, KindRef, by_priority};
 pub use crate::kinds::served::KINDS;
 
 /// The built-in and custom kinds.
@@ -120,31 +119,6 @@ impl Kind {
         };
         KINDS.iter().find(first).unwrap_or(self)
     }
-}
-
-/// The order of versions: `v2`, `v1`, `v1beta1`, `v1alpha1`, then all others by name.
-pub(crate) fn by_priority(a: &str, b: &str) -> Ordering {
-    match (rank(a), rank(b)) {
-        (Some(a), Some(b)) => b.cmp(&a),
-        (Some(_), None) => Ordering::Less,
-        (None, Some(_)) => Ordering::Greater,
-        (None, None) => a.cmp(b),
-    }
-}
-
-/// Stability, major and minor number.
-fn rank(version: &str) -> Option<(u8, u64, u64)> {
-    let rest = version.strip_prefix('v')?;
-    let (stability, (major, minor)) = match (rest.split_once("alpha"), rest.split_once("beta")) {
-        (Some(parts), _) => (0, parts),
-        (None, Some(parts)) => (1, parts),
-        (None, None) => (2, (rest, "0")),
-    };
-    let number = |text: &str| {
-        let is_plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse().ok().filter(|_| is_plain)
-    };
-    Some((stability, number(major)?, number(minor)?))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! Several kinds may share a storage prefix, as core/v1 and events.k8s.io/v1 Events do.
 //! [`Kind::storage`] returns the one that is stored.
 
+use std::cmp::Ordering;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -165,7 +166,7 @@ pub trait Strategy: Sync + std::fmt::Debug {
     /// Validates a name, or with `prefix` a `generateName`, and returns the error details. Most
     /// kinds accept any DNS subdomain.
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        crate::kinds::check::subdomain_name(name, prefix)
+        crate::name::name_is_subdomain(name, prefix)
     }
 
     /// Texts of `Warning` headers for a request that creates (`old` is `None`) or updates the
@@ -288,4 +289,29 @@ impl Kind {
     pub fn takes(&self, verb: &str) -> bool {
         self.verbs.contains(&verb)
     }
+}
+
+/// The order of versions: `v2`, `v1`, `v1beta1`, `v1alpha1`, then all others by name.
+pub(crate) fn by_priority(a: &str, b: &str) -> Ordering {
+    match (rank(a), rank(b)) {
+        (Some(a), Some(b)) => b.cmp(&a),
+        (Some(_), None) => Ordering::Less,
+        (None, Some(_)) => Ordering::Greater,
+        (None, None) => a.cmp(b),
+    }
+}
+
+/// Stability, major and minor number.
+fn rank(version: &str) -> Option<(u8, u64, u64)> {
+    let rest = version.strip_prefix('v')?;
+    let (stability, (major, minor)) = match (rest.split_once("alpha"), rest.split_once("beta")) {
+        (Some(parts), _) => (0, parts),
+        (None, Some(parts)) => (1, parts),
+        (None, None) => (2, (rest, "0")),
+    };
+    let number = |text: &str| {
+        let is_plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+        text.parse().ok().filter(|_| is_plain)
+    };
+    Some((stability, number(major)?, number(minor)?))
 }

@@ -3,6 +3,7 @@
 //! A kind is an entry in [`catalogue::KINDS`], not a Rust type. The object model and CEL are
 //! re-exported, because the API server needs all three.
 
+mod admission_env;
 pub mod catalogue;
 pub mod custom;
 pub mod gates;

@@ -3,12 +3,11 @@
 //! An earlier release may have stored an object that today's rules refuse. Its finalizers must remain
 //! removable and its status writable, so an update is refused only for errors that it introduces.
 
-use std::collections::HashSet;
-
 use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::kind::{Kind, Strategy};
+use crate::kinds::check::only_new;
 use crate::{name, objectmeta};
 
 /// The kinds whose updates check `generateName` as a creation does.
@@ -95,18 +94,6 @@ impl Kind {
         let introduced = only_new(validate(&object, &old), || validate(&old, &old));
         if introduced.is_empty() { introduced } else { only_new(errors, || validate(&old, &old)) }
     }
-}
-
-/// The errors that the stored object did not have.
-pub(crate) fn only_new(
-    mut errors: Vec<FieldError>,
-    before: impl FnOnce() -> Vec<FieldError>,
-) -> Vec<FieldError> {
-    if !errors.is_empty() {
-        let known: HashSet<String> = before().iter().map(ToString::to_string).collect();
-        errors.retain(|error| !known.contains(&error.to_string()));
-    }
-    errors
 }
 
 #[cfg(test)]

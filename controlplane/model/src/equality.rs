@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 use crate::look::{Look, same};
-use crate::pod_resources::amount;
+use crate::quantity::Quantity;
 use crate::schema::{self, Element, Shape, Type};
 
 /// Whether an update changes the field at a dotted `path`, such as `spec.template`.
@@ -57,7 +57,10 @@ fn same_element(element: &Element, left: &Value, right: &Value) -> bool {
             size(left) == size(right)
                 && entries.all(|(key, a)| right.get(key).is_some_and(|b| same_element(item, a, b)))
         }
-        Shape::Quantity => left == right || amount(left).is_some_and(|a| Some(a) == amount(right)),
+        Shape::Quantity => {
+            left == right
+                || Quantity::from_json(left).is_some_and(|a| Some(a) == Quantity::from_json(right))
+        }
         Shape::String | Shape::Bytes => left.as_str().unwrap_or("") == right.as_str().unwrap_or(""),
         Shape::Int32 | Shape::Int64 => left.as_i64().unwrap_or(0) == right.as_i64().unwrap_or(0),
         Shape::Bool => left.as_bool().unwrap_or(false) == right.as_bool().unwrap_or(false),

@@ -11,11 +11,7 @@ use crate::quantity::Quantity;
 
 /// Parses a quantity field. Decoding has already rejected invalid ones.
 pub fn amount(value: &Value) -> Option<Quantity> {
-    match value {
-        Value::String(text) => Quantity::parse(text).ok(),
-        Value::Number(number) => Quantity::parse(&number.to_string()).ok(),
-        _ => None,
-    }
+    Quantity::from_json(value)
 }
 
 /// Rounds limits and requests up to a thousandth.

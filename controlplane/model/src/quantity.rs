@@ -79,6 +79,15 @@ impl Quantity {
         Ok(Self { nano: if negative { -nano } else { nano }, format })
     }
 
+    /// Parses a JSON string or number.
+    pub(crate) fn from_json(value: &serde_json::Value) -> Option<Self> {
+        match value {
+            serde_json::Value::String(text) => Self::parse(text).ok(),
+            serde_json::Value::Number(number) => Self::parse(&number.to_string()).ok(),
+            _ => None,
+        }
+    }
+
     /// The string that Kubernetes serializes for `text`. Nearly canonical input such as `1.500` and
     /// `1E3` is kept; anything else is canonicalised (`1024Mi` becomes `1Gi`).
     pub fn canonical(text: &str) -> Result<String, QuantityError> {

@@ -1,10 +1,10 @@
 //! Type conversions and timestamp accessors. Numbers are formatted as in Go.
 
-use super::super::cost::Cost::{One, Rewrite, ToBytes, ToText};
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::time::{Moment, duration, seconds};
-use super::super::value::{Outcome, Text, Value};
+use crate::cost::Cost::{One, Rewrite, ToBytes, ToText};
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::time::{Moment, duration, seconds};
+use crate::value::{Outcome, Text, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("type", type_of, &[("(A) type(A)", One)]),
@@ -78,14 +78,14 @@ pub(super) const TABLE: &[Definition] = &[
     ("jsonpatch.escapeKey", escape_key, &[("(string) string", Rewrite)]),
 ];
 
-type Overloads = &'static [(&'static str, super::super::cost::Cost)];
+type Overloads = &'static [(&'static str, crate::cost::Cost)];
 
 const DATE: Overloads = &[("timestamp.() int", One), ("timestamp.(string) int", One)];
 const TIME: Overloads =
     &[("timestamp.() int", One), ("timestamp.(string) int", One), ("duration.() int", One)];
 
 /// Whether a function is a type conversion, which can be constant-folded.
-pub(in super::super) fn is_conversion(function: &str) -> bool {
+pub(crate) fn is_conversion(function: &str) -> bool {
     matches!(
         function,
         "type"

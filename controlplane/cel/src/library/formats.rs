@@ -1,31 +1,13 @@
 //! Kubernetes' named formats, such as `format.dns1123Label()`.
 
-use super::super::cost::Cost::{One, Validate};
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Value};
 use super::operators::made;
-use super::url::Url;
+use crate::cost::Cost::{One, Validate};
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::url::Url;
+use crate::value::{Format, Outcome, Value};
 use kijabi_model::name;
 use kijabi_model::structural::format::matches;
-
-/// A named format.
-pub struct Format {
-    /// The display name.
-    pub(in super::super) name: &'static str,
-    /// The name in expressions.
-    key: &'static str,
-    /// Returns the validation messages for a string.
-    check: fn(&str) -> Vec<String>,
-    /// The length of an equivalent regular expression, which determines the cost.
-    pub(in super::super) pattern_length: u64,
-}
-
-impl std::fmt::Debug for Format {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
-    }
-}
 
 fn wrong(is_fine: bool, text: &str) -> Vec<String> {
     if is_fine { Vec::new() } else { vec![text.into()] }
@@ -80,7 +62,7 @@ pub(super) const TABLE: &[Definition] = &[
     ("format.datetime", constant, NAMED),
 ];
 
-const NAMED: &[(&str, super::super::cost::Cost)] = &[("() format", One)];
+const NAMED: &[(&str, crate::cost::Cost)] = &[("() format", One)];
 
 fn find(key: &str) -> Option<Value<'static>> {
     FORMATS.iter().find(|format| format.key == key).map(Value::Format)

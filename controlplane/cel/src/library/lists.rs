@@ -1,12 +1,12 @@
 //! The list and set libraries: sorting, slicing, sums and set comparisons.
 
-use super::super::collection::List;
-use super::super::cost::Cost::{self, Flatten, NewList, One, Range, Sets, Slice, Sort, Traverse};
-use super::super::functions::{Context, Definition};
-use super::super::meter::{Fault, Meter};
-use super::super::types::Type;
-use super::super::value::{Outcome, Value};
 use super::operators::is_before;
+use crate::cost::Cost::{self, Flatten, NewList, One, Range, Sets, Slice, Sort, Traverse};
+use crate::functions::{Context, Definition};
+use crate::meter::{Fault, Meter};
+use crate::types::Type;
+use crate::value::collection::List;
+use crate::value::{Outcome, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("isSorted", is_sorted, &EACH_TO_BOOL),

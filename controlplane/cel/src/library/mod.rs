@@ -1,30 +1,33 @@
 //! CEL's standard functions and Kubernetes' libraries, one file per library.
 
-pub(super) mod access;
+mod authz;
 mod convert;
-mod format_text;
-pub(super) mod formats;
+mod formats;
 mod lists;
 mod net;
 mod operators;
 mod optionals;
 mod quantities;
-pub(super) mod semver;
-mod texts;
-pub(super) mod url;
+mod semver;
+mod string_format;
+mod strings;
+mod url;
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
 
 pub(super) use convert::is_conversion;
-pub(super) use format_text::{Clause, clauses};
-pub(super) use operators::append;
+pub(super) use operators::{INSERT, append};
+pub(super) use string_format::{Clause, clauses};
 
-use super::functions::Definition;
+use super::functions::{Definition, Function, overload};
 
 /// All function tables. Each function name appears in exactly one.
-pub(super) const TABLES: [&[Definition]; 12] = [
+const TABLES: [&[Definition]; 12] = [
     operators::TABLE,
     convert::TABLE,
-    texts::TABLE,
-    format_text::TABLE,
+    strings::TABLE,
+    string_format::TABLE,
     lists::TABLE,
     optionals::TABLE,
     net::TABLE,
@@ -32,5 +35,18 @@ pub(super) const TABLES: [&[Definition]; 12] = [
     quantities::TABLE,
     semver::TABLE,
     formats::TABLE,
-    access::TABLE,
+    authz::TABLE,
 ];
+
+static REGISTRY: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
+    let all = TABLES.iter().flat_map(|table| table.iter());
+    all.map(|(name, run, overloads)| {
+        let overloads = overloads.iter().map(|(text, cost)| overload(text, *cost)).collect();
+        (*name, Function { run: *run, overloads })
+    })
+    .collect()
+});
+
+pub(super) fn find(name: &str) -> Option<(&'static str, &'static Function)> {
+    REGISTRY.get_key_value(name).map(|(name, function)| (*name, function))
+}

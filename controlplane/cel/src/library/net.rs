@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::super::cost::Cost::{ContainsCidr, ContainsIp, One, Scan, ScanTwice};
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Value};
+use crate::cost::Cost::{ContainsCidr, ContainsIp, One, Scan, ScanTwice};
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::{Outcome, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("ip", ip, &[("(string) ip", Scan), ("cidr.() ip", One)]),

@@ -3,12 +3,14 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::super::collection::List;
-use super::super::cost::Cost::{Choice, Compare, Index, JoinLists, JoinTexts, Logic, One, Search};
-use super::super::functions::{Context, Definition};
-use super::super::macros::INSERT;
-use super::super::meter::{Fault, Meter};
-use super::super::value::{Outcome, Text, Value};
+use crate::cost::Cost::{Choice, Compare, Index, JoinLists, JoinTexts, Logic, One, Search};
+use crate::functions::{Context, Definition};
+use crate::meter::{Fault, Meter};
+use crate::value::collection::List;
+use crate::value::{Outcome, Text, Value};
+
+/// The internal function that inserts an entry, or a whole map, into a map.
+pub(crate) const INSERT: &str = "cel.@mapInsert";
 
 pub(super) const TABLE: &[Definition] = &[
     // These short-circuit, so the interpreter evaluates them itself.
@@ -96,7 +98,7 @@ pub(super) const TABLE: &[Definition] = &[
     ),
 ];
 
-type Overloads = &'static [(&'static str, super::super::cost::Cost)];
+type Overloads = &'static [(&'static str, crate::cost::Cost)];
 
 const NUMBERS: Overloads =
     &[("(double, double) double", One), ("(int, int) int", One), ("(uint, uint) uint", One)];
@@ -182,11 +184,7 @@ fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 }
 
 /// Concatenates two lists, in place if the first is not shared.
-pub(in super::super) fn append<'a>(
-    list: List<'a>,
-    other: &Value<'a>,
-    meter: &mut Meter,
-) -> Outcome<'a> {
+pub(crate) fn append<'a>(list: List<'a>, other: &Value<'a>, meter: &mut Meter) -> Outcome<'a> {
     match other {
         Value::List(other) => list.joined(other, meter).map(Value::List),
         _ => Err(Fault::no_overload()),

@@ -1,9 +1,9 @@
 //! Optional values. `or` and `orValue` short-circuit, so the interpreter evaluates them itself.
 
-use super::super::cost::Cost::One;
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Value};
+use crate::cost::Cost::One;
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::{Outcome, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("optional.of", of, &[("(V) optional(V)", One)]),

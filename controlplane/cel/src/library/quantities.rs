@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::super::cost::Cost::{One, Scan};
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Value};
+use crate::cost::Cost::{One, Scan};
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::{Outcome, Value};
 use kijabi_model::quantity::{Format, Quantity};
 
 pub(super) const TABLE: &[Definition] = &[

@@ -9,12 +9,11 @@ use serde_json::Value;
 use super::conversion::Conversion;
 use super::schema::Schema;
 use super::{Column, Custom, Form, Scale, names, path};
-use crate::catalogue::KINDS;
-use crate::catalogue::by_priority;
-use crate::kind::Kind;
+use crate::kind::{Kind, by_priority};
 use crate::kinds::binding::Binding;
 use crate::kinds::customresourcedefinition::status;
 use crate::kinds::look::Look as _;
+use crate::kinds::served::KINDS;
 use crate::kinds::table;
 
 pub(crate) const VERBS: &[&str] =

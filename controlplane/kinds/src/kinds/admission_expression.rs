@@ -4,9 +4,9 @@ use serde_json::Value;
 
 use super::check;
 use super::look::{Look, Repeats};
+use crate::admission_env::{Sight, Wrong, compile};
 use crate::cel::{Environment, Program, Type};
 use crate::field::{FieldError, Reason};
-use crate::policy::{Sight, Wrong, compile};
 
 const CONDITIONS_MAX: usize = 64;
 

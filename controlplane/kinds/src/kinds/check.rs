@@ -2,6 +2,7 @@
 //!
 //! Each returns all errors in Kubernetes' order, since clients compare whole lists of causes.
 
+use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde_json::Value;
@@ -365,6 +366,18 @@ pub(crate) fn is_ipv4(value: &str) -> bool {
 
 pub(crate) fn is_ipv6(value: &str) -> bool {
     value.parse::<Ipv6Addr>().is_ok()
+}
+
+/// The errors that the stored object did not have.
+pub(crate) fn only_new(
+    mut errors: Vec<FieldError>,
+    before: impl FnOnce() -> Vec<FieldError>,
+) -> Vec<FieldError> {
+    if !errors.is_empty() {
+        let known: HashSet<String> = before().iter().map(ToString::to_string).collect();
+        errors.retain(|error| !known.contains(&error.to_string()));
+    }
+    errors
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value as Json;
 
 use super::evaluation::{Expression, Run, SPENT, Spent, Subject};
-use super::sight::Sight;
+use crate::admission_env::Sight;
 use crate::cel::{Type, Value};
 use crate::kinds::look::Look as _;
 

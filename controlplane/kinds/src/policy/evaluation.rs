@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::sight::{compile, simple};
+use crate::admission_env::{compile, simple};
 use crate::cel::{
     Access, Authorizer, CALL_MAX, Environment, Fault, Key, Map, Meter, Outcome, Program, Question,
     Scope, Type, Value,

@@ -5,7 +5,6 @@
 mod conditions;
 mod evaluation;
 mod mutating;
-mod sight;
 #[cfg(test)]
 mod tests;
 mod typecheck;
@@ -13,8 +12,6 @@ mod validating;
 
 pub use conditions::Conditions;
 pub use evaluation::Subject;
-pub(crate) use mutating::wanted;
 pub use mutating::{MutatingPolicy, PolicyPatch};
-pub(crate) use sight::{Sight, Wrong, add_variable, compile, simple};
 pub use typecheck::{Warning, type_warnings};
 pub use validating::{Refusal, ValidatingPolicy, Verdict};

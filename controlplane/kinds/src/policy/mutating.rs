@@ -5,9 +5,8 @@ use serde_json::Value as Json;
 
 use super::conditions::Conditions;
 use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
-use super::sight::Sight;
 use super::validating::{BUDGET, variables};
-use crate::cel::{Object, Type};
+use crate::admission_env::{Sight, wanted};
 use crate::kinds::look::Look as _;
 
 /// A compiled MutatingAdmissionPolicy.
@@ -32,11 +31,6 @@ pub enum PolicyPatch {
     Patch(Json),
     /// An apply configuration to merge into the object.
     Apply(Json),
-}
-
-/// The required result type of a mutation's expression.
-pub(crate) fn wanted(is_patch: bool) -> Type {
-    if is_patch { Type::list(Object::patch()) } else { Object::any("Object") }
 }
 
 impl MutatingPolicy {

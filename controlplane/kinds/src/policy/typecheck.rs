@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-use super::sight::{self, Sight, add_variable, simple};
+use crate::admission_env::{self, Sight, add_variable, simple};
 use crate::catalogue;
 use crate::cel::{Environment, Shape, Type};
 use crate::custom::schema::Schema;
@@ -47,7 +47,7 @@ pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
         for field in ["expression", "messageExpression"] {
             let source = validation.text(field);
             let wrong = kinds.iter().filter(|_| !source.is_empty()).filter_map(|(name, known)| {
-                let why = sight::type_of(source, known).err()?;
+                let why = admission_env::type_of(source, known).err()?;
                 Some(format!("{name}: {why}\n"))
             });
             let wrong: Vec<String> = wrong.collect();
@@ -69,7 +69,7 @@ fn environment(spec: &Json, object: &Type, params: Option<&Type>) -> Environment
         known = known.with("params", params.clone());
     }
     for one in spec.list("variables") {
-        let found = sight::type_of(one.text("expression"), &known);
+        let found = admission_env::type_of(one.text("expression"), &known);
         let ty = found.map_or(Type::Dyn, |ty| simple(&ty));
         add_variable(&mut known, one.text("name"), ty);
     }

@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 
 use super::conditions::Conditions;
 use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
-use super::sight::{Sight, add_variable};
+use crate::admission_env::{Sight, add_variable};
 use crate::cel::{Environment, Type, Value};
 use crate::kinds::look::Look as _;
 

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
+use crate::admission_env::{Sight, add_variable, simple};
 use crate::cel::{Environment, Type, is_identifier};
 use crate::field::FieldError;
 use crate::kinds::admission_expression::{expression, match_conditions};
 use crate::kinds::look::{Look as _, Repeats};
 use crate::kinds::{admission_rule, check};
 use crate::name;
-use crate::policy::{Sight, add_variable, simple};
 
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];

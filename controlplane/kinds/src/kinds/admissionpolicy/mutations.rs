@@ -3,12 +3,12 @@
 use serde_json::Value;
 
 use super::check::{common, only, reference, variables};
+use crate::admission_env::{Sight, wanted};
 use crate::cel::Environment;
 use crate::field::FieldError;
 use crate::kinds::admission_expression::expression;
 use crate::kinds::check;
 use crate::kinds::look::Look as _;
-use crate::policy::{Sight, wanted};
 
 /// `DELETE` is absent: there is no object to mutate.
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];

@@ -6,10 +6,10 @@ use serde_json::Value;
 use super::annotations::MIRROR;
 use super::check;
 use crate::field::FieldError;
+use crate::kinds::check::only_new;
 use crate::kinds::equality::same_at;
 use crate::kinds::golang;
 use crate::kinds::look::{EditFields, Look, bump_generation_for};
-use crate::update::only_new;
 
 const LIST: &str = "ephemeralContainers";
 const PATH: &str = "spec.ephemeralContainers";

@@ -5,8 +5,8 @@ use serde_json::Value;
 use super::resources::qos_class;
 use crate::field::FieldError;
 use crate::kinds::check;
+use crate::kinds::check::only_new;
 use crate::kinds::look::{EditFields, Look, bump_generation_for, same};
-use crate::update::only_new;
 
 const LISTS: [&str; 2] = ["initContainers", "containers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];

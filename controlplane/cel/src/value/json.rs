@@ -5,13 +5,13 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 
 use super::collection::{List, Map};
-use super::meter::{Fault, Meter};
-use super::shape::{Form, Shape};
-use super::time::{Moment, duration_of_format, seconds};
-use super::value::{Outcome, Text, Value};
+use super::{Outcome, Text, Value};
+use crate::meter::{Fault, Meter};
+use crate::shape::{Form, Shape};
+use crate::time::{Moment, duration_of_format, seconds};
 
 /// Wraps JSON as a CEL value without copying it.
-pub(super) fn view<'a>(json: &'a Json, shape: &'a Shape) -> Outcome<'a> {
+pub(crate) fn view<'a>(json: &'a Json, shape: &'a Shape) -> Outcome<'a> {
     let wrong = |wanted: &str| {
         Err(Fault::new(format!("invalid data, expected {wanted}, got {}", kind(json))))
     };
@@ -92,7 +92,7 @@ fn kind(json: &Json) -> &'static str {
 }
 
 /// Writes a canonical encoding: equal values give equal strings.
-pub(super) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> Result<(), Fault> {
+pub(crate) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> Result<(), Fault> {
     let before = out.len();
     match value {
         Value::Text(text) => out.push_str(text),
@@ -107,7 +107,7 @@ pub(super) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> R
 }
 
 /// Converts a value to JSON; `None` if it has no JSON form.
-pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>, Fault> {
+pub(crate) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>, Fault> {
     meter.work(size_of::<Json>())?;
     Ok(Some(match value {
         Value::Null => Json::Null,
@@ -171,8 +171,8 @@ fn weigh_field((name, value): (&String, &Json), meter: &mut Meter) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    use super::super::meter::CALL_MAX;
     use super::*;
+    use crate::meter::CALL_MAX;
 
     #[test]
     fn copies_count_with_all_that_is_in_them() {

@@ -1,19 +1,23 @@
 //! Runtime values, with their equality and ordering. Objects are converted from JSON lazily, as
 //! their fields are accessed.
 
+pub(crate) mod authz;
+pub(crate) mod collection;
+mod json;
+pub(crate) mod semver;
+pub(crate) mod url;
+
 use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::collection::{List, Map};
-use super::data;
-use super::library::access::Access;
-use super::library::formats::Format;
-use super::library::semver::Version;
-use super::library::url::Url;
-use super::meter::{CALL_MAX, Fault, Meter};
-use super::shape::{ANY, Shape};
-use super::time::Moment;
+use self::authz::Access;
+use self::collection::{List, Map};
+use self::semver::Version;
+use self::url::Url;
+use crate::meter::{CALL_MAX, Fault, Meter};
+use crate::shape::{ANY, Shape};
+use crate::time::Moment;
 use kijabi_model::quantity::Quantity;
 
 /// The result of an evaluation.
@@ -99,12 +103,12 @@ impl<'a> From<Vec<Value<'a>>> for Value<'a> {
 impl<'a> Value<'a> {
     /// Wraps JSON according to its shape.
     pub fn of(json: &'a serde_json::Value, shape: &'a Shape) -> Outcome<'a> {
-        data::view(json, shape)
+        json::view(json, shape)
     }
 
     /// Wraps JSON that has no schema.
     pub fn plain(json: &'a serde_json::Value) -> Self {
-        data::view(json, &ANY).unwrap_or(Self::Null)
+        json::view(json, &ANY).unwrap_or(Self::Null)
     }
 
     /// The string, if this is one.
@@ -117,7 +121,7 @@ impl<'a> Value<'a> {
 
     /// The value as JSON, if it has such a form and is not too large.
     pub fn to_json(&self) -> Option<serde_json::Value> {
-        data::json(self, &mut Meter::new(CALL_MAX)).ok().flatten()
+        json::json(self, &mut Meter::new(CALL_MAX)).ok().flatten()
     }
 
     /// A value that may be missing.
@@ -126,7 +130,7 @@ impl<'a> Value<'a> {
     }
 
     /// Whether this is the zero value of its type, for `optional.ofNonZeroValue`.
-    pub(super) fn is_zero(&self) -> bool {
+    pub(crate) fn is_zero(&self) -> bool {
         match self {
             Self::Null => true,
             Self::Bool(value) => !value,
@@ -144,7 +148,7 @@ impl<'a> Value<'a> {
     }
 
     /// The size for cost purposes: characters, bytes, items or entries.
-    pub(super) fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         let size = match self {
             Self::Text(text) => text.chars().count(),
             Self::Bytes(bytes) => bytes.len(),
@@ -160,7 +164,7 @@ impl<'a> Value<'a> {
     }
 
     /// The name that `type()` returns.
-    pub(super) fn type_name(&self) -> &'static str {
+    pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
             Self::Bool(_) => "bool",
@@ -186,7 +190,7 @@ impl<'a> Value<'a> {
     }
 
     /// CEL equality. Numbers of different types can be equal.
-    pub(super) fn equals(&self, other: &Value<'_>, meter: &mut Meter) -> Result<bool, Fault> {
+    pub(crate) fn equals(&self, other: &Value<'_>, meter: &mut Meter) -> Result<bool, Fault> {
         meter.work(1)?;
         Ok(match (self, other) {
             (Self::Null, Value::Null) => true,
@@ -235,7 +239,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    pub(super) fn compare(&self, other: &Value<'_>) -> Result<Ordering, Fault> {
+    pub(crate) fn compare(&self, other: &Value<'_>) -> Result<Ordering, Fault> {
         Ok(match (self, other) {
             (Self::Bool(one), Value::Bool(other)) => one.cmp(other),
             (Self::Text(one), Value::Text(other)) => (**one).cmp(&**other),
@@ -250,5 +254,23 @@ impl<'a> Value<'a> {
                 order.ok_or_else(|| Fault::new("NaN values cannot be ordered"))?
             }
         })
+    }
+}
+
+/// A named format.
+pub struct Format {
+    /// The display name.
+    pub(crate) name: &'static str,
+    /// The name in expressions.
+    pub(crate) key: &'static str,
+    /// Returns the validation messages for a string.
+    pub(crate) check: fn(&str) -> Vec<String>,
+    /// The length of an equivalent regular expression, which determines the cost.
+    pub(crate) pattern_length: u64,
+}
+
+impl std::fmt::Debug for Format {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
     }
 }

@@ -174,10 +174,15 @@ pub(crate) fn compile(
 }
 
 /// Type-checks an expression and returns its result type.
-pub(super) fn type_of(source: &str, environment: &Environment) -> Result<Type, String> {
+pub(crate) fn type_of(source: &str, environment: &Environment) -> Result<Type, String> {
     match Program::new(source, environment, None) {
         Ok(program) => Ok(program.result().clone()),
         Err(Refusal::Wrong(text)) => Err(text),
         Err(Refusal::Hopeless(_)) => Ok(Type::Dyn),
     }
+}
+
+/// The required result type of a mutation's expression.
+pub(crate) fn wanted(is_patch: bool) -> Type {
+    if is_patch { Type::list(Object::patch()) } else { Object::any("Object") }
 }

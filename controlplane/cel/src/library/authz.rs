@@ -1,12 +1,11 @@
 //! The `authorizer` library. It builds authorization checks, which the caller decides.
 
-use std::sync::Arc;
-
-use super::super::cost::Cost::{Fixed, One, Selector};
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Value};
 use super::operators::made;
+use crate::cost::Cost::{Fixed, One, Selector};
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::authz::{Question, Stage};
+use crate::value::{Outcome, Value};
 use kijabi_model::name;
 
 pub(super) const TABLE: &[Definition] = &[
@@ -32,91 +31,6 @@ pub(super) const TABLE: &[Definition] = &[
     ("errored", about, &[("decision.() bool", One)]),
     ("error", about, &[("decision.() string", One)]),
 ];
-
-/// Decides authorization checks.
-pub trait Authorizer: std::fmt::Debug + Sync {
-    /// Authorizes one request.
-    fn decide(&self, question: &Question) -> Decision;
-}
-
-/// The attributes of an authorization check.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Question {
-    /// The namespace and name of a service account to check instead of the requesting user.
-    pub service_account: Option<(String, String)>,
-    /// The verb.
-    pub verb: String,
-    /// The path of a non-resource request, or empty.
-    pub path: String,
-    /// The API group.
-    pub group: String,
-    /// The resource in paths, such as `pods`.
-    pub resource: String,
-    /// The subresource, or empty.
-    pub subresource: String,
-    /// The namespace, or empty.
-    pub namespace: String,
-    /// The name, or empty.
-    pub name: String,
-}
-
-/// The result of an authorization check.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Decision {
-    /// Whether the request is allowed.
-    pub is_allowed: bool,
-    /// The authorizer's reason.
-    pub reason: String,
-    /// The authorizer's error, or empty.
-    pub error: String,
-}
-
-/// An authorization check under construction.
-#[derive(Clone, Debug)]
-pub struct Access<'a> {
-    authorizer: &'a dyn Authorizer,
-    question: Question,
-    stage: Stage,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-enum Stage {
-    Authorizer,
-    Path,
-    Group,
-    Resource,
-    Decision(Decision),
-}
-
-impl<'a> Access<'a> {
-    /// The value of the variable `authorizer`.
-    pub fn authorizer(authorizer: &'a dyn Authorizer) -> Value<'a> {
-        let question = Question::default();
-        Value::Access(Arc::new(Self { authorizer, question, stage: Stage::Authorizer }))
-    }
-
-    /// The value of `authorizer.requestResource`.
-    pub fn resource(authorizer: &'a dyn Authorizer, question: Question) -> Value<'a> {
-        Value::Access(Arc::new(Self { authorizer, question, stage: Stage::Resource }))
-    }
-
-    pub(in super::super) fn type_name(&self) -> &'static str {
-        match self.stage {
-            Stage::Authorizer => "kubernetes.authorization.Authorizer",
-            Stage::Path => "kubernetes.authorization.PathCheck",
-            Stage::Group => "kubernetes.authorization.GroupCheck",
-            Stage::Resource => "kubernetes.authorization.ResourceCheck",
-            Stage::Decision(_) => "kubernetes.authorization.Decision",
-        }
-    }
-
-    /// A copy at `stage`, with `change` applied.
-    fn with(&self, stage: Stage, change: impl FnOnce(&mut Question)) -> Value<'a> {
-        let mut next = Self { stage, ..self.clone() };
-        change(&mut next.question);
-        Value::Access(Arc::new(next))
-    }
-}
 
 fn path<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Access(access), Value::Text(path)] = args else { return Err(Fault::no_overload()) };

@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
-use super::super::collection::{List, Map};
-use super::super::cost::Cost::Format;
-use super::super::functions::{Context, Definition};
-use super::super::meter::{Fault, Meter};
-use super::super::value::{Outcome, Value};
 use super::convert::text_of;
+use crate::cost::Cost::Format;
+use crate::functions::{Context, Definition};
+use crate::meter::{Fault, Meter};
+use crate::value::collection::{List, Map};
+use crate::value::{Outcome, Value};
 use kijabi_model::field::go_quoted;
 
 pub(super) const TABLE: &[Definition] =
@@ -18,7 +18,7 @@ const DIGITS: usize = 6;
 
 /// A piece of a format string.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in super::super) enum Clause<'t> {
+pub(crate) enum Clause<'t> {
     Plain(&'t str),
     /// The verb and precision for the next argument.
     Value(char, usize),
@@ -26,7 +26,7 @@ pub(in super::super) enum Clause<'t> {
 
 impl Clause<'_> {
     /// The error for an argument type that the verb is known not to accept.
-    pub(in super::super) fn objection(letter: char, kind: &str) -> Option<String> {
+    pub(crate) fn objection(letter: char, kind: &str) -> Option<String> {
         let is_fine = |all: &[&str]| all.contains(&kind) || kind == "dyn";
         let text = match letter {
             'd' if !is_fine(&["int", "uint"]) => "decimal clause can only be used on integers",
@@ -50,9 +50,7 @@ impl Clause<'_> {
 }
 
 /// Parses a format string, stopping at the first error.
-pub(in super::super) fn clauses(
-    format: &str,
-) -> impl Iterator<Item = Result<Clause<'_>, String>> + '_ {
+pub(crate) fn clauses(format: &str) -> impl Iterator<Item = Result<Clause<'_>, String>> + '_ {
     let mut rest = format;
     std::iter::from_fn(move || {
         let end = rest.find('%').unwrap_or(rest.len());

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use super::data;
-use super::escape::escape;
-use super::meter::{Fault, Meter};
-use super::shape::{ANY, Form, Items, Shape};
-use super::value::{Outcome, Text, Value};
+use super::json;
+use super::{Outcome, Text, Value};
+use crate::escape::escape;
+use crate::meter::{Fault, Meter};
+use crate::shape::{ANY, Form, Items, Shape};
 
 /// A list.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub enum Key {
 }
 
 impl Key {
-    pub(super) fn of(value: &Value<'_>) -> Option<Self> {
+    pub(crate) fn of(value: &Value<'_>) -> Option<Self> {
         Some(match value {
             Value::Bool(value) => Self::Bool(*value),
             Value::Int(value) => Self::Number((*value).into()),
@@ -61,7 +61,7 @@ impl Key {
 }
 
 impl<'a> List<'a> {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Self::Made(items) | Self::Joined(items, _) => items.len(),
             Self::Held(items, _) => items.len(),
@@ -75,21 +75,21 @@ impl<'a> List<'a> {
         }
     }
 
-    pub(super) fn get(&self, at: usize) -> Option<Outcome<'a>> {
+    pub(crate) fn get(&self, at: usize) -> Option<Outcome<'a>> {
         match self {
             Self::Made(items) | Self::Joined(items, _) => items.get(at).cloned().map(Ok),
             Self::Held(items, shape) => {
-                items.get(at).map(|item| data::view(item, Self::item_shape(shape)))
+                items.get(at).map(|item| json::view(item, Self::item_shape(shape)))
             }
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = Outcome<'a>> + '_ {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Outcome<'a>> + '_ {
         (0..self.len()).filter_map(|at| self.get(at))
     }
 
     /// All items, for functions that need them at once.
-    pub(super) fn items(&self, meter: &mut Meter) -> Result<Vec<Value<'a>>, Fault> {
+    pub(crate) fn items(&self, meter: &mut Meter) -> Result<Vec<Value<'a>>, Fault> {
         meter.work(self.len() * size_of::<Value<'_>>())?;
         self.iter().collect()
     }
@@ -102,7 +102,7 @@ impl<'a> List<'a> {
         }
     }
 
-    pub(super) fn contains(&self, value: &Value<'_>, meter: &mut Meter) -> Result<bool, Fault> {
+    pub(crate) fn contains(&self, value: &Value<'_>, meter: &mut Meter) -> Result<bool, Fault> {
         for item in self.iter() {
             if item?.equals(value, meter)? {
                 return Ok(true);
@@ -111,7 +111,7 @@ impl<'a> List<'a> {
         Ok(false)
     }
 
-    pub(super) fn equals(&self, other: &List<'_>, meter: &mut Meter) -> Result<bool, Fault> {
+    pub(crate) fn equals(&self, other: &List<'_>, meter: &mut Meter) -> Result<bool, Fault> {
         if self.len() != other.len() {
             return Ok(false);
         }
@@ -151,7 +151,7 @@ impl<'a> List<'a> {
     }
 
     /// Concatenates two lists. Set and map lists do not gain duplicates.
-    pub(super) fn joined(self, other: &List<'a>, meter: &mut Meter) -> Result<Self, Fault> {
+    pub(crate) fn joined(self, other: &List<'a>, meter: &mut Meter) -> Result<Self, Fault> {
         let kind = self.kind().clone();
         let shape = match self {
             Self::Held(_, shape) | Self::Joined(_, shape) => Some(shape),
@@ -198,13 +198,13 @@ impl<'a> List<'a> {
 fn mark(item: &Value<'_>, keys: &[String], meter: &mut Meter) -> Result<String, Fault> {
     let mut text = String::new();
     if keys.is_empty() {
-        data::write(item, &mut text, meter)?;
+        json::write(item, &mut text, meter)?;
     }
     for key in keys {
         if let Value::Map(map) = item
             && let Some(value) = map.property(key)
         {
-            data::write(&value?, &mut text, meter)?;
+            json::write(&value?, &mut text, meter)?;
         }
         text.push('\0');
     }
@@ -212,7 +212,7 @@ fn mark(item: &Value<'_>, keys: &[String], meter: &mut Meter) -> Result<String, 
 }
 
 impl<'a> Map<'a> {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Self::Made(entries) | Self::Domains(entries) => entries.len(),
             Self::Held(fields, _) => fields.len(),
@@ -220,7 +220,7 @@ impl<'a> Map<'a> {
     }
 
     /// The value of a field by its escaped CEL name.
-    pub(super) fn field(&self, name: &str) -> Option<Outcome<'a>> {
+    pub(crate) fn field(&self, name: &str) -> Option<Outcome<'a>> {
         match self {
             Self::Made(entries) => {
                 entries.get(&Key::Text(name.into())).map(|(_, value)| Ok(value.clone()))
@@ -234,8 +234,8 @@ impl<'a> Map<'a> {
                     let (property, _) = object.field(name)?;
                     self.property(property).filter(|one| !matches!(one, Ok(Value::Null)))
                 }
-                Form::Map(values) => fields.get(name).map(|one| data::view(one, values)),
-                _ => fields.get(name).map(|one| data::view(one, &ANY)),
+                Form::Map(values) => fields.get(name).map(|one| json::view(one, values)),
+                _ => fields.get(name).map(|one| json::view(one, &ANY)),
             },
         }
     }
@@ -247,13 +247,13 @@ impl<'a> Map<'a> {
             Form::Object(object) => {
                 let shape: &'a Shape = object.fields.get(name)?;
                 let value = fields.get(name)?;
-                if value.is_null() { Some(Ok(Value::Null)) } else { Some(data::view(value, shape)) }
+                if value.is_null() { Some(Ok(Value::Null)) } else { Some(json::view(value, shape)) }
             }
             _ => self.field(name),
         }
     }
 
-    pub(super) fn find(&self, key: &Value<'_>) -> Option<Outcome<'a>> {
+    pub(crate) fn find(&self, key: &Value<'_>) -> Option<Outcome<'a>> {
         match (self, key) {
             (_, Value::Text(text)) => self.field(text),
             (Self::Made(entries), key) => {
@@ -263,14 +263,14 @@ impl<'a> Map<'a> {
         }
     }
 
-    pub(super) fn contains(&self, key: &Value<'_>) -> Result<bool, Fault> {
+    pub(crate) fn contains(&self, key: &Value<'_>) -> Result<bool, Fault> {
         match self {
             Self::Domains(all) => Ok(Key::of(key).is_some_and(|key| all.contains_key(&key))),
             _ => Ok(self.find(key).transpose()?.is_some()),
         }
     }
 
-    pub(super) fn keys(&self) -> Vec<Value<'a>> {
+    pub(crate) fn keys(&self) -> Vec<Value<'a>> {
         match self {
             Self::Made(entries) | Self::Domains(entries) => {
                 entries.values().map(|(key, _)| key.clone()).collect()
@@ -288,7 +288,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    pub(super) fn equals(&self, other: &Map<'_>, meter: &mut Meter) -> Result<bool, Fault> {
+    pub(crate) fn equals(&self, other: &Map<'_>, meter: &mut Meter) -> Result<bool, Fault> {
         if self.len() != other.len() {
             return Ok(false);
         }
@@ -305,8 +305,8 @@ impl<'a> Map<'a> {
                 };
                 let is_same = match object.fields.get(name) {
                     Some(shape) if !matches!(shape.form, Form::Hidden) && !value.is_null() => {
-                        let one = data::view(value, shape)?;
-                        !theirs.is_null() && one.equals(&data::view(theirs, shape)?, meter)?
+                        let one = json::view(value, shape)?;
+                        !theirs.is_null() && one.equals(&json::view(theirs, shape)?, meter)?
                     }
                     _ => {
                         meter.work(1)?;
@@ -331,7 +331,7 @@ impl<'a> Map<'a> {
     }
 
     /// The map with one more entry.
-    pub(super) fn with(
+    pub(crate) fn with(
         self,
         key: &Value<'a>,
         value: Value<'a>,
@@ -354,7 +354,7 @@ impl<'a> Map<'a> {
         let all = Arc::make_mut(&mut entries);
         if all.contains_key(&mark) {
             let mut shown = String::new();
-            data::write(key, &mut shown, meter)?;
+            json::write(key, &mut shown, meter)?;
             return Err(Fault::new(format!("insert failed: key {shown} already exists")));
         }
         all.insert(mark, (key.clone(), value));

@@ -2,13 +2,13 @@
 
 use regex::Regex;
 
-use super::super::cost::Cost::{
+use super::operators::made;
+use crate::cost::Cost::{
     Contains, Find, Join, Match, MatchPlain, One, Quote, Replace, Rewrite, Split, Start, Traverse,
 };
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Text, Value};
-use super::operators::made;
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::{Outcome, Text, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("contains", test, &[("string.(string) bool", Contains)]),
