@@ -109,7 +109,11 @@ impl<'a> Evaluator<'a, '_> {
     fn select(&mut self, select: &Select, root: u64) -> Outcome<'a> {
         if let Some(found) = self.optional_variable(select) {
             self.meter.charge(root)?;
-            return optional(Value::Null, true, |_| found);
+            return match found {
+                // A scope gives this for a variable that refers to itself.
+                Err(fault) if fault == no_such_key(&select.field) => Ok(Value::Optional(None)),
+                found => found.map(|value| Value::optional(Some(value))),
+            };
         }
         let of = self.attribute(&select.of, root)?;
         let field = |of: Value<'a>| match of {
@@ -127,7 +131,8 @@ impl<'a> Evaluator<'a, '_> {
             return Ok(Value::Bool(field(of)?.is_some()));
         }
         self.step_down(optional(of, select.how == How::Optional, |of| {
-            field(of)?.ok_or_else(|| missing(&format!("no such key: {}", select.field)))
+            let found = field(of).map_err(AccessError::Other)?;
+            found.ok_or_else(|| AccessError::Absent(no_such_key(&select.field)))
         }))
     }
 
@@ -387,35 +392,37 @@ fn present(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>, Fau
     }
 }
 
-/// What [`optional`] takes for a value that is not there.
-const MISSING: [&str; 2] = ["no such key: ", "index out of bounds: "];
+/// Why a field or index access has no value.
+enum AccessError {
+    /// The key or index does not exist, which an optional access turns into `optional.none()`.
+    Absent(Fault),
+    Other(Fault),
+}
 
-fn missing(text: &str) -> Fault {
-    Fault::new(text)
+fn no_such_key(key: &str) -> Fault {
+    Fault::new(format!("no such key: {key}"))
 }
 
 /// Optional chaining: once one access is optional, so are all that follow.
 fn optional<'a>(
     of: Value<'a>,
     is_optional: bool,
-    find: impl FnOnce(Value<'a>) -> Outcome<'a>,
+    find: impl FnOnce(Value<'a>) -> Result<Value<'a>, AccessError>,
 ) -> Outcome<'a> {
-    let of = match of {
+    let (of, is_optional) = match of {
         Value::Optional(None) => return Ok(Value::Optional(None)),
-        Value::Optional(Some(of)) => (*of).clone(),
-        of if !is_optional => return find(of),
-        of => of,
+        Value::Optional(Some(of)) => ((*of).clone(), true),
+        of => (of, is_optional),
     };
     match find(of) {
-        Ok(value) => Ok(Value::optional(Some(value))),
-        Err(Fault::Failed(why)) if MISSING.iter().any(|start| why.starts_with(start)) => {
-            Ok(Value::Optional(None))
-        }
-        Err(why) => Err(why),
+        Ok(value) if is_optional => Ok(Value::optional(Some(value))),
+        Ok(value) => Ok(value),
+        Err(AccessError::Absent(_)) if is_optional => Ok(Value::Optional(None)),
+        Err(AccessError::Absent(fault) | AccessError::Other(fault)) => Err(fault),
     }
 }
 
-fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Outcome<'a> {
+fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Result<Value<'a>, AccessError> {
     let shown = || match index {
         Value::Text(text) => text.to_string(),
         Value::Int(number) => number.to_string(),
@@ -424,7 +431,7 @@ fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Outcome<'a> {
         Value::Bool(value) => value.to_string(),
         other => other.type_name().to_owned(),
     };
-    match of {
+    let found = match of {
         Value::List(list) => {
             let at = match index {
                 Value::Int(at) => *at,
@@ -432,16 +439,14 @@ fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Outcome<'a> {
                 Value::Double(at) if at.fract() == 0.0 => *at as i64,
                 _ => {
                     let text = format!("unsupported index type '{}' in list", index.type_name());
-                    return Err(Fault::new(text));
+                    return Err(AccessError::Other(Fault::new(text)));
                 }
             };
             let found = usize::try_from(at).ok().and_then(|at| list.get(at));
-            found.unwrap_or_else(|| Err(missing(&format!("index out of bounds: {at}"))))
+            found.ok_or_else(|| Fault::new(format!("index out of bounds: {at}")))
         }
-        Value::Map(map) => {
-            let found = map.find(index);
-            found.unwrap_or_else(|| Err(missing(&format!("no such key: {}", shown()))))
-        }
-        _ => Err(missing(&format!("no such key: {}", shown()))),
-    }
+        Value::Map(map) => map.find(index).ok_or_else(|| no_such_key(&shown())),
+        _ => Err(no_such_key(&shown())),
+    };
+    found.map_err(AccessError::Absent)?.map_err(AccessError::Other)
 }

@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod config;
 mod devices;
 mod eligible;
+mod errors;
 mod extender;
 pub mod framework;
 pub mod groups;

@@ -4,14 +4,15 @@ use kube::Client;
 use serde_json::json;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::errors::BindError;
 use crate::pod::PodInfo;
 use crate::pod_api::PodApi;
 use crate::resource_claims::{pre_bind, wait_until_ready};
 use crate::state::Shared;
 use crate::volumes;
 
-/// The error is for the pod's event. A wait for a driver may take minutes, so before one `permit` is
-/// given up and the node is nominated, for autoscalers and the next leader to see (KEP-5278).
+/// Waiting for a driver may take minutes. Before it waits, this releases `permit` and nominates the
+/// node, for autoscalers and the next leader to see (KEP-5278).
 pub(crate) async fn run(
     client: &Client,
     shared: &Shared,
@@ -19,9 +20,8 @@ pub(crate) async fn run(
     node: &str,
     permit: &mut Option<OwnedSemaphorePermit>,
     on_unready_devices: impl FnOnce(),
-) -> Result<(), String> {
-    let failed =
-        |plugin: &'static str| move |why| format!("running PreBind plugin {plugin:?}: {why}");
+) -> Result<(), BindError> {
+    let failed = |plugin: &'static str| move |error| BindError::PreBind(plugin, Box::new(error));
     let reserved = shared.state.lock().cluster.storage.reserved(&pod.uid).cloned();
     let unready = pre_bind(client, shared, pod).await.map_err(failed("DynamicResources"))?;
     if unready.is_empty() && reserved.is_none() {

@@ -13,7 +13,7 @@ use kijabi_client::resource_claims::{
     FINALIZER, allocation_of, consumers_of, is_protected, is_reserved_for, reserve_for,
 };
 use kijabi_client::time::now;
-use kijabi_client::{Cache, Key, message_of, outcome};
+use kijabi_client::{Cache, Key, outcome};
 use kijabi_common::clock;
 use kijabi_common::tasks::{self, Shutdown};
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
@@ -22,6 +22,7 @@ use kube::{Client, Resource, ResourceExt as _};
 use serde_json::json;
 
 use crate::devices::{Assignment, Devices, EXTENDED_RESOURCES_SINCE};
+use crate::errors::BindError;
 use crate::plugins::dynamic_resources::readiness::is_ready;
 use crate::plugins::dynamic_resources::{leftover, may_need_devices};
 use crate::pod::PodInfo;
@@ -106,7 +107,7 @@ pub(crate) async fn pre_bind(
     client: &Client,
     shared: &Shared,
     pod: &PodInfo,
-) -> Result<Vec<Key>, String> {
+) -> Result<Vec<Key>, BindError> {
     if !may_need_devices(pod) {
         return Ok(Vec::new());
     }
@@ -121,7 +122,7 @@ pub(crate) async fn pre_bind(
                     Arc::new(create_extended(client, shared, pod, &assignment).await?);
             }
             let claim = write(&api, pod, &assignment).await?;
-            if is_ready(&claim, pod.profile.args.binding_timeout(), now()) != Ok(true) {
+            if !is_ready(&claim, pod.profile.args.binding_timeout(), now()).unwrap_or(false) {
                 unready.push(Key::of(&claim));
             }
             remember(shared, claim);
@@ -139,10 +140,9 @@ async fn create_extended(
     shared: &Shared,
     pod: &PodInfo,
     assignment: &Assignment,
-) -> Result<ResourceClaim, String> {
+) -> Result<ResourceClaim, BindError> {
     let api = Api::<ResourceClaim>::namespaced(client.clone(), &pod.key.namespace);
-    let created = api.create(&PostParams::default(), &assignment.claim).await;
-    let claim = created.map_err(|error| message_of(&error))?;
+    let claim = api.create(&PostParams::default(), &assignment.claim).await?;
     // `remember` needs it in the cache, and so does the cleanup if anything fails from here on.
     let is_watched =
         |devices: &Devices| Ok(leftover(pod, devices).is_some_and(|it| it.uid() == claim.uid()));
@@ -152,11 +152,11 @@ async fn create_extended(
     let patch =
         json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": status}});
     let pods = PodApi::new(client, &pod.key);
-    pods.patch_status(patch).await.map_err(|error| message_of(&error))?;
+    pods.patch_status(patch).await?;
     // A server that has not seen the API level rise yet drops the field.
-    let live = pods.get().await.map_err(|error| message_of(&error))?;
+    let live = pods.get().await?;
     let kept = live.status.and_then(|it| it.extended_resource_claim_status);
-    kept.map(|_| claim).ok_or_else(|| "the API server dropped extendedResourceClaimStatus".into())
+    kept.map(|_| claim).ok_or(BindError::StatusDropped)
 }
 
 /// Waits until the devices of these claims meet their binding conditions.
@@ -164,12 +164,12 @@ pub(crate) async fn wait_until_ready(
     shared: &Shared,
     pod: &PodInfo,
     claims: &[Key],
-) -> Result<(), String> {
+) -> Result<(), BindError> {
     let timeout = pod.profile.args.binding_timeout();
     let are_ready = |devices: &Devices| {
         claims.iter().try_fold(true, |all, key| {
             let claim = devices.claims.get(key).filter(|it| is_reserved_for(it, &pod.uid));
-            let claim = claim.ok_or_else(|| format!("claim {key} was changed in the meantime"))?;
+            let claim = claim.ok_or_else(|| BindError::ClaimChanged(key.clone()))?;
             Ok(is_ready(claim, timeout, now())? && all)
         })
     };
@@ -180,8 +180,8 @@ async fn wait_for(
     shared: &Shared,
     pod: &PodInfo,
     limit: Duration,
-    is_done: impl Fn(&Devices) -> Result<bool, String>,
-) -> Result<(), String> {
+    is_done: impl Fn(&Devices) -> Result<bool, BindError>,
+) -> Result<(), BindError> {
     let began = clock::now();
     loop {
         // Subscribe before checking, so that no change is missed.
@@ -190,10 +190,10 @@ async fn wait_for(
             return Ok(());
         }
         if !shared.state.lock().cluster.holds(&pod.uid) {
-            return Err("pod does not exist any more".to_owned());
+            return Err(BindError::PodDeleted);
         }
         if began.elapsed() > limit {
-            return Err("context deadline exceeded".to_owned());
+            return Err(BindError::Timeout);
         }
         let _ = tokio::time::timeout(READINESS_POLL, changed).await;
     }
@@ -213,7 +213,7 @@ async fn write(
     api: &Api<ResourceClaim>,
     pod: &PodInfo,
     assignment: &Assignment,
-) -> Result<ResourceClaim, String> {
+) -> Result<ResourceClaim, BindError> {
     let (seen, key) = (&*assignment.claim, Key::of(&*assignment.claim));
     let mut claim = seen.clone();
     for _ in 0..CONFLICTS_MAX {
@@ -236,16 +236,16 @@ async fn write(
                 let has_changed =
                     |live: &ResourceClaim| live.resource_version() != claim.resource_version();
                 let live = Box::pin(outcome::read_back(|| api.get(&key.name), has_changed)).await;
-                return live.filter(is_written).ok_or_else(|| message_of(&error));
+                return live.filter(is_written).ok_or(BindError::Api(error));
             }
-            outcome => return outcome.map_err(|error| message_of(&error)),
+            outcome => return Ok(outcome?),
         }
-        claim = api.get(&key.name).await.map_err(|error| message_of(&error))?;
+        claim = api.get(&key.name).await?;
         if claim.metadata.uid != seen.metadata.uid || allocation_of(&claim) != allocation_of(seen) {
             break;
         }
     }
-    Err(format!("claim {key} was changed in the meantime"))
+    Err(BindError::ClaimChanged(key))
 }
 
 /// Deletes the claim for extended resources of a pod that is not bound.

@@ -17,6 +17,7 @@ use kube::api::ObjectMeta;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::errors::{BindError, ExtenderError};
 use crate::extender::{self, Extender};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
 use crate::pod_api::PodApi;
@@ -91,8 +92,8 @@ async fn place_pods(term: &Arc<Term>) {
         let (pod, attempt) = next_pod(&term.shared).await;
         let advice = match term.consult(&pod).await {
             Ok(advice) => advice,
-            Err(message) => {
-                term.fail(&pod, attempt, message).await;
+            Err(error) => {
+                term.fail(&pod, attempt, error.to_string()).await;
                 continue;
             }
         };
@@ -197,12 +198,12 @@ impl Term {
     }
 
     /// The advice of the extenders that are interested in the pod, if there are any.
-    async fn consult(&self, pod: &PodInfo) -> Result<Option<Advice>, String> {
+    async fn consult(&self, pod: &PodInfo) -> Result<Option<Advice>, ExtenderError> {
         let extenders = self.extenders_of(pod);
         if extenders.is_empty() {
             return Ok(None);
         }
-        let object = self.object(pod).ok_or("the pod was deleted")?;
+        let object = self.object(pod).ok_or(ExtenderError::PodDeleted)?;
         let proposal =
             schedule::propose(pod, &mut self.shared.state.lock().cluster, &mut rng::below);
         extender::consult(&extenders, &object, proposal, &self.objects, &self.shared)
@@ -305,10 +306,10 @@ impl Term {
             };
             let binder = self.extenders_of(pod).into_iter().find(|one| one.binds());
             let bound = match binder {
-                Some(extender) => extender.bind(pod, node).await,
-                None => self.try_bind(pod, node).await.map_err(|error| message_of(&error)),
+                Some(extender) => extender.bind(pod, node).await.map_err(BindError::from),
+                None => self.try_bind(pod, node).await.map_err(BindError::from),
             };
-            outcome = bound.map_err(|why| format!("binding rejected: {why}"));
+            outcome = bound.map_err(|error| BindError::Rejected(Box::new(error)));
         }
         match outcome {
             Ok(()) => {
@@ -319,14 +320,14 @@ impl Term {
                     self.note(pod, &*object, SCHEDULED, message);
                 }
             }
-            Err(message) => {
+            Err(error) => {
                 {
                     let mut state = self.shared.state.lock();
                     state.cluster.forget(&pod.uid);
                     state.queue.notice(Event::PodRemoved, clock::now());
                 }
                 let _permit = acquire(&self.status_writes).await;
-                self.fail(pod, attempt, message).await;
+                self.fail(pod, attempt, error.to_string()).await;
                 if is_nominated {
                     prebind::nominate(&self.client, pod, None).await;
                 }

@@ -5,11 +5,13 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kijabi_client::Key;
+use kijabi_client::cache::version_of;
 use kijabi_client::volumes::{Place, SELECTED_NODE, annotation, is_complete, reaches, with_claim};
-use kijabi_client::{Key, message_of};
+use kube::Client;
 use kube::api::{Api, PostParams};
-use kube::{Client, Resource};
 
+use crate::errors::BindError;
 use crate::pod::PodInfo;
 use crate::state::{Shared, State};
 use crate::storage::Reserved;
@@ -21,13 +23,13 @@ struct Asked {
     is_new: bool,
 }
 
-/// Binds the volumes that were reserved for a pod. The error is for its event.
+/// Binds the volumes that were reserved for a pod.
 pub(crate) async fn bind(
     client: &Client,
     shared: &Shared,
     pod: &PodInfo,
     reserved: &Reserved,
-) -> Result<(), String> {
+) -> Result<(), BindError> {
     let mut asked = Vec::new();
     for (claim, volume) in &reserved.volumes {
         asked.push(give(client, shared, claim, volume).await?);
@@ -47,18 +49,14 @@ pub(crate) async fn bind(
     };
     let limit = Duration::from_secs(pod.profile.args.bind_timeout_seconds.into());
     let outcome = tokio::time::timeout(limit, done).await;
-    let outcome = outcome.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
-    outcome.map_err(|why| format!("binding volumes: {why}"))
+    let outcome = outcome.unwrap_or(Err(BindError::Timeout));
+    outcome.map_err(|error| BindError::WaitingForVolumes(Box::new(error)))
 }
 
-fn version_of<K: Resource>(object: &K) -> u64 {
-    let version = object.meta().resource_version.as_ref();
-    version.and_then(|version| version.parse().ok()).unwrap_or(0)
-}
-
-fn claim_of(shared: &Shared, key: &Key) -> Result<PersistentVolumeClaim, String> {
+fn claim_of(shared: &Shared, key: &Key) -> Result<PersistentVolumeClaim, BindError> {
     let found = shared.state.lock().cluster.storage.claims.get(key).cloned();
-    let found = found.ok_or_else(|| format!("persistentvolumeclaim {:?} not found", key.name))?;
+    let found =
+        found.ok_or_else(|| BindError::NotFound("persistentvolumeclaim", key.name.clone()))?;
     Ok((*found).clone())
 }
 
@@ -68,14 +66,13 @@ async fn give(
     shared: &Shared,
     claim: &Key,
     volume: &str,
-) -> Result<Asked, String> {
+) -> Result<Asked, BindError> {
     let for_claim = claim_of(shared, claim)?;
     let found = shared.state.lock().cluster.storage.volumes.get(&Key::new("", volume)).cloned();
-    let found = found.ok_or_else(|| format!("persistentvolume {volume:?} not found"))?;
+    let found = found.ok_or_else(|| BindError::NotFound("persistentvolume", volume.to_owned()))?;
     if let Some(bound) = with_claim(&found, &for_claim) {
         let volumes: Api<PersistentVolume> = Api::all(client.clone());
-        let written = volumes.replace(volume, &PostParams::default(), &bound).await;
-        written.map_err(|error| message_of(&error))?;
+        volumes.replace(volume, &PostParams::default(), &bound).await?;
     }
     Ok(Asked { claim: claim.clone(), version: 0, is_new: false })
 }
@@ -86,42 +83,42 @@ async fn select_node(
     shared: &Shared,
     key: &Key,
     node: &str,
-) -> Result<Asked, String> {
+) -> Result<Asked, BindError> {
     let mut claim = claim_of(shared, key)?;
     if annotation(&claim.metadata, SELECTED_NODE) != Some(node) {
         let notes = claim.metadata.annotations.get_or_insert_default();
         notes.insert(SELECTED_NODE.to_owned(), node.to_owned());
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &key.namespace);
-        let written = claims.replace(&key.name, &PostParams::default(), &claim).await;
-        claim = written.map_err(|error| message_of(&error))?;
+        claim = claims.replace(&key.name, &PostParams::default(), &claim).await?;
     }
-    Ok(Asked { claim: key.clone(), version: version_of(&claim), is_new: true })
+    Ok(Asked { claim: key.clone(), version: version_of(&claim.metadata), is_new: true })
 }
 
 /// Whether all claims are bound to volumes that are accessible from the node.
-fn is_done(state: &State, pod: &PodInfo, asked: &[Asked], node: &str) -> Result<bool, String> {
+fn is_done(state: &State, pod: &PodInfo, asked: &[Asked], node: &str) -> Result<bool, BindError> {
     let cluster = &state.cluster;
     if !cluster.holds(&pod.uid) {
-        return Err("pod does not exist any more".to_owned());
+        return Err(BindError::PodDeleted);
     }
-    let slot = cluster.find(node).ok_or_else(|| format!("node {node:?} not found"))?;
+    let slot = cluster.find(node).ok_or_else(|| BindError::NotFound("node", node.to_owned()))?;
     let place = Place { name: node, labels: &cluster.node(slot).labels };
     for one in asked {
         let name = &one.claim.name;
         let claim = cluster.storage.claims.get(&one.claim);
-        let claim = claim.ok_or_else(|| format!("persistentvolumeclaim {name:?} not found"))?;
-        if version_of(&**claim) < one.version {
+        let claim =
+            claim.ok_or_else(|| BindError::NotFound("persistentvolumeclaim", name.clone()))?;
+        if version_of(&claim.metadata) < one.version {
             return Ok(false);
         }
         if one.is_new && annotation(&claim.metadata, SELECTED_NODE) != Some(node) {
-            return Err(format!("provisioning failed for PVC {name:?}"));
+            return Err(BindError::ProvisioningFailed(name.clone()));
         }
         let Some(volume) = cluster.storage.volume_of(claim).filter(|_| is_complete(claim)) else {
             return Ok(false);
         };
         if !reaches(volume, place) {
-            let volume = volume.metadata.name.as_deref().unwrap_or_default();
-            return Err(format!("pv {volume:?} node affinity doesn't match node {node:?}"));
+            let volume = volume.metadata.name.clone().unwrap_or_default();
+            return Err(BindError::VolumeNodeAffinity { volume, node: node.to_owned() });
         }
     }
     Ok(true)

@@ -7,6 +7,7 @@ use kijabi_common::duration;
 use serde_json::{Value, json};
 
 use crate::config::ExtenderSpec;
+use crate::errors::ExtenderError;
 use crate::limits;
 use crate::pod::PodInfo;
 
@@ -59,7 +60,7 @@ impl Extender {
     }
 
     /// Posts `arguments`. The response's `Error` field is an error, too.
-    pub(super) async fn call(&self, verb: &str, arguments: Value) -> Result<Value, String> {
+    pub(super) async fn call(&self, verb: &str, arguments: Value) -> Result<Value, ExtenderError> {
         let answer = tokio::time::timeout(self.timeout, self.post(verb, arguments)).await;
         let result = answer.unwrap_or_else(|late| Err(late.into())).map_err(|error| {
             // The innermost error says what is wrong, such as the certificate.
@@ -67,11 +68,14 @@ impl Extender {
             while let Some(source) = cause.source() {
                 cause = source;
             }
-            format!("failed {verb} with extender at URL {}: {cause}", self.spec.url_prefix)
+            let url = self.spec.url_prefix.clone();
+            ExtenderError::Call { verb: verb.to_owned(), url, cause: cause.to_string() }
         })?;
         match super::field(&result, "Error").as_str() {
             None | Some("") => Ok(result),
-            Some(error) => Err(error.chars().take(limits::EXTENDER_REASON_MAX).collect()),
+            Some(error) => Err(ExtenderError::Reported(
+                error.chars().take(limits::EXTENDER_REASON_MAX).collect(),
+            )),
         }
     }
 

@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 pub(crate) use self::client::Extender;
 use crate::advice::{Advice, Victims};
+use crate::errors::ExtenderError;
 use crate::framework::SCORE_MAX;
 use crate::pod::PodInfo;
 use crate::state::Shared;
@@ -44,7 +45,7 @@ pub(crate) async fn consult(
     mut advice: Advice,
     objects: &Objects,
     shared: &Shared,
-) -> Result<Advice, String> {
+) -> Result<Advice, ExtenderError> {
     for extender in extenders {
         let outcome = if advice.victims.is_empty() {
             extender.filter(pod, &mut advice, &objects.nodes).await
@@ -53,14 +54,14 @@ pub(crate) async fn consult(
         };
         match outcome {
             Err(error) if extender.spec.ignorable => {
-                tracing::info!(error, "skipping an ignorable extender");
+                tracing::info!(error = error.to_string(), "skipping an ignorable extender");
             }
             outcome => outcome?,
         }
     }
     for extender in extenders {
         if let Err(error) = extender.prioritize(pod, &mut advice, &objects.nodes).await {
-            tracing::info!(error, "scoring without an extender");
+            tracing::info!(error = error.to_string(), "scoring without an extender");
         }
     }
     Ok(advice)
@@ -81,7 +82,7 @@ impl Extender {
         pod: &Pod,
         advice: &mut Advice,
         nodes: &Cache<Node>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExtenderError> {
         if self.spec.filter_verb.is_empty() || advice.feasible.is_empty() {
             return Ok(());
         }
@@ -108,7 +109,7 @@ impl Extender {
         pod: &Pod,
         advice: &mut Advice,
         nodes: &Cache<Node>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExtenderError> {
         if self.spec.prioritize_verb.is_empty() || advice.feasible.len() < 2 {
             return Ok(());
         }
@@ -132,7 +133,7 @@ impl Extender {
         advice: &mut Advice,
         pods: &Cache<WatchedPod>,
         shared: &Shared,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExtenderError> {
         if self.spec.preempt_verb.is_empty() {
             return Ok(());
         }
@@ -174,7 +175,7 @@ impl Extender {
         !self.spec.bind_verb.is_empty()
     }
 
-    pub(crate) async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), String> {
+    pub(crate) async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), ExtenderError> {
         let Key { namespace, name } = &pod.key;
         let arguments =
             json!({"PodName": name, "PodNamespace": namespace, "PodUID": pod.uid, "Node": node});

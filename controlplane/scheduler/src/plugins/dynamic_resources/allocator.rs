@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::capacity;
 use super::request::{Alternative, Request, spec_of};
 use crate::devices::{Availability, Device, Inventory};
+use crate::errors::ClaimError;
 use crate::limits;
 use crate::node::Node;
 
@@ -47,7 +48,7 @@ pub(super) fn allocate(
     inventory: &Inventory,
     node: &Node,
     budget: &mut u64,
-) -> Result<Option<Vec<AllocationResult>>, String> {
+) -> Result<Option<Vec<AllocationResult>>, ClaimError> {
     let devices = inventory.on(node);
     let mut choices = Vec::new();
     for Request(alternatives) in requests {
@@ -74,8 +75,8 @@ pub(super) fn allocate(
     Ok(is_found.then(|| results.collect()))
 }
 
-fn spend(budget: &mut u64, cost: u64) -> Result<(), String> {
-    *budget = budget.checked_sub(cost).ok_or("timed out trying to allocate devices")?;
+fn spend(budget: &mut u64, cost: u64) -> Result<(), ClaimError> {
+    *budget = budget.checked_sub(cost).ok_or(ClaimError::BudgetExhausted)?;
     Ok(())
 }
 
@@ -84,7 +85,7 @@ fn candidates<'a>(
     on_node: &[(&'a Device, Availability)],
     inventory: &Inventory,
     budget: &mut u64,
-) -> Result<Option<Candidates<'a>>, String> {
+) -> Result<Option<Candidates<'a>>, ClaimError> {
     let mut devices = Vec::new();
     for &(device, availability) in on_node {
         let is_usable = alternative.tolerates(device)

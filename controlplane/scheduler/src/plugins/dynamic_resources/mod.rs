@@ -29,6 +29,7 @@ use self::request::Request;
 use crate::cluster::{Cluster, Slot};
 pub use crate::devices::Devices;
 use crate::devices::{Assignment, Inventory};
+use crate::errors::ClaimError;
 use crate::framework::{Filter, Plugin, Reason, Refusal, Score, View, normalize_to_highest};
 use crate::limits;
 use crate::node::Node;
@@ -76,7 +77,8 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
     if !may_need_devices(pod) {
         return None;
     }
-    let failed = |error: String| PodClaims { error: error.into(), ..PodClaims::default() };
+    let failed =
+        |error: ClaimError| PodClaims { error: error.to_string().into(), ..PodClaims::default() };
     Some(Box::new(PodClaims::of(pod, &cluster.devices).unwrap_or_else(failed)))
 }
 
@@ -119,18 +121,18 @@ pub fn reserve(pod: &PodInfo, cluster: &mut Cluster, node: &str) {
 }
 
 impl Pending {
-    fn add(&mut self, claim: Arc<ResourceClaim>, devices: &Devices) -> Result<(), String> {
+    fn add(&mut self, claim: Arc<ResourceClaim>, devices: &Devices) -> Result<(), ClaimError> {
         self.requests.extend(Request::of(&claim, self.claims.len(), devices)?);
         self.claims.push(claim);
         if self.requests.len() > limits::POD_DEVICES_MAX {
-            return Err(format!("more than {} device requests", limits::POD_DEVICES_MAX));
+            return Err(ClaimError::TooManyRequests);
         }
         Ok(())
     }
 }
 
 impl PodClaims {
-    fn of(pod: &PodInfo, devices: &Devices) -> Result<Self, String> {
+    fn of(pod: &PodInfo, devices: &Devices) -> Result<Self, ClaimError> {
         let mut all = Self { budget: limits::ALLOCATION_COST_MAX.into(), ..Self::default() };
         let mut seen = std::collections::BTreeSet::new();
         for name in pod.resource_claims.iter().filter(|name| seen.insert(name.get())) {
@@ -144,7 +146,7 @@ impl PodClaims {
             }
         }
         if leftover(pod, devices).is_some() {
-            return Err("cannot schedule extended resource claim".to_owned());
+            return Err(ClaimError::StaleExtendedClaim);
         }
         if !all.own.requests.is_empty()
             || pod.extended.iter().any(|it| devices.class_for(&it.resource).is_some())
@@ -160,7 +162,7 @@ impl PodClaims {
         pod: &PodInfo,
         devices: &Devices,
         node: &Node,
-    ) -> Result<Rc<Pending>, String> {
+    ) -> Result<Rc<Pending>, ClaimError> {
         let lacking = pod.extended.iter().filter(|it| node.allocatable.scalar(&it.resource) == 0);
         let classes: BTreeMap<_, _> = lacking
             .filter_map(|it| Some((it.resource.clone(), devices.class_for(&it.resource)?.clone())))
@@ -194,7 +196,7 @@ impl PodClaims {
             Ok(results.map(|results| (it, results)))
         });
         self.budget.set(budget);
-        outcome.map_err(|error| self.error.set(error)).ok().flatten()
+        outcome.map_err(|error| self.error.set(error.to_string())).ok().flatten()
     }
 }
 
@@ -209,21 +211,20 @@ fn usable_claim(
     pod: &PodInfo,
     name: &ClaimName,
     devices: &Devices,
-) -> Result<Arc<ResourceClaim>, String> {
-    let key = Key::new(&pod.key.namespace, name.get().ok_or("ResourceClaim not created yet")?);
-    let claim = devices.claims.get(&key);
-    let claim = claim.ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?;
+) -> Result<Arc<ResourceClaim>, ClaimError> {
+    let key = Key::new(&pod.key.namespace, name.get().ok_or(ClaimError::NotCreated)?);
+    let claim = devices.claims.get(&key).ok_or_else(|| ClaimError::NotFound(key.clone()))?;
     if claim.metadata.deletion_timestamp.is_some() {
-        return Err(format!("resourceclaim {:?} is being deleted", key.name));
+        return Err(ClaimError::Terminating(key.name));
     }
     if matches!(name, ClaimName::Generated(_)) {
-        check_owner(claim, &pod.key, &pod.uid)?;
+        check_owner(claim, &pod.key, &pod.uid).map_err(ClaimError::NotOwned)?;
     }
     if consumers_of(claim).len() >= CONSUMERS_MAX && !is_reserved_for(claim, &pod.uid) {
-        return Err("resourceclaim in use".to_owned());
+        return Err(ClaimError::TooManyConsumers);
     }
     if allocation_of(claim).is_none() && devices.is_assumed(claim) {
-        return Err(format!("resource claim {key} is in the process of being allocated"));
+        return Err(ClaimError::AllocationInFlight(key));
     }
     Ok(claim.clone())
 }

@@ -6,12 +6,14 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::jiff::Timestamp;
 use kijabi_client::resource_claims::{allocation_of, devices_of};
 
+use crate::errors::ClaimError;
+
 /// Whether all devices are ready. After an error they never will be, and the claim needs others.
 pub(crate) fn is_ready(
     claim: &ResourceClaim,
     timeout: Duration,
     now: Timestamp,
-) -> Result<bool, String> {
+) -> Result<bool, ClaimError> {
     let name = claim.metadata.name.as_deref().unwrap_or_default();
     let statuses = claim.status.as_ref().and_then(|it| it.devices.as_deref()).unwrap_or_default();
     let mut is_ready = true;
@@ -24,17 +26,15 @@ pub(crate) fn is_ready(
             |type_: &String| conditions.iter().find(|it| it.type_ == *type_ && it.status == "True");
         if let Some(failure) = device.binding_failure_conditions.iter().flatten().find_map(holding)
         {
-            let (reason, message) = (&failure.reason, &failure.message);
-            return Err(format!(
-                "device binding failed: claim={name}, reason={reason}, message={message:?}"
-            ));
+            let (reason, message) = (failure.reason.clone(), failure.message.clone());
+            return Err(ClaimError::BindingFailed { claim: name.to_owned(), reason, message });
         }
         is_ready &= device.binding_conditions.iter().flatten().all(|it| holding(it).is_some());
     }
     let allocated = allocation_of(claim).and_then(|it| it.allocation_timestamp.as_ref());
     let deadline = allocated.and_then(|at| at.0.checked_add(timeout).ok());
     if !is_ready && deadline.is_some_and(|deadline| now >= deadline) {
-        return Err(format!("device binding timeout: claim={name}"));
+        return Err(ClaimError::BindingTimeout(name.to_owned()));
     }
     Ok(is_ready)
 }

@@ -9,6 +9,7 @@ use kijabi_cel::DeviceSelector;
 use kijabi_client::Key;
 
 use crate::devices::{Device, Devices};
+use crate::errors::ClaimError;
 
 /// One entry of `spec.devices.requests`: its alternatives, the preferred one first.
 #[derive(Clone)]
@@ -36,7 +37,7 @@ impl Request {
         claim: &ResourceClaim,
         index: usize,
         devices: &Devices,
-    ) -> Result<Vec<Self>, String> {
+    ) -> Result<Vec<Self>, ClaimError> {
         let requests = spec_of(claim).into_iter().flat_map(|it| it.requests.iter().flatten());
         let compiled = requests.map(|request| {
             let exact = request.exactly.clone().map(|spec| (request.name.clone(), spec));
@@ -66,17 +67,17 @@ impl Alternative {
         name: String,
         spec: ExactDeviceRequest,
         devices: &Devices,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ClaimError> {
         let class = &spec.device_class_name;
         let Some(class) = devices.classes.get(&Key::new("", class)).cloned() else {
-            return Err(format!("request {name}: device class {class} does not exist"));
+            return Err(ClaimError::ClassNotFound { request: name, class: class.clone() });
         };
         let sources =
             class.spec.iter().flat_map(|it| &it.selectors).chain(&spec.selectors).flatten();
         let selectors = sources
             .filter_map(|it| Some(DeviceSelector::compile(&it.cel.as_ref()?.expression)))
             .collect::<Result<_, _>>()
-            .map_err(|error| format!("request {name}: {error}"))?;
+            .map_err(|detail| ClaimError::InvalidSelector { request: name.clone(), detail })?;
         Ok(Self { claim, name, spec, class, selectors })
     }
 
@@ -96,9 +97,9 @@ impl Alternative {
         requests.is_empty() || requests.iter().any(|it| *it == self.name || Some(&**it) == main)
     }
 
-    pub(super) fn selects(&self, device: &Device, budget: &mut u64) -> Result<bool, String> {
+    pub(super) fn selects(&self, device: &Device, budget: &mut u64) -> Result<bool, ClaimError> {
         for selector in &self.selectors {
-            let failed = |fault| format!("request {}: CEL runtime error: {fault}", self.name);
+            let failed = |fault| ClaimError::SelectorFailed { request: self.name.clone(), fault };
             if !selector.matches(&device.input, budget).map_err(failed)? {
                 return Ok(false);
             }
