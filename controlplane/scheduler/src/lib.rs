@@ -9,6 +9,7 @@ pub mod budgets;
 mod census;
 pub mod check;
 pub mod cluster;
+mod compat;
 pub mod config;
 mod devices;
 mod eligible;
@@ -49,6 +50,8 @@ use kijabi_common::tasks::Shutdown;
 
 pub use self::config::Config;
 use self::extender::Extender;
+#[doc(hidden)]
+pub use crate::compat::run;
 
 /// What the scheduler needs to run.
 #[derive(Clone)]
@@ -79,11 +82,6 @@ pub enum Error {
 }
 
 /// Runs the scheduler until `shutdown`. It schedules pods only while it is the leader.
-pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
-    run_paced(options, Pace::default(), shutdown).await
-}
-
-/// Like `run`, with custom leader election timing.
 pub async fn run_paced(options: Options, pace: Pace, shutdown: Shutdown) -> Result<(), Error> {
     run_boxed(options, pace, shutdown).await
 }

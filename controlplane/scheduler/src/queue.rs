@@ -325,7 +325,12 @@ impl Queue {
     fn leave(&mut self, uid: &str) {
         let Some(entry) = self.entries.get(uid) else { return };
         match entry.place {
-            Place::Active(_) => self.active.retain_not(uid, entry),
+            Place::Active(sequence) => {
+                // The pod's priority may have changed since it was queued.
+                if !self.active.remove(&(Reverse(entry.pod.priority), sequence, uid.to_owned())) {
+                    self.active.retain(|(_, _, other)| other != uid);
+                }
+            }
             Place::Backoff(due) => {
                 self.backoff.remove(&(due, uid.to_owned()));
             }
@@ -335,20 +340,6 @@ impl Queue {
                 }
             }
             Place::Gated | Place::InFlight(_) => {}
-        }
-    }
-}
-
-/// Removal of an active pod whose priority may have changed since it was put in.
-trait RetainNot {
-    fn retain_not(&mut self, uid: &str, entry: &Entry);
-}
-
-impl RetainNot for BTreeSet<(Reverse<i32>, u64, String)> {
-    fn retain_not(&mut self, uid: &str, entry: &Entry) {
-        let Place::Active(sequence) = entry.place else { return };
-        if !self.remove(&(Reverse(entry.pod.priority), sequence, uid.to_owned())) {
-            self.retain(|(_, _, other)| other != uid);
         }
     }
 }

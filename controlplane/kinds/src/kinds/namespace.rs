@@ -1,7 +1,6 @@
 //! Defaults, validation and table rows for core/v1 Namespace.
 //!
-//! `spec.finalizers` changes only through `/finalize`, and deletion sets the phase: see
-//! [`prepare_finalize`] and [`prepare_deletion`].
+//! `spec.finalizers` changes only through `/finalize`: see [`prepare_finalize`].
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -9,6 +8,8 @@ use serde_json::{Value, json};
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
+#[doc(hidden)]
+pub use crate::compat::prepare_deletion;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
@@ -117,11 +118,6 @@ pub fn prepare_finalize(object: &mut Value, old: &Value) {
 /// Validates a `/finalize` update, except for `metadata`.
 pub fn validate_finalize(object: &Value) -> Vec<FieldError> {
     finalizers(object, true)
-}
-
-/// Sets the phase to `Terminating`.
-pub fn prepare_deletion(object: &mut Value) {
-    object.child("status").put("phase", "Terminating");
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@
 
 use serde_json::{Map, Value};
 
-use super::compare::{compare, equal, field_set};
+use super::compare::{compare, field_set};
 use super::entries::{self, Entry, Manager};
 use super::merge::{check, merge, remove};
 use super::place::Place;
 use super::set::{PathElement, Set, shown};
 use super::{Rules, STRIPPED, Write, record};
 use crate::codec::{self, yaml};
+use crate::equality::json_equal;
 use crate::objectmeta;
 
 /// The annotation of client-side apply.
@@ -169,7 +170,7 @@ impl Request<'_> {
         };
         self.settle(live, &object, &mut entries, &manager, force)?;
         // The timestamp changes only if the object does.
-        let same = equal(live, &object);
+        let same = json_equal(live, &object);
         for entry in entries.iter_mut().filter(|one| one.manager == manager) {
             entry.set.subtract(&STRIPPED);
             if !same {

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::place::{Atom, List, Place, item_step};
 use super::set::{Entry, PathElement, Set};
+use crate::equality::json_equal;
 
 /// The difference between two objects.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -45,7 +46,7 @@ struct Difference {
 }
 
 /// Whether a list or map is empty or absent.
-fn is_void(value: Option<&Value>) -> bool {
+pub(super) fn is_void(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,
         Some(Value::Object(fields)) => fields.is_empty(),
@@ -112,7 +113,7 @@ impl Difference {
         match (old, new) {
             (None, _) => self.added.member = true,
             (_, None) => self.removed.member = true,
-            (Some(old), Some(new)) if !equal(old, new) => self.modified.member = true,
+            (Some(old), Some(new)) if !json_equal(old, new) => self.modified.member = true,
             _ => {}
         }
         true
@@ -215,20 +216,6 @@ fn grouped<'v>(
         }
     }
     out
-}
-
-/// Equal as JSON: `1` and `1.0` are the same number.
-pub(super) fn equal(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
-        (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| equal(a, b))
-        }
-        (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| equal(a, b)))
-        }
-        _ => a == b,
-    }
 }
 
 /// The paths of an object's leaves and list items.

@@ -6,21 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
+use super::compare::is_void;
 use super::place::{Atom, List, Place, item_step};
 use super::set::{PathElement, Set};
 
 /// Merges `config` into `live`. Fails if a list cannot be merged.
 pub(super) fn merge(place: Place<'_>, live: &Value, config: &Value) -> Result<Value, String> {
     Ok(merged(place, Some(live), Some(config))?.unwrap_or(Value::Null))
-}
-
-fn is_void(value: Option<&Value>) -> bool {
-    match value {
-        Some(Value::Object(fields)) => fields.is_empty(),
-        Some(Value::Array(items)) => items.is_empty(),
-        None | Some(Value::Null) => true,
-        Some(_) => false,
-    }
 }
 
 fn merged(

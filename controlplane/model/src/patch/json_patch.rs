@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{COPIED_BYTES_MAX, OPERATIONS_MAX, PatchError, Patched};
 use crate::codec::json::{self, NESTING_MAX, Node};
+use crate::equality::json_equal;
 
 const ABSENT: PatchError = PatchError::Unprocessable;
 
@@ -138,26 +139,12 @@ fn run(object: &mut Value, operation: Operation, copied: &mut usize) -> Result<(
         "test" => {
             let found = find(object, &path);
             let equal = match found {
-                Some(found) => same(found, &value),
+                Some(found) => json_equal(found, &value),
                 None => value.is_null() && parent(object, &path).is_some(),
             };
             if equal { Ok(()) } else { Err(PatchError::Untrue) }
         }
         _ => Err(PatchError::Unprocessable),
-    }
-}
-
-/// Equal as JSON: `1` and `1.0` are the same number.
-fn same(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
-        (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
-        }
-        (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| same(a, b)))
-        }
-        _ => a == b,
     }
 }
 

@@ -8,14 +8,13 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::annotations::{APPARMOR, SECCOMP_CONTAINER, SECCOMP_POD};
+use super::placement_check::{PREFERRED, REQUIRED};
 use super::resources::amount;
 use super::volume_warning;
 use crate::field::go_quoted;
 use crate::kinds::check;
 use crate::kinds::look::{Look, Repeats};
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const NULL_SELECTOR: &str = "labelSelector: a null labelSelector results in matching no pod";
 /// How many ports or paths are compared with each other.
 pub(super) const COMPARED_MAX: usize = 128;
