@@ -93,10 +93,10 @@ where
     F: Future<Output = Result<(), E>>,
     E: Display,
 {
-    keep(Unit { role, task: role, numbers: None }, on_error, shutdown, start).await
+    restart_loop(Unit { role, task: role, numbers: None }, on_error, shutdown, start).await
 }
 
-async fn keep<F, E>(
+async fn restart_loop<F, E>(
     unit: Unit,
     on_error: OnError,
     shutdown: &Shutdown,

@@ -48,17 +48,17 @@ tokio::task_local! {
     pub(crate) static GROUP: Option<Arc<Group>>;
 }
 
-type Reaction = Box<dyn Fn(&Panic) + Send + Sync>;
+type PanicHandler = Box<dyn Fn(&Panic) + Send + Sync>;
 
 /// The tasks of one run of a supervised role or task.
 pub(crate) struct Group {
     pub(crate) term: Shutdown,
     pub(crate) panic: OnceLock<Panic>,
-    on_panic: Option<Reaction>,
+    on_panic: Option<PanicHandler>,
 }
 
 impl Group {
-    pub(crate) fn new(term: Shutdown, on_panic: Option<Reaction>) -> Arc<Self> {
+    pub(crate) fn new(term: Shutdown, on_panic: Option<PanicHandler>) -> Arc<Self> {
         Arc::new(Self { term, panic: OnceLock::new(), on_panic })
     }
 

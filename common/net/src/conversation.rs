@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 /// How long one direction stays open after the other has closed.
 pub const LINGER: Duration = Duration::from_secs(10);
 /// The size of the copy buffer of each direction.
-const PIECE_BYTES: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 /// Copies in both directions until one closes, then gives the other [`LINGER`] to finish.
 pub async fn relay<A, B>(near: A, far: B)
@@ -23,8 +23,8 @@ where
 {
     let (near_reader, near_writer) = tokio::io::split(near);
     let (far_reader, far_writer) = tokio::io::split(far);
-    let mut there = std::pin::pin!(pass_on(near_reader, far_writer));
-    let mut back = std::pin::pin!(pass_on(far_reader, near_writer));
+    let mut there = std::pin::pin!(copy_and_drain(near_reader, far_writer));
+    let mut back = std::pin::pin!(copy_and_drain(far_reader, near_writer));
     // A timeout is a normal way to end.
     let _ = tokio::select! {
         () = &mut there => tokio::time::timeout(LINGER, back).await,
@@ -34,8 +34,8 @@ where
 
 /// Copies until EOF, then shuts down `to`. If a write fails, `from` is still drained: closing a
 /// socket with unread data resets it, and its peer would lose the last bytes sent to it.
-async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
-    let mut piece = vec![0; PIECE_BYTES];
+async fn copy_and_drain(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    let mut piece = vec![0; BUFFER_BYTES];
     let mut is_heard = true;
     while let Ok(count @ 1..) = from.read(&mut piece).await {
         let said = piece.get(..count).unwrap_or_default();

@@ -20,7 +20,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The buffer's limit, above which bytes are written immediately.
-const HELD_BYTES_MAX: usize = 32 << 10;
+const BUFFER_BYTES_MAX: usize = 32 << 10;
 
 /// Counts a connection's open streams. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -90,7 +90,7 @@ impl<S> Gather<S> {
     }
 
     /// Whether it is time to send. If it is not, the connection is woken when it is.
-    fn is_time(&mut self, context: &mut Context<'_>) -> bool {
+    fn should_flush(&mut self, context: &mut Context<'_>) -> bool {
         if !self.waits && !self.streams.are_several() {
             return true;
         }
@@ -154,7 +154,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if this.held.len() + bytes.len() > HELD_BYTES_MAX {
+        if this.held.len() + bytes.len() > BUFFER_BYTES_MAX {
             return this.poll_send(context, bytes);
         }
         this.held.extend_from_slice(bytes);
@@ -171,7 +171,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if !this.held.is_empty() {
-            if !this.is_time(context) {
+            if !this.should_flush(context) {
                 return Poll::Ready(Ok(()));
             }
             ready!(this.poll_send(context, &[]))?;
@@ -278,7 +278,7 @@ mod tests {
     async fn nothing_is_lost_or_reordered_whatever_the_sizes() {
         let (mut gather, mut far, streams, _writes) = narrow(1000);
         let _two = (streams.open(), streams.open());
-        let sizes = [1, 700, 40_000, 5, HELD_BYTES_MAX, 1, 16_384, 16_384, 9, 100_000, 3];
+        let sizes = [1, 700, 40_000, 5, BUFFER_BYTES_MAX, 1, 16_384, 16_384, 9, 100_000, 3];
         let sent: Vec<u8> = (0..sizes.iter().sum()).map(|at: usize| (at % 251) as u8).collect();
         let (mut rest, read) = (&sent[..], async {
             let mut read = Vec::new();
@@ -289,7 +289,7 @@ mod tests {
             for (number, size) in sizes.iter().enumerate() {
                 let (now, later) = rest.split_at(*size);
                 gather.write_all(now).await.unwrap();
-                assert!(gather.held.len() <= HELD_BYTES_MAX);
+                assert!(gather.held.len() <= BUFFER_BYTES_MAX);
                 if number % 2 == 0 {
                     gather.flush().await.unwrap();
                 }

@@ -11,7 +11,7 @@ use super::PkiError;
 /// No certificate, key or kubeconfig is larger.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-pub(super) fn create_folder(dir: &Path) -> Result<(), PkiError> {
+pub(super) fn create_directory(dir: &Path) -> Result<(), PkiError> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|e| failed(dir, e))
 }
 

@@ -53,7 +53,7 @@ pub(super) enum Usage {
 
 /// The required contents of a certificate.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct CertSpec {
     pub(super) common_name: String,
     pub(super) organization: Option<String>,
     /// DNS names and addresses.
@@ -73,7 +73,7 @@ pub(super) struct Authority {
 
 /// What to do with a certificate that was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum Renewal {
     Keep,
     /// It was issued here and is out of date.
     Replace,
@@ -121,7 +121,7 @@ impl Authority {
         let own = read_key(key, key_pem)?;
         let all = sign::certificates(&cert_pem)
             .map_err(|why| PkiError::Content { path: cert.to_owned(), why })?;
-        let signer = Signer::among(&all, own).ok_or_else(|| no_pair(cert, key))?;
+        let signer = Signer::among(&all, own).ok_or_else(|| key_mismatch(cert, key))?;
         let cross = files::read(&key.with_extension("cross"))?.unwrap_or_default();
         let is_own = |cross: &Vec<Vec<u8>>| {
             sign::parse(&cross[0]).is_some_and(|first| is_for(&first, &signer.key.public().raw))
@@ -182,7 +182,7 @@ impl Authority {
         &self,
         dir: &Path,
         stem: &str,
-        wanted: &Wanted,
+        wanted: &CertSpec,
     ) -> Result<KeyCert, PkiError> {
         let (cert, key) = (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")));
         let found = match files::read(&key)? {
@@ -191,27 +191,27 @@ impl Authority {
         };
         if let Some(cert_pem) = files::read(&cert)? {
             let public = found.as_ref().map(|(signer, _)| signer.public());
-            match (self.judge(&cert_pem, public, wanted), &found) {
-                (Verdict::Keep, Some((_, key_pem))) => {
+            match (self.check_renewal(&cert_pem, public, wanted), &found) {
+                (Renewal::Keep, Some((_, key_pem))) => {
                     return Ok(KeyCert { cert_pem, key_pem: key_pem.clone() });
                 }
-                (Verdict::Foreign, Some((signer, key_pem))) => {
+                (Renewal::Foreign, Some((signer, key_pem))) => {
                     check_pair(&cert, &cert_pem, &key, signer.public())?;
                     let path = cert.display();
                     tracing::warn!(%path, "using a certificate from another CA; it is not renewed");
                     return Ok(KeyCert { cert_pem, key_pem: key_pem.clone() });
                 }
-                (Verdict::Foreign, None) => {
+                (Renewal::Foreign, None) => {
                     let why = format!("the key of {} is missing or empty", cert.display());
                     return Err(PkiError::Content { path: key, why });
                 }
-                (Verdict::SetAside, _) => {
+                (Renewal::SetAside, _) => {
                     let aside = cert.with_extension(format!("crt.{}.old", now_seconds()));
                     files::rename(&cert, &aside)?;
                     let kept = aside.display();
                     tracing::warn!(%kept, "replacing a certificate that is unusable or near its end");
                 }
-                (Verdict::Replace | Verdict::Keep, _) => {}
+                (Renewal::Replace | Renewal::Keep, _) => {}
             }
         }
         let (signer, key_pem) = match found {
@@ -227,7 +227,7 @@ impl Authority {
         Ok(KeyCert { cert_pem, key_pem })
     }
 
-    fn issue(&self, wanted: &Wanted, key: &PrivateKey) -> Result<String, PkiError> {
+    fn issue(&self, wanted: &CertSpec, key: &PrivateKey) -> Result<String, PkiError> {
         let (name, now) = (&wanted.common_name, now_seconds());
         let group = wanted.organization.iter().map(|it| (ORGANIZATION, vec![it.clone()]));
         let subject: Vec<_> = group.chain([(COMMON_NAME, vec![name.clone()])]).collect();
@@ -252,12 +252,12 @@ impl Authority {
             not_after: now + LEAF_DAYS * SECONDS_A_DAY,
             ..Leaf::default()
         };
-        self.signer.issue(&leaf).map_err(|why| refused(name, why))
+        self.signer.issue(&leaf).map_err(|why| issue_error(name, why))
     }
 
-    fn judge(&self, cert_pem: &str, key: Option<&PublicKey>, wanted: &Wanted) -> Verdict {
+    fn check_renewal(&self, cert_pem: &str, key: Option<&PublicKey>, wanted: &CertSpec) -> Renewal {
         let der = der_of(cert_pem).unwrap_or_default();
-        let Some(cert) = sign::parse(&der) else { return Verdict::SetAside };
+        let Some(cert) = sign::parse(&der) else { return Renewal::SetAside };
         let is_of_this_ca = self.has_issued(&cert);
         let left = cert.validity().not_after.timestamp() - now_seconds();
         let names = names_of(&cert);
@@ -268,12 +268,12 @@ impl Authority {
         if is_generated(&cert) {
             let is_exact = names.iter().all(|name| wanted.names.contains(name));
             let is_current = is_usable && is_exact && has_subject(&cert, wanted);
-            return if is_current { Verdict::Keep } else { Verdict::Replace };
+            return if is_current { Renewal::Keep } else { Renewal::Replace };
         }
         match (is_usable, is_of_this_ca || self.has_inherited(&cert)) {
-            (true, _) => Verdict::Keep,
-            (false, true) => Verdict::SetAside,
-            (false, false) => Verdict::Foreign,
+            (true, _) => Renewal::Keep,
+            (false, true) => Renewal::SetAside,
+            (false, false) => Renewal::Foreign,
         }
     }
 }
@@ -304,15 +304,15 @@ fn read_key(path: &Path, pem: &str) -> Result<PrivateKey, PkiError> {
 fn check_pair(cert: &Path, cert_pem: &str, key: &Path, public: &PublicKey) -> Result<(), PkiError> {
     let der = der_of(cert_pem).unwrap_or_default();
     let fits = sign::parse(&der).is_some_and(|cert| is_for(&cert, &public.raw));
-    if fits { Ok(()) } else { Err(no_pair(cert, key)) }
+    if fits { Ok(()) } else { Err(key_mismatch(cert, key)) }
 }
 
-fn no_pair(cert: &Path, key: &Path) -> PkiError {
+fn key_mismatch(cert: &Path, key: &Path) -> PkiError {
     let why = format!("the key does not belong to the certificate {}", cert.display());
     PkiError::Content { path: key.to_owned(), why }
 }
 
-fn has_subject(cert: &X509Certificate<'_>, wanted: &Wanted) -> bool {
+fn has_subject(cert: &X509Certificate<'_>, wanted: &CertSpec) -> bool {
     let common_name = cert.subject().iter_common_name().next().and_then(|v| v.as_str().ok());
     let organization = cert.subject().iter_organization().next().and_then(|v| v.as_str().ok());
     common_name == Some(&wanted.common_name) && organization == wanted.organization.as_deref()
@@ -356,18 +356,18 @@ pub(super) fn ca_params(now: i64, not_after: i64) -> Result<CertificateParams, S
 pub(super) fn new_ca(name: &str) -> Result<KeyCert, PkiError> {
     let (key, now) = (new_key(name)?, now_seconds());
     let mut params =
-        ca_params(now, now + CA_DAYS * SECONDS_A_DAY).map_err(|why| refused(name, why))?;
+        ca_params(now, now + CA_DAYS * SECONDS_A_DAY).map_err(|why| issue_error(name, why))?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
-    let made = params.self_signed(&key).map_err(|e| refused(name, e))?;
+    let made = params.self_signed(&key).map_err(|e| issue_error(name, e))?;
     Ok(KeyCert { cert_pem: made.pem(), key_pem: key.serialize_pem() })
 }
 
 pub(super) fn new_key(who: &str) -> Result<KeyPair, PkiError> {
-    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| refused(who, e))
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| issue_error(who, e))
 }
 
-fn refused(who: &str, error: impl std::fmt::Display) -> PkiError {
+fn issue_error(who: &str, error: impl std::fmt::Display) -> PkiError {
     PkiError::Issue { name: who.to_owned(), why: error.to_string() }
 }
 

@@ -21,7 +21,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use files::write_private;
-use issue::{Authority, Usage, Wanted};
+use issue::{Authority, CertSpec, Usage};
 pub use issue::{KeyCert, is_generated};
 pub use key::{KeyKind, PrivateKey, PublicKey};
 pub use rotate::{Replacement, Stage};
@@ -129,14 +129,14 @@ impl Pki {
     /// Opens the directory and generates whatever is missing or about to expire. Safe to call from
     /// two processes at once.
     pub fn ensure(dir: &Path, options: &PkiOptions) -> Result<Self, PkiError> {
-        files::create_folder(dir)?;
+        files::create_directory(dir)?;
         let _lock = files::lock(dir)?;
         let authority = Authority::ensure(dir, CA, "kubernetes")?;
         let others = files::read(&dir.join(CLIENT_AUTHORITIES))?.unwrap_or_default();
         let client_ca_pem = format!("{}\n{others}", authority.cert_pem());
-        let serving = authority.ensure_pair(dir, SERVING, &serving_wanted(options))?;
+        let serving = authority.ensure_pair(dir, SERVING, &serving_spec(options))?;
         let serving = authority.with_chain(serving);
-        let client = Wanted {
+        let client = CertSpec {
             common_name: "kube-apiserver-kubelet-client".into(),
             organization: Some("kubeadm:cluster-admins".into()),
             names: Vec::new(),
@@ -202,7 +202,7 @@ impl Pki {
     /// A client certificate for `user` with at most one group, issued once and kept.
     pub fn client(&self, user: &str, group: Option<&str>) -> Result<KeyCert, PkiError> {
         let _lock = files::lock(&self.dir)?;
-        let wanted = Wanted {
+        let wanted = CertSpec {
             common_name: user.into(),
             organization: group.map(Into::into),
             names: Vec::new(),
@@ -218,7 +218,7 @@ impl Pki {
         let _lock = files::lock(&self.dir)?;
         let mut names = vec![node.to_owned()];
         names.extend(addresses.iter().map(ToString::to_string));
-        let wanted = Wanted {
+        let wanted = CertSpec {
             common_name: format!("system:node:{node}"),
             organization: Some("system:nodes".into()),
             names,
@@ -271,7 +271,7 @@ impl Pki {
     }
 }
 
-fn serving_wanted(options: &PkiOptions) -> Wanted {
+fn serving_spec(options: &PkiOptions) -> CertSpec {
     let mut names: Vec<String> =
         ["kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(Into::into).to_vec();
     names.push(format!("kubernetes.default.svc.{}", options.cluster_domain));
@@ -282,7 +282,12 @@ fn serving_wanted(options: &PkiOptions) -> Wanted {
     names.extend(options.extra_names.iter().cloned());
     names.sort_unstable();
     names.dedup();
-    Wanted { common_name: "kube-apiserver".into(), organization: None, names, usage: Usage::Server }
+    CertSpec {
+        common_name: "kube-apiserver".into(),
+        organization: None,
+        names,
+        usage: Usage::Server,
+    }
 }
 
 /// The front proxy's CA and client certificate. An external CA, whose key is absent, has already
@@ -305,7 +310,7 @@ fn ensure_front_proxy(dir: &Path) -> Result<FrontProxy, PkiError> {
         return Ok(FrontProxy { ca_pem, client: KeyCert { cert_pem, key_pem } });
     }
     let authority = Authority::ensure(dir, FRONT_PROXY_CA, FRONT_PROXY_CA)?;
-    let wanted = Wanted {
+    let wanted = CertSpec {
         common_name: FRONT_PROXY_CLIENT.into(),
         organization: None,
         names: Vec::new(),

@@ -65,7 +65,7 @@ impl Replacement {
         let wrong = |why: String| PkiError::Content { path: path.clone(), why };
         let signer = Signer::from_pem(&new.cert_pem, &new.key_pem).map_err(wrong)?;
         let chain = certificates(&new.cert_pem).map_err(wrong)?;
-        if let Some(why) = objection(&signer, &chain, &old.signer) {
+        if let Some(why) = validate_new_ca(&signer, &chain, &old.signer) {
             return Err(wrong(why.into()));
         }
         let mut params = issue::ca_params(id, signer.not_after()).map_err(wrong)?;
@@ -125,7 +125,7 @@ impl Replacement {
     }
 }
 
-fn objection(new: &Signer, chain: &[Vec<u8>], old: &Signer) -> Option<&'static str> {
+fn validate_new_ca(new: &Signer, chain: &[Vec<u8>], old: &Signer) -> Option<&'static str> {
     let cert = sign::parse(&new.der)?;
     let usage = cert.key_usage().ok().flatten();
     let now = issue::now_seconds();

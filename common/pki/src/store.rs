@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use super::issue::{Authority, Usage, Wanted};
+use super::issue::{Authority, CertSpec, Usage};
 use super::{PkiError, files};
 
 const FOLDER: &str = "etcd";
@@ -25,14 +25,14 @@ impl StorePki {
     /// Opens the directory below `pki_dir` and generates whatever is missing or about to expire.
     pub fn ensure(pki_dir: &Path, member: &str, address: IpAddr) -> Result<Self, PkiError> {
         let dir = pki_dir.join(FOLDER);
-        files::create_folder(&dir)?;
+        files::create_directory(&dir)?;
         let _lock = files::lock(&dir)?;
         let authority = Authority::ensure(&dir, CA, "etcd-ca")?;
         let mut names = vec![member.to_owned(), "localhost".into(), "127.0.0.1".into()];
         if !address.is_loopback() {
             names.push(address.to_string());
         }
-        let both = |names| Wanted {
+        let both = |names| CertSpec {
             common_name: member.into(),
             organization: None,
             names,
@@ -40,7 +40,7 @@ impl StorePki {
         };
         authority.ensure_pair(&dir, SERVER, &both(names.clone()))?;
         authority.ensure_pair(&dir, PEER, &both(names))?;
-        let client = Wanted {
+        let client = CertSpec {
             common_name: "kube-etcd-healthcheck-client".into(),
             organization: None,
             names: Vec::new(),

@@ -8,7 +8,9 @@ use super::issues::Issues;
 use super::library;
 use super::macros::qualified;
 use super::shape::Object;
-use super::syntax::{Call, Entry, Expr, Field, Fold, How, Item, Name, Node, Select};
+use super::syntax::{
+    Call, Comprehension, Entry, Expr, Field, Item, Name, Node, Select, SelectKind,
+};
 use super::types::{Bindings, Type, more_general};
 use super::value::{Text, Value};
 
@@ -101,17 +103,17 @@ pub(super) fn check(expr: &mut Expr, environment: &Environment) -> Result<Type, 
         issues: Issues::default(),
     };
     checker.expr(expr);
-    settle(expr, &checker.bindings, &mut 0);
+    finalize_types(expr, &checker.bindings, &mut 0);
     if checker.issues.is_empty() { Ok(expr.ty.clone()) } else { Err(checker.issues) }
 }
 
 /// Substitutes the inferred types for type variables, and numbers the nodes.
-fn settle(expr: &mut Expr, bindings: &Bindings, id: &mut usize) {
-    expr.ty = bindings.settled(&expr.ty);
+fn finalize_types(expr: &mut Expr, bindings: &Bindings, id: &mut usize) {
+    expr.ty = bindings.finalized(&expr.ty);
     expr.id = *id;
     *id += 1;
-    for part in expr.node.parts_mut() {
-        settle(part, bindings, id);
+    for part in expr.node.children_mut() {
+        finalize_types(part, bindings, id);
     }
 }
 
@@ -124,7 +126,7 @@ struct Checker<'e> {
 
 impl Checker<'_> {
     fn expr(&mut self, expr: &mut Expr) {
-        if let Some((node, ty)) = self.named(&expr.node) {
+        if let Some((node, ty)) = self.resolve_name(&expr.node) {
             (expr.node, expr.ty) = (node, ty);
             return;
         }
@@ -141,7 +143,7 @@ impl Checker<'_> {
             Node::List(items) => self.list(items),
             Node::Map(entries) => self.map(entries),
             Node::Object(name, fields) => self.object(at, name, fields),
-            Node::Fold(fold) => self.fold(fold),
+            Node::Comprehension(fold) => self.fold(fold),
         };
         // A type can double in size at each step, and types are traversed recursively.
         let mut parts = 500;
@@ -154,7 +156,7 @@ impl Checker<'_> {
     }
 
     /// Resolves a possibly qualified identifier.
-    fn named(&self, node: &Node) -> Option<(Node, Type)> {
+    fn resolve_name(&self, node: &Node) -> Option<(Node, Type)> {
         let name = qualified(node)?;
         let (name, is_global) = match name.strip_prefix('.') {
             Some(name) => (name, true),
@@ -204,11 +206,11 @@ impl Checker<'_> {
                 Type::Dyn
             }
         };
-        match select.how {
-            How::Presence => Type::Bool,
-            How::Optional => Type::optional(field),
-            How::Value if was_optional => Type::optional(field),
-            How::Value => field,
+        match select.kind {
+            SelectKind::Presence => Type::Bool,
+            SelectKind::Optional => Type::optional(field),
+            SelectKind::Value if was_optional => Type::optional(field),
+            SelectKind::Value => field,
         }
     }
 
@@ -266,7 +268,7 @@ impl Checker<'_> {
             if overload.is_member != call.is_member || overload.params.len() != given.len() {
                 continue;
             }
-            let Some(found) = self.fits(&given, overload) else { continue };
+            let Some(found) = self.match_overload(&given, overload) else { continue };
             call.overloads.push(overload);
             result = Some(match result {
                 Some(known) if known != Type::Dyn && known != found => Type::Dyn,
@@ -276,7 +278,7 @@ impl Checker<'_> {
         }
         result.unwrap_or_else(|| {
             let given: Vec<String> =
-                given.iter().map(|ty| self.bindings.settled(ty).to_string()).collect();
+                given.iter().map(|ty| self.bindings.finalized(ty).to_string()).collect();
             let signature = match given.split_first() {
                 Some((target, rest)) if call.is_member => format!("{target}.({})", rest.join(", ")),
                 _ => format!("({})", given.join(", ")),
@@ -291,7 +293,7 @@ impl Checker<'_> {
     }
 
     /// The result type of an overload, if the arguments are assignable to it.
-    fn fits(&mut self, given: &[Type], overload: &Overload) -> Option<Type> {
+    fn match_overload(&mut self, given: &[Type], overload: &Overload) -> Option<Type> {
         let first = self.bindings.fresh(overload.variables);
         let own = |ty: &Type| ty.with_params(&mut |at| Type::Param(first + at));
         let wanted: Vec<Type> = overload.params.iter().map(own).collect();
@@ -377,7 +379,7 @@ impl Checker<'_> {
         Type::Object(object)
     }
 
-    fn fold(&mut self, fold: &mut Fold) -> Type {
+    fn fold(&mut self, fold: &mut Comprehension) -> Type {
         self.expr(&mut fold.range);
         self.expr(&mut fold.start);
         let range = self.bindings.resolved(&fold.range.ty);
@@ -415,7 +417,8 @@ impl Checker<'_> {
 
     fn expect(&mut self, expr: &Expr, wanted: &Type) {
         if !self.bindings.fits(std::slice::from_ref(wanted), std::slice::from_ref(&expr.ty)) {
-            let (wanted, found) = (self.bindings.settled(wanted), self.bindings.settled(&expr.ty));
+            let (wanted, found) =
+                (self.bindings.finalized(wanted), self.bindings.finalized(&expr.ty));
             self.mismatch(expr.at, &wanted, &found);
         }
     }

@@ -5,9 +5,9 @@ use super::value::Value;
 use super::value::collection::{List, Map};
 
 /// The cost per character of traversing a string.
-pub(super) const LETTER: f64 = 0.1;
+pub(super) const PER_CHAR: f64 = 0.1;
 /// The cost per character of a regular expression.
-pub(super) const PATTERN_LETTER: f64 = 0.25;
+pub(super) const PER_REGEX_CHAR: f64 = 0.25;
 /// The base costs of creating a list, a map and an object.
 pub(super) const NEW_LIST: u64 = 10;
 pub(super) const NEW_MAP: u64 = 30;
@@ -90,16 +90,16 @@ impl Cost {
             | Self::Quote
             | Self::ToBytes
             | Self::ToText
-            | Self::Format => part(size(0), LETTER),
-            Self::ScanTwice | Self::Replace | Self::Split => part(size(0) * 2, LETTER),
-            Self::Join => part(result.size() * 2, LETTER),
-            Self::Start => part(size(1), LETTER),
-            Self::Compare => part(size(0).min(size(1)), LETTER),
-            Self::JoinTexts => part(size(0) + size(1), LETTER),
+            | Self::Format => part(size(0), PER_CHAR),
+            Self::ScanTwice | Self::Replace | Self::Split => part(size(0) * 2, PER_CHAR),
+            Self::Join => part(result.size() * 2, PER_CHAR),
+            Self::Start => part(size(1), PER_CHAR),
+            Self::Compare => part(size(0).min(size(1)), PER_CHAR),
+            Self::JoinTexts => part(size(0) + size(1), PER_CHAR),
             Self::Search => size(1),
-            Self::Contains => part(size(0), LETTER) * part(size(1), LETTER),
+            Self::Contains => part(size(0), PER_CHAR) * part(size(1), PER_CHAR),
             Self::Match | Self::MatchPlain | Self::Find => {
-                part(size(0) + 1, LETTER) * part(size(1), PATTERN_LETTER)
+                part(size(0) + 1, PER_CHAR) * part(size(1), PER_REGEX_CHAR)
             }
             Self::Traverse => args.first().map_or(Ok(0), |value| traversal(value, meter))?,
             Self::Sets(times) => 1 + size(0) * size(1) * times,
@@ -118,25 +118,25 @@ impl Cost {
                     }
                     _ => false,
                 };
-                let factor = if is_text { 2.0 + LETTER } else { 2.0 };
+                let factor = if is_text { 2.0 + PER_CHAR } else { 2.0 };
                 (size(at).saturating_pow(2) as f64 * factor) as u64 + 1 + NEW_LIST
             }
             Self::ContainsIp(is_text) => {
-                part(size(0) * 2, LETTER) + if is_text { part(size(1), LETTER) } else { 0 }
+                part(size(0) * 2, PER_CHAR) + if is_text { part(size(1), PER_CHAR) } else { 0 }
             }
             Self::ContainsCidr(is_text) => {
-                let more = if is_text { part(size(1), LETTER) } else { 0 };
-                part(size(0) * 2, LETTER) + part(size(0), LETTER) + 1 + more
+                let more = if is_text { part(size(1), PER_CHAR) } else { 0 };
+                part(size(0) * 2, PER_CHAR) + part(size(0), PER_CHAR) + 1 + more
             }
             Self::Validate => match args.first() {
                 Some(Value::Format(format)) => {
-                    part(size(1) + 1, LETTER) * part(format.pattern_length, PATTERN_LETTER)
+                    part(size(1) + 1, PER_CHAR) * part(format.pattern_length, PER_REGEX_CHAR)
                 }
                 _ => 1,
             },
             Self::Selector => {
                 let length = size(1);
-                NEW_LIST + part(length, LETTER) + part(length, 0.5) * (NEW_LIST + NEW_OBJECT)
+                NEW_LIST + part(length, PER_CHAR) + part(length, 0.5) * (NEW_LIST + NEW_OBJECT)
             }
         })
     }
@@ -147,8 +147,8 @@ fn traversal(value: &Value<'_>, meter: &mut Meter) -> Result<u64, Fault> {
     meter.work(1)?;
     let mut sum = 0_u64;
     match value {
-        Value::Text(text) => sum = (text.len() as f64 * LETTER) as u64,
-        Value::Bytes(bytes) => sum = (bytes.len() as f64 * LETTER) as u64,
+        Value::Text(text) => sum = (text.len() as f64 * PER_CHAR) as u64,
+        Value::Bytes(bytes) => sum = (bytes.len() as f64 * PER_CHAR) as u64,
         Value::List(List::Held(all, _)) => {
             for one in *all {
                 sum += json_traversal(one, meter)?;

@@ -2,7 +2,7 @@
 
 use super::lexer::RESERVED;
 
-const MARKS: [(&str, &str); 4] =
+const ESCAPES: [(&str, &str); 4] =
     [("__", "underscores"), (".", "dot"), ("-", "dash"), ("/", "slash")];
 
 fn is_reserved(name: &str) -> bool {
@@ -13,14 +13,14 @@ fn is_reserved(name: &str) -> bool {
 pub fn is_identifier(name: &str) -> bool {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     name.bytes().all(is_part)
-        && !name.starts_with(|letter: char| letter.is_ascii_digit())
+        && !name.starts_with(|ch: char| ch.is_ascii_digit())
         && !name.is_empty()
         && !is_reserved(name)
 }
 
 /// The CEL identifier of a property, or `None` if it cannot be escaped.
 pub fn escape(property: &str) -> Option<String> {
-    if property.is_empty() || property.starts_with(|letter: char| letter.is_ascii_digit()) {
+    if property.is_empty() || property.starts_with(|ch: char| ch.is_ascii_digit()) {
         return None;
     }
     if is_reserved(property) {
@@ -28,12 +28,12 @@ pub fn escape(property: &str) -> Option<String> {
     }
     let mut out = String::with_capacity(property.len());
     let mut rest = property;
-    while let Some(letter) = rest.chars().next() {
-        if let Some((plain, word)) = MARKS.iter().find(|(plain, _)| rest.starts_with(plain)) {
+    while let Some(ch) = rest.chars().next() {
+        if let Some((plain, word)) = ESCAPES.iter().find(|(plain, _)| rest.starts_with(plain)) {
             out.extend(["__", word, "__"]);
             rest = &rest[plain.len()..];
-        } else if letter.is_ascii_alphanumeric() || letter == '_' {
-            out.push(letter);
+        } else if ch.is_ascii_alphanumeric() || ch == '_' {
+            out.push(ch);
             rest = &rest[1..];
         } else {
             return None;
@@ -57,7 +57,7 @@ pub(super) fn unescape(name: &str) -> Option<String> {
         };
         let word = &after[..end];
         out.push_str(before);
-        match MARKS.iter().find(|(_, one)| *one == word) {
+        match ESCAPES.iter().find(|(_, one)| *one == word) {
             Some((plain, _)) => out.push_str(plain),
             None if is_reserved(word) && name.len() == word.len() + 4 => out.push_str(word),
             None => return None,

@@ -4,15 +4,15 @@
 
 use std::collections::HashMap;
 
-use super::cost::{Cost, LETTER, NEW_LIST, NEW_MAP, NEW_OBJECT, PATTERN_LETTER};
+use super::cost::{Cost, NEW_LIST, NEW_MAP, NEW_OBJECT, PER_CHAR, PER_REGEX_CHAR};
 use super::shape::{Form, KEY, Shape};
 use super::span::{Span, UNKNOWN, replaced, union};
-use super::syntax::{Call, Expr, Fold, How, Name, Node};
+use super::syntax::{Call, Comprehension, Expr, Name, Node, SelectKind};
 use super::types::Type;
 use super::value::Value;
 
 /// The worst-case cost of a checked expression. `root` is the shape of `self`.
-pub(super) fn most(expr: &Expr, root: &Shape) -> u64 {
+pub(super) fn max_cost(expr: &Expr, root: &Shape) -> u64 {
     let mut estimator = Estimator {
         root,
         places: HashMap::new(),
@@ -24,11 +24,11 @@ pub(super) fn most(expr: &Expr, root: &Shape) -> u64 {
 }
 
 /// The schema node that a value comes from; `Some(None)` if that node has no shape.
-type Place<'s> = Option<Option<&'s Shape>>;
+type Origin<'s> = Option<Option<&'s Shape>>;
 
 /// Sizes of the keys and of the values in a list or map.
 #[derive(Clone, Copy, Debug)]
-struct Inner {
+struct EntrySizes {
     is_list: bool,
     key: Span,
     value: Span,
@@ -36,21 +36,21 @@ struct Inner {
 
 struct Local<'s> {
     name: Name,
-    place: Place<'s>,
+    place: Origin<'s>,
     size: Option<Span>,
-    entry: Option<Inner>,
+    entry: Option<EntrySizes>,
 }
 
 struct Estimator<'s> {
     root: &'s Shape,
-    places: HashMap<usize, Place<'s>>,
+    places: HashMap<usize, Origin<'s>>,
     sizes: HashMap<usize, Span>,
-    entries: HashMap<usize, Inner>,
+    entries: HashMap<usize, EntrySizes>,
     locals: Vec<Local<'s>>,
 }
 
 #[derive(Clone, Copy)]
-enum Down<'n> {
+enum PathStep<'n> {
     Item,
     Key,
     Index,
@@ -59,13 +59,15 @@ enum Down<'n> {
 
 impl<'s> Estimator<'s> {
     /// Descends one step. A value of unknown origin counts as the root, as in Kubernetes.
-    fn below(&self, place: Place<'s>, down: Down<'_>) -> Option<&'s Shape> {
+    fn below(&self, place: Origin<'s>, down: PathStep<'_>) -> Option<&'s Shape> {
         let Some(place) = place else { return Some(self.root) };
         place.and_then(|shape| match (&shape.form, down) {
-            (Form::List(items, _), Down::Item) => Some(&**items),
-            (Form::Map(values), Down::Item) => Some(&**values),
-            (Form::Map(_), Down::Key) => Some(&KEY),
-            (Form::Object(object), Down::Field(name)) => object.field(name).map(|(_, one)| &**one),
+            (Form::List(items, _), PathStep::Item) => Some(&**items),
+            (Form::Map(values), PathStep::Item) => Some(&**values),
+            (Form::Map(_), PathStep::Key) => Some(&KEY),
+            (Form::Object(object), PathStep::Field(name)) => {
+                object.field(name).map(|(_, one)| &**one)
+            }
             _ => None,
         })
     }
@@ -75,7 +77,7 @@ impl<'s> Estimator<'s> {
         self.locals.iter().rev().find(|local| local.name == *name)
     }
 
-    fn place(&self, expr: &Expr) -> Place<'s> {
+    fn origin(&self, expr: &Expr) -> Origin<'s> {
         match self.local(expr) {
             Some(local) => local.place,
             None => self.places.get(&expr.id).copied().flatten(),
@@ -99,7 +101,7 @@ impl<'s> Estimator<'s> {
         if let Some(size) = literal {
             return Some(Span::fixed(size));
         }
-        if let Some(Some(shape)) = self.place(expr) {
+        if let Some(Some(shape)) = self.origin(expr) {
             return Some(Span { min: 0, max: shape.elements_max });
         }
         let is_single = |ty: &Type| {
@@ -123,7 +125,7 @@ impl<'s> Estimator<'s> {
         self.size(expr).unwrap_or(UNKNOWN)
     }
 
-    fn entry(&self, expr: &Expr) -> Option<Inner> {
+    fn entry(&self, expr: &Expr) -> Option<EntrySizes> {
         let known = self.entries.get(&expr.id).copied();
         known.or_else(|| self.local(expr).and_then(|local| local.entry))
     }
@@ -139,12 +141,12 @@ impl<'s> Estimator<'s> {
             }
             Node::Select(select) => {
                 let cost = self.expr(&select.of);
-                match select.how {
-                    How::Presence => cost,
-                    How::Optional => cost.plus(Span::fixed(1)),
-                    How::Value => {
-                        let place = self.place(&select.of);
-                        let place = Some(self.below(place, Down::Field(&select.field)));
+                match select.kind {
+                    SelectKind::Presence => cost,
+                    SelectKind::Optional => cost.plus(Span::fixed(1)),
+                    SelectKind::Value => {
+                        let place = self.origin(&select.of);
+                        let place = Some(self.below(place, PathStep::Field(&select.field)));
                         self.places.insert(expr.id, place);
                         let is_read = matches!(select.of.ty, Type::Map(..) | Type::Object(_));
                         cost.plus(Span::fixed(u64::from(is_read)))
@@ -160,7 +162,7 @@ impl<'s> Estimator<'s> {
                     value = Some(union(value, self.size_or_any(&item.value)));
                 }
                 let value = value.unwrap_or_default();
-                let inner = Inner { is_list: true, key: Span::fixed(1), value };
+                let inner = EntrySizes { is_list: true, key: Span::fixed(1), value };
                 self.entries.insert(expr.id, inner);
                 cost
             }
@@ -173,22 +175,22 @@ impl<'s> Estimator<'s> {
                     values = Some(union(values, self.size_or_any(&entry.value)));
                 }
                 let (key, value) = (keys.unwrap_or_default(), values.unwrap_or_default());
-                self.entries.insert(expr.id, Inner { is_list: false, key, value });
+                self.entries.insert(expr.id, EntrySizes { is_list: false, key, value });
                 cost
             }
             Node::Object(_, fields) => {
                 let start = Span::fixed(NEW_OBJECT);
                 fields.iter().fold(start, |cost, field| cost.plus(self.expr(&field.value)))
             }
-            Node::Fold(fold) => self.fold(expr, fold),
+            Node::Comprehension(fold) => self.fold(expr, fold),
         }
     }
 
-    fn fold(&mut self, expr: &Expr, fold: &Fold) -> Span {
+    fn fold(&mut self, expr: &Expr, fold: &Comprehension) -> Span {
         let cost = self.expr(&fold.range).plus(self.expr(&fold.start));
         let result = Local {
             name: fold.result.clone(),
-            place: self.place(&fold.start),
+            place: self.origin(&fold.start),
             size: self.size(&fold.start),
             entry: self.entry(&fold.start),
         };
@@ -225,20 +227,20 @@ impl<'s> Estimator<'s> {
     }
 
     /// Declares a comprehension's variables, with what is known of the items.
-    fn variables(&mut self, fold: &Fold) {
-        let (entry, place) = (self.entry(&fold.range), self.place(&fold.range));
+    fn variables(&mut self, fold: &Comprehension) {
+        let (entry, place) = (self.entry(&fold.range), self.origin(&fold.range));
         let is_list = entry.map_or(matches!(fold.range.ty, Type::List(_)), |one| one.is_list);
         let (key, value) = (entry.map(|one| one.key), entry.map(|one| one.value));
-        let mut add = |name: &Name, down: Down<'_>, size: Option<Span>| {
+        let mut add = |name: &Name, down: PathStep<'_>, size: Option<Span>| {
             let place = Some(self.below(place, down));
             self.locals.push(Local { name: name.clone(), place, size, entry: None });
         };
         match (&fold.value, is_list) {
-            (None, true) => add(&fold.key, Down::Item, value),
-            (None, false) => add(&fold.key, Down::Key, key),
+            (None, true) => add(&fold.key, PathStep::Item, value),
+            (None, false) => add(&fold.key, PathStep::Key, key),
             (Some(second), is_list) => {
-                add(&fold.key, if is_list { Down::Index } else { Down::Key }, key);
-                add(second, Down::Item, value);
+                add(&fold.key, if is_list { PathStep::Index } else { PathStep::Key }, key);
+                add(second, PathStep::Item, value);
             }
         }
     }
@@ -263,7 +265,7 @@ impl<'s> Estimator<'s> {
             };
             if overload.cost == Cost::Index {
                 size = self.entry(&call.args[0]).map(|entry| entry.value);
-                let place = Some(self.below(self.place(&call.args[0]), Down::Item));
+                let place = Some(self.below(self.origin(&call.args[0]), PathStep::Item));
                 self.places.insert(expr.id, place);
             }
             size = size.or_else(|| self.size(expr));
@@ -302,18 +304,18 @@ impl<'s> Estimator<'s> {
                     self.entries.insert(expr.id, inner);
                 }
                 let size = self.size_or_any(&args[0]).plus(self.size_or_any(&args[1]));
-                let own = if cost == Cost::JoinLists { Span::fixed(1) } else { size.by(LETTER) };
+                let own = if cost == Cost::JoinLists { Span::fixed(1) } else { size.by(PER_CHAR) };
                 (own.plus(all), Some(size))
             }
             _ => {
-                let (own, size) = self.own(call, cost);
+                let (own, size) = self.call_cost(call, cost);
                 (own.plus(all), size)
             }
         }
     }
 
     /// The cost of a call without its arguments.
-    fn own(&self, call: &Call, cost: Cost) -> (Span, Option<Span>) {
+    fn call_cost(&self, call: &Call, cost: Cost) -> (Span, Option<Span>) {
         let args = &call.args;
         let size = |at: usize| args.get(at).map_or(Span::default(), |arg| self.size_or_any(arg));
         let number = |at: usize, otherwise: u64| match args.get(at).map(|arg| &arg.node) {
@@ -327,16 +329,16 @@ impl<'s> Estimator<'s> {
         };
         match cost {
             Cost::Fixed(cost) => (Span::fixed(cost), None),
-            Cost::Scan | Cost::Format => (first.by(LETTER), None),
-            Cost::Rewrite => (first.by(LETTER), Some(first)),
-            Cost::ScanTwice => (first.by(2.0 * LETTER), None),
-            Cost::Replace => (first.by(2.0 * LETTER), Some(replaced(first, size(1), size(2)))),
+            Cost::Scan | Cost::Format => (first.by(PER_CHAR), None),
+            Cost::Rewrite => (first.by(PER_CHAR), Some(first)),
+            Cost::ScanTwice => (first.by(2.0 * PER_CHAR), None),
+            Cost::Replace => (first.by(2.0 * PER_CHAR), Some(replaced(first, size(1), size(2)))),
             Cost::Split => {
                 let max = match args.get(2).map(|arg| &arg.node) {
                     Some(Node::Literal(Value::Int(most))) => *most as u64,
                     _ => first.max,
                 };
-                (first.by(2.0 * LETTER), Some(Span { min: 0, max }))
+                (first.by(2.0 * PER_CHAR), Some(Span { min: 0, max }))
             }
             Cost::Join => {
                 let items = self.items(&args[0]).map(|items| first.times(items));
@@ -346,23 +348,23 @@ impl<'s> Estimator<'s> {
                         Span { min: first.min.saturating_sub(1), max: first.max.saturating_sub(1) };
                     joined = joined.plus(size(1).times(gaps));
                 }
-                (joined.by(LETTER), Some(joined))
+                (joined.by(PER_CHAR), Some(joined))
             }
-            Cost::Start => (size(1).by(LETTER), None),
+            Cost::Start => (size(1).by(PER_CHAR), None),
             Cost::Quote => {
                 let max = first.max.saturating_mul(2).saturating_add(2);
-                (first.by(LETTER), Some(Span { min: first.min.saturating_add(2), max }))
+                (first.by(PER_CHAR), Some(Span { min: first.min.saturating_add(2), max }))
             }
             Cost::ToBytes => {
                 let size = Span { min: first.min, max: first.max.saturating_mul(4) };
-                (first.by(LETTER), Some(size))
+                (first.by(PER_CHAR), Some(size))
             }
-            Cost::ToText => (first.by(LETTER), Some(Span { min: first.min / 4, max: first.max })),
+            Cost::ToText => (first.by(PER_CHAR), Some(Span { min: first.min / 4, max: first.max })),
             Cost::Compare => (self.compared(call, first, size(1)), None),
             Cost::Search => (size(1), None),
-            Cost::Contains => (first.by(LETTER).times(size(1).by(LETTER)), None),
+            Cost::Contains => (first.by(PER_CHAR).times(size(1).by(PER_CHAR)), None),
             Cost::Match | Cost::Find => {
-                let cost = first.plus(one).by(LETTER).times(size(1).by(PATTERN_LETTER));
+                let cost = first.plus(one).by(PER_CHAR).times(size(1).by(PER_REGEX_CHAR));
                 let found = Span { min: 0, max: first.max };
                 (cost, call.function.starts_with("find").then_some(found))
             }
@@ -370,10 +372,10 @@ impl<'s> Estimator<'s> {
                 Some(items) => {
                     let Type::List(inner) = &args[0].ty else { return (one, None) };
                     let is_text = matches!(**inner, Type::Text | Type::Bytes);
-                    let more = if is_text { items.by(LETTER) } else { Span::default() };
+                    let more = if is_text { items.by(PER_CHAR) } else { Span::default() };
                     (first.times(one.plus(more)), None)
                 }
-                None => (first.by(LETTER), None),
+                None => (first.by(PER_CHAR), None),
             },
             Cost::Sets(times) => (first.times(size(1)).by(times as f64).plus(one), None),
             Cost::NewList => new_list(first, 1.0),
@@ -392,23 +394,23 @@ impl<'s> Estimator<'s> {
                     _ => false,
                 };
                 let is_sorted = call.function.as_ref() != "distinct";
-                let factor = if is_text && is_sorted { 2.0 + LETTER } else { 2.0 };
+                let factor = if is_text && is_sorted { 2.0 + PER_CHAR } else { 2.0 };
                 new_list(size(at).times(size(at)), factor)
             }
             Cost::ContainsIp(is_text) | Cost::ContainsCidr(is_text) => {
                 let bytes = Span { min: 4, max: 16 };
-                let mut own = bytes.plus(bytes).by(LETTER);
+                let mut own = bytes.plus(bytes).by(PER_CHAR);
                 if matches!(cost, Cost::ContainsCidr(_)) {
-                    own = own.plus(bytes.by(LETTER)).plus(one);
+                    own = own.plus(bytes.by(PER_CHAR)).plus(one);
                 }
-                let text = if is_text { size(1).by(LETTER) } else { Span::default() };
+                let text = if is_text { size(1).by(PER_CHAR) } else { Span::default() };
                 (own.plus(text), None)
             }
-            Cost::Validate => (size(1).by(LETTER).by(128.0 * PATTERN_LETTER), None),
+            Cost::Validate => (size(1).by(PER_CHAR).by(128.0 * PER_REGEX_CHAR), None),
             Cost::Selector => {
                 let length = size(1);
                 let each = (NEW_LIST + NEW_OBJECT) as f64;
-                let cost = Span::fixed(NEW_LIST).plus(length.by(LETTER));
+                let cost = Span::fixed(NEW_LIST).plus(length.by(PER_CHAR));
                 (cost.plus(length.by(0.5).by(each)), None)
             }
             _ => (one, None),
@@ -418,7 +420,7 @@ impl<'s> Estimator<'s> {
     /// The size of a list's items, if it is a list.
     fn items(&self, list: &Expr) -> Option<Span> {
         let Type::List(_) = &list.ty else { return None };
-        let place = self.place(list).map(|place| self.below(Some(place), Down::Item));
+        let place = self.origin(list).map(|place| self.below(Some(place), PathStep::Item));
         Some(match place {
             Some(Some(shape)) => Span { min: 0, max: shape.elements_max },
             _ => UNKNOWN,
@@ -432,20 +434,20 @@ impl<'s> Estimator<'s> {
             && call.function.as_ref() == "_==_"
         {
             return match *name {
-                "kubernetes.NamedFormat" => Span { min: 1, max: 64 }.by(LETTER),
+                "kubernetes.NamedFormat" => Span { min: 1, max: 64 }.by(PER_CHAR),
                 "kubernetes.URL" => {
                     let size = self.size(right).unwrap_or(Span::fixed(1));
-                    Span { min: 1, max: size.max }.by(LETTER)
+                    Span { min: 1, max: size.max }.by(PER_CHAR)
                 }
                 _ => Span::fixed(1),
             };
         }
         let max = one.max.min(other.max);
-        Span { min: max.min(1), max }.by(LETTER)
+        Span { min: max.min(1), max }.by(PER_CHAR)
     }
 }
 
-fn joined(one: Inner, other: Inner) -> Inner {
+fn joined(one: EntrySizes, other: EntrySizes) -> EntrySizes {
     let (key, value) = (one.key.or(other.key), one.value.or(other.value));
-    Inner { is_list: one.is_list, key, value }
+    EntrySizes { is_list: one.is_list, key, value }
 }

@@ -8,7 +8,7 @@ use super::cost::{Cost, NEW_LIST, NEW_MAP, NEW_OBJECT};
 use super::functions::Context;
 use super::library::{INSERT, append};
 use super::meter::{Fault, Meter};
-use super::syntax::{Call, Entry, Expr, Fold, How, Item, Name, Node, Select};
+use super::syntax::{Call, Comprehension, Entry, Expr, Item, Name, Node, Select, SelectKind};
 use super::types::Type;
 use super::value::collection::{Key, List, Map};
 use super::value::{Outcome, Value};
@@ -53,7 +53,7 @@ impl<'a> Evaluator<'a, '_> {
                 self.meter.charge(NEW_OBJECT)?;
                 Ok(Value::Map(map))
             }
-            Node::Fold(fold) => self.fold(fold),
+            Node::Comprehension(fold) => self.fold(fold),
         }
     }
 
@@ -69,9 +69,9 @@ impl<'a> Evaluator<'a, '_> {
                 let of = self.attribute(&call.args[0], root)?;
                 let index = self.operand(&call.args[1])?;
                 let is_optional = call.function.as_ref() == "_[?_]";
-                self.step_down(optional(of, is_optional, |of| index_of(&of, &index)))
+                self.charge_access(optional(of, is_optional, |of| index_of(&of, &index)))
             }
-            Node::Call(call) if call.function.as_ref() == "_?_:_" => self.choice(call),
+            Node::Call(call) if call.function.as_ref() == "_?_:_" => self.conditional(call),
             _ => {
                 let value = self.eval(expr)?;
                 self.meter.charge(root)?;
@@ -100,7 +100,7 @@ impl<'a> Evaluator<'a, '_> {
     /// `variables.?x`, where `variables.x` is declared as a variable and is not a real field.
     fn optional_variable(&mut self, select: &Select) -> Option<Outcome<'a>> {
         let Node::Ident(owner) = &select.of.node else { return None };
-        if select.how != How::Optional || self.locals.iter().any(|(one, _)| one == owner) {
+        if select.kind != SelectKind::Optional || self.locals.iter().any(|(one, _)| one == owner) {
             return None;
         }
         self.scope.variable(&format!("{owner}.{}", select.field), self.meter)
@@ -122,7 +122,7 @@ impl<'a> Evaluator<'a, '_> {
             Value::List(_) => Err(Fault::no_overload()),
             _ => Ok(None),
         };
-        if select.how == How::Presence {
+        if select.kind == SelectKind::Presence {
             let of = match of {
                 Value::Optional(None) => return Ok(Value::Bool(false)),
                 Value::Optional(Some(of)) => (*of).clone(),
@@ -130,14 +130,14 @@ impl<'a> Evaluator<'a, '_> {
             };
             return Ok(Value::Bool(field(of)?.is_some()));
         }
-        self.step_down(optional(of, select.how == How::Optional, |of| {
+        self.charge_access(optional(of, select.kind == SelectKind::Optional, |of| {
             let found = field(of).map_err(AccessError::Other)?;
             found.ok_or_else(|| AccessError::Absent(no_such_key(&select.field)))
         }))
     }
 
     /// Charges for a field or index access, unless it is optional and absent.
-    fn step_down(&mut self, found: Outcome<'a>) -> Outcome<'a> {
+    fn charge_access(&mut self, found: Outcome<'a>) -> Outcome<'a> {
         if !matches!(found, Ok(Value::Optional(None))) {
             self.meter.charge(1)?;
         }
@@ -175,7 +175,7 @@ impl<'a> Evaluator<'a, '_> {
         match (call.function.as_ref(), call.args.as_slice()) {
             ("_&&_", args) => self.logic(args, false),
             ("_||_", args) => self.logic(args, true),
-            ("_?_:_", _) => self.choice(call),
+            ("_?_:_", _) => self.conditional(call),
             ("@not_strictly_false", [arg]) => {
                 let value = self.eval(arg);
                 self.meter.charge(1)?;
@@ -261,7 +261,7 @@ impl<'a> Evaluator<'a, '_> {
         fault.map_or(Ok(Value::Bool(!deciding)), Err)
     }
 
-    fn choice(&mut self, call: &Call) -> Outcome<'a> {
+    fn conditional(&mut self, call: &Call) -> Outcome<'a> {
         match self.eval(&call.args[0])? {
             Value::Bool(true) => self.operand(&call.args[1]),
             Value::Bool(false) => self.operand(&call.args[2]),
@@ -269,19 +269,24 @@ impl<'a> Evaluator<'a, '_> {
         }
     }
 
-    fn fold(&mut self, fold: &Fold) -> Outcome<'a> {
+    fn fold(&mut self, fold: &Comprehension) -> Outcome<'a> {
         let range = if fold.is_binding() { None } else { Some(self.eval(&fold.range)?) };
         let start = self.eval(&fold.start);
         let slot = self.locals.len();
         self.locals.push((fold.result.clone(), start));
-        let ended = range.map_or(Ok(()), |range| self.rounds(fold, &range, slot));
+        let ended = range.map_or(Ok(()), |range| self.iterate(fold, &range, slot));
         self.locals.truncate(slot + 1);
         let result = ended.and_then(|()| self.eval(&fold.end));
         self.locals.truncate(slot);
         result
     }
 
-    fn rounds(&mut self, fold: &Fold, range: &Value<'a>, slot: usize) -> Result<(), Fault> {
+    fn iterate(
+        &mut self,
+        fold: &Comprehension,
+        range: &Value<'a>,
+        slot: usize,
+    ) -> Result<(), Fault> {
         match range {
             Value::List(list) => {
                 for (at, item) in (0..).zip(list.iter()) {
@@ -289,7 +294,7 @@ impl<'a> Evaluator<'a, '_> {
                         Some(_) => (Ok(Value::Int(at)), Some(item)),
                         None => (item, None),
                     };
-                    if !self.round(fold, slot, key, value)? {
+                    if !self.iteration(fold, slot, key, value)? {
                         break;
                     }
                 }
@@ -301,7 +306,7 @@ impl<'a> Evaluator<'a, '_> {
                         Some(_) => map.find(&key),
                         None => None,
                     };
-                    if !self.round(fold, slot, Ok(key), value)? {
+                    if !self.iteration(fold, slot, Ok(key), value)? {
                         break;
                     }
                 }
@@ -312,9 +317,9 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     /// Runs one iteration and returns whether to continue.
-    fn round(
+    fn iteration(
         &mut self,
-        fold: &Fold,
+        fold: &Comprehension,
         slot: usize,
         key: Outcome<'a>,
         value: Option<Outcome<'a>>,
@@ -343,7 +348,11 @@ impl<'a> Evaluator<'a, '_> {
     fn step(&mut self, step: &Expr, slot: usize) -> Outcome<'a> {
         let is_result = |expr: &Expr, this: &Self| matches!(&expr.node, Node::Ident(name) if *name == this.locals[slot].0);
         let Node::Call(call) = &step.node else {
-            return if is_result(step, self) { self.taken(slot) } else { self.eval(step) };
+            return if is_result(step, self) {
+                self.take_accumulator(slot)
+            } else {
+                self.eval(step)
+            };
         };
         match (call.function.as_ref(), call.args.as_slice()) {
             ("_?_:_", [test, then, otherwise]) => match self.eval(test)? {
@@ -356,7 +365,7 @@ impl<'a> Evaluator<'a, '_> {
             {
                 let more = self.eval(more)?;
                 self.meter.charge(2)?;
-                match self.taken(slot)? {
+                match self.take_accumulator(slot)? {
                     Value::List(list) => append(list, &more, self.meter),
                     _ => Err(Fault::no_overload()),
                 }
@@ -364,7 +373,7 @@ impl<'a> Evaluator<'a, '_> {
             (INSERT, [result, key, value]) if is_result(result, self) => {
                 let (key, value) = (self.eval(key)?, self.eval(value)?);
                 self.meter.charge(2)?;
-                match self.taken(slot)? {
+                match self.take_accumulator(slot)? {
                     Value::Map(map) => map.with(&key, value, self.meter).map(Value::Map),
                     _ => Err(Fault::no_overload()),
                 }
@@ -374,7 +383,7 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     /// Takes the accumulator, which is put back after the iteration.
-    fn taken(&mut self, slot: usize) -> Outcome<'a> {
+    fn take_accumulator(&mut self, slot: usize) -> Outcome<'a> {
         std::mem::replace(&mut self.locals[slot].1, Ok(Value::Null))
     }
 }

@@ -19,10 +19,10 @@ pub(super) struct Context<'c> {
 }
 
 /// A function's implementation. The receiver of a member call is the first argument.
-pub(super) type Run = for<'a> fn(&mut Context<'_>, &[Value<'a>]) -> Outcome<'a>;
+pub(super) type Implementation = for<'a> fn(&mut Context<'_>, &[Value<'a>]) -> Outcome<'a>;
 
 /// A function's name, implementation and overloads, written `receiver.(arguments) result`.
-pub(super) type Definition = (&'static str, Run, &'static [(&'static str, Cost)]);
+pub(super) type Definition = (&'static str, Implementation, &'static [(&'static str, Cost)]);
 
 /// One signature of a function.
 #[derive(Debug)]
@@ -38,12 +38,12 @@ pub(super) struct Overload {
 /// A registered function.
 #[derive(Debug)]
 pub(super) struct Function {
-    pub(super) run: Run,
+    pub(super) run: Implementation,
     pub(super) overloads: Vec<Overload>,
 }
 
 pub(super) fn overload(text: &'static str, cost: Cost) -> Overload {
-    let mut reader = Reader { rest: text, letters: Vec::new() };
+    let mut reader = SignatureParser { rest: text, letters: Vec::new() };
     let mut params = Vec::new();
     let is_member = !text.starts_with('(');
     if is_member {
@@ -58,12 +58,12 @@ pub(super) fn overload(text: &'static str, cost: Cost) -> Overload {
 }
 
 /// Parses signatures. Single capital letters are type variables.
-struct Reader {
+struct SignatureParser {
     rest: &'static str,
     letters: Vec<&'static str>,
 }
 
-impl Reader {
+impl SignatureParser {
     fn skip(&mut self, text: &str) -> bool {
         let is_there = self.rest.starts_with(text);
         if is_there {

@@ -55,11 +55,11 @@ impl Issues {
 
 fn with_line(source: &[char], at: usize, text: &str) -> String {
     let before = &source[..at.min(source.len())];
-    let start = before.iter().rposition(|letter| *letter == '\n').map_or(0, |end| end + 1);
-    let number = before.iter().filter(|letter| **letter == '\n').count() + 1;
+    let start = before.iter().rposition(|ch| *ch == '\n').map_or(0, |end| end + 1);
+    let number = before.iter().filter(|ch| **ch == '\n').count() + 1;
     let column = before.len() - start;
     let rest = &source[start..];
-    let end = rest.iter().position(|letter| *letter == '\n').unwrap_or(rest.len());
+    let end = rest.iter().position(|ch| *ch == '\n').unwrap_or(rest.len());
     let line = &rest[..end];
     let mut out = format!("ERROR: <input>:{number}:{}: {text}", column + 1);
     if line.len() > LINE_MAX {

@@ -160,14 +160,14 @@ pub(super) struct Token {
 pub(super) fn tokens(source: &[char], issues: &mut Issues) -> Vec<Token> {
     let mut lexer = Lexer { source, at: 0 };
     let mut found = Vec::new();
-    while let Some(letter) = lexer.letter(0) {
+    while let Some(ch) = lexer.peek(0) {
         let start = lexer.at;
-        if matches!(letter, '\t' | ' ' | '\r' | '\n' | '\u{c}') {
+        if matches!(ch, '\t' | ' ' | '\r' | '\n' | '\u{c}') {
             lexer.at += 1;
-        } else if letter == '/' && lexer.letter(1) == Some('/') {
+        } else if ch == '/' && lexer.peek(1) == Some('/') {
             lexer.at = lexer.end_of(start, |one| one != '\n');
         } else {
-            match lexer.token(letter) {
+            match lexer.token(ch) {
                 Ok(kind) => found.push(Token { kind, start, end: lexer.at }),
                 Err(bad) => {
                     lexer.at = (bad + 1).min(source.len());
@@ -188,7 +188,7 @@ struct Lexer<'s> {
 }
 
 impl Lexer<'_> {
-    fn letter(&self, ahead: usize) -> Option<char> {
+    fn peek(&self, ahead: usize) -> Option<char> {
         self.source.get(self.at + ahead).copied()
     }
 
@@ -199,9 +199,9 @@ impl Lexer<'_> {
     }
 
     /// Reads a token, or returns the offset of the offending character.
-    fn token(&mut self, letter: char) -> Result<TokenKind, usize> {
-        let next = self.letter(1);
-        let (length, kind) = match (letter, next) {
+    fn token(&mut self, ch: char) -> Result<TokenKind, usize> {
+        let next = self.peek(1);
+        let (length, kind) = match (ch, next) {
             ('=', Some('=')) => (2, TokenKind::Equal),
             ('!', Some('=')) => (2, TokenKind::NotEqual),
             ('<', Some('=')) => (2, TokenKind::LessEqual),
@@ -211,12 +211,12 @@ impl Lexer<'_> {
             ('=' | '&' | '|', _) => return Err(self.at + 1),
             ('.', Some('0'..='9')) | ('0'..='9', _) => return Ok(self.number()),
             ('"' | '\'', _) => {
-                self.at = self.text_end(self.at, false)?;
+                self.at = self.string_end(self.at, false)?;
                 return Ok(TokenKind::Text);
             }
             ('`', _) => return self.quoted(),
             ('a'..='z' | 'A'..='Z' | '_', _) => return Ok(self.word()),
-            _ => (1, single(letter).ok_or(self.at)?),
+            _ => (1, single(ch).ok_or(self.at)?),
         };
         self.at += length;
         Ok(kind)
@@ -224,8 +224,8 @@ impl Lexer<'_> {
 
     /// An identifier, or a string literal with a prefix.
     fn word(&mut self) -> TokenKind {
-        let is_quote = |letter: Option<char>| matches!(letter, Some('"' | '\''));
-        let prefix = (self.letter(0), self.letter(1), self.letter(2));
+        let is_quote = |ch: Option<char>| matches!(ch, Some('"' | '\''));
+        let prefix = (self.peek(0), self.peek(1), self.peek(2));
         let text = match prefix {
             (Some('r' | 'R'), quote, _) if is_quote(quote) => Some((1, true, TokenKind::Text)),
             (Some('b' | 'B'), quote, _) if is_quote(quote) => Some((1, false, TokenKind::Bytes)),
@@ -235,7 +235,7 @@ impl Lexer<'_> {
             _ => None,
         };
         if let Some((length, is_raw, kind)) = text
-            && let Ok(end) = self.text_end(self.at + length, is_raw)
+            && let Ok(end) = self.string_end(self.at + length, is_raw)
         {
             self.at = end;
             return kind;
@@ -263,8 +263,8 @@ impl Lexer<'_> {
 
     fn number(&mut self) -> TokenKind {
         let digits = |lexer: &Self, from: usize| lexer.end_of(from, |one| one.is_ascii_digit());
-        let is = |lexer: &Self, at: usize, letters: &str| {
-            lexer.source.get(at).is_some_and(|one| letters.contains(*one))
+        let is = |lexer: &Self, at: usize, chars: &str| {
+            lexer.source.get(at).is_some_and(|one| chars.contains(*one))
         };
         let start = self.at;
         let hex_end = self.end_of(start + 2, |one| one.is_ascii_hexdigit());
@@ -294,7 +294,7 @@ impl Lexer<'_> {
     }
 
     /// The end of the string literal whose opening quote is at `start`.
-    fn text_end(&self, start: usize, is_raw: bool) -> Result<usize, usize> {
+    fn string_end(&self, start: usize, is_raw: bool) -> Result<usize, usize> {
         let quote = self.source[start];
         let is_quote = |at: usize| self.source.get(at) == Some(&quote);
         if is_quote(start + 1) && is_quote(start + 2) {
@@ -312,7 +312,7 @@ impl Lexer<'_> {
         loop {
             match self.source.get(at) {
                 None | Some('\n' | '\r') => return Err(at),
-                Some(letter) if *letter == quote => return Ok(at + 1),
+                Some(ch) if *ch == quote => return Ok(at + 1),
                 Some(_) => at = self.after(at, is_raw)?,
             }
         }
@@ -324,11 +324,11 @@ impl Lexer<'_> {
             return Ok(at + 1);
         }
         let all = |from: usize, count: usize, fits: fn(char) -> bool| {
-            let bad = (from..from + count)
-                .find(|at| !self.source.get(*at).is_some_and(|letter| fits(*letter)));
+            let bad =
+                (from..from + count).find(|at| !self.source.get(*at).is_some_and(|ch| fits(*ch)));
             bad.map_or(Ok(from + count), Err)
         };
-        let is_hex = |letter: char| letter.is_ascii_hexdigit();
+        let is_hex = |ch: char| ch.is_ascii_hexdigit();
         match self.source.get(at + 1) {
             Some('a' | 'b' | 'f' | 'n' | 'r' | 't' | 'v' | '"' | '\'' | '\\' | '?' | '`') => {
                 Ok(at + 2)
@@ -336,14 +336,14 @@ impl Lexer<'_> {
             Some('x' | 'X') => all(at + 2, 2, is_hex),
             Some('u') => all(at + 2, 4, is_hex),
             Some('U') => all(at + 2, 8, is_hex),
-            Some('0'..='3') => all(at + 2, 2, |letter| matches!(letter, '0'..='7')),
+            Some('0'..='3') => all(at + 2, 2, |ch| matches!(ch, '0'..='7')),
             _ => Err(at + 1),
         }
     }
 }
 
-fn single(letter: char) -> Option<TokenKind> {
-    Some(match letter {
+fn single(ch: char) -> Option<TokenKind> {
+    Some(match ch {
         '<' => TokenKind::Less,
         '>' => TokenKind::Greater,
         '[' => TokenKind::LeftBracket,
@@ -372,19 +372,19 @@ pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'stat
     let quoted = &token[usize::from(is_raw)..];
     let is_long = quoted.len() >= 6 && quoted[1] == quoted[0] && quoted[2] == quoted[0];
     let quotes = if is_long { 3 } else { 1 };
-    let mut letters = quoted[quotes..quoted.len() - quotes].iter().copied().peekable();
+    let mut chars = quoted[quotes..quoted.len() - quotes].iter().copied().peekable();
     let mut out = Vec::with_capacity(quoted.len());
-    let push = |out: &mut Vec<u8>, letter: char| {
-        out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+    let push = |out: &mut Vec<u8>, ch: char| {
+        out.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes());
     };
-    while let Some(letter) = letters.next() {
-        match letter {
+    while let Some(ch) = chars.next() {
+        match ch {
             '\r' => {
-                letters.next_if_eq(&'\n');
+                chars.next_if_eq(&'\n');
                 out.push(b'\n');
             }
             '\\' if !is_raw => {
-                let kind = letters.next().ok_or("unable to unescape string")?;
+                let kind = chars.next().ok_or("unable to unescape string")?;
                 let (digits, radix) = match kind {
                     'x' | 'X' => (2, 16),
                     'u' if !is_bytes => (4, 16),
@@ -397,7 +397,7 @@ pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'stat
                     }
                 };
                 let first = if radix == 8 { kind.to_digit(8).unwrap_or_default() } else { 0 };
-                let rest = letters.by_ref().take(digits).filter_map(|one| one.to_digit(radix));
+                let rest = chars.by_ref().take(digits).filter_map(|one| one.to_digit(radix));
                 let code = rest.fold(first, |code, digit| code.wrapping_mul(radix) + digit);
                 if is_bytes {
                     out.push(code as u8);
@@ -412,8 +412,8 @@ pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'stat
 }
 
 /// The character that a backslash escape denotes.
-fn escaped(letter: char) -> char {
-    match letter {
+fn escaped(ch: char) -> char {
+    match ch {
         'a' => '\u{7}',
         'b' => '\u{8}',
         'f' => '\u{c}',

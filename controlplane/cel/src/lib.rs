@@ -76,15 +76,15 @@ impl Program {
         environment: &Environment,
         root: Option<&Shape>,
     ) -> Result<Self, Refusal> {
-        let letters: Vec<char> = source.chars().collect();
-        let wrong = |issues: issues::Issues| Refusal::Wrong(issues.shown(&letters));
-        let mut expr = parser::parse(&letters).map_err(wrong)?;
+        let chars: Vec<char> = source.chars().collect();
+        let wrong = |issues: issues::Issues| Refusal::Wrong(issues.shown(&chars));
+        let mut expr = parser::parse(&chars).map_err(wrong)?;
         let result = check::check(&mut expr, environment).map_err(wrong)?;
         let issues = lint::lint(&expr);
         if !issues.is_empty() {
             return Err(wrong(issues));
         }
-        let cost_max = root.map_or(0, |root| estimate::most(&expr, root));
+        let cost_max = root.map_or(0, |root| estimate::max_cost(&expr, root));
         let mut variables = Vec::new();
         names(&expr, &mut variables);
         prepare(&mut expr).map_err(|why| Refusal::Hopeless(why.to_string()))?;
@@ -128,14 +128,14 @@ fn names(expr: &Expr, found: &mut Vec<syntax::Name>) {
     {
         found.push(name.clone());
     }
-    expr.node.parts().into_iter().for_each(|part| names(part, found));
+    expr.node.children().into_iter().for_each(|part| names(part, found));
 }
 
 /// Folds constant lists and conversions, and precompiles constant regular expressions.
 fn prepare(expr: &mut Expr) -> Result<(), Fault> {
     // Types are needed only for checking, and can retain much memory.
     expr.ty = Type::Dyn;
-    for part in expr.node.parts_mut() {
+    for part in expr.node.children_mut() {
         prepare(part)?;
     }
     let is_constant = |expr: &Expr| matches!(expr.node, Node::Literal(_));

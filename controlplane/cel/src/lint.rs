@@ -13,7 +13,7 @@ use kijabi_model::structural::compile;
 /// Validates a type-checked expression.
 pub(super) fn lint(expr: &Expr) -> Issues {
     let mut issues = Issues::default();
-    look(expr, false, &mut issues);
+    visit(expr, false, &mut issues);
     issues
 }
 
@@ -26,7 +26,7 @@ pub(super) fn misnamed(expr: &Expr) -> Option<String> {
 
 fn names(expr: &Expr, place: Option<&str>, wrong: &mut Vec<String>) {
     let Node::Object(name, fields) = &expr.node else {
-        return expr.node.parts().into_iter().for_each(|part| names(part, place, wrong));
+        return expr.node.children().into_iter().for_each(|part| names(part, place, wrong));
     };
     let place = place.unwrap_or(name);
     if *place != **name {
@@ -43,27 +43,30 @@ fn names(expr: &Expr, place: Option<&str>, wrong: &mut Vec<String>) {
 }
 
 /// `in_format` says that the expression is an argument of `format()`, which takes any types.
-fn look(expr: &Expr, in_format: bool, issues: &mut Issues) {
+fn visit(expr: &Expr, in_format: bool, issues: &mut Issues) {
     match &expr.node {
-        Node::Call(call) => calls(expr, call, issues),
+        Node::Call(call) => check_call(expr, call, issues),
         Node::List(items) if !in_format => {
             let mut types = items.iter().map(|item| (&item.value, item.is_optional));
-            same(&mut types, issues);
+            check_homogeneous(&mut types, issues);
         }
         Node::Map(entries) if !in_format => {
-            same(&mut entries.iter().map(|entry| (&entry.key, false)), issues);
-            same(&mut entries.iter().map(|entry| (&entry.value, entry.is_optional)), issues);
+            check_homogeneous(&mut entries.iter().map(|entry| (&entry.key, false)), issues);
+            check_homogeneous(
+                &mut entries.iter().map(|entry| (&entry.value, entry.is_optional)),
+                issues,
+            );
         }
         _ => {}
     }
     let is_format = matches!(&expr.node, Node::Call(call) if call.function.as_ref() == "format");
-    for part in expr.node.parts() {
-        look(part, in_format || is_format, issues);
+    for part in expr.node.children() {
+        visit(part, in_format || is_format, issues);
     }
 }
 
 /// Reports the first element whose type differs from that of the first.
-fn same(values: &mut dyn Iterator<Item = (&Expr, bool)>, issues: &mut Issues) {
+fn check_homogeneous(values: &mut dyn Iterator<Item = (&Expr, bool)>, issues: &mut Issues) {
     let mut first: Option<&Type> = None;
     for (value, is_optional) in values {
         let ty = if is_optional { value.ty.unwrapped().0 } else { &value.ty };
@@ -78,7 +81,7 @@ fn same(values: &mut dyn Iterator<Item = (&Expr, bool)>, issues: &mut Issues) {
     }
 }
 
-fn calls(expr: &Expr, call: &Call, issues: &mut Issues) {
+fn check_call(expr: &Expr, call: &Call, issues: &mut Issues) {
     let function = call.function.as_ref();
     let target = usize::from(call.is_member);
     if let Some(arg) = call.args.get(target)
@@ -103,25 +106,25 @@ fn calls(expr: &Expr, call: &Call, issues: &mut Issues) {
         && let Node::List(items) = &args.node
     {
         let items: Vec<&Expr> = items.iter().map(|item| &item.value).collect();
-        formats(expr.at, format, &items, issues);
+        check_format(expr.at, format, &items, issues);
     }
 }
 
 /// Whether the arguments of a format fit its clauses.
-fn formats(at: usize, format: &str, items: &[&Expr], issues: &mut Issues) {
+fn check_format(at: usize, format: &str, items: &[&Expr], issues: &mut Issues) {
     let mut used = 0;
     for clause in clauses(format) {
         match clause {
             Err(text) => return issues.add(at, text),
             Ok(Clause::Plain(_)) => {}
-            Ok(Clause::Value(letter, _)) => {
+            Ok(Clause::Value(ch, _)) => {
                 let Some(item) = items.get(used) else {
                     return issues.add(at, format!("index {used} out of range"));
                 };
                 used += 1;
                 let kind = item.ty.to_string();
                 let kind = kind.split('(').next().unwrap_or_default();
-                if let Some(text) = Clause::objection(letter, kind) {
+                if let Some(text) = Clause::type_error(ch, kind) {
                     return issues.add(item.at, text);
                 }
             }

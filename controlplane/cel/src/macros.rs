@@ -1,21 +1,21 @@
 //! Expands macros such as `list.all(x, x > 0)` into comprehensions.
 
 use super::library::INSERT;
-use super::syntax::{Expr, Fold, How, Item, Name, Node};
+use super::syntax::{Comprehension, Expr, Item, Name, Node, SelectKind};
 use super::value::Value;
 
 /// The accumulator variable, which source code cannot name.
-pub(super) const RESULT: &str = "@result";
+pub(super) const ACCUMULATOR: &str = "@result";
 /// The accumulator's former name, which stays reserved.
-const RESULT_ONCE: &str = "__result__";
+const LEGACY_ACCUMULATOR: &str = "__result__";
 /// The target of `cel.bind`. An environment enables that macro by declaring it as an empty list.
 pub(super) const BIND_NAMESPACE: &str = "cel";
 
 /// The offset and message of an invalid argument.
-type Wrong = (usize, String);
+type MacroError = (usize, String);
 
 /// Whether a call with `count` arguments, not counting its receiver, is a macro.
-pub(super) fn is_one(name: &str, has_target: bool, count: usize) -> bool {
+pub(super) fn is_macro(name: &str, has_target: bool, count: usize) -> bool {
     match (has_target, count) {
         (false, 1) => name == "has",
         (true, 2) => matches!(
@@ -47,14 +47,14 @@ pub(super) fn is_one(name: &str, has_target: bool, count: usize) -> bool {
     }
 }
 
-/// Expands a call that [`is_one`] has recognised.
+/// Expands a call that [`is_macro`] has recognised.
 pub(super) fn expand(
     at: usize,
     name: &str,
     target: Option<Expr>,
     args: Vec<Expr>,
-) -> Result<Expr, Wrong> {
-    let make = Maker(at);
+) -> Result<Expr, MacroError> {
+    let make = ExprBuilder(at);
     let Some(target) = target else { return make.presence(args) };
     let count = args.len();
     let mut args = args.into_iter();
@@ -67,17 +67,17 @@ pub(super) fn expand(
                 (_, 3) => (Some(next()), next()),
                 _ => (None, next()),
             };
-            Ok(make.gathering(target, (variable, None), filter, value))
+            Ok(make.accumulate(target, (variable, None), filter, value))
         }
         ("transformList", _) => {
             let variables = variables(&next(), &next())?;
             let filter = (count == 4).then(&mut next);
-            Ok(make.gathering(target, variables, filter, next()))
+            Ok(make.accumulate(target, variables, filter, next()))
         }
         ("transformMap" | "transformMapEntry", _) => {
             let variables = variables(&next(), &next())?;
             let filter = (count == 4).then(&mut next);
-            let mut insert = vec![make.ident(RESULT)];
+            let mut insert = vec![make.ident(ACCUMULATOR)];
             if name == "transformMap" {
                 insert.push(make.ident(&variables.0));
             }
@@ -85,7 +85,7 @@ pub(super) fn expand(
             let step = make.filtered(filter, make.call(INSERT, insert));
             let start = make.expr(Node::Map(Vec::new()));
             let always = make.literal(Value::Bool(true));
-            Ok(make.fold(target, variables, start, always, step, make.ident(RESULT)))
+            Ok(make.fold(target, variables, start, always, step, make.ident(ACCUMULATOR)))
         }
         ("bind", _) => make.bind(target, &next(), next(), next()),
         ("sortBy", _) => {
@@ -108,9 +108,9 @@ pub(super) fn expand(
     }
 }
 
-fn variable(expr: &Expr, otherwise: &str) -> Result<Name, Wrong> {
+fn variable(expr: &Expr, otherwise: &str) -> Result<Name, MacroError> {
     match &expr.node {
-        Node::Ident(name) if matches!(name.as_ref(), RESULT | RESULT_ONCE) => {
+        Node::Ident(name) if matches!(name.as_ref(), ACCUMULATOR | LEGACY_ACCUMULATOR) => {
             Err((expr.at, "iteration variable overwrites accumulator variable".into()))
         }
         Node::Ident(name) => Ok(name.clone()),
@@ -118,7 +118,7 @@ fn variable(expr: &Expr, otherwise: &str) -> Result<Name, Wrong> {
     }
 }
 
-fn variables(first: &Expr, second: &Expr) -> Result<(Name, Option<Name>), Wrong> {
+fn variables(first: &Expr, second: &Expr) -> Result<(Name, Option<Name>), MacroError> {
     let key = variable(first, "argument must be a simple name")?;
     let value = variable(second, "argument must be a simple name")?;
     if key == value {
@@ -128,9 +128,9 @@ fn variables(first: &Expr, second: &Expr) -> Result<(Name, Option<Name>), Wrong>
 }
 
 /// Builds nodes located at the macro call.
-struct Maker(usize);
+struct ExprBuilder(usize);
 
-impl Maker {
+impl ExprBuilder {
     fn expr(&self, node: Node) -> Expr {
         Expr::new(self.0, node)
     }
@@ -161,16 +161,16 @@ impl Maker {
         step: Expr,
         end: Expr,
     ) -> Expr {
-        let result = RESULT.into();
-        let fold = Fold { range, key, value, result, start, condition, step, end };
-        self.expr(Node::Fold(Box::new(fold)))
+        let result = ACCUMULATOR.into();
+        let fold = Comprehension { range, key, value, result, start, condition, step, end };
+        self.expr(Node::Comprehension(Box::new(fold)))
     }
 
-    fn presence(&self, args: Vec<Expr>) -> Result<Expr, Wrong> {
+    fn presence(&self, args: Vec<Expr>) -> Result<Expr, MacroError> {
         let first = args.into_iter().next();
         match first.map(|one| (one.at, one.node)) {
-            Some((_, Node::Select(mut select))) if select.how == How::Value => {
-                select.how = How::Presence;
+            Some((_, Node::Select(mut select))) if select.kind == SelectKind::Value => {
+                select.kind = SelectKind::Presence;
                 Ok(self.expr(Node::Select(select)))
             }
             other => {
@@ -183,22 +183,22 @@ impl Maker {
     /// Applies `step` only to items that pass the filter.
     fn filtered(&self, filter: Option<Expr>, step: Expr) -> Expr {
         match filter {
-            Some(filter) => self.call("_?_:_", vec![filter, step, self.ident(RESULT)]),
+            Some(filter) => self.call("_?_:_", vec![filter, step, self.ident(ACCUMULATOR)]),
             None => step,
         }
     }
 
-    fn gathering(
+    fn accumulate(
         &self,
         range: Expr,
         variables: (Name, Option<Name>),
         filter: Option<Expr>,
         value: Expr,
     ) -> Expr {
-        let step = self.call("_+_", vec![self.ident(RESULT), self.list(vec![value])]);
+        let step = self.call("_+_", vec![self.ident(ACCUMULATOR), self.list(vec![value])]);
         let step = self.filtered(filter, step);
         let always = self.literal(Value::Bool(true));
-        self.fold(range, variables, self.list(Vec::new()), always, step, self.ident(RESULT))
+        self.fold(range, variables, self.list(Vec::new()), always, step, self.ident(ACCUMULATOR))
     }
 
     fn quantifier(
@@ -208,7 +208,7 @@ impl Maker {
         variables: (Name, Option<Name>),
         test: Expr,
     ) -> Expr {
-        let result = || self.ident(RESULT);
+        let result = || self.ident(ACCUMULATOR);
         let goes_on = |while_true: Expr| self.call("@not_strictly_false", vec![while_true]);
         match name {
             "all" => {
@@ -235,7 +235,7 @@ impl Maker {
 
     /// Binds `name` to `value` within `body`.
     fn binding(&self, name: &str, value: Expr, body: Expr) -> Expr {
-        let fold = Fold {
+        let fold = Comprehension {
             range: self.list(Vec::new()),
             key: "#unused".into(),
             value: None,
@@ -245,29 +245,29 @@ impl Maker {
             step: self.ident(name),
             end: body,
         };
-        self.expr(Node::Fold(Box::new(fold)))
+        self.expr(Node::Comprehension(Box::new(fold)))
     }
 
-    fn bind(&self, target: Expr, name: &Expr, value: Expr, body: Expr) -> Result<Expr, Wrong> {
+    fn bind(&self, target: Expr, name: &Expr, value: Expr, body: Expr) -> Result<Expr, MacroError> {
         if qualified(&target.node).as_deref() != Some(BIND_NAMESPACE) {
             return Err((self.0, "undeclared reference to 'bind' (in container '')".into()));
         }
         let name = variable(name, "cel.bind() variable names must be simple identifiers")?;
         let mut bound = self.binding(&name, value, body);
-        if let Node::Fold(fold) = &mut bound.node {
+        if let Node::Comprehension(fold) = &mut bound.node {
             fold.range = target;
         }
         Ok(bound)
     }
 
-    fn sorted(&self, target: Expr, variable: Name, key: Expr) -> Result<Expr, Wrong> {
+    fn sorted(&self, target: Expr, variable: Name, key: Expr) -> Result<Expr, MacroError> {
         if matches!(target.node, Node::Literal(_) | Node::Map(_) | Node::Object(..)) {
             let text = "sortBy can only be applied to a list, identifier, comprehension, call or \
                         select expression";
             return Err((target.at, text.into()));
         }
         const INPUT: &str = "@__sortBy_input__";
-        let keys = self.gathering(self.ident(INPUT), (variable, None), None, key);
+        let keys = self.accumulate(self.ident(INPUT), (variable, None), None, key);
         let args = vec![self.ident(INPUT), keys];
         let sort = self.expr(Node::call("@sortByAssociatedKeys", true, args));
         Ok(self.binding(INPUT, target, sort))
@@ -286,7 +286,7 @@ impl Maker {
 pub(super) fn qualified(node: &Node) -> Option<String> {
     match node {
         Node::Ident(name) => Some(name.to_string()),
-        Node::Select(select) if select.how == How::Value => {
+        Node::Select(select) if select.kind == SelectKind::Value => {
             Some(format!("{}.{}", qualified(&select.of.node)?, select.field))
         }
         _ => None,

@@ -90,12 +90,12 @@ impl Meter {
         let last = self.pattern.take().filter(|(last, _)| **last == *pattern);
         let compiled = match last {
             Some((_, compiled)) => compiled,
-            None => self.compile_anew(pattern)?,
+            None => self.compile_uncached(pattern)?,
         };
         Ok(&self.pattern.insert((pattern.into(), compiled)).1)
     }
 
-    fn compile_anew(&mut self, pattern: &str) -> Result<Regex, Fault> {
+    fn compile_uncached(&mut self, pattern: &str) -> Result<Regex, Fault> {
         self.work(pattern.len() + PATTERN_BYTES)?;
         let mut compiled = compile_within(pattern, PATTERN_BYTES);
         if matches!(compiled, Err(regex::Error::CompiledTooBig(_))) {

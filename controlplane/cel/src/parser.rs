@@ -6,11 +6,11 @@
 use super::issues::Issues;
 use super::lexer::{self, FIRST, RESERVED, Token, TokenKind};
 use super::macros;
-use super::syntax::{Entry, Expr, Field, How, Item, Name, Node, Select};
+use super::syntax::{Entry, Expr, Field, Item, Name, Node, Select, SelectKind};
 use super::value::Value;
 
 /// The longest expression, in characters.
-const LETTERS_MAX: usize = 100_000;
+const SOURCE_CHARS_MAX: usize = 100_000;
 /// How deep an expression may be nested.
 const DEPTH_MAX: usize = 250;
 /// The most nodes in a tree, which macro expansion can make much larger than the source.
@@ -20,9 +20,9 @@ const UNSUPPORTED_QUOTE: &str = "unsupported syntax: '`'";
 
 pub(super) fn parse(source: &[char]) -> Result<Expr, Issues> {
     let mut issues = Issues::default();
-    if source.len() > LETTERS_MAX {
+    if source.len() > SOURCE_CHARS_MAX {
         issues.add_general(format!(
-            "expression code point size exceeds limit: size: {}, limit {LETTERS_MAX}",
+            "expression code point size exceeds limit: size: {}, limit {SOURCE_CHARS_MAX}",
             source.len()
         ));
         return Err(issues);
@@ -75,7 +75,7 @@ impl Parser<'_> {
         is_there
     }
 
-    fn letters(&self, token: Token) -> String {
+    fn token_text(&self, token: Token) -> String {
         self.source[token.start..token.end].iter().collect()
     }
 
@@ -85,11 +85,11 @@ impl Parser<'_> {
         if token.kind == TokenKind::End {
             return "'<EOF>'".into();
         }
-        let text = self.letters(token);
+        let text = self.token_text(token);
         format!("'{}'", text.replace('\n', "\\n").replace('\r', "\\r").replace('\t', "\\t"))
     }
 
-    fn syntax(&mut self, text: &str) {
+    fn syntax_error(&mut self, text: &str) {
         if !self.is_recovering {
             self.issues.add(self.token(0).start, format!("Syntax error: {text}"));
         }
@@ -97,7 +97,7 @@ impl Parser<'_> {
     }
 
     /// Reports an error and skips the rest of the input.
-    fn give_up(&mut self, text: &str) {
+    fn abort(&mut self, text: &str) {
         if self.kind() != TokenKind::End || !self.is_recovering {
             self.issues.add_general(text);
         }
@@ -117,15 +117,15 @@ impl Parser<'_> {
         if self.kind() == wanted {
             self.take();
         } else if self.token(1).kind == wanted && self.kind() != TokenKind::End {
-            self.syntax(&format!("extraneous input {} expecting {name}", self.shown()));
+            self.syntax_error(&format!("extraneous input {} expecting {name}", self.shown()));
             self.at += 1;
             self.take();
         } else if follows(self.kind())
             || (self.kind() == TokenKind::End && wanted != TokenKind::Colon)
         {
-            self.syntax(&format!("missing {name} at {}", self.shown()));
+            self.syntax_error(&format!("missing {name} at {}", self.shown()));
         } else {
-            self.syntax(&format!("mismatched input {} expecting {name}", self.shown()));
+            self.syntax_error(&format!("mismatched input {} expecting {name}", self.shown()));
         }
     }
 
@@ -133,7 +133,7 @@ impl Parser<'_> {
         if self.kind() != TokenKind::End {
             let what =
                 if self.token(1).kind == TokenKind::End { "extraneous" } else { "mismatched" };
-            self.syntax(&format!("{what} input {} expecting <EOF>", self.shown()));
+            self.syntax_error(&format!("{what} input {} expecting <EOF>", self.shown()));
         }
     }
 
@@ -144,9 +144,9 @@ impl Parser<'_> {
 
     fn bounded(&mut self, expr: Expr) -> Expr {
         if expr.depth > DEPTH_MAX {
-            self.give_up("max recursion depth exceeded");
+            self.abort("max recursion depth exceeded");
         } else if expr.size > SIZE_MAX {
-            self.give_up("expression is too large");
+            self.abort("expression is too large");
         } else {
             return expr;
         }
@@ -171,7 +171,7 @@ impl Parser<'_> {
     fn nested(&mut self, inner: impl FnOnce(&mut Self) -> Expr) -> Expr {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            self.give_up(&format!("expression recursion limit exceeded: {DEPTH_MAX}"));
+            self.abort(&format!("expression recursion limit exceeded: {DEPTH_MAX}"));
         }
         let expr = inner(self);
         self.depth -= 1;
@@ -242,30 +242,39 @@ impl Parser<'_> {
     /// Parses the field or member call after a dot.
     fn selection(&mut self, of: Expr) -> Expr {
         let at = self.take();
-        let how = if self.take_if(TokenKind::Question) { How::Optional } else { How::Value };
+        let kind = if self.take_if(TokenKind::Question) {
+            SelectKind::Optional
+        } else {
+            SelectKind::Value
+        };
         let token = self.token(0);
         let name = match token.kind {
-            TokenKind::Name => self.letters(token),
+            TokenKind::Name => self.token_text(token),
             TokenKind::Quoted => {
                 self.issues.add(token.start, UNSUPPORTED_QUOTE);
-                self.letters(token)
+                self.token_text(token)
             }
             TokenKind::True | TokenKind::False | TokenKind::Null => {
-                self.syntax(&format!("mismatched input {} expecting IDENTIFIER", self.shown()));
+                self.syntax_error(&format!(
+                    "mismatched input {} expecting IDENTIFIER",
+                    self.shown()
+                ));
                 return of;
             }
             _ => {
-                let text = self.letters(token);
-                self.syntax(&format!("no viable alternative at input '.{text}'"));
+                let text = self.token_text(token);
+                self.syntax_error(&format!("no viable alternative at input '.{text}'"));
                 return of;
             }
         };
         self.take();
-        if how == How::Value && token.kind == TokenKind::Name && self.kind() == TokenKind::LeftParen
+        if kind == SelectKind::Value
+            && token.kind == TokenKind::Name
+            && self.kind() == TokenKind::LeftParen
         {
             return self.call(&name, Some(of));
         }
-        self.node(at, Node::Select(Box::new(Select { of, field: name.into(), how })))
+        self.node(at, Node::Select(Box::new(Select { of, field: name.into(), kind })))
     }
 
     /// A call whose arguments begin here.
@@ -280,7 +289,7 @@ impl Parser<'_> {
             }
         }
         self.expect(TokenKind::RightParen);
-        if macros::is_one(name, target.is_some(), args.len()) {
+        if macros::is_macro(name, target.is_some(), args.len()) {
             return match macros::expand(at, name, target, args) {
                 Ok(expr) => self.bounded(expr),
                 Err((at, text)) => {
@@ -313,12 +322,12 @@ impl Parser<'_> {
             kind if FIRST.contains(&kind) && !matches!(kind, TokenKind::Minus | TokenKind::Not) => {
                 self.literal(token.start, "")
             }
-            _ => self.nothing(),
+            _ => self.missing_expression(),
         }
     }
 
     /// Reports a missing expression.
-    fn nothing(&mut self) -> Expr {
+    fn missing_expression(&mut self) -> Expr {
         let at = self.token(0).start;
         let mut wanted: Vec<TokenKind> = FIRST.iter().chain(self.also).copied().collect();
         wanted.sort_unstable();
@@ -326,7 +335,7 @@ impl Parser<'_> {
         let wanted = wanted.join(", ");
         let is_followed = FIRST.contains(&self.token(1).kind) && self.kind() != TokenKind::End;
         let what = if is_followed { "extraneous" } else { "mismatched" };
-        self.syntax(&format!("{what} input {} expecting {{{wanted}}}", self.shown()));
+        self.syntax_error(&format!("{what} input {} expecting {{{wanted}}}", self.shown()));
         if is_followed {
             self.at += 1;
             return self.nested(Self::unary);
@@ -337,8 +346,8 @@ impl Parser<'_> {
     fn literal(&mut self, at: usize, sign: &str) -> Expr {
         let token = self.token(0);
         self.take();
-        let letters = self.source[token.start..token.end].to_vec();
-        let text: String = letters.iter().collect();
+        let chars = self.source[token.start..token.end].to_vec();
+        let text: String = chars.iter().collect();
         let value = match token.kind {
             TokenKind::True => Ok(Value::Bool(true)),
             TokenKind::False => Ok(Value::Bool(false)),
@@ -356,10 +365,10 @@ impl Parser<'_> {
                 Ok(value) if value.is_finite() => Ok(Value::Double(value)),
                 _ => Err("invalid double literal"),
             },
-            TokenKind::Text => lexer::unquoted(&letters, false)
+            TokenKind::Text => lexer::unquoted(&chars, false)
                 .and_then(|bytes| String::from_utf8(bytes).map_err(|_| "unable to unescape string"))
                 .map(Value::from),
-            TokenKind::Bytes => lexer::unquoted(&letters[1..], true)
+            TokenKind::Bytes => lexer::unquoted(&chars[1..], true)
                 .map(|bytes| Value::Bytes(bytes.as_slice().into())),
             _ => Ok(Value::Null),
         };
@@ -376,8 +385,8 @@ impl Parser<'_> {
         let dot = if self.take_if(TokenKind::Dot) { "." } else { "" };
         let token = self.token(0);
         if token.kind != TokenKind::Name {
-            let text = self.letters(token);
-            self.syntax(&format!("no viable alternative at input '.{text}'"));
+            let text = self.token_text(token);
+            self.syntax_error(&format!("no viable alternative at input '.{text}'"));
             return Expr::new(start, Node::Literal(Value::Null));
         }
         let mut names = 1;
@@ -388,11 +397,11 @@ impl Parser<'_> {
         }
         if self.token(names * 2 - 1).kind == TokenKind::LeftBrace {
             let parts: Vec<String> =
-                (0..names).map(|at| self.letters(self.token(at * 2))).collect();
+                (0..names).map(|at| self.token_text(self.token(at * 2))).collect();
             self.at += names * 2 - 1;
             return self.object(format!("{dot}{}", parts.join(".")).into());
         }
-        let name = self.letters(token);
+        let name = self.token_text(token);
         self.take();
         let is_reserved = RESERVED.contains(&name.as_str());
         if is_reserved {
@@ -414,13 +423,13 @@ impl Parser<'_> {
             let token = self.token(0);
             if !matches!(token.kind, TokenKind::Name | TokenKind::Quoted) {
                 let wanted = "{'}', ',', '?', IDENTIFIER, ESC_IDENTIFIER}";
-                self.syntax(&format!("mismatched input {} expecting {wanted}", self.shown()));
+                self.syntax_error(&format!("mismatched input {} expecting {wanted}", self.shown()));
                 break;
             }
             if token.kind == TokenKind::Quoted {
                 self.issues.add(token.start, UNSUPPORTED_QUOTE);
             }
-            let name = self.letters(token);
+            let name = self.token_text(token);
             self.take();
             let at = self.token(0).start;
             self.expect(TokenKind::Colon);

@@ -38,7 +38,7 @@ pub(super) enum Form {
     Duration,
     Date,
     Timestamp,
-    List(Arc<Shape>, Items),
+    List(Arc<Shape>, ListType),
     Map(Arc<Shape>),
     Object(Arc<Object>),
     /// Invisible to expressions, except when an enclosing value is compared.
@@ -47,7 +47,7 @@ pub(super) enum Form {
 
 /// A list's `x-kubernetes-list-type`.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Items {
+pub(super) enum ListType {
     Ordered,
     Set,
     Keyed(Vec<String>),
@@ -125,7 +125,7 @@ impl Shape {
             Type::Bytes => Form::Bytes,
             Type::Duration => Form::Duration,
             Type::Timestamp => Form::Timestamp,
-            Type::List(items) => Form::List(Arc::new(Self::of_type(items)), Items::Ordered),
+            Type::List(items) => Form::List(Arc::new(Self::of_type(items)), ListType::Ordered),
             Type::Map(_, values) => Form::Map(Arc::new(Self::of_type(values))),
             Type::Object(object) => Form::Object(object.clone()),
             _ => Form::Any,
@@ -163,7 +163,9 @@ impl Shape {
             Known::Double => Form::Double,
             Known::IntOrString => Form::IntOrText,
             Known::Time | Known::MicroTime => Form::Timestamp,
-            Known::List(item) => Form::List(Arc::new(Self::element(item, above)), Items::Ordered),
+            Known::List(item) => {
+                Form::List(Arc::new(Self::element(item, above)), ListType::Ordered)
+            }
             Known::Map(value) => Form::Map(Arc::new(Self::element(value, above))),
             Known::Struct(inner) => return Self::structure(inner.get(), above),
             _ => Form::Hidden,
@@ -227,9 +229,9 @@ impl Shape {
         let most = (REQUEST_BYTES - 2) / (items.bytes_min + 1);
         let most = schema.limits.items.max.map_or(most, |max| max as u64);
         let kind = match &schema.list {
-            List::Atomic => Items::Ordered,
-            List::Set => Items::Set,
-            List::Map(keys) => Items::Keyed(keys.clone()),
+            List::Atomic => ListType::Ordered,
+            List::Set => ListType::Set,
+            List::Map(keys) => ListType::Keyed(keys.clone()),
         };
         Self::of(Form::List(Arc::new(items), kind), most, 2)
     }
@@ -246,7 +248,7 @@ impl Shape {
             }
             fields.insert(property.clone(), Arc::new(shape));
         }
-        if is_resource && !has_own_names(schema) {
+        if is_resource && !declares_resource_fields(schema) {
             let text = |max: u64| Arc::new(Self::of(Form::Text, max, 2));
             for field in ["apiVersion", "kind"] {
                 fields.insert(field.into(), text(REQUEST_BYTES - 2));
@@ -254,8 +256,8 @@ impl Shape {
             let limit = |field: &str, most: u64| {
                 let metadata = schema.properties.get("metadata");
                 let given = metadata.and_then(|one| one.properties.get(field)?.limits.length.max);
-                let letters = given.map_or(most, |given| most.min(given as u64));
-                text(letters * 4)
+                let chars = given.map_or(most, |given| most.min(given as u64));
+                text(chars * 4)
             };
             let names = [
                 ("name".to_owned(), limit("name", NAME_MAX)),
@@ -311,7 +313,7 @@ impl Shape {
 }
 
 /// Whether a schema declares the standard resource fields itself, and so is used unchanged.
-fn has_own_names(schema: &Schema) -> bool {
+fn declares_resource_fields(schema: &Schema) -> bool {
     let is = |schema: &Schema, name: &str, kind: Json| {
         schema.properties.get(name).is_some_and(|one| one.types == [kind])
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use regex::Regex;
 
-use super::functions::{Overload, Run};
+use super::functions::{Implementation, Overload};
 use super::types::Type;
 use super::value::Value;
 
@@ -33,19 +33,19 @@ pub(super) enum Node {
     List(Vec<Item>),
     Map(Vec<Entry>),
     Object(Name, Vec<Field>),
-    Fold(Box<Fold>),
+    Comprehension(Box<Comprehension>),
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Select {
     pub(super) of: Expr,
     pub(super) field: Name,
-    pub(super) how: How,
+    pub(super) kind: SelectKind,
 }
 
 /// The form of a field selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum How {
+pub(super) enum SelectKind {
     Value,
     /// A presence test: `has()`.
     Presence,
@@ -61,7 +61,7 @@ pub(super) struct Call {
     pub(super) args: Vec<Expr>,
     /// The candidate overloads; several if dispatch is dynamic.
     pub(super) overloads: Vec<&'static Overload>,
-    pub(super) run: Option<Run>,
+    pub(super) run: Option<Implementation>,
     /// The precompiled regular expression, if that argument is constant.
     pub(super) pattern: Option<Regex>,
 }
@@ -90,7 +90,7 @@ pub(super) struct Field {
 
 /// The loop that macros over lists and maps expand to.
 #[derive(Clone, Debug)]
-pub(super) struct Fold {
+pub(super) struct Comprehension {
     pub(super) range: Expr,
     pub(super) key: Name,
     /// The second variable, if there are two.
@@ -102,7 +102,7 @@ pub(super) struct Fold {
     pub(super) end: Expr,
 }
 
-impl Fold {
+impl Comprehension {
     /// Whether this only binds a variable.
     pub(super) fn is_binding(&self) -> bool {
         matches!(&self.condition.node, Node::Literal(Value::Bool(false)))
@@ -112,7 +112,7 @@ impl Fold {
 impl Expr {
     pub(super) fn new(at: usize, node: Node) -> Self {
         let (mut depth, mut size) = (0, 1_usize);
-        for part in node.parts() {
+        for part in node.children() {
             depth = part.depth.max(depth);
             size = size.saturating_add(part.size);
         }
@@ -136,7 +136,7 @@ impl Node {
         }))
     }
 
-    pub(super) fn parts(&self) -> Vec<&Expr> {
+    pub(super) fn children(&self) -> Vec<&Expr> {
         match self {
             Self::Literal(_) | Self::Ident(_) => Vec::new(),
             Self::Select(select) => vec![&select.of],
@@ -144,13 +144,13 @@ impl Node {
             Self::List(items) => items.iter().map(|item| &item.value).collect(),
             Self::Map(entries) => entries.iter().flat_map(|one| [&one.key, &one.value]).collect(),
             Self::Object(_, fields) => fields.iter().map(|field| &field.value).collect(),
-            Self::Fold(fold) => {
+            Self::Comprehension(fold) => {
                 vec![&fold.range, &fold.start, &fold.condition, &fold.step, &fold.end]
             }
         }
     }
 
-    pub(super) fn parts_mut(&mut self) -> Vec<&mut Expr> {
+    pub(super) fn children_mut(&mut self) -> Vec<&mut Expr> {
         match self {
             Self::Literal(_) | Self::Ident(_) => Vec::new(),
             Self::Select(select) => vec![&mut select.of],
@@ -160,7 +160,7 @@ impl Node {
                 entries.iter_mut().flat_map(|one| [&mut one.key, &mut one.value]).collect()
             }
             Self::Object(_, fields) => fields.iter_mut().map(|field| &mut field.value).collect(),
-            Self::Fold(fold) => {
+            Self::Comprehension(fold) => {
                 let fold = fold.as_mut();
                 vec![
                     &mut fold.range,

@@ -325,7 +325,7 @@ fn costs_are_those_of_kubernetes() {
 #[test]
 fn estimates_are_those_of_kubernetes() {
     const ANY: u64 = (3 << 20) - 2;
-    let letters = |count: u64| count.div_ceil(10);
+    let chars = |count: u64| count.div_ceil(10);
     let shape = shape();
     for (source, cost) in [
         ("self.size > 1", 3),
@@ -333,10 +333,10 @@ fn estimates_are_those_of_kubernetes() {
         ("self.name.contains('ab')", 2 + 4),
         ("self.name == 'a'", 2 + 1),
         ("self.note.startsWith(self.name)", 4 + 4),
-        ("self.note == self.note", 4 + letters(ANY)),
+        ("self.note == self.note", 4 + chars(ANY)),
         ("self.numbers.all(x, x > 0)", 2 + 1 + 5 * (2 + 1 + 2)),
         ("self.tags.all(x, x == 'a')", 3 + (ANY / 3) * (2 + 1 + 2)),
-        ("self.note.matches('^a+$')", 2 + letters(ANY + 1)),
+        ("self.note.matches('^a+$')", 2 + chars(ANY + 1)),
         ("quantity(self.name).isGreaterThan(quantity('1'))", 2 + 4 + 1 + 1),
     ] {
         let found = program(source, &shape).map(|program| program.cost_max());

@@ -88,7 +88,7 @@ impl Type {
         }
     }
 
-    fn takes_null(&self) -> bool {
+    fn is_nullable(&self) -> bool {
         matches!(
             self,
             Self::Null
@@ -160,7 +160,7 @@ impl Bindings {
     pub(super) fn fits(&mut self, given: &[Type], wanted: &[Type]) -> bool {
         self.changes.clear();
         let fits = given.len() == wanted.len()
-            && given.iter().zip(wanted).all(|(one, other)| self.fits_one(one, other));
+            && given.iter().zip(wanted).all(|(one, other)| self.unify(one, other));
         if !fits {
             while let Some((at, before)) = self.changes.pop() {
                 self.bound[at] = before;
@@ -174,24 +174,24 @@ impl Bindings {
         self.changes.push((at, before));
     }
 
-    fn fits_one(&mut self, one: &Type, other: &Type) -> bool {
+    fn unify(&mut self, one: &Type, other: &Type) -> bool {
         if let Type::Param(at) = other {
-            let (is_fine, was_bound) = self.stands_for(*at, one);
+            let (is_fine, was_bound) = self.try_bind(*at, one);
             if is_fine || was_bound {
                 return is_fine;
             }
         }
         if let Type::Param(at) = one {
-            return self.stands_for(*at, other).0;
+            return self.try_bind(*at, other).0;
         }
         match (one, other) {
             (one, other) if one.is_open() || other.is_open() => true,
-            (Type::Null, other) | (other, Type::Null) => other.takes_null(),
+            (Type::Null, other) | (other, Type::Null) => other.is_nullable(),
             (Type::List(one), Type::List(other)) | (Type::Optional(one), Type::Optional(other)) => {
-                self.fits_one(one, other)
+                self.unify(one, other)
             }
             (Type::Map(key, value), Type::Map(other_key, other_value)) => {
-                self.fits_one(key, other_key) && self.fits_one(value, other_value)
+                self.unify(key, other_key) && self.unify(value, other_value)
             }
             (Type::Meta(_), Type::Meta(_)) => true,
             (one, other) => one == other,
@@ -199,12 +199,12 @@ impl Bindings {
     }
 
     /// Whether a variable can be bound to `ty`, and whether it was already bound.
-    fn stands_for(&mut self, at: usize, ty: &Type) -> (bool, bool) {
+    fn try_bind(&mut self, at: usize, ty: &Type) -> (bool, bool) {
         if *ty == Type::Param(at) {
             return (true, true);
         }
         let Some(known) = self.bound[at].clone() else {
-            let is_fine = !self.mentions(ty, at);
+            let is_fine = !self.occurs_in(ty, at);
             if is_fine {
                 self.bind(at, ty.clone());
             }
@@ -213,23 +213,23 @@ impl Bindings {
         if *ty == known {
             return (true, true);
         }
-        if !self.fits_one(ty, &known) {
+        if !self.unify(ty, &known) {
             return (false, true);
         }
         let general = more_general(ty, &known).clone();
-        if !self.mentions(&general, at) {
+        if !self.occurs_in(&general, at) {
             self.bind(at, general);
         }
         (true, true)
     }
 
     /// The occurs check: whether a variable appears in a type, following bindings.
-    fn mentions(&self, ty: &Type, at: usize) -> bool {
+    fn occurs_in(&self, ty: &Type, at: usize) -> bool {
         match ty {
             Type::Param(one) if *one == at => true,
-            Type::Param(one) => self.bound[*one].as_ref().is_some_and(|ty| self.mentions(ty, at)),
-            Type::List(one) | Type::Optional(one) | Type::Meta(one) => self.mentions(one, at),
-            Type::Map(key, value) => self.mentions(key, at) || self.mentions(value, at),
+            Type::Param(one) => self.bound[*one].as_ref().is_some_and(|ty| self.occurs_in(ty, at)),
+            Type::List(one) | Type::Optional(one) | Type::Meta(one) => self.occurs_in(one, at),
+            Type::Map(key, value) => self.occurs_in(key, at) || self.occurs_in(value, at),
             _ => false,
         }
     }
@@ -243,7 +243,7 @@ impl Bindings {
     }
 
     /// Substitutes all variables, with [`Type::Dyn`] for unbound ones.
-    pub(super) fn settled(&self, ty: &Type) -> Type {
+    pub(super) fn finalized(&self, ty: &Type) -> Type {
         self.resolved(ty).with_params(&mut |_| Type::Dyn)
     }
 }

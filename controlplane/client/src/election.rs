@@ -185,7 +185,7 @@ impl Election {
     ) {
         tokio::pin!(leading);
         let last = tokio::select! {
-            last = self.keep(grant, own, term) => last,
+            last = self.renew_loop(grant, own, term) => last,
             () = &mut leading => return term.trigger(),
         };
         term.trigger();
@@ -198,7 +198,7 @@ impl Election {
     }
 
     /// Renews until the Lease is lost or `term` ends. Returns the last renewal.
-    async fn keep(&self, mut last: Grant, own: &mut Candidate, term: &Shutdown) -> Grant {
+    async fn renew_loop(&self, mut last: Grant, own: &mut Candidate, term: &Shutdown) -> Grant {
         loop {
             let due = own.pace.next_renewal(last.sent);
             // One deadline over all attempts. The last fifth is for the holder's work to stop.
@@ -312,7 +312,7 @@ impl Election {
     /// Releases the Lease so that the next leader need not wait for it to expire.
     async fn release(&self) {
         let giving_back = async {
-            while let Err(error) = self.give_back().await {
+            while let Err(error) = self.try_release().await {
                 tracing::debug!(lease = self.name, %error, "could not release the lease yet");
                 tokio::time::sleep(RELEASE_PAUSE).await;
             }
@@ -325,7 +325,7 @@ impl Election {
         }
     }
 
-    async fn give_back(&self) -> kube::Result<()> {
+    async fn try_release(&self) -> kube::Result<()> {
         let api: Api<Lease> = Api::namespaced(self.client.clone(), self.namespace);
         let mut lease = api.get(self.name).await?;
         let ours = lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_deref());

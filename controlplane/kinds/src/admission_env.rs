@@ -9,24 +9,24 @@ use crate::cel::{Environment, Object, Program, Refusal, Type};
 
 /// Which of the optional variables are declared.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sight {
+pub(crate) struct OptionalVars {
     pub(crate) params: bool,
     pub(crate) authorizer: bool,
 }
 
 /// Why an expression does not compile.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Wrong {
+pub(crate) enum CompileError {
     /// The expression is invalid.
     Invalid(String),
     /// It is well-typed but could never be evaluated.
     Internal(String),
 }
 
-impl From<Wrong> for String {
-    fn from(wrong: Wrong) -> Self {
+impl From<CompileError> for String {
+    fn from(wrong: CompileError) -> Self {
         match wrong {
-            Wrong::Invalid(text) | Wrong::Internal(text) => text,
+            CompileError::Invalid(text) | CompileError::Internal(text) => text,
         }
     }
 }
@@ -103,7 +103,7 @@ static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
     Object::known("kubernetes.Namespace", &parts)
 });
 
-impl Sight {
+impl OptionalVars {
     /// The base environment, without a policy's own variables.
     pub(crate) fn environment(self) -> Environment {
         let mut environment = Environment::default()
@@ -130,10 +130,10 @@ pub(crate) fn add_variable(environment: &mut Environment, name: &str, ty: Type) 
 }
 
 /// The declared type of a variable whose expression has type `ty`. Special types become `dyn`.
-pub(crate) fn simple(ty: &Type) -> Type {
+pub(crate) fn variable_type(ty: &Type) -> Type {
     match ty {
-        Type::List(items) => Type::list(simple(items)),
-        Type::Map(keys, values) => Type::map(simple(keys), simple(values)),
+        Type::List(items) => Type::list(variable_type(items)),
+        Type::Map(keys, values) => Type::map(variable_type(keys), variable_type(values)),
         Type::Bool
         | Type::Int
         | Type::Uint
@@ -152,10 +152,12 @@ pub(crate) fn compile(
     source: &str,
     environment: &Environment,
     wanted: &[Type],
-) -> Result<Program, Wrong> {
+) -> Result<Program, CompileError> {
     let program = Program::new(source, environment, None).map_err(|why| match why {
-        Refusal::Wrong(text) => Wrong::Invalid(format!("compilation failed: {text}")),
-        Refusal::Hopeless(text) => Wrong::Internal(format!("program instantiation failed: {text}")),
+        Refusal::Wrong(text) => CompileError::Invalid(format!("compilation failed: {text}")),
+        Refusal::Hopeless(text) => {
+            CompileError::Internal(format!("program instantiation failed: {text}"))
+        }
     })?;
     if wanted.is_empty() || wanted.contains(program.result()) {
         return Ok(program);
@@ -170,7 +172,7 @@ pub(crate) fn compile(
         several => format!("one of [{}]", several.join(" ")),
     };
     let found = shown(program.result());
-    Err(Wrong::Invalid(format!("must evaluate to {wanted} but got {found}")))
+    Err(CompileError::Invalid(format!("must evaluate to {wanted} but got {found}")))
 }
 
 /// Type-checks an expression and returns its result type.
@@ -183,6 +185,6 @@ pub(crate) fn type_of(source: &str, environment: &Environment) -> Result<Type, S
 }
 
 /// The required result type of a mutation's expression.
-pub(crate) fn wanted(is_patch: bool) -> Type {
+pub(crate) fn mutation_type(is_patch: bool) -> Type {
     if is_patch { Type::list(Object::patch()) } else { Object::any("Object") }
 }

@@ -144,8 +144,8 @@ fn shown(value: &Value) -> String {
 pub fn go_quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
-    for letter in text.chars() {
-        match letter {
+    for ch in text.chars() {
+        match ch {
             '"' => out.push_str("\\\""),
             '\\' => out.push_str("\\\\"),
             '\u{7}' => out.push_str("\\a"),
@@ -155,13 +155,13 @@ pub fn go_quoted(text: &str) -> String {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             '\u{b}' => out.push_str("\\v"),
-            letter if letter.is_ascii_control() => {
-                let _ = write!(out, "\\x{:02x}", u32::from(letter));
+            ch if ch.is_ascii_control() => {
+                let _ = write!(out, "\\x{:02x}", u32::from(ch));
             }
-            letter if letter.is_control() => {
-                let _ = write!(out, "\\u{:04x}", u32::from(letter));
+            ch if ch.is_control() => {
+                let _ = write!(out, "\\u{:04x}", u32::from(ch));
             }
-            letter => out.push(letter),
+            ch => out.push(ch),
         }
     }
     out.push('"');

@@ -123,7 +123,8 @@ pub fn of_containers(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
 /// The QoS class of a pod that is being created.
 pub fn qos_class(spec: &Value) -> &'static str {
     let level = spec.get_or_null("resources");
-    let pod_level = computes(level, "limits").len() + computes(level, "requests").len() > 0;
+    let pod_level =
+        compute_resources(level, "limits").len() + compute_resources(level, "requests").len() > 0;
     let all: Vec<&Value> = if pod_level {
         vec![level]
     } else {
@@ -135,7 +136,8 @@ pub fn qos_class(spec: &Value) -> &'static str {
     };
     let (mut any, mut guaranteed) = (false, !all.is_empty());
     for resources in all {
-        let (limits, requests) = (computes(resources, "limits"), computes(resources, "requests"));
+        let (limits, requests) =
+            (compute_resources(resources, "limits"), compute_resources(resources, "requests"));
         any |= !limits.is_empty() || !requests.is_empty();
         guaranteed &= limits.len() == 2 && limits == requests;
     }
@@ -147,7 +149,7 @@ pub fn qos_class(spec: &Value) -> &'static str {
 }
 
 /// CPU and memory that are not zero.
-fn computes<'a>(resources: &'a Value, list: &str) -> BTreeMap<&'a str, Quantity> {
+fn compute_resources<'a>(resources: &'a Value, list: &str) -> BTreeMap<&'a str, Quantity> {
     resources
         .entries(list)
         .into_iter()

@@ -206,8 +206,8 @@ fn is_kept(text: &str) -> bool {
 
 /// After the number only suffix letters, then a sign, then digits may come.
 fn check_suffix_letters(suffix: &str) -> Result<(), QuantityError> {
-    let letters = suffix.bytes().take_while(|byte| b"eEinumkKMGTP".contains(byte)).count();
-    let rest = &suffix[letters..];
+    let chars = suffix.bytes().take_while(|byte| b"eEinumkKMGTP".contains(byte)).count();
+    let rest = &suffix[chars..];
     let rest = rest.strip_prefix(['-', '+']).unwrap_or(rest);
     if rest.bytes().all(|byte| byte.is_ascii_digit()) { Ok(()) } else { Err(QuantityError::Format) }
 }

@@ -17,5 +17,5 @@ pub struct Advice {
 pub(crate) struct Victims {
     pub(crate) uids: Vec<String>,
     /// How many of them violate a PodDisruptionBudget.
-    pub(crate) breaches: usize,
+    pub(crate) pdb_violations: usize,
 }

@@ -65,13 +65,13 @@ impl<'a> Check<'a> {
                 with.add_pod(one.clone());
                 self.moved(cluster, slot, one, true);
             }
-            let outcome = self.ask(cluster, slot, Some(&with));
+            let outcome = self.run_filters(cluster, slot, Some(&with));
             for one in &promised {
                 self.moved(cluster, slot, one, false);
             }
             outcome?;
         }
-        self.ask(cluster, slot, node)
+        self.run_filters(cluster, slot, node)
     }
 
     /// A problem of the pod itself that keeps it off every node.
@@ -87,7 +87,12 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn ask(&self, cluster: &Cluster, slot: Slot, node: Option<&Node>) -> Result<(), Refusal> {
+    fn run_filters(
+        &self,
+        cluster: &Cluster,
+        slot: Slot,
+        node: Option<&Node>,
+    ) -> Result<(), Refusal> {
         if self.barred.is_some() {
             return Err(Refusal::final_(Plugin::VolumeBinding, Reason::NoVolume));
         }

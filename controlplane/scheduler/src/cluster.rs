@@ -11,7 +11,6 @@ use k8s_openapi::jiff::Timestamp;
 
 use crate::affinity::Rule;
 use crate::budgets::Budgets;
-use crate::census::{Census, Query};
 use crate::devices::Devices;
 use crate::eligible::{Eligible, Passed};
 use crate::groups::{Owners, Services};
@@ -19,6 +18,7 @@ use crate::images::Images;
 use crate::node::Node;
 pub use crate::node::Slot;
 use crate::pod::PodInfo;
+use crate::pod_counts::{PodCounts, Query};
 use crate::storage::Storage;
 use crate::topology::{DomainCounts, Partition};
 
@@ -35,11 +35,11 @@ pub struct Cluster {
     by_name: BTreeMap<String, Slot>,
     placements: BTreeMap<String, Placement>,
     /// Nominated pods and their nodes, by pod UID.
-    promises: BTreeMap<String, (Arc<PodInfo>, String)>,
+    nominations: BTreeMap<String, (Arc<PodInfo>, String)>,
     /// The slots of existing nodes, interleaved by zone.
     order: Vec<Slot>,
     order_is_stale: bool,
-    pub(crate) census: Census,
+    pub(crate) pod_counts: PodCounts,
     eligible: Eligible,
     /// Which nodes have which images.
     pub images: Images,
@@ -70,7 +70,7 @@ impl Cluster {
     pub fn upsert_node(&mut self, node: &ApiNode) -> bool {
         let slot = self.slot_of(node.metadata.name.as_deref().unwrap_or_default());
         let Some(known) = self.nodes[slot].as_mut() else { return false };
-        let changed = self.census.change_node(known, |known| known.update(node));
+        let changed = self.pod_counts.change_node(known, |known| known.update(node));
         if changed {
             self.order_is_stale = true;
             self.eligible.forget(slot);
@@ -83,7 +83,7 @@ impl Cluster {
     pub fn remove_node(&mut self, name: &str) {
         let Some(&slot) = self.by_name.get(name) else { return };
         if let Some(node) = self.nodes[slot].as_mut() {
-            self.census.change_node(node, |node| node.present = false);
+            self.pod_counts.change_node(node, |node| node.present = false);
         }
         self.images.set(slot, None);
         self.devices.older_nodes.remove(name);
@@ -114,7 +114,7 @@ impl Cluster {
         self.storage.settle(uid);
         let slot = placement.slot;
         if let Some(pod) = self.nodes[slot].as_mut().and_then(|node| node.remove_pod(uid)) {
-            self.census.record(&pod, slot, -1);
+            self.pod_counts.record(&pod, slot, -1);
         }
         self.forget_if_empty(slot);
         true
@@ -151,28 +151,28 @@ impl Cluster {
     /// Nominates an unscheduled pod to a node, which reserves its resources against pods of lower
     /// priority.
     pub fn promise(&mut self, pod: Arc<PodInfo>, node: &str) {
-        self.promises.insert(pod.uid.clone(), (pod, node.to_owned()));
+        self.nominations.insert(pod.uid.clone(), (pod, node.to_owned()));
     }
 
     /// Clears a pod's nomination, and returns whether it had one.
     pub fn release(&mut self, uid: &str) -> bool {
-        self.promises.remove(uid).is_some()
+        self.nominations.remove(uid).is_some()
     }
 
     /// Whether any pod is nominated.
     pub fn has_promises(&self) -> bool {
-        !self.promises.is_empty()
+        !self.nominations.is_empty()
     }
 
     /// A pod's nominated node.
     pub fn promised(&self, uid: &str) -> Option<&str> {
-        self.promises.get(uid).map(|(_, node)| node.as_str())
+        self.nominations.get(uid).map(|(_, node)| node.as_str())
     }
 
     /// The other nominated pods of equal or higher priority than `pod`, by node.
     pub fn promised_before(&self, pod: &PodInfo) -> BTreeMap<Slot, Vec<Arc<PodInfo>>> {
         let mut all: BTreeMap<Slot, Vec<Arc<PodInfo>>> = BTreeMap::new();
-        for (other, node) in self.promises.values() {
+        for (other, node) in self.nominations.values() {
             if other.uid != pod.uid
                 && other.priority >= pod.priority
                 && let Some(slot) = self.find(node)
@@ -185,7 +185,7 @@ impl Cluster {
 
     /// The pods of lower priority than `pod` that are nominated to `node`.
     pub fn promised_after(&self, pod: &PodInfo, node: &str) -> Vec<Arc<PodInfo>> {
-        let here = self.promises.values().filter(|(_, promised)| promised == node);
+        let here = self.nominations.values().filter(|(_, promised)| promised == node);
         here.map(|(other, _)| other).filter(|one| one.priority < pod.priority).cloned().collect()
     }
 
@@ -223,18 +223,18 @@ impl Cluster {
         self.by_name.values().copied()
     }
 
-    /// See [`Census::selected`].
+    /// See [`PodCounts::selected`].
     pub(crate) fn selected(&mut self, query: &Query, partition: Partition) -> Arc<DomainCounts> {
-        self.census.selected(query, partition, &self.nodes)
+        self.pod_counts.selected(query, partition, &self.nodes)
     }
 
-    /// See [`Census::selecting`].
+    /// See [`PodCounts::selecting`].
     pub(crate) fn selecting(
         &mut self,
         pod: &PodInfo,
         weight_of: impl Fn(Rule) -> Option<i64>,
     ) -> Vec<(i64, Arc<DomainCounts>)> {
-        self.census.selecting(pod, weight_of, &self.nodes)
+        self.pod_counts.selecting(pod, weight_of, &self.nodes)
     }
 
     /// The nodes already known to pass the node-only filters for `pod`.
@@ -247,7 +247,7 @@ impl Cluster {
         self.release(&pod.uid);
         let slot = self.slot_of(node);
         self.placements.insert(pod.uid.clone(), Placement { slot, assumed });
-        self.census.record(&pod, slot, 1);
+        self.pod_counts.record(&pod, slot, 1);
         if let Some(node) = self.nodes[slot].as_mut() {
             node.add_pod(pod);
         }

@@ -30,14 +30,14 @@ impl Passed {
 }
 
 /// The fields of a pod that those filters read.
-struct Demands {
+struct NodeConstraints {
     profile: Arc<Profile>,
     tolerations: Vec<Toleration>,
     node_labels: Labels,
     required_nodes: Option<NodeSelector>,
 }
 
-impl Demands {
+impl NodeConstraints {
     fn of(pod: &PodInfo) -> Self {
         Self {
             profile: pod.profile.clone(),
@@ -47,7 +47,7 @@ impl Demands {
         }
     }
 
-    fn are_those_of(&self, pod: &PodInfo) -> bool {
+    fn matches(&self, pod: &PodInfo) -> bool {
         Arc::ptr_eq(&self.profile, &pod.profile)
             && self.tolerations == pod.tolerations
             && self.node_labels == pod.node_labels
@@ -57,16 +57,16 @@ impl Demands {
 
 #[derive(Default)]
 pub(crate) struct Eligible {
-    demands: Option<Demands>,
+    demands: Option<NodeConstraints>,
     passed: Passed,
 }
 
 impl Eligible {
     /// The cached results for `pod`, sized for `slots` nodes.
     pub(crate) fn of(&mut self, pod: &PodInfo, slots: usize) -> Passed {
-        let is_alike = self.demands.as_ref().is_some_and(|demands| demands.are_those_of(pod));
+        let is_alike = self.demands.as_ref().is_some_and(|demands| demands.matches(pod));
         if !is_alike || self.passed.0.len() < slots {
-            self.demands = Some(Demands::of(pod));
+            self.demands = Some(NodeConstraints::of(pod));
             self.passed = Passed((0..slots).map(|_| AtomicBool::new(false)).collect());
         }
         self.passed.clone()

@@ -46,7 +46,7 @@ pub(crate) fn pod_removed(
 pub(crate) fn pod_placed(pod: &PodInfo, by: PluginSet, cluster: &Cluster, other: &PodInfo) -> bool {
     (by.contains(Plugin::PodTopologySpread) && pod_topology_spread::counts(pod, other, cluster))
         || (by.contains(Plugin::InterPodAffinity)
-            && inter_pod_affinity::are_related(pod, other, cluster.census.namespaces()))
+            && inter_pod_affinity::are_related(pod, other, cluster.pod_counts.namespaces()))
 }
 
 /// Whether the node might take the pod, as it is or after preemption.

@@ -6,7 +6,6 @@
 mod advice;
 mod affinity;
 pub mod budgets;
-mod census;
 pub mod check;
 pub mod cluster;
 mod compat;
@@ -25,6 +24,7 @@ pub mod node;
 pub mod plugins;
 pub mod pod;
 mod pod_api;
+mod pod_counts;
 mod prebind;
 pub mod preemption;
 mod profile;

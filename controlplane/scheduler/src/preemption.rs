@@ -43,7 +43,7 @@ struct Candidate {
     /// The most important first.
     victims: Vec<Arc<PodInfo>>,
     /// How many of them violate a PodDisruptionBudget.
-    breaches: usize,
+    pdb_violations: usize,
 }
 
 /// Tries preemption on the nodes whose rejection is resolvable. `random(n)` draws a number below n.
@@ -59,18 +59,18 @@ pub fn make_room(
     if !check.pod.preempts {
         return Err(not_eligible("preemptionPolicy=Never"));
     }
-    if is_being_cleared(check.pod, cluster, refusals) {
+    if has_terminating_victims(check.pod, cluster, refusals) {
         return Err(not_eligible("a terminating pod on the nominated node"));
     }
-    let hopeful = hopeful(refusals);
+    let hopeful = resolvable_nodes(refusals);
     let (mut found, mut reasons) = candidates(check, cluster, &hopeful, random);
     if let Some(advice) = advice {
         if !found.is_empty() {
             reasons.insert(Reason::Extender.to_string(), found.len());
         }
-        found = advised(advice, check.pod, cluster);
+        found = extender_candidates(advice, check.pod, cluster);
     }
-    let best = found.into_iter().min_by_key(|one| (one.breaches, cost(&one.victims)));
+    let best = found.into_iter().min_by_key(|one| (one.pdb_violations, cost(&one.victims)));
     let best = best.ok_or_else(|| {
         let all = refusals.len();
         if all > hopeful.len() {
@@ -85,7 +85,7 @@ pub fn make_room(
     Ok(Preemption { node, victims: best.victims, displaced })
 }
 
-fn hopeful(refusals: &[(Slot, Refusal)]) -> Vec<Slot> {
+fn resolvable_nodes(refusals: &[(Slot, Refusal)]) -> Vec<Slot> {
     refusals.iter().filter(|(_, refusal)| refusal.resolvable).map(|(slot, _)| *slot).collect()
 }
 
@@ -97,32 +97,36 @@ pub(crate) fn propose(
     random: &mut dyn FnMut(u64) -> u64,
 ) -> BTreeMap<String, Victims> {
     let pod = check.pod;
-    if !pod.preempts || !pod.profile.preempts || is_being_cleared(pod, cluster, refusals) {
+    if !pod.preempts || !pod.profile.preempts || has_terminating_victims(pod, cluster, refusals) {
         return BTreeMap::new();
     }
-    let (found, _) = candidates(check, cluster, &hopeful(refusals), random);
-    let named = found.into_iter().map(|Candidate { slot, victims, breaches }| {
+    let (found, _) = candidates(check, cluster, &resolvable_nodes(refusals), random);
+    let named = found.into_iter().map(|Candidate { slot, victims, pdb_violations }| {
         let uids = victims.iter().map(|one| one.uid.clone()).collect();
-        (cluster.node(slot).name.clone(), Victims { uids, breaches })
+        (cluster.node(slot).name.clone(), Victims { uids, pdb_violations })
     });
     named.collect()
 }
 
 /// The candidates that extenders left. Only pods of lower priority on that node can be victims.
-fn advised(advice: &Advice, pod: &PodInfo, cluster: &Cluster) -> Vec<Candidate> {
-    let found = advice.victims.iter().filter_map(|(node, Victims { uids, breaches })| {
+fn extender_candidates(advice: &Advice, pod: &PodInfo, cluster: &Cluster) -> Vec<Candidate> {
+    let found = advice.victims.iter().filter_map(|(node, Victims { uids, pdb_violations })| {
         let slot = cluster.find(node)?;
         let there = uids.iter().filter_map(|uid| cluster.node(slot).pods.get(uid));
         let mut victims: Vec<_> =
             there.filter(|one| one.priority < pod.priority).cloned().collect();
         victims.sort_by_key(|one| Reverse(one.priority));
-        (!victims.is_empty()).then_some(Candidate { slot, victims, breaches: *breaches })
+        (!victims.is_empty()).then_some(Candidate {
+            slot,
+            victims,
+            pdb_violations: *pdb_violations,
+        })
     });
     found.collect()
 }
 
 /// Whether victims are still terminating on the pod's nominated node.
-fn is_being_cleared(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal)]) -> bool {
+fn has_terminating_victims(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal)]) -> bool {
     let Some(slot) = cluster.promised(&pod.uid).and_then(|node| cluster.find(node)) else {
         return false;
     };
@@ -145,11 +149,11 @@ fn candidates(
         .max(args.min_candidate_nodes_absolute);
     let start = if hopeful.is_empty() { 0 } else { random(hopeful.len() as u64) as usize };
     for slot in hopeful.iter().cycle().skip(start).take(hopeful.len()) {
-        match victims_on(check, cluster, *slot) {
+        match select_victims_on_node(check, cluster, *slot) {
             Ok(candidate) => found.push(candidate),
             Err(texts) => texts.into_iter().for_each(|text| *reasons.entry(text).or_default() += 1),
         }
-        if found.len() >= enough && found.iter().any(|one| one.breaches == 0) {
+        if found.len() >= enough && found.iter().any(|one| one.pdb_violations == 0) {
             break;
         }
     }
@@ -168,7 +172,7 @@ fn cost(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<k8s_openapi::jiff
 }
 
 /// Selects the victims on a node, or returns why preemption cannot help there.
-fn victims_on(
+fn select_victims_on_node(
     check: &mut Check<'_>,
     cluster: &Cluster,
     slot: Slot,
@@ -189,7 +193,7 @@ fn victims_on(
     let importance = |one: &Arc<PodInfo>| (Reverse(one.priority), one.started);
     lower.sort_by_key(importance);
     let (breaking, others) = cluster.budgets.split(lower);
-    let (breakers, mut breaches) = (breaking.len(), 0);
+    let (breakers, mut pdb_violations) = (breaking.len(), 0);
     for (at, one) in breaking.into_iter().chain(others).enumerate() {
         check.moved(cluster, slot, &one, true);
         if outcome.is_err() {
@@ -200,14 +204,14 @@ fn victims_on(
             node.remove_pod(&one.uid);
             check.moved(cluster, slot, &one, false);
             victims.push(one);
-            breaches += usize::from(at < breakers);
+            pdb_violations += usize::from(at < breakers);
         }
     }
     for one in &victims {
         check.moved(cluster, slot, one, true);
     }
     victims.sort_by_key(importance);
-    let candidate = Candidate { slot, victims, breaches };
+    let candidate = Candidate { slot, victims, pdb_violations };
     outcome.map(|()| candidate).map_err(|refusal| texts_of(refusal.reason, check.pod))
 }
 

@@ -96,7 +96,7 @@ impl Backoff {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum SubQueue {
     Active(u64),
     Backoff(Instant),
     /// Unschedulable since this time, and waiting for an event.
@@ -121,7 +121,7 @@ struct Entry {
     attempts: u32,
     first_tried: Option<Instant>,
     refused_by: PluginSet,
-    place: Place,
+    place: SubQueue,
     changed_in_flight: bool,
 }
 
@@ -163,7 +163,7 @@ impl Queue {
                 first_tried: None,
                 changed_in_flight: false,
                 refused_by: PluginSet::default(),
-                place: if gated { Place::Gated } else { Place::InFlight(0) },
+                place: if gated { SubQueue::Gated } else { SubQueue::InFlight(0) },
             };
             self.entries.insert(uid.clone(), entry);
             if !gated {
@@ -174,18 +174,18 @@ impl Queue {
         let reorder = known.pod.priority != pod.priority;
         known.pod = pod;
         match known.place {
-            Place::Gated if !gated => self.make_active(&uid),
-            Place::Waiting(_) | Place::Backoff(_) if changed => self.make_active(&uid),
-            Place::Active(_) if reorder => self.make_active(&uid),
+            SubQueue::Gated if !gated => self.make_active(&uid),
+            SubQueue::Waiting(_) | SubQueue::Backoff(_) if changed => self.make_active(&uid),
+            SubQueue::Active(_) if reorder => self.make_active(&uid),
             // The running attempt has not seen the change.
-            Place::InFlight(_) if changed => known.changed_in_flight = true,
+            SubQueue::InFlight(_) if changed => known.changed_in_flight = true,
             _ => {}
         }
     }
 
     /// Removes a deleted or bound pod.
     pub fn remove(&mut self, uid: &str) {
-        self.leave(uid);
+        self.dequeue(uid);
         self.entries.remove(uid);
     }
 
@@ -200,7 +200,7 @@ impl Queue {
         let (_, _, uid) = self.active.pop_first()?;
         let entry = self.entries.get_mut(&uid)?;
         entry.attempts += 1;
-        entry.place = Place::InFlight(self.happened);
+        entry.place = SubQueue::InFlight(self.happened);
         let first_began = *entry.first_tried.get_or_insert(now);
         Some((entry.pod.clone(), Attempt { number: entry.attempts, began: now, first_began }))
     }
@@ -214,7 +214,7 @@ impl Queue {
     /// during the attempt.
     pub fn refused(&mut self, uid: &str, by: PluginSet, now: Instant) {
         let Some(entry) = self.entries.get_mut(uid) else { return };
-        let Place::InFlight(since) = entry.place else { return };
+        let SubQueue::InFlight(since) = entry.place else { return };
         entry.refused_by = by;
         let missed = EVENTS
             .iter()
@@ -222,7 +222,7 @@ impl Queue {
         if std::mem::take(&mut entry.changed_in_flight) || missed {
             self.back_off(uid, now);
         } else {
-            entry.place = Place::Waiting(now);
+            entry.place = SubQueue::Waiting(now);
             self.waiting.entry(by).or_default().insert((now, uid.to_owned()));
         }
     }
@@ -306,40 +306,40 @@ impl Queue {
         if due <= now {
             return self.make_active(uid);
         }
-        self.leave(uid);
+        self.dequeue(uid);
         if let Some(entry) = self.entries.get_mut(uid) {
-            entry.place = Place::Backoff(due);
+            entry.place = SubQueue::Backoff(due);
             self.backoff.insert((due, uid.to_owned()));
         }
     }
 
     fn make_active(&mut self, uid: &str) {
-        self.leave(uid);
+        self.dequeue(uid);
         let Some(entry) = self.entries.get_mut(uid) else { return };
         self.sequence += 1;
-        entry.place = Place::Active(self.sequence);
+        entry.place = SubQueue::Active(self.sequence);
         self.active.insert((Reverse(entry.pod.priority), self.sequence, uid.to_owned()));
     }
 
     /// Removes the pod from its sub-queue, but keeps its entry.
-    fn leave(&mut self, uid: &str) {
+    fn dequeue(&mut self, uid: &str) {
         let Some(entry) = self.entries.get(uid) else { return };
         match entry.place {
-            Place::Active(sequence) => {
+            SubQueue::Active(sequence) => {
                 // The pod's priority may have changed since it was queued.
                 if !self.active.remove(&(Reverse(entry.pod.priority), sequence, uid.to_owned())) {
                     self.active.retain(|(_, _, other)| other != uid);
                 }
             }
-            Place::Backoff(due) => {
+            SubQueue::Backoff(due) => {
                 self.backoff.remove(&(due, uid.to_owned()));
             }
-            Place::Waiting(since) => {
+            SubQueue::Waiting(since) => {
                 if let Some(group) = self.waiting.get_mut(&entry.refused_by) {
                     group.remove(&(since, uid.to_owned()));
                 }
             }
-            Place::Gated | Place::InFlight(_) => {}
+            SubQueue::Gated | SubQueue::InFlight(_) => {}
         }
     }
 }

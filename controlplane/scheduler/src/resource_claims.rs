@@ -24,7 +24,7 @@ use serde_json::json;
 use crate::devices::{Assignment, Devices, EXTENDED_RESOURCES_SINCE};
 use crate::errors::BindError;
 use crate::plugins::dynamic_resources::readiness::is_ready;
-use crate::plugins::dynamic_resources::{leftover, may_need_devices};
+use crate::plugins::dynamic_resources::{may_need_devices, stale_extended_claim};
 use crate::pod::PodInfo;
 use crate::pod_api::PodApi;
 use crate::queue::Event;
@@ -48,15 +48,28 @@ pub(crate) async fn watch(client: &Client, shared: &Arc<Shared>, term: &Shutdown
         to.state.lock().cluster.devices.ignores_extended_resources = false;
         resources_changed(&to);
     });
-    let (classes, to) = (feeding::<DeviceClass>(shared, Devices::set_class), shared.clone());
+    let (classes, to) =
+        (cache_with_handler::<DeviceClass>(shared, Devices::set_class), shared.clone());
     classes.subscribe(move |_| resources_changed(&to));
-    let (rules, all) =
-        (feeding(shared, Devices::set_rule), (Api::all(client.clone()), Config::default()));
+    let (rules, all) = (
+        cache_with_handler(shared, Devices::set_rule),
+        (Api::all(client.clone()), Config::default()),
+    );
     spawn_watch_since(since, "scheduler-devicetaintrules", all, rules.clone(), term.clone());
     tokio::join!(
-        follow("scheduler-resourceclaims", client, term, feeding(shared, Devices::set_claim)),
+        follow(
+            "scheduler-resourceclaims",
+            client,
+            term,
+            cache_with_handler(shared, Devices::set_claim)
+        ),
         follow("scheduler-deviceclasses", client, term, classes),
-        follow("scheduler-resourceslices", client, term, feeding(shared, Devices::set_slice)),
+        follow(
+            "scheduler-resourceslices",
+            client,
+            term,
+            cache_with_handler(shared, Devices::set_slice)
+        ),
         rules.wait_synced(),
     );
 }
@@ -69,7 +82,7 @@ fn resources_changed(shared: &Shared) {
 }
 
 /// A cache whose changes go to `set`.
-fn feeding<K: Resource + Send + Sync + 'static>(
+fn cache_with_handler<K: Resource + Send + Sync + 'static>(
     shared: &Arc<Shared>,
     set: fn(&mut Devices, Key, Option<Arc<K>>),
 ) -> Arc<Cache<K>> {
@@ -144,8 +157,9 @@ async fn create_extended(
     let api = Api::<ResourceClaim>::namespaced(client.clone(), &pod.key.namespace);
     let claim = api.create(&PostParams::default(), &assignment.claim).await?;
     // `remember` needs it in the cache, and so does the cleanup if anything fails from here on.
-    let is_watched =
-        |devices: &Devices| Ok(leftover(pod, devices).is_some_and(|it| it.uid() == claim.uid()));
+    let is_watched = |devices: &Devices| {
+        Ok(stale_extended_claim(pod, devices).is_some_and(|it| it.uid() == claim.uid()))
+    };
     wait_for(shared, pod, WATCH_WAIT, is_watched).await?;
     let status =
         json!({"resourceClaimName": claim.name_any(), "requestMappings": assignment.mappings});
@@ -268,7 +282,7 @@ async fn delete_extended(
 /// Undoes what a failed binding left behind of an unschedulable pod: a claim that ties it to some nodes
 /// or to devices that failed. It must finish before the next scheduling attempt.
 pub(crate) async fn deallocate_unused(client: &Client, shared: &Shared, pod: &PodInfo) {
-    let extended = leftover(pod, &shared.state.lock().cluster.devices).cloned();
+    let extended = stale_extended_claim(pod, &shared.state.lock().cluster.devices).cloned();
     if let Some(claim) = extended {
         let deleted = Box::pin(delete_extended(client, pod, (*claim).clone()));
         let outcome = tokio::time::timeout(DEALLOCATE_TIMEOUT, deleted).await.map(ignore_not_found);

@@ -10,8 +10,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_client::quantity::{millis, whole};
 
 /// The request assumed for scoring when a container names none (kube-scheduler's values).
-const CPU_MILLIS_ASSUMED: i64 = 100;
-const MEMORY_BYTES_ASSUMED: i64 = 200 * 1024 * 1024;
+const DEFAULT_CPU_MILLIS: i64 = 100;
+const DEFAULT_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
 
 type Amounts = BTreeMap<String, Quantity>;
 
@@ -194,10 +194,10 @@ fn scored_of_container(container: &Container) -> Resources {
     let has = |name: &str| named.is_some_and(|named| named.contains_key(name));
     let mut requests = requests_of_container(container);
     if !has("cpu") {
-        requests.cpu_millis = CPU_MILLIS_ASSUMED;
+        requests.cpu_millis = DEFAULT_CPU_MILLIS;
     }
     if !has("memory") {
-        requests.memory_bytes = MEMORY_BYTES_ASSUMED;
+        requests.memory_bytes = DEFAULT_MEMORY_BYTES;
     }
     requests
 }
@@ -282,7 +282,7 @@ mod tests {
         let pod = pod(json!({"containers": [{"name": "a"}, {"name": "b"}]}));
         assert!(requests_of(&pod).is_nothing());
         assert_eq!(scored_requests_of(&pod).cpu_millis, 200);
-        assert_eq!(scored_requests_of(&pod).memory_bytes, 2 * MEMORY_BYTES_ASSUMED);
+        assert_eq!(scored_requests_of(&pod).memory_bytes, 2 * DEFAULT_MEMORY_BYTES);
     }
 
     #[test]

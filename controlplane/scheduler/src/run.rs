@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
+use kijabi_client::errors::ignore_not_found;
 use kijabi_client::events::{EventApi, EventType, Recorder};
 use kijabi_client::message_of;
 use kijabi_client::time::now_time;
@@ -44,14 +45,14 @@ struct Term {
 }
 
 /// Type, reason and action of an event.
-type Happening = (EventType, &'static str, &'static str);
-const DEVICES_PENDING: Happening = (EventType::Normal, "BindingConditionsPending", "Scheduling");
-const SCHEDULED: Happening = (EventType::Normal, "Scheduled", "Binding");
-const FAILED: Happening = (EventType::Warning, "FailedScheduling", "Scheduling");
-const PREEMPTED: Happening = (EventType::Normal, "Preempted", "Preempting");
+type EventKind = (EventType, &'static str, &'static str);
+const DEVICES_PENDING: EventKind = (EventType::Normal, "BindingConditionsPending", "Scheduling");
+const SCHEDULED: EventKind = (EventType::Normal, "Scheduled", "Binding");
+const FAILED: EventKind = (EventType::Warning, "FailedScheduling", "Scheduling");
+const PREEMPTED: EventKind = (EventType::Normal, "Preempted", "Preempting");
 
 /// The grace period for writes in flight when the term ends. The Lease leaves time for it.
-const LAST_WRITES: std::time::Duration = std::time::Duration::from_secs(2);
+const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Schedules pods until `term` ends.
 pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term: Shutdown) {
@@ -76,17 +77,17 @@ pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term:
     });
     tokio::select! {
         () = term.wait() => {}
-        () = place_pods(&term_state) => {}
+        () = scheduling_loop(&term_state) => {}
     }
     // Let pending bindings finish. Any that do not are scheduled again in the next term.
     let all = limits::BINDS_IN_FLIGHT_MAX as u32;
-    let _ = tokio::time::timeout(LAST_WRITES, term_state.binds.acquire_many(all)).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, term_state.binds.acquire_many(all)).await;
     // A write that still hangs must not race with the next leader's.
     term_state.cut.trigger();
     metrics::pending((0, 0, 0));
 }
 
-async fn place_pods(term: &Arc<Term>) {
+async fn scheduling_loop(term: &Arc<Term>) {
     loop {
         let permit = acquire(&term.binds).await;
         let (pod, attempt) = next_pod(&term.shared).await;
@@ -121,7 +122,7 @@ async fn place_pods(term: &Arc<Term>) {
                 let permit = acquire(&term.status_writes).await;
                 let (term, cut) = (term.clone(), term.cut.clone());
                 tasks::spawn_isolated("refuse", cut, async move {
-                    term.refuse(&pod, refused, permit).await;
+                    term.handle_unschedulable(&pod, refused, permit).await;
                 });
             }
         }
@@ -216,7 +217,7 @@ impl Term {
         &self,
         pod: &PodInfo,
         object: &impl kube::Resource<DynamicType = ()>,
-        (kind, reason, action): Happening,
+        (kind, reason, action): EventKind,
         mut message: String,
     ) {
         if message.len() > limits::NOTE_MAX {
@@ -253,7 +254,7 @@ impl Term {
         for _ in 0..limits::STATUS_WRITE_ATTEMPTS {
             let is_bound = current.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
             if is_bound
-                || (says_so_already(&current, reason, message)
+                || (has_condition(&current, reason, message)
                     && nominated == nominated_node(&current))
             {
                 return;
@@ -352,7 +353,12 @@ impl Term {
         PodApi::new(&self.client, &pod.key).bind(&binding).await
     }
 
-    async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, permit: OwnedSemaphorePermit) {
+    async fn handle_unschedulable(
+        &self,
+        pod: &PodInfo,
+        refused: Unschedulable,
+        permit: OwnedSemaphorePermit,
+    ) {
         let Some(object) = self.object(pod) else { return };
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
         self.note(pod, &*object, FAILED, refused.message.clone());
@@ -368,7 +374,7 @@ impl Term {
         {
             // Do not hold up other pods' status writes while victims are deleted.
             drop(permit);
-            self.make_room(pod, plan).await;
+            self.preempt(pod, plan).await;
         }
     }
 
@@ -380,16 +386,16 @@ impl Term {
     }
 
     /// Deletes the victims of a preemption.
-    async fn make_room(&self, pod: &PodInfo, plan: &Preemption) {
+    async fn preempt(&self, pod: &PodInfo, plan: &Preemption) {
         for other in &plan.displaced {
             self.write_status(other, json!({"nominatedNodeName": null})).await;
         }
         let victims = stream::iter(&plan.victims);
         let together = limits::VICTIMS_ENDED_TOGETHER;
-        victims.for_each_concurrent(together, |victim| self.end_victim(pod, victim, plan)).await;
+        victims.for_each_concurrent(together, |victim| self.evict_victim(pod, victim, plan)).await;
     }
 
-    async fn end_victim(&self, pod: &PodInfo, victim: &Arc<PodInfo>, plan: &Preemption) {
+    async fn evict_victim(&self, pod: &PodInfo, victim: &Arc<PodInfo>, plan: &Preemption) {
         let Some(object) = self.watched(victim) else { return };
         match self.end(&pod.profile.name, victim, &object).await {
             Ok(()) => {
@@ -432,16 +438,9 @@ impl Term {
             });
             let patch =
                 json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
-            gone_is_fine(api.patch_status(patch).await)?;
+            ignore_not_found(api.patch_status(patch).await)?;
         }
-        gone_is_fine(api.delete(&victim.uid).await)
-    }
-}
-
-fn gone_is_fine(outcome: kube::Result<()>) -> kube::Result<()> {
-    match outcome {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        outcome => outcome,
+        ignore_not_found(api.delete(&victim.uid).await)
     }
 }
 
@@ -455,7 +454,7 @@ fn scheduled_condition(pod: &Pod) -> Option<&k8s_openapi::api::core::v1::PodCond
     conditions.iter().find(|condition| condition.type_ == "PodScheduled")
 }
 
-fn says_so_already(pod: &Pod, reason: &str, message: &str) -> bool {
+fn has_condition(pod: &Pod, reason: &str, message: &str) -> bool {
     scheduled_condition(pod).is_some_and(|condition| {
         condition.status == "False"
             && condition.reason.as_deref() == Some(reason)

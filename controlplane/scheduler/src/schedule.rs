@@ -107,9 +107,9 @@ fn schedule(
     }
     let (feasible, refusals) = find_feasible(&mut check, cluster, advice);
     let chosen = match feasible.as_slice() {
-        [] => return Err(refuse(&mut check, cluster, &refusals, advice, random)),
+        [] => return Err(post_filter(&mut check, cluster, &refusals, advice, random)),
         [only] => *only,
-        _ => best(pod, cluster, &feasible, advice, random),
+        _ => select_host(pod, cluster, &feasible, advice, random),
     };
     Ok(cluster.node(chosen).name.clone())
 }
@@ -181,7 +181,7 @@ fn nodes_to_find(all: usize, percentage: usize) -> usize {
 }
 
 /// The node of the highest weighted score; one of them at random if several have it.
-fn best(
+fn select_host(
     pod: &PodInfo,
     cluster: &mut Cluster,
     feasible: &[Slot],
@@ -215,7 +215,7 @@ fn best(
 }
 
 /// Tries preemption, and builds kube-scheduler's message from the rejections.
-fn refuse(
+fn post_filter(
     check: &mut Check<'_>,
     cluster: &Cluster,
     refusals: &[(Slot, Refusal)],

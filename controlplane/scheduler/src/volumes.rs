@@ -17,7 +17,7 @@ use crate::state::{Shared, State};
 use crate::storage::Reserved;
 
 /// A claim, and the resource version that the watch must reach before it is checked.
-struct Asked {
+struct PendingBinding {
     claim: Key,
     version: u64,
     is_new: bool,
@@ -30,18 +30,18 @@ pub(crate) async fn bind(
     pod: &PodInfo,
     reserved: &Reserved,
 ) -> Result<(), BindError> {
-    let mut asked = Vec::new();
+    let mut pending = Vec::new();
     for (claim, volume) in &reserved.volumes {
-        asked.push(give(client, shared, claim, volume).await?);
+        pending.push(set_claim_ref(client, shared, claim, volume).await?);
     }
     for claim in &reserved.new {
-        asked.push(select_node(client, shared, claim, &reserved.node).await?);
+        pending.push(select_node(client, shared, claim, &reserved.node).await?);
     }
     let done = async {
         loop {
             // Subscribe before checking, so that no change is missed.
             let changed = shared.storage_changed.notified();
-            if is_done(&shared.state.lock(), pod, &asked, &reserved.node)? {
+            if check_bindings(&shared.state.lock(), pod, &pending, &reserved.node)? {
                 return Ok(());
             }
             changed.await;
@@ -61,12 +61,12 @@ fn claim_of(shared: &Shared, key: &Key) -> Result<PersistentVolumeClaim, BindErr
 }
 
 /// Sets a volume's `claimRef`. The volume controller completes the binding.
-async fn give(
+async fn set_claim_ref(
     client: &Client,
     shared: &Shared,
     claim: &Key,
     volume: &str,
-) -> Result<Asked, BindError> {
+) -> Result<PendingBinding, BindError> {
     let for_claim = claim_of(shared, claim)?;
     let found = shared.state.lock().cluster.storage.volumes.get(&Key::new("", volume)).cloned();
     let found = found.ok_or_else(|| BindError::NotFound("persistentvolume", volume.to_owned()))?;
@@ -74,7 +74,7 @@ async fn give(
         let volumes: Api<PersistentVolume> = Api::all(client.clone());
         volumes.replace(volume, &PostParams::default(), &bound).await?;
     }
-    Ok(Asked { claim: claim.clone(), version: 0, is_new: false })
+    Ok(PendingBinding { claim: claim.clone(), version: 0, is_new: false })
 }
 
 /// Annotates a claim with the selected node, which triggers provisioning.
@@ -83,26 +83,31 @@ async fn select_node(
     shared: &Shared,
     key: &Key,
     node: &str,
-) -> Result<Asked, BindError> {
+) -> Result<PendingBinding, BindError> {
     let mut claim = claim_of(shared, key)?;
     if annotation(&claim.metadata, SELECTED_NODE) != Some(node) {
-        let notes = claim.metadata.annotations.get_or_insert_default();
-        notes.insert(SELECTED_NODE.to_owned(), node.to_owned());
+        let annotations = claim.metadata.annotations.get_or_insert_default();
+        annotations.insert(SELECTED_NODE.to_owned(), node.to_owned());
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &key.namespace);
         claim = claims.replace(&key.name, &PostParams::default(), &claim).await?;
     }
-    Ok(Asked { claim: key.clone(), version: version_of(&claim.metadata), is_new: true })
+    Ok(PendingBinding { claim: key.clone(), version: version_of(&claim.metadata), is_new: true })
 }
 
 /// Whether all claims are bound to volumes that are accessible from the node.
-fn is_done(state: &State, pod: &PodInfo, asked: &[Asked], node: &str) -> Result<bool, BindError> {
+fn check_bindings(
+    state: &State,
+    pod: &PodInfo,
+    pending: &[PendingBinding],
+    node: &str,
+) -> Result<bool, BindError> {
     let cluster = &state.cluster;
     if !cluster.holds(&pod.uid) {
         return Err(BindError::PodDeleted);
     }
     let slot = cluster.find(node).ok_or_else(|| BindError::NotFound("node", node.to_owned()))?;
     let place = Place { name: node, labels: &cluster.node(slot).labels };
-    for one in asked {
+    for one in pending {
         let name = &one.claim.name;
         let claim = cluster.storage.claims.get(&one.claim);
         let claim =

@@ -109,7 +109,7 @@ fn on_pod(shared: &Shared, change: &ObjectChange<WatchedPod>) {
     let (pod, old) = (change.latest(), change.old.as_deref());
     let info = &pod.info;
     if let (Some(old), Some(new)) = (old, &change.new)
-        && new.only_reports_since(old)
+        && new.is_status_update_of(old)
     {
         if !Arc::ptr_eq(&old.info, info) {
             shared.state.lock().cluster.refresh(&old.info, info);
@@ -143,7 +143,11 @@ fn on_pod(shared: &Shared, change: &ObjectChange<WatchedPod>) {
             state.queue.notice(Event::PodRemoved, now);
         }
     } else if pod.is_ours && !state.cluster.holds(uid) {
-        follow_promise(&mut state.cluster, old.and_then(|old| old.info.nominated.as_deref()), info);
+        sync_nomination(
+            &mut state.cluster,
+            old.and_then(|old| old.info.nominated.as_deref()),
+            info,
+        );
         state.queue.upsert(info.clone(), matters);
     }
     shared.wake.notify_one();
@@ -157,7 +161,7 @@ fn notice_removed(State { cluster, queue }: &mut State, gone: &PodInfo) {
 
 /// Applies `nominatedNodeName` only when it changes, since our own nominations are ahead of the
 /// watch.
-fn follow_promise(cluster: &mut Cluster, before: Option<&str>, info: &Arc<PodInfo>) {
+fn sync_nomination(cluster: &mut Cluster, before: Option<&str>, info: &Arc<PodInfo>) {
     match &info.nominated {
         Some(node) if before != Some(node) => cluster.promise(info.clone(), node),
         None if before.is_some() => drop(cluster.release(&info.uid)),
@@ -258,7 +262,7 @@ fn on_namespace(shared: &Shared, change: &ObjectChange<Namespace>) {
     let name = Key::of(change.latest().as_ref()).name;
     let mut state = shared.state.lock();
     let labels = change.new.as_ref().map(|one| one.metadata.labels.clone().unwrap_or_default());
-    if state.cluster.census.set_namespace(&name, labels) {
+    if state.cluster.pod_counts.set_namespace(&name, labels) {
         state.queue.notice(Event::NamespaceChanged, clock::now());
     }
     shared.wake.notify_one();
@@ -281,7 +285,7 @@ mod tests {
     }
 
     /// Feeds in each version of a pod, and returns its state after each: queued, placed or neither.
-    fn told(versions: &[Value]) -> Vec<&'static str> {
+    fn states_after(versions: &[Value]) -> Vec<&'static str> {
         let (shared, cache) = (Arc::new(Shared::default()), Cache::new(&[]));
         let to = shared.clone();
         cache.subscribe(move |change| on_pod(&to, change));
@@ -319,7 +323,7 @@ mod tests {
             (vec![json!({"scheduler": "other"})], vec!["nowhere"]),
             (vec![json!({"scheduler": "default-scheduler"})], vec!["queued"]),
         ] {
-            assert_eq!(told(&versions), places, "{versions:?}");
+            assert_eq!(states_after(&versions), places, "{versions:?}");
         }
     }
 

@@ -30,14 +30,14 @@ pub(crate) struct WatchedPod {
     /// Whether it asks for one of this scheduler's profiles.
     pub(crate) is_ours: bool,
     pub(crate) is_over: bool,
-    demands: Demands,
+    fingerprint: Fingerprint,
 }
 
 kijabi_client::stands_for_pods!(WatchedPod);
 
 /// Hashes of the fields that affect scheduling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Demands {
+struct Fingerprint {
     /// Of spec, labels and the names of generated claims.
     asked: u64,
     /// Of the requests that its node has in force, once that reports any.
@@ -75,7 +75,7 @@ struct Actuated {
     requests: Option<std::collections::BTreeMap<String, Quantity>>,
 }
 
-impl Demands {
+impl Fingerprint {
     fn of(spec: &str, labels: Option<&Labels>, status: &Status) -> Self {
         let claims = status.resource_claim_statuses.iter().flatten();
         let claims: Vec<_> = claims.map(|it| (&it.name, &it.resource_claim_name)).collect();
@@ -112,7 +112,7 @@ impl WatchedPod {
         let meta: Metadata = serde_json::from_str(member(&parts, "metadata"))?;
         let status: Option<Status> = serde_json::from_str(member(&parts, "status"))?;
         let status = status.unwrap_or_default();
-        let demands = Demands::of(member(&parts, "spec"), meta.labels.as_ref(), &status);
+        let fingerprint = Fingerprint::of(member(&parts, "spec"), meta.labels.as_ref(), &status);
         let is_over = pods::is_terminal(status.phase.as_deref());
         let Metadata { namespace, name, uid, resource_version, generation, .. } = meta;
         let metadata =
@@ -124,7 +124,7 @@ impl WatchedPod {
         let is_same = |old: &Arc<Self>| {
             old.metadata.uid == metadata.uid
                 && old.whole.is_none()
-                && old.is_placed_as(demands, meta.deletion_timestamp.is_some(), is_over)
+                && old.is_placed_as(fingerprint, meta.deletion_timestamp.is_some(), is_over)
         };
         if let Some(old) = known.get(&key).filter(is_same) {
             let mut info = old.info.clone();
@@ -138,7 +138,7 @@ impl WatchedPod {
                 whole: None,
                 is_ours: old.is_ours,
                 is_over,
-                demands,
+                fingerprint,
             });
         }
         let pod = pods::decode(text)?;
@@ -147,32 +147,32 @@ impl WatchedPod {
         let is_ours = profile.is_some();
         let mut info = PodInfo::compile_for(&pod, profile.unwrap_or_else(Profile::standard));
         if info.node_name.is_some() {
-            forget_choice_of_node(Arc::make_mut(&mut info));
+            drop_scheduling_fields(Arc::make_mut(&mut info));
         }
         let is_needed = info.node_name.is_none() || !config.extenders.is_empty();
         let whole = is_needed.then(|| Arc::new(without_managed_fields(pod)));
-        Ok(Self { metadata, info, whole, is_ours, is_over, demands })
+        Ok(Self { metadata, info, whole, is_ours, is_over, fingerprint })
     }
 
-    fn is_placed_as(&self, demands: Demands, terminating: bool, is_over: bool) -> bool {
+    fn is_placed_as(&self, fingerprint: Fingerprint, terminating: bool, is_over: bool) -> bool {
         self.info.node_name.is_some()
-            && !demands.differ_from(self.demands)
+            && !fingerprint.differ_from(self.fingerprint)
             && (self.info.terminating, self.is_over) == (terminating, is_over)
     }
 
     /// Whether the change since `old` can affect scheduling.
     pub(crate) fn matters_since(&self, old: &Self) -> bool {
-        self.demands.differ_from(old.demands)
+        self.fingerprint.differ_from(old.fingerprint)
     }
 
     /// Whether the change since `old` is only a bound pod's status update.
-    pub(crate) fn only_reports_since(&self, old: &Self) -> bool {
-        old.is_placed_as(self.demands, self.info.terminating, self.is_over)
+    pub(crate) fn is_status_update_of(&self, old: &Self) -> bool {
+        old.is_placed_as(self.fingerprint, self.info.terminating, self.is_over)
     }
 }
 
 /// Drops the fields needed only to schedule the pod, a third of its memory.
-fn forget_choice_of_node(pod: &mut PodInfo) {
+fn drop_scheduling_fields(pod: &mut PodInfo) {
     (pod.tolerations, pod.node_labels, pod.spreads) = Default::default();
     (pod.required_nodes, pod.preferred_nodes) = Default::default();
 }
@@ -211,17 +211,17 @@ mod tests {
         let (waiting, placed) = change(&pod(None, json!({})), &pod(Some("n"), json!({})));
         assert!(waiting.whole.is_some() && placed.whole.is_none());
         assert_eq!([waiting.info.node_labels.len(), placed.info.node_labels.len()], [1, 0]);
-        assert!(placed.matters_since(&waiting) && !placed.only_reports_since(&waiting));
+        assert!(placed.matters_since(&waiting) && !placed.is_status_update_of(&waiting));
     }
 
     #[test]
     fn a_report_keeps_what_was_compiled_and_takes_the_start_time() {
         let placed = pod(Some("n"), json!({}));
         let (old, new) = change(&placed, &pod(Some("n"), actuated("1")));
-        assert!(new.only_reports_since(&old) && Arc::ptr_eq(&old.info, &new.info));
+        assert!(new.is_status_update_of(&old) && Arc::ptr_eq(&old.info, &new.info));
         let (old, new) =
             change(&placed, &pod(Some("n"), json!({"startTime": "1970-01-01T00:00:07Z"})));
-        assert!(new.only_reports_since(&old));
+        assert!(new.is_status_update_of(&old));
         assert_eq!(new.info.started.as_second(), 7);
     }
 
@@ -243,7 +243,7 @@ mod tests {
             (after["status"]["phase"], after["metadata"]["deletionTimestamp"]) = Default::default();
             *after.pointer_mut(path).unwrap() = value;
             let (old, new) = change(&before, &after);
-            assert!(!new.only_reports_since(&old) && !Arc::ptr_eq(&old.info, &new.info), "{path}");
+            assert!(!new.is_status_update_of(&old) && !Arc::ptr_eq(&old.info, &new.info), "{path}");
             assert_eq!(new.matters_since(&old), matters, "{path}");
         }
     }

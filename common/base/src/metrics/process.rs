@@ -68,7 +68,7 @@ impl ProcessMetrics {
             self.received_bytes.inc_by(received.saturating_sub(self.received_bytes.get()));
             self.sent_bytes.inc_by(sent.saturating_sub(self.sent_bytes.get()));
         }
-        let Some(seen) = Seen::now() else { return };
+        let Some(seen) = ProcessStat::now() else { return };
         self.cpu_seconds.inc_by((seen.cpu_seconds - self.cpu_seconds.get()).max(0.0));
         self.resident_bytes.set(seen.resident_bytes);
         self.virtual_bytes.set(seen.virtual_bytes);
@@ -99,14 +99,14 @@ fn octets(netstat: &str) -> Option<(u64, u64)> {
     Some((value("InOctets")?, value("OutOctets")?))
 }
 
-struct Seen {
+struct ProcessStat {
     cpu_seconds: f64,
     resident_bytes: i64,
     virtual_bytes: i64,
     start_seconds: f64,
 }
 
-impl Seen {
+impl ProcessStat {
     fn now() -> Option<Self> {
         let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
         let boot = std::fs::read_to_string("/proc/stat").ok()?;
@@ -136,14 +136,14 @@ mod tests {
 
     #[test]
     fn this_process_is_seen() {
-        let seen = Seen::now().unwrap();
+        let seen = ProcessStat::now().unwrap();
         assert!(seen.resident_bytes > 1 << 20 && seen.virtual_bytes >= seen.resident_bytes);
         assert!(seen.start_seconds > 1e9 && seen.cpu_seconds >= 0.0);
         let (received, sent) = traffic().unwrap();
         assert_eq!(octets("IpExt: A InOctets OutOctets\nIpExt: 1 2 3\n"), Some((2, 3)));
         assert!(octets("IpExt: A\nIpExt: 1\n").is_none() && received.min(sent) < u64::MAX);
         let odd = "1 (a) b c) S 1 1 1 0 -1 0 0 0 0 0 200 300 0 0 20 0 1 0 1000 4096 2 0";
-        let seen = Seen::read(odd, "cpu 1\nbtime 5\n").unwrap();
+        let seen = ProcessStat::read(odd, "cpu 1\nbtime 5\n").unwrap();
         assert!(seen.cpu_seconds > 0.0 && seen.virtual_bytes == 4096);
     }
 }

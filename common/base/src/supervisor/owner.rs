@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-use super::{FAILURES, OnError, Unit, keep, report};
+use super::{FAILURES, OnError, Unit, report, restart_loop};
 use crate::tasks::{self, Shutdown};
 
 /// Owns long-lived tasks. One that panics is counted and started again with backoff, and the role is
@@ -56,7 +56,7 @@ impl Owner {
         let unit = Unit { role: self.role, task, numbers: Some((self.number, next_number())) };
         let _registered = Registered(unit);
         let start = move |stop: Shutdown| start(stop).map(Ok::<(), Infallible>);
-        let Ok(()) = keep(unit, OnError::Return, shutdown, start).await;
+        let Ok(()) = restart_loop(unit, OnError::Return, shutdown, start).await;
     }
 
     /// Runs `start`'s future in the background, and another one after each panic. The future must end when

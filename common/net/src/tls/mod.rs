@@ -126,7 +126,7 @@ fn client_of(
     identity: Option<Identity>,
     protocols: &[&str],
 ) -> Result<ClientConfig, Error> {
-    let verifier = Arc::new(verify::Servers(authorities));
+    let verifier = Arc::new(verify::ServerVerifier(authorities));
     let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .map_err(Error::of)?
@@ -153,7 +153,7 @@ pub fn optional_clients(ca_pem: &[u8]) -> Result<Arc<dyn ClientCertVerifier>, Er
             Err(malformed) => return Err(Error::of(malformed)),
         }
     }
-    Ok(Arc::new(verify::Clients(authorities)))
+    Ok(Arc::new(verify::ClientVerifier(authorities)))
 }
 
 /// Begins rustls' own verifier of client certificates. Unlike [`optional_clients`] it refuses some

@@ -17,9 +17,9 @@ static PROVIDER: LazyLock<CryptoProvider> = LazyLock::new(super::provider);
 
 /// With `None` any server is accepted. Its signature proves nothing then, and is not checked.
 #[derive(Debug)]
-pub(super) struct Servers(pub(super) Option<Arc<Authorities>>);
+pub(super) struct ServerVerifier(pub(super) Option<Arc<Authorities>>);
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -30,7 +30,9 @@ impl ServerCertVerifier for Servers {
     ) -> Result<ServerCertVerified, Error> {
         if let Some(authorities) = &self.0 {
             let known = &PROVIDER.signature_verification_algorithms;
-            authorities.check(leaf, others, (Purpose::Server, now), known).map_err(refusal)?;
+            authorities
+                .check(leaf, others, (Purpose::Server, now), known)
+                .map_err(to_certificate_error)?;
             check_host(leaf, name)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -67,9 +69,9 @@ impl ServerCertVerifier for Servers {
 
 /// Client certificates are optional.
 #[derive(Debug)]
-pub(super) struct Clients(pub(super) Authorities);
+pub(super) struct ClientVerifier(pub(super) Authorities);
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -85,7 +87,7 @@ impl ClientCertVerifier for Clients {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let known = &PROVIDER.signature_verification_algorithms;
-        self.0.check(leaf, others, (Purpose::Client, now), known).map_err(refusal)?;
+        self.0.check(leaf, others, (Purpose::Client, now), known).map_err(to_certificate_error)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -113,7 +115,7 @@ impl ClientCertVerifier for Clients {
 }
 
 /// The error by which rustls chooses its alert.
-fn refusal(error: PkiError) -> CertificateError {
+fn to_certificate_error(error: PkiError) -> CertificateError {
     match error {
         PkiError::UnknownIssuer => CertificateError::UnknownIssuer,
         PkiError::BadDer => CertificateError::BadEncoding,

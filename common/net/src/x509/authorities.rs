@@ -15,14 +15,14 @@ use x509_parser::x509::X509Version;
 
 use super::extensions::Extensions;
 use super::issuer::Issuer;
-use super::purpose::{Purpose, Terms};
+use super::purpose::{Purpose, Validity};
 use super::{keys, names, policies};
 
 /// The limit on signature checks per verification, as in Go and webpki. The peer chooses the
 /// intermediates.
 const SIGNATURES_MAX: usize = 100;
 /// The most intermediates in a chain.
-const BETWEEN_MAX: usize = 6;
+const INTERMEDIATES_MAX: usize = 6;
 
 /// Why a certificate cannot be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +89,7 @@ impl Authorities {
     ) -> Result<(), PkiError> {
         let parsed = parse(certificate)?;
         let extensions = Extensions::of(&parsed)?;
-        Terms::of(&parsed)?.check(purpose, time)?;
+        Validity::of(&parsed)?.check(purpose, time)?;
         if self.trusted.iter().any(|trusted| **trusted == **certificate) {
             return Ok(());
         }
@@ -132,7 +132,7 @@ impl Search<'_> {
     /// Completes a chain that begins with the leaf and ends with `last`.
     fn extend(&self, last: &X509Certificate<'_>, chain: &[&Extensions]) -> Result<(), PkiError> {
         let roots = self.roots.iter().map(|it| (it, None));
-        let others = self.others.iter().filter(|_| chain.len() <= BETWEEN_MAX);
+        let others = self.others.iter().filter(|_| chain.len() <= INTERMEDIATES_MAX);
         let mut why = PkiError::UnknownIssuer;
         for (issuer, intermediate) in roots.chain(others.map(|it| (&it.0, Some(&it.1)))) {
             let is_used = chain.iter().any(|it| std::ptr::eq(*it, &raw const issuer.extensions));

@@ -8,14 +8,14 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::x509::X509Version;
 
 use super::extensions::Extensions;
-use super::purpose::{Purpose, Terms};
+use super::purpose::{Purpose, Validity};
 
 /// A CA certificate.
 #[derive(Debug)]
 pub(super) struct Issuer {
     pub(super) subject: Vec<u8>,
     key: SubjectPublicKeyInfoDer<'static>,
-    terms: Terms,
+    terms: Validity,
     /// The path length constraint.
     below_max: Option<u32>,
     pub(super) extensions: Extensions,
@@ -44,7 +44,7 @@ impl Issuer {
         Ok(Some(Self {
             subject: certificate.subject().as_raw().to_vec(),
             key: SubjectPublicKeyInfoDer::from(certificate.public_key().raw.to_vec()),
-            terms: Terms::of(certificate)?,
+            terms: Validity::of(certificate)?,
             below_max: basic.and_then(|basic| basic.value.path_len_constraint),
             extensions: Extensions::of(certificate)?,
         }))

@@ -62,16 +62,16 @@ impl ExtendedKeyUsageValidator for Purpose {
 
 /// A certificate's validity period and extended key usages.
 #[derive(Debug)]
-pub(super) struct Terms {
+pub(super) struct Validity {
     not_before: u64,
     not_after: u64,
     /// Whether server and client authentication are allowed; `None` if unrestricted.
     usages: Option<(bool, bool)>,
 }
 
-// === impl Terms ===
+// === impl Validity ===
 
-impl Terms {
+impl Validity {
     pub(super) fn of(certificate: &X509Certificate<'_>) -> Result<Self, PkiError> {
         let validity = certificate.validity();
         // Times before 1970 are in the past either way.

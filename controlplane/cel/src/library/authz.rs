@@ -1,6 +1,6 @@
 //! The `authorizer` library. It builds authorization checks, which the caller decides.
 
-use super::operators::made;
+use super::operators::owned_string;
 use crate::cost::Cost::{Fixed, One, Selector};
 use crate::functions::{Context, Definition};
 use crate::meter::Fault;
@@ -13,11 +13,11 @@ pub(super) const TABLE: &[Definition] = &[
     ("group", group, &[("authorizer.(string) group", One)]),
     ("serviceAccount", service_account, &[("authorizer.(string, string) authorizer", One)]),
     ("resource", resource, &[("group.(string) resource", One)]),
-    ("subresource", detail, &[("resource.(string) resource", One)]),
-    ("namespace", detail, &[("resource.(string) resource", One)]),
-    ("name", detail, &[("resource.(string) resource", One)]),
-    ("fieldSelector", detail, &[("resource.(string) resource", Selector)]),
-    ("labelSelector", detail, &[("resource.(string) resource", Selector)]),
+    ("subresource", set_attribute, &[("resource.(string) resource", One)]),
+    ("namespace", set_attribute, &[("resource.(string) resource", One)]),
+    ("name", set_attribute, &[("resource.(string) resource", One)]),
+    ("fieldSelector", set_attribute, &[("resource.(string) resource", Selector)]),
+    ("labelSelector", set_attribute, &[("resource.(string) resource", Selector)]),
     (
         "check",
         check,
@@ -26,10 +26,10 @@ pub(super) const TABLE: &[Definition] = &[
             ("resource.(string) decision", Fixed(350_000)),
         ],
     ),
-    ("allowed", about, &[("decision.() bool", One)]),
-    ("reason", about, &[("decision.() string", One)]),
-    ("errored", about, &[("decision.() bool", One)]),
-    ("error", about, &[("decision.() string", One)]),
+    ("allowed", decision_field, &[("decision.() bool", One)]),
+    ("reason", decision_field, &[("decision.() string", One)]),
+    ("errored", decision_field, &[("decision.() bool", One)]),
+    ("error", decision_field, &[("decision.() string", One)]),
 ];
 
 fn path<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
@@ -70,7 +70,7 @@ fn resource<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(access.with(Stage::Resource, |question| question.resource = name.to_string()))
 }
 
-fn detail<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn set_attribute<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Access(access), Value::Text(text)] = args else { return Err(Fault::no_overload()) };
     Ok(access.with(Stage::Resource, |question| match context.function {
         "subresource" => question.subresource = text.to_string(),
@@ -88,13 +88,13 @@ fn check<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(access.with(Stage::Decision(decision), |_| {}))
 }
 
-fn about<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn decision_field<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Access(access)] = args else { return Err(Fault::no_overload()) };
     let Stage::Decision(decision) = &access.stage else { return Err(Fault::no_overload()) };
     Ok(match context.function {
         "allowed" => Value::Bool(decision.is_allowed),
         "errored" => Value::Bool(!decision.error.is_empty()),
-        "reason" => made(&decision.reason),
-        _ => made(&decision.error),
+        "reason" => owned_string(&decision.reason),
+        _ => owned_string(&decision.error),
     })
 }

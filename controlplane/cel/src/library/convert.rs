@@ -8,7 +8,7 @@ use crate::value::{Outcome, Text, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("type", type_of, &[("(A) type(A)", One)]),
-    ("dyn", same, &[("(A) dyn", One)]),
+    ("dyn", identity, &[("(A) dyn", One)]),
     ("bool", to_bool, &[("(bool) bool", One), ("(string) bool", One)]),
     ("bytes", to_bytes, &[("(bytes) bytes", One), ("(string) bytes", ToBytes)]),
     (
@@ -111,13 +111,13 @@ fn type_of<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(Value::Type(Text::Held(value.type_name())))
 }
 
-fn same<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn identity<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     args.first().cloned().ok_or_else(Fault::no_overload)
 }
 
 fn to_bool<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Bool(_)] => same(context, args),
+        [Value::Bool(_)] => identity(context, args),
         [value @ Value::Text(text)] => match &**text {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
@@ -129,7 +129,7 @@ fn to_bool<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn to_bytes<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Bytes(_)] => same(context, args),
+        [Value::Bytes(_)] => identity(context, args),
         [Value::Text(text)] => {
             context.meter.work(text.len())?;
             Ok(Value::Bytes(text.as_bytes().into()))
@@ -140,7 +140,7 @@ fn to_bytes<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn to_double<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Double(_)] => same(context, args),
+        [Value::Double(_)] => identity(context, args),
         [Value::Int(value)] => Ok(Value::Double(*value as f64)),
         [Value::Uint(value)] => Ok(Value::Double(*value as f64)),
         [value @ Value::Text(text)] => match text.parse::<f64>() {
@@ -153,7 +153,7 @@ fn to_double<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn to_duration<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Duration(_)] => same(context, args),
+        [Value::Duration(_)] => identity(context, args),
         [value @ Value::Text(text)] => match duration(text) {
             Some(nanos) => Ok(Value::Duration(nanos)),
             None => failed(value, "google.protobuf.Duration"),
@@ -168,7 +168,7 @@ fn to_int<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         None => Err(Fault::new("integer overflow")),
     };
     match args {
-        [Value::Int(_)] => same(context, args),
+        [Value::Int(_)] => identity(context, args),
         [Value::Uint(value)] => fits(i64::try_from(*value).ok()),
         [Value::Double(value)] => {
             let is_in = *value > i64::MIN as f64 && *value < i64::MAX as f64;
@@ -190,7 +190,7 @@ fn to_uint<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         None => Err(Fault::new("unsigned integer overflow")),
     };
     match args {
-        [Value::Uint(_)] => same(context, args),
+        [Value::Uint(_)] => identity(context, args),
         [Value::Int(value)] => fits(u64::try_from(*value).ok()),
         [Value::Double(value)] => {
             let is_in = *value >= 0.0 && *value < u64::MAX as f64;
@@ -256,7 +256,7 @@ fn number(value: f64) -> String {
 
 fn to_timestamp<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Timestamp(_)] => same(context, args),
+        [Value::Timestamp(_)] => identity(context, args),
         [Value::Int(second)] => Moment::from_seconds(*second).map(Value::Timestamp),
         [value @ Value::Text(text)] => match Moment::parse(text) {
             Some(at) => Ok(Value::Timestamp(at)),

@@ -1,6 +1,6 @@
 //! Kubernetes' named formats, such as `format.dns1123Label()`.
 
-use super::operators::made;
+use super::operators::owned_string;
 use crate::cost::Cost::{One, Validate};
 use crate::functions::{Context, Definition};
 use crate::meter::Fault;
@@ -9,7 +9,7 @@ use crate::value::{Format, Outcome, Value};
 use kijabi_model::name;
 use kijabi_model::structural::format::matches;
 
-fn wrong(is_fine: bool, text: &str) -> Vec<String> {
+fn error_unless(is_fine: bool, text: &str) -> Vec<String> {
     if is_fine { Vec::new() } else { vec![text.into()] }
 }
 
@@ -37,11 +37,13 @@ static FORMATS: [Format; 13] = [
     format("labelValue", "LabelValue", 40, name::label_value),
     format("uri", "URI", 1103, |text| Url::parse(text).err().into_iter().collect()),
     format("uuid", "uuid", 78, |text| {
-        wrong(matches("uuid", text), "does not match the UUID format")
+        error_unless(matches("uuid", text), "does not match the UUID format")
     }),
-    format("byte", "byte", 84, |text| wrong(matches("byte", text), "invalid base64")),
-    format("date", "date", 75, |text| wrong(matches("date", text), "invalid date")),
-    format("datetime", "datetime", 75, |text| wrong(matches("datetime", text), "invalid datetime")),
+    format("byte", "byte", 84, |text| error_unless(matches("byte", text), "invalid base64")),
+    format("date", "date", 75, |text| error_unless(matches("date", text), "invalid date")),
+    format("datetime", "datetime", 75, |text| {
+        error_unless(matches("datetime", text), "invalid datetime")
+    }),
 ];
 
 pub(super) const TABLE: &[Definition] = &[
@@ -85,6 +87,6 @@ fn validate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     if errors.is_empty() {
         return Ok(Value::Optional(None));
     }
-    let errors = errors.iter().map(|one| made(one)).collect::<Vec<_>>();
+    let errors = errors.iter().map(|one| owned_string(one)).collect::<Vec<_>>();
     Ok(Value::optional(Some(errors.into())))
 }

@@ -10,8 +10,8 @@ use crate::value::{Outcome, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("isSorted", is_sorted, &EACH_TO_BOOL),
-    ("min", extreme, &EACH_TO_ITEM),
-    ("max", extreme, &EACH_TO_ITEM),
+    ("min", min_or_max, &EACH_TO_ITEM),
+    ("max", min_or_max, &EACH_TO_ITEM),
     (
         "sum",
         sum,
@@ -102,7 +102,7 @@ fn is_sorted<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(Value::Bool(true))
 }
 
-fn extreme<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn min_or_max<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let mut best: Option<Value<'a>> = None;
     for item in items(context.meter, args.first())? {
         let is_better = match &best {

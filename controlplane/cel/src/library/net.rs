@@ -12,11 +12,11 @@ pub(super) const TABLE: &[Definition] = &[
     ("isIP", is_ip, &[("(string) bool", Scan)]),
     ("ip.isCanonical", is_canonical, &[("(string) bool", ScanTwice)]),
     ("family", family, &[("ip.() int", One)]),
-    ("isUnspecified", about, &[("ip.() bool", One)]),
-    ("isLoopback", about, &[("ip.() bool", One)]),
-    ("isLinkLocalMulticast", about, &[("ip.() bool", One)]),
-    ("isLinkLocalUnicast", about, &[("ip.() bool", One)]),
-    ("isGlobalUnicast", about, &[("ip.() bool", One)]),
+    ("isUnspecified", classify, &[("ip.() bool", One)]),
+    ("isLoopback", classify, &[("ip.() bool", One)]),
+    ("isLinkLocalMulticast", classify, &[("ip.() bool", One)]),
+    ("isLinkLocalUnicast", classify, &[("ip.() bool", One)]),
+    ("isGlobalUnicast", classify, &[("ip.() bool", One)]),
     ("cidr", cidr, &[("(string) cidr", Scan)]),
     ("isCIDR", is_cidr, &[("(string) bool", Scan)]),
     (
@@ -109,7 +109,7 @@ fn family<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(Value::Int(if address.is_ipv4() { 4 } else { 6 }))
 }
 
-fn about<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn classify<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Ip(address)] = args else { return Err(Fault::no_overload()) };
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),

@@ -68,9 +68,9 @@ pub(super) const TABLE: &[Definition] = &[
             ("(uint, uint) uint", One),
         ],
     ),
-    ("_*_", calculate, NUMBERS),
-    ("_/_", calculate, NUMBERS),
-    ("_%_", calculate, &[("(int, int) int", One), ("(uint, uint) uint", One)]),
+    ("_*_", arithmetic, NUMBERS),
+    ("_/_", arithmetic, NUMBERS),
+    ("_%_", arithmetic, &[("(int, int) int", One), ("(uint, uint) uint", One)]),
     ("-_", negate, &[("(double) double", One), ("(int) int", One)]),
     ("_<_", order, ORDERED),
     ("_<=_", order, ORDERED),
@@ -147,7 +147,7 @@ fn order<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }))
 }
 
-fn fits<'a>(result: Option<Value<'a>>, what: &'static str) -> Outcome<'a> {
+fn or_overflow<'a>(result: Option<Value<'a>>, what: &'static str) -> Outcome<'a> {
     result.ok_or_else(|| Fault::new(what))
 }
 
@@ -158,13 +158,15 @@ const UINT: &str = "unsigned integer overflow";
 fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [one, other] = args else { return Err(Fault::no_overload()) };
     match (one, other) {
-        (Value::Int(one), Value::Int(other)) => fits(one.checked_add(*other).map(Value::Int), INT),
+        (Value::Int(one), Value::Int(other)) => {
+            or_overflow(one.checked_add(*other).map(Value::Int), INT)
+        }
         (Value::Uint(one), Value::Uint(other)) => {
-            fits(one.checked_add(*other).map(Value::Uint), UINT)
+            or_overflow(one.checked_add(*other).map(Value::Uint), UINT)
         }
         (Value::Double(one), Value::Double(other)) => Ok(Value::Double(one + other)),
         (Value::Duration(one), Value::Duration(other)) => {
-            fits(one.checked_add(*other).map(Value::Duration), INT)
+            or_overflow(one.checked_add(*other).map(Value::Duration), INT)
         }
         (Value::Timestamp(at), Value::Duration(nanos))
         | (Value::Duration(nanos), Value::Timestamp(at)) => {
@@ -194,13 +196,15 @@ pub(crate) fn append<'a>(list: List<'a>, other: &Value<'a>, meter: &mut Meter) -
 fn subtract<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [one, other] = args else { return Err(Fault::no_overload()) };
     match (one, other) {
-        (Value::Int(one), Value::Int(other)) => fits(one.checked_sub(*other).map(Value::Int), INT),
+        (Value::Int(one), Value::Int(other)) => {
+            or_overflow(one.checked_sub(*other).map(Value::Int), INT)
+        }
         (Value::Uint(one), Value::Uint(other)) => {
-            fits(one.checked_sub(*other).map(Value::Uint), UINT)
+            or_overflow(one.checked_sub(*other).map(Value::Uint), UINT)
         }
         (Value::Double(one), Value::Double(other)) => Ok(Value::Double(one - other)),
         (Value::Duration(one), Value::Duration(other)) => {
-            fits(one.checked_sub(*other).map(Value::Duration), INT)
+            or_overflow(one.checked_sub(*other).map(Value::Duration), INT)
         }
         (Value::Timestamp(at), Value::Duration(nanos)) => {
             at.plus(-i128::from(*nanos)).map(Value::Timestamp)
@@ -210,7 +214,7 @@ fn subtract<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn arithmetic<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [one, other] = args else { return Err(Fault::no_overload()) };
     let by_zero = match context.function {
         "_/_" => "division by zero",
@@ -232,7 +236,7 @@ fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
                 "_/_" => one.checked_div(*other),
                 _ => one.checked_rem(*other),
             };
-            fits(result.map(Value::Int), INT)
+            or_overflow(result.map(Value::Int), INT)
         }
         (Value::Uint(one), Value::Uint(other)) => {
             let result = match context.function {
@@ -240,7 +244,7 @@ fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
                 "_/_" => one.checked_div(*other),
                 _ => one.checked_rem(*other),
             };
-            fits(result.map(Value::Uint), UINT)
+            or_overflow(result.map(Value::Uint), UINT)
         }
         _ => Err(Fault::no_overload()),
     }
@@ -248,9 +252,9 @@ fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn negate<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Int(value)] => fits(value.checked_neg().map(Value::Int), INT),
+        [Value::Int(value)] => or_overflow(value.checked_neg().map(Value::Int), INT),
         [Value::Double(value)] => Ok(Value::Double(-value)),
-        [Value::Duration(value)] => fits(value.checked_neg().map(Value::Duration), INT),
+        [Value::Duration(value)] => or_overflow(value.checked_neg().map(Value::Duration), INT),
         _ => Err(Fault::no_overload()),
     }
 }
@@ -290,7 +294,7 @@ fn insert<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 }
 
 /// An owned string value.
-pub(super) fn made<'a>(text: &str) -> Value<'a> {
+pub(super) fn owned_string<'a>(text: &str) -> Value<'a> {
     Value::Text(Text::Made(Arc::from(text)))
 }
 

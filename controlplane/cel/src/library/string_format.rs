@@ -14,7 +14,7 @@ pub(super) const TABLE: &[Definition] =
     &[("format", format, &[("string.(list(dyn)) string", Format)])];
 
 /// The default precision.
-const DIGITS: usize = 6;
+const DEFAULT_PRECISION: usize = 6;
 
 /// A piece of a format string.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -26,9 +26,9 @@ pub(crate) enum Clause<'t> {
 
 impl Clause<'_> {
     /// The error for an argument type that the verb is known not to accept.
-    pub(crate) fn objection(letter: char, kind: &str) -> Option<String> {
+    pub(crate) fn type_error(ch: char, kind: &str) -> Option<String> {
         let is_fine = |all: &[&str]| all.contains(&kind) || kind == "dyn";
-        let text = match letter {
+        let text = match ch {
             'd' if !is_fine(&["int", "uint"]) => "decimal clause can only be used on integers",
             'f' if !is_fine(&["double", "string"]) => {
                 "fixed-point clause can only be used on doubles"
@@ -62,7 +62,7 @@ pub(crate) fn clauses(format: &str) -> impl Iterator<Item = Result<Clause<'_>, S
         let after = rest.strip_prefix('%')?;
         let wrong = |text: String| Some(Err(format!("could not parse formatting clause: {text}")));
         let (digits, after) = match after.strip_prefix('.') {
-            None => (DIGITS, after),
+            None => (DEFAULT_PRECISION, after),
             Some(after) => {
                 let end = after.bytes().take_while(u8::is_ascii_digit).count();
                 let (digits, after) = after.split_at(end);
@@ -76,17 +76,17 @@ pub(crate) fn clauses(format: &str) -> impl Iterator<Item = Result<Clause<'_>, S
                 }
             }
         };
-        let letter = after.chars().next();
-        rest = letter.map_or("", |letter| &after[letter.len_utf8()..]);
-        match letter {
+        let ch = after.chars().next();
+        rest = ch.map_or("", |ch| &after[ch.len_utf8()..]);
+        match ch {
             None => Some(Err("unexpected end of string".into())),
             Some('%') => Some(Ok(Clause::Plain("%"))),
-            Some(letter @ ('s' | 'd' | 'f' | 'e' | 'b' | 'x' | 'X' | 'o')) => {
-                Some(Ok(Clause::Value(letter, digits)))
+            Some(ch @ ('s' | 'd' | 'f' | 'e' | 'b' | 'x' | 'X' | 'o')) => {
+                Some(Ok(Clause::Value(ch, digits)))
             }
-            Some(letter) => {
+            Some(ch) => {
                 rest = "";
-                wrong(format!("unrecognized formatting clause \"{letter}\""))
+                wrong(format!("unrecognized formatting clause \"{ch}\""))
             }
         }
     })
@@ -100,11 +100,11 @@ fn format<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         let before = out.len();
         match clause.map_err(Fault::new)? {
             Clause::Plain(text) => out.push_str(text),
-            Clause::Value(letter, digits) => {
+            Clause::Value(ch, digits) => {
                 let value =
                     list.get(at).ok_or_else(|| Fault::new(format!("index {at} out of range")))?;
                 context.meter.work(digits)?;
-                one(&mut out, letter, digits, &value?, context.meter)?;
+                format_argument(&mut out, ch, digits, &value?, context.meter)?;
                 at += 1;
             }
         }
@@ -117,17 +117,17 @@ fn kind<'t>(value: &'t Value<'_>) -> &'t str {
     value.type_name()
 }
 
-fn one(
+fn format_argument(
     out: &mut String,
-    letter: char,
+    ch: char,
     digits: usize,
     value: &Value<'_>,
     meter: &mut Meter,
 ) -> Result<(), Fault> {
-    if let Some(text) = Clause::objection(letter, kind(value)) {
+    if let Some(text) = Clause::type_error(ch, kind(value)) {
         return Err(Fault::new(text));
     }
-    let text = match (letter, value) {
+    let text = match (ch, value) {
         ('f' | 'e', value) => {
             let number = match value {
                 Value::Double(number) => *number,
@@ -136,7 +136,7 @@ fn one(
                     "Infinity" => f64::INFINITY,
                     "-Infinity" => f64::NEG_INFINITY,
                     _ => {
-                        let what = if letter == 'f' { "fixed-point" } else { "scientific" };
+                        let what = if ch == 'f' { "fixed-point" } else { "scientific" };
                         let text =
                             format!("{what} clause can only be used on doubles, was given string");
                         return Err(Fault::new(format!("error during formatting: {text}")));
@@ -144,13 +144,13 @@ fn one(
                 },
                 _ => return Err(Fault::no_overload()),
             };
-            if letter == 'f' { fixed(number, digits) } else { scientific(number, digits) }
+            if ch == 'f' { fixed(number, digits) } else { scientific(number, digits) }
         }
         ('b', Value::Bool(value)) => u8::from(*value).to_string(),
         ('b', value) => radix(value, |one| format!("{one:b}")),
         ('o', value) => radix(value, |one| format!("{one:o}")),
-        ('x' | 'X', Value::Text(text)) => hex(text.as_bytes(), letter),
-        ('x' | 'X', Value::Bytes(bytes)) => hex(bytes, letter),
+        ('x' | 'X', Value::Text(text)) => hex(text.as_bytes(), ch),
+        ('x' | 'X', Value::Bytes(bytes)) => hex(bytes, ch),
         ('x', value) => radix(value, |one| format!("{one:x}")),
         ('X', value) => radix(value, |one| format!("{one:X}")),
         (_, value) => return plain(out, value, meter),
@@ -168,15 +168,15 @@ fn radix(value: &Value<'_>, write: fn(u64) -> String) -> String {
     }
 }
 
-fn hex(bytes: &[u8], letter: char) -> String {
+fn hex(bytes: &[u8], ch: char) -> String {
     let mut out = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
-        let _ = if letter == 'x' { write!(out, "{byte:02x}") } else { write!(out, "{byte:02X}") };
+        let _ = if ch == 'x' { write!(out, "{byte:02x}") } else { write!(out, "{byte:02X}") };
     }
     out
 }
 
-fn odd(number: f64) -> Option<String> {
+fn non_finite(number: f64) -> Option<String> {
     if number.is_nan() {
         return Some("NaN".into());
     }
@@ -185,7 +185,7 @@ fn odd(number: f64) -> Option<String> {
 
 /// Fixed-point notation with commas as thousands separators.
 fn fixed(number: f64, digits: usize) -> String {
-    if let Some(odd) = odd(number) {
+    if let Some(odd) = non_finite(number) {
         return odd;
     }
     let plain = format!("{:.digits$}", number.abs());
@@ -202,7 +202,7 @@ fn fixed(number: f64, digits: usize) -> String {
 
 /// Scientific notation with a superscript exponent.
 fn scientific(number: f64, digits: usize) -> String {
-    if let Some(odd) = odd(number) {
+    if let Some(odd) = non_finite(number) {
         // cel-go passes the precision on as a width.
         return format!("{odd:>digits$}");
     }
@@ -253,7 +253,7 @@ fn inner(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), F
             out.push_str(&go_quoted(&String::from_utf8_lossy(bytes)));
         }
         Value::Double(number) => {
-            let _ = write!(out, "{number:.DIGITS$}");
+            let _ = write!(out, "{number:.DEFAULT_PRECISION$}");
         }
         Value::Timestamp(at) => {
             let _ = write!(out, "timestamp(\"{at}\")");

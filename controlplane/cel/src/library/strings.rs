@@ -2,7 +2,7 @@
 
 use regex::Regex;
 
-use super::operators::made;
+use super::operators::owned_string;
 use crate::cost::Cost::{
     Contains, Find, Join, Match, MatchPlain, One, Quote, Replace, Rewrite, Split, Start, Traverse,
 };
@@ -112,7 +112,7 @@ fn find_all<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     context.meter.work(text.len() * size_of::<Value<'_>>())?;
     let most = usize::try_from(most).unwrap_or(usize::MAX);
     let found = with_pattern(context, pattern, |regex| {
-        regex.find_iter(text).take(most).map(|one| made(one.as_str())).collect::<Vec<_>>()
+        regex.find_iter(text).take(most).map(|one| owned_string(one.as_str())).collect::<Vec<_>>()
     });
     found.map(Value::from)
 }
@@ -121,8 +121,8 @@ fn char_at<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Text(text), Value::Int(at)] = args else { return Err(Fault::no_overload()) };
     let place = usize::try_from(*at).map_err(|_| out_of_range(*at))?;
     match text.chars().nth(place) {
-        Some(letter) => Ok(letter.to_string().into()),
-        None if text.chars().count() == place => Ok(made("")),
+        Some(ch) => Ok(ch.to_string().into()),
+        None if text.chars().count() == place => Ok(owned_string("")),
         None => Err(out_of_range(*at)),
     }
 }
@@ -159,7 +159,7 @@ fn index_of<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     if from >= length && !(is_last && args.len() == 2) {
         return Ok(Value::Int(-1));
     }
-    let byte_of = |letter: usize| text.char_indices().nth(letter).map_or(text.len(), |(at, _)| at);
+    let byte_of = |ch: usize| text.char_indices().nth(ch).map_or(text.len(), |(at, _)| at);
     let found = if is_last {
         // A match may begin at the offset and extend beyond it.
         let end = (byte_of(from) + part.len()).min(text.len());
@@ -169,8 +169,8 @@ fn index_of<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         let start = byte_of(from);
         text[start..].find(&**part).map(|at| at + start)
     };
-    let letter = found.map_or(-1, |at| text[..at].chars().count() as i64);
-    Ok(Value::Int(letter))
+    let ch = found.map_or(-1, |at| text[..at].chars().count() as i64);
+    Ok(Value::Int(ch))
 }
 
 fn change<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
@@ -179,7 +179,7 @@ fn change<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(match context.function {
         "lowerAscii" => text.to_ascii_lowercase().into(),
         "upperAscii" => text.to_ascii_uppercase().into(),
-        _ => made(text.trim()),
+        _ => owned_string(text.trim()),
     })
 }
 
@@ -214,14 +214,14 @@ fn split<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         return Ok(Vec::new().into());
     }
     if !separator.is_empty() {
-        return Ok(text.splitn(most, &**separator).map(made).collect::<Vec<_>>().into());
+        return Ok(text.splitn(most, &**separator).map(owned_string).collect::<Vec<_>>().into());
     }
     // An empty separator splits into characters; the last part takes the remainder.
     let mut parts = Vec::new();
     let mut rest = &**text;
-    while let Some(letter) = rest.chars().next() {
-        let end = if parts.len() + 1 == most { rest.len() } else { letter.len_utf8() };
-        parts.push(made(&rest[..end]));
+    while let Some(ch) = rest.chars().next() {
+        let end = if parts.len() + 1 == most { rest.len() } else { ch.len_utf8() };
+        parts.push(owned_string(&rest[..end]));
         rest = &rest[end..];
     }
     Ok(parts.into())
@@ -245,8 +245,8 @@ fn substring<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
             return Err(out_of_range(at));
         }
     }
-    let letters = text.chars().skip(start as usize).take((end - start) as usize);
-    Ok(letters.collect::<String>().into())
+    let chars = text.chars().skip(start as usize).take((end - start) as usize);
+    Ok(chars.collect::<String>().into())
 }
 
 fn join<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
@@ -273,8 +273,8 @@ fn quote<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Text(text)] = args else { return Err(Fault::no_overload()) };
     context.meter.work(text.len() * 2)?;
     let mut out = String::from('"');
-    for letter in text.chars() {
-        match letter {
+    for ch in text.chars() {
+        match ch {
             '\u{7}' => out.push_str("\\a"),
             '\u{8}' => out.push_str("\\b"),
             '\u{c}' => out.push_str("\\f"),
@@ -282,7 +282,7 @@ fn quote<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
             '\u{b}' => out.push_str("\\v"),
-            '\\' | '"' => out.extend(['\\', letter]),
+            '\\' | '"' => out.extend(['\\', ch]),
             other => out.push(other),
         }
     }

@@ -12,7 +12,7 @@ use super::json;
 use super::{Outcome, Text, Value};
 use crate::escape::escape;
 use crate::meter::{Fault, Meter};
-use crate::shape::{ANY, Form, Items, Shape};
+use crate::shape::{ANY, Form, ListType, Shape};
 
 /// A list.
 #[derive(Clone, Debug)]
@@ -94,11 +94,11 @@ impl<'a> List<'a> {
         self.iter().collect()
     }
 
-    fn kind(&self) -> &Items {
+    fn kind(&self) -> &ListType {
         match self {
             Self::Held(_, Shape { form: Form::List(_, kind), .. })
             | Self::Joined(_, Shape { form: Form::List(_, kind), .. }) => kind,
-            _ => &Items::Ordered,
+            _ => &ListType::Ordered,
         }
     }
 
@@ -116,7 +116,7 @@ impl<'a> List<'a> {
             return Ok(false);
         }
         match self.kind() {
-            Items::Ordered => {
+            ListType::Ordered => {
                 for (one, other) in self.iter().zip(other.iter()) {
                     if !one?.equals(&other?, meter)? {
                         return Ok(false);
@@ -124,17 +124,17 @@ impl<'a> List<'a> {
                 }
                 Ok(true)
             }
-            Items::Set => Ok(self.marks(&[], meter)? == other.marks(&[], meter)?),
-            Items::Keyed(keys) => {
+            ListType::Set => Ok(self.item_keys(&[], meter)? == other.item_keys(&[], meter)?),
+            ListType::Keyed(keys) => {
                 let mut known = BTreeMap::new();
                 for item in self.iter() {
                     let item = item?;
-                    known.insert(mark(&item, keys, meter)?, item);
+                    known.insert(item_key(&item, keys, meter)?, item);
                 }
                 let mut seen = BTreeSet::new();
                 for item in other.iter() {
                     let item = item?;
-                    let mark = mark(&item, keys, meter)?;
+                    let mark = item_key(&item, keys, meter)?;
                     let same = known.get(&mark).map(|one| one.equals(&item, meter)).transpose()?;
                     if same != Some(true) {
                         return Ok(false);
@@ -146,8 +146,8 @@ impl<'a> List<'a> {
         }
     }
 
-    fn marks(&self, keys: &[String], meter: &mut Meter) -> Result<BTreeSet<String>, Fault> {
-        self.iter().map(|item| mark(&item?, keys, meter)).collect()
+    fn item_keys(&self, keys: &[String], meter: &mut Meter) -> Result<BTreeSet<String>, Fault> {
+        self.iter().map(|item| item_key(&item?, keys, meter)).collect()
     }
 
     /// Concatenates two lists. Set and map lists do not gain duplicates.
@@ -166,19 +166,19 @@ impl<'a> List<'a> {
         }
         let items = Arc::make_mut(&mut all);
         let keys = match &kind {
-            Items::Ordered => {
+            ListType::Ordered => {
                 items.extend(other.items(meter)?);
                 return Ok(Self::Made(all));
             }
-            Items::Set => &[][..],
-            Items::Keyed(keys) => keys,
+            ListType::Set => &[][..],
+            ListType::Keyed(keys) => keys,
         };
         let mut places = BTreeMap::new();
         for (at, item) in items.iter().enumerate() {
-            places.insert(mark(item, keys, meter)?, at);
+            places.insert(item_key(item, keys, meter)?, at);
         }
         for item in other.items(meter)? {
-            let mark = mark(&item, keys, meter)?;
+            let mark = item_key(&item, keys, meter)?;
             match places.get(&mark) {
                 Some(at) => items[*at] = item,
                 None => {
@@ -195,7 +195,7 @@ impl<'a> List<'a> {
 }
 
 /// The identity of an item: its key fields in a map list, its whole value in a set.
-fn mark(item: &Value<'_>, keys: &[String], meter: &mut Meter) -> Result<String, Fault> {
+fn item_key(item: &Value<'_>, keys: &[String], meter: &mut Meter) -> Result<String, Fault> {
     let mut text = String::new();
     if keys.is_empty() {
         json::write(item, &mut text, meter)?;

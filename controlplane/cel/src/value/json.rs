@@ -124,11 +124,11 @@ pub(crate) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
         Value::Timestamp(moment) => moment.to_string().into(),
         Value::Quantity(quantity) => quantity.to_string().into(),
         Value::List(List::Held(items, _)) => {
-            items.iter().try_for_each(|item| weigh(item, meter))?;
+            items.iter().try_for_each(|item| meter_copy(item, meter))?;
             Json::from(items.to_vec())
         }
         Value::Map(Map::Held(fields, _)) => {
-            fields.iter().try_for_each(|field| weigh_field(field, meter))?;
+            fields.iter().try_for_each(|field| meter_field_copy(field, meter))?;
             Json::Object((*fields).clone())
         }
         Value::List(List::Made(items) | List::Joined(items, _)) => {
@@ -154,19 +154,19 @@ pub(crate) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
 }
 
 /// Meters a deep copy of a JSON value.
-fn weigh(json: &Json, meter: &mut Meter) -> Result<(), Fault> {
+fn meter_copy(json: &Json, meter: &mut Meter) -> Result<(), Fault> {
     meter.work(size_of::<Json>())?;
     match json {
         Json::String(text) => meter.work(text.len()),
-        Json::Array(items) => items.iter().try_for_each(|item| weigh(item, meter)),
-        Json::Object(fields) => fields.iter().try_for_each(|field| weigh_field(field, meter)),
+        Json::Array(items) => items.iter().try_for_each(|item| meter_copy(item, meter)),
+        Json::Object(fields) => fields.iter().try_for_each(|field| meter_field_copy(field, meter)),
         _ => Ok(()),
     }
 }
 
-fn weigh_field((name, value): (&String, &Json), meter: &mut Meter) -> Result<(), Fault> {
+fn meter_field_copy((name, value): (&String, &Json), meter: &mut Meter) -> Result<(), Fault> {
     meter.work(name.len() + size_of::<String>())?;
-    weigh(value, meter)
+    meter_copy(value, meter)
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl Version {
         for part in &mut parts {
             let plain = part.trim_start_matches('0');
             if part.len() > 1 && plain.len() < part.len() {
-                let needs_zero = !plain.starts_with(|letter: char| letter.is_ascii_digit());
+                let needs_zero = !plain.starts_with(|ch: char| ch.is_ascii_digit());
                 *part = format!("{}{plain}", if needs_zero { "0" } else { "" });
             }
         }

@@ -86,9 +86,9 @@ fn check_host(host: &str) -> Result<(), String> {
     if !is_port || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("invalid port {port:?} after host"));
     }
-    let is_odd = |letter: char| letter == ' ' || "\"<>\\^`{|}".contains(letter);
-    match host.chars().find(|letter| is_odd(*letter)) {
-        Some(letter) => Err(format!("invalid character {:?} in host name", letter.to_string())),
+    let is_odd = |ch: char| ch == ' ' || "\"<>\\^`{|}".contains(ch);
+    match host.chars().find(|ch| is_odd(*ch)) {
+        Some(ch) => Err(format!("invalid character {:?} in host name", ch.to_string())),
         None => unescaped(host, false).map(|_| ()),
     }
 }

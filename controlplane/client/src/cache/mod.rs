@@ -217,7 +217,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         let old = self.insert(&new);
         // Set before the handlers run, because the workers that they wake read it.
         self.progress.lock().version = version_of(new.meta());
-        self.tell_update(old, new);
+        self.notify_update(old, new);
     }
 
     fn insert(&self, new: &Arc<K>) -> Option<Arc<K>> {
@@ -225,15 +225,15 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         self.objects.write().insert(Key::of(&**new), &object).map(typed)
     }
 
-    fn tell_update(&self, old: Option<Arc<K>>, new: Arc<K>) {
+    fn notify_update(&self, old: Option<Arc<K>>, new: Arc<K>) {
         match old {
             Some(old) if old.meta().resource_version == new.meta().resource_version => {}
             // The same name with a new UID: the watch missed the old object's deletion.
             Some(old) if old.meta().uid != new.meta().uid => {
-                self.tell(&ObjectChange { old: Some(old), new: None });
-                self.tell(&ObjectChange { old: None, new: Some(new) });
+                self.notify(&ObjectChange { old: Some(old), new: None });
+                self.notify(&ObjectChange { old: None, new: Some(new) });
             }
-            old => self.tell(&ObjectChange { old, new: Some(new) }),
+            old => self.notify(&ObjectChange { old, new: Some(new) }),
         }
     }
 
@@ -241,7 +241,7 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
     pub fn remove(&self, key: &Key) {
         let old = self.objects.write().remove(key).map(typed);
         if let Some(old) = old {
-            self.tell(&ObjectChange { old: Some(old), new: None });
+            self.notify(&ObjectChange { old: Some(old), new: None });
         }
     }
 
@@ -260,14 +260,14 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
         let mut version = 0;
         for object in objects {
             version = version.max(version_of(object.meta()));
-            self.tell_update(self.insert(&object), object);
+            self.notify_update(self.insert(&object), object);
         }
         // Set last, because a list is not ordered by resource version.
         *self.progress.lock() = Progress { version, listed: Some(requested) };
         self.synced.send_replace(true);
     }
 
-    fn tell(&self, change: &ObjectChange<K>) {
+    fn notify(&self, change: &ObjectChange<K>) {
         for subscriber in self.subscribers.read().iter() {
             // One object must not end the watch of all the others.
             if panics::catch("cache-subscriber", || subscriber(change)).is_err() {

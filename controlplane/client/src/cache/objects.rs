@@ -80,7 +80,7 @@ impl Objects {
         for index in &mut self.indexes {
             let before = old.as_ref().map(&index.values_of).unwrap_or_default();
             let after = (index.values_of)(object);
-            index.leave(&key, before.iter().filter(|value| !after.contains(value)));
+            index.unindex(&key, before.iter().filter(|value| !after.contains(value)));
             for value in after {
                 index.entries.entry(value).or_default().insert(key.clone(), object.clone());
             }
@@ -92,14 +92,14 @@ impl Objects {
         let old = self.all.remove(key)?;
         for index in &mut self.indexes {
             let values = (index.values_of)(&old);
-            index.leave(key, values.iter());
+            index.unindex(key, values.iter());
         }
         Some(old)
     }
 }
 
 impl Index {
-    fn leave<'a>(&mut self, key: &Key, values: impl Iterator<Item = &'a String>) {
+    fn unindex<'a>(&mut self, key: &Key, values: impl Iterator<Item = &'a String>) {
         for value in values {
             if let Some(keys) = self.entries.get_mut(value) {
                 keys.remove(key);

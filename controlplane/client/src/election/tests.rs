@@ -45,9 +45,9 @@ fn a_released_lease_is_taken_at_once_and_ones_own_is_renewed() {
 type Stored = Arc<Mutex<Option<(u64, Value)>>>;
 
 /// The state of the network as a function of the time since the test began.
-type Line = fn(Duration) -> Way;
+type Network = fn(Duration) -> Link;
 
-enum Way {
+enum Link {
     Open,
     Refused,
     /// Requests arrive after this delay.
@@ -57,21 +57,21 @@ enum Way {
 }
 
 /// A client of a server that has nothing but `stored`, over `line`.
-fn client(stored: &Stored, line: Line) -> Client {
+fn client(stored: &Stored, network: Network) -> Client {
     let (stored, start) = (stored.clone(), clock::now());
     let service = tower::service_fn(move |request: Request<Body>| {
         let stored = stored.clone();
         async move {
-            let way = line(clock::now() - start);
-            match way {
-                Way::Open | Way::Deaf => {}
-                Way::Refused => return Ok(answer(503, &json!({"code": 503, "message": "busy"}))),
-                Way::Slow(wait) => tokio::time::sleep(wait).await,
+            let link = network(clock::now() - start);
+            match link {
+                Link::Open | Link::Deaf => {}
+                Link::Refused => return Ok(answer(503, &json!({"code": 503, "message": "busy"}))),
+                Link::Slow(wait) => tokio::time::sleep(wait).await,
             }
             let method = request.method().clone();
             let body = request.into_body().collect_bytes().await?;
             let served = serve(&stored, &method, &body);
-            if matches!(way, Way::Deaf) {
+            if matches!(link, Link::Deaf) {
                 std::future::pending::<()>().await;
             }
             Ok::<_, kube::Error>(served)
@@ -173,21 +173,21 @@ async fn until_led(terms: &Terms, count: usize) {
 /// would outlive the Lease.
 #[tokio::test(start_paused = true)]
 async fn a_leader_has_stopped_before_another_takes_over_however_late_requests_arrive() {
-    let failing: Line = |since| match since.as_secs() {
-        0..20 => Way::Open,
-        20..27 => Way::Refused,
-        _ => Way::Slow(Duration::from_secs(60)),
+    let failing: Network = |since| match since.as_secs() {
+        0..20 => Link::Open,
+        20..27 => Link::Refused,
+        _ => Link::Slow(Duration::from_secs(60)),
     };
-    let slow: Line = |since| match since.as_secs() {
-        0..20 => Way::Open,
-        _ => Way::Slow(Duration::from_secs(9)),
+    let slow: Network = |since| match since.as_secs() {
+        0..20 => Link::Open,
+        _ => Link::Slow(Duration::from_secs(9)),
     };
-    for (line, stopping) in [(failing, 0), (slow, 0), (failing, 60)] {
+    for (network, stopping) in [(failing, 0), (slow, 0), (failing, 60)] {
         let (stored, terms, shutdown) = (Stored::default(), Terms::default(), Shutdown::new());
         let stopping = Duration::from_secs(stopping);
-        candidate("a", client(&stored, line), &terms, &shutdown, stopping);
+        candidate("a", client(&stored, network), &terms, &shutdown, stopping);
         until_led(&terms, 1).await;
-        candidate("b", client(&stored, |_| Way::Open), &terms, &shutdown, stopping);
+        candidate("b", client(&stored, |_| Link::Open), &terms, &shutdown, stopping);
         until_led(&terms, 2).await;
         let known = terms.lock().clone();
         let (first, second) = (known[0], known[1]);
@@ -200,7 +200,7 @@ async fn a_leader_has_stopped_before_another_takes_over_however_late_requests_ar
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_finds_another_in_its_lease_stops_at_once() {
     let (stored, terms, shutdown) = (Stored::default(), Terms::default(), Shutdown::new());
-    candidate("a", client(&stored, |_| Way::Open), &terms, &shutdown, Duration::ZERO);
+    candidate("a", client(&stored, |_| Link::Open), &terms, &shutdown, Duration::ZERO);
     until_led(&terms, 1).await;
     if let Some((version, lease)) = stored.lock().as_mut() {
         *version += 1;
@@ -217,12 +217,12 @@ async fn a_leader_that_finds_another_in_its_lease_stops_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_is_asked_to_stop_makes_room_though_the_api_is_away_for_a_moment() {
-    let away: Line = |since| if since.as_secs() == 20 { Way::Refused } else { Way::Open };
+    let away: Network = |since| if since.as_secs() == 20 { Link::Refused } else { Link::Open };
     let (stored, terms) = (Stored::default(), Terms::default());
     let (first, second) = (Shutdown::new(), Shutdown::new());
     candidate("a", client(&stored, away), &terms, &first, Duration::from_millis(100));
     until_led(&terms, 1).await;
-    candidate("b", client(&stored, |_| Way::Open), &terms, &second, Duration::ZERO);
+    candidate("b", client(&stored, |_| Link::Open), &terms, &second, Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(20)).await;
     let asked = clock::now();
     first.trigger();
@@ -237,18 +237,18 @@ async fn a_leader_that_is_asked_to_stop_makes_room_though_the_api_is_away_for_a_
 /// predecessor may still be in flight.
 #[tokio::test(start_paused = true)]
 async fn who_comes_back_by_the_same_name_goes_on_at_once_and_nobody_else_does() {
-    let slow: Line = |since| match since.as_secs() {
-        0..20 => Way::Open,
-        _ => Way::Slow(Duration::from_secs(3)),
+    let slow: Network = |since| match since.as_secs() {
+        0..20 => Link::Open,
+        _ => Link::Slow(Duration::from_secs(3)),
     };
     let (stored, terms, shutdown) = (Stored::default(), Terms::default(), Shutdown::new());
     let crashing = candidate("a", client(&stored, slow), &terms, &shutdown, Duration::ZERO);
     until_led(&terms, 1).await;
-    candidate("b", client(&stored, |_| Way::Open), &terms, &shutdown, Duration::ZERO);
+    candidate("b", client(&stored, |_| Link::Open), &terms, &shutdown, Duration::ZERO);
     tokio::time::sleep(Duration::from_secs(21)).await;
     crashing.abort();
     let crashed = clock::now();
-    candidate("a", client(&stored, |_| Way::Open), &terms, &shutdown, Duration::ZERO);
+    candidate("a", client(&stored, |_| Link::Open), &terms, &shutdown, Duration::ZERO);
     until_led(&terms, 2).await;
     assert!(clock::now() - crashed <= RETRY_PERIOD);
     tokio::time::sleep(2 * LEASE_DURATION).await;
@@ -259,13 +259,13 @@ async fn who_comes_back_by_the_same_name_goes_on_at_once_and_nobody_else_does() 
 
 /// The terms within five minutes, in seconds, when the first holder has this network and is slow to
 /// stop.
-async fn quick_terms(line: Line) -> Vec<(f64, Option<f64>)> {
+async fn quick_terms(network: Network) -> Vec<(f64, Option<f64>)> {
     let (stored, terms, shutdown) = (Stored::default(), Terms::default(), Shutdown::new());
-    let (start, open): (_, Line) = (clock::now(), |_| Way::Open);
-    for (name, line) in [("a", line), ("b", open)] {
+    let (start, open): (_, Network) = (clock::now(), |_| Link::Open);
+    for (name, network) in [("a", network), ("b", open)] {
         let pace =
             Pace::new(Duration::from_secs(4), Duration::from_millis(500), Arc::new(true.into()));
-        paced_candidate(pace, name, client(&stored, line), &terms, &shutdown, LEASE_DURATION);
+        paced_candidate(pace, name, client(&stored, network), &terms, &shutdown, LEASE_DURATION);
         until_led(&terms, 1).await;
     }
     tokio::time::sleep(Duration::from_secs(300)).await;
@@ -277,10 +277,10 @@ async fn quick_terms(line: Line) -> Vec<(f64, Option<f64>)> {
 #[tokio::test(start_paused = true)]
 async fn a_quick_lease_outlasts_slow_writes_and_is_short_again_afterwards() {
     let terms = quick_terms(|since| match since.as_secs() {
-        20..40 => Way::Slow(Duration::from_millis(1_400)),
-        40..60 => Way::Slow(Duration::from_millis(2_800)),
-        200.. => Way::Refused,
-        _ => Way::Open,
+        20..40 => Link::Slow(Duration::from_millis(1_400)),
+        40..60 => Link::Slow(Duration::from_millis(2_800)),
+        200.. => Link::Refused,
+        _ => Link::Open,
     })
     .await;
     let [(_, Some(ended)), (began, None)] = terms[..] else { panic!("{terms:?}") };
@@ -289,10 +289,10 @@ async fn a_quick_lease_outlasts_slow_writes_and_is_short_again_afterwards() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_answer_while_the_lease_is_shortened_makes_no_second_holder() {
-    let first: Line = |since| if since.as_millis() < 400 { Way::Open } else { Way::Deaf };
-    let second: Line = |since| if since.as_millis() < 900 { Way::Open } else { Way::Deaf };
-    for line in [first, second] {
-        let terms = quick_terms(line).await;
+    let first: Network = |since| if since.as_millis() < 400 { Link::Open } else { Link::Deaf };
+    let second: Network = |since| if since.as_millis() < 900 { Link::Open } else { Link::Deaf };
+    for network in [first, second] {
+        let terms = quick_terms(network).await;
         let [(_, Some(ended)), (began, None)] = terms[..] else { panic!("{terms:?}") };
         assert!(ended <= began, "{terms:?}");
     }

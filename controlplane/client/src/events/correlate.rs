@@ -43,18 +43,18 @@ struct Similar {
     messages: Vec<u64>,
 }
 
-struct Allowance {
+struct TokenBucket {
     left: f64,
     at: Instant,
 }
 
 /// A map that forgets its oldest entries beyond [`limits::EVENT_MEMORY_MAX`].
-struct Memory<V> {
+struct BoundedMap<V> {
     entries: BTreeMap<Digest, V>,
     order: VecDeque<Digest>,
 }
 
-impl<V> Memory<V> {
+impl<V> BoundedMap<V> {
     fn new() -> Self {
         Self { entries: BTreeMap::new(), order: VecDeque::new() }
     }
@@ -76,9 +76,9 @@ impl<V> Memory<V> {
 pub(super) struct Correlator {
     api: EventApi,
     keys: [RandomState; 2],
-    sent: Memory<Sent>,
-    similar: Memory<Similar>,
-    allowances: Memory<Allowance>,
+    sent: BoundedMap<Sent>,
+    similar: BoundedMap<Similar>,
+    allowances: BoundedMap<TokenBucket>,
     names: u64,
 }
 
@@ -89,9 +89,9 @@ impl Correlator {
         Self {
             api,
             keys: Default::default(),
-            sent: Memory::new(),
-            similar: Memory::new(),
-            allowances: Memory::new(),
+            sent: BoundedMap::new(),
+            similar: BoundedMap::new(),
+            allowances: BoundedMap::new(),
             // Another component may record an event about the same object in the same millisecond.
             names: rng::below(1_000_000),
         }
@@ -111,7 +111,7 @@ impl Correlator {
         let similar = self.digest((object, &note.reason));
         match self.api {
             EventApi::Core => {
-                let note = self.combine(similar, note, now);
+                let note = self.aggregate(similar, note, now);
                 if !self.allowed(object, now) {
                     return None;
                 }
@@ -136,7 +136,7 @@ impl Correlator {
     }
 
     /// Aggregates many events that differ only in their message or field path.
-    fn combine(&mut self, key: Digest, mut note: Entry, now: Instant) -> Entry {
+    fn aggregate(&mut self, key: Digest, mut note: Entry, now: Instant) -> Entry {
         let similar = self.similar.entry(key, || Similar { first: now, messages: Vec::new() });
         if now - similar.first > limits::EVENT_SIMILAR_WINDOW {
             *similar = Similar { first: now, messages: Vec::new() };
@@ -155,7 +155,7 @@ impl Correlator {
     /// A token bucket of [`limits::EVENT_BURST_MAX`] for each object, refilled slowly.
     fn allowed(&mut self, object: Digest, now: Instant) -> bool {
         let burst = f64::from(limits::EVENT_BURST_MAX);
-        let allowance = self.allowances.entry(object, || Allowance { left: burst, at: now });
+        let allowance = self.allowances.entry(object, || TokenBucket { left: burst, at: now });
         let refilled = (now - allowance.at).as_secs_f64() / limits::EVENT_REFILL.as_secs_f64();
         allowance.left = (allowance.left + refilled).min(burst);
         allowance.at = now;

@@ -248,7 +248,7 @@ async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Queued>) {
                 if let Some(before) = before {
                     let _ = before.await;
                 }
-                if let Err(error) = sender.carry_out(&action).await {
+                if let Err(error) = sender.write_event(&action).await {
                     tracing::debug!(component = sender.component, %error, "event was not stored");
                 }
             }
@@ -259,7 +259,7 @@ async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Queued>) {
 // === impl Sender ===
 
 impl Sender {
-    async fn carry_out(&self, action: &Action) -> Result<(), String> {
+    async fn write_event(&self, action: &Action) -> Result<(), String> {
         match &self.target {
             Target::Core { sink, host } => self.send_core(&**sink, host.as_deref(), action).await,
             Target::Series { client, instance } => self.send_series(client, instance, action).await,

@@ -52,7 +52,7 @@ fn server(answers: Vec<String>) -> (Api<Pod>, Queries) {
 }
 
 /// All events until the server has no more answers.
-async fn told(api: Api<Pod>) -> Vec<String> {
+async fn collect_events(api: Api<Pod>) -> Vec<String> {
     let events = events("test", api, watcher::Config::default());
     let name = |pod: Decoded<Pod>| pod.unwrap().metadata.name.unwrap();
     let shown = events.map(|event| format!("{:?}", map(event, name)));
@@ -95,7 +95,10 @@ async fn a_watch_goes_on_from_the_last_whole_event_or_bookmark() {
         event("ERROR", json!({"code": 500})),
     ]);
     let all = ["Init", r#"InitApply("p")"#, r#"InitApply("q")"#, "InitDone"];
-    assert_eq!(told(api).await, [&all[..], &[r#"Apply("p")"#, r#"Delete("q")"#]].concat());
+    assert_eq!(
+        collect_events(api).await,
+        [&all[..], &[r#"Apply("p")"#, r#"Delete("q")"#]].concat()
+    );
     let from = [9, 11, 11, 20, 21, 21].map(|version| format!("resourceVersion={version}"));
     assert_eq!(*queries.lock(), [&[String::new(), "continue=next".into()], &from[..]].concat());
 }
@@ -106,7 +109,7 @@ async fn a_list_that_is_cut_short_or_a_version_that_is_gone_begins_anew() {
     let gone = json!({"code": 410}).to_string();
     let (api, _) = server(vec![whole[..whole.len() - 1].into(), list(&[]), gone, whole]);
     let all = ["Init", "Init", "InitDone", "Init", r#"InitApply("p")"#, "InitDone"];
-    assert_eq!(told(api).await, all);
+    assert_eq!(collect_events(api).await, all);
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,7 +117,7 @@ async fn a_line_that_is_no_event_only_ends_its_watch() {
     let mut answers = vec![list(&[])];
     answers.extend(["{}\n", "{\"type\":\"ADDED\"}\n", "<html>\n"].map(String::from));
     answers.push(event("ADDED", pod("p", "11", GOOD)));
-    assert_eq!(told(server(answers).0).await, ["Init", "InitDone", r#"Apply("p")"#]);
+    assert_eq!(collect_events(server(answers).0).await, ["Init", "InitDone", r#"Apply("p")"#]);
 }
 
 #[tokio::test(start_paused = true)]

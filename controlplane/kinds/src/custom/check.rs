@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Number, Value};
 
+use super::field_path::{Errors, FieldPath, PathSegment};
 use super::format;
 use super::schema::{Additional, Bound, List, Schema, Type};
-use super::trail::{Errors, PathSegment, Trail};
 use crate::field::{FieldError, Reason, go_quoted};
 use crate::kinds::check::{too_long, too_many};
 
@@ -23,18 +23,18 @@ pub(crate) fn check(
     old: Option<&Value>,
     place: &str,
 ) -> Vec<FieldError> {
-    let mut checker = Checker { place, trail: Trail::default() };
+    let mut checker = Checker { place, cursor: FieldPath::default() };
     checker.value(schema, value, old).errors.into_vec()
 }
 
 /// Errors and a match count. When all alternatives fail, the closest match's errors are reported.
 #[derive(Debug, Default)]
-struct Found {
+struct Report {
     errors: Errors,
     score: usize,
 }
 
-impl Found {
+impl Report {
     fn merge(&mut self, other: Self) {
         self.score += other.score;
         self.errors.extend(other.errors.into_vec());
@@ -43,11 +43,11 @@ impl Found {
 
 struct Checker<'a> {
     place: &'a str,
-    trail: Trail,
+    cursor: FieldPath,
 }
 
 impl Checker<'_> {
-    fn value(&mut self, schema: &Schema, value: &Value, old: Option<&Value>) -> Found {
+    fn value(&mut self, schema: &Schema, value: &Value, old: Option<&Value>) -> Report {
         let mut found = self.plain(schema, value, old);
         if !found.errors.is_empty() && old == Some(value) {
             found.errors.clear();
@@ -55,8 +55,8 @@ impl Checker<'_> {
         found
     }
 
-    fn plain(&mut self, schema: &Schema, value: &Value, old: Option<&Value>) -> Found {
-        let mut found = Found { score: 3, ..Found::default() };
+    fn plain(&mut self, schema: &Schema, value: &Value, old: Option<&Value>) -> Report {
+        let mut found = Report { score: 3, ..Report::default() };
         if !schema.types.is_empty() {
             found.score += 1;
             match self.type_error(schema, value) {
@@ -65,7 +65,7 @@ impl Checker<'_> {
             }
         }
         if value.is_null() {
-            self.choice(schema, value, &mut found);
+            self.enumeration(schema, value, &mut found);
             return found;
         }
         self.combinations(schema, value, &mut found);
@@ -75,7 +75,7 @@ impl Checker<'_> {
             Value::Array(items) => self.items(schema, items, old, &mut found),
             _ => {}
         }
-        self.choice(schema, value, &mut found);
+        self.enumeration(schema, value, &mut found);
         if let Value::Object(fields) = value {
             self.fields(schema, fields, old, &mut found);
         }
@@ -84,7 +84,7 @@ impl Checker<'_> {
 
     /// The current field path.
     fn field(&self) -> String {
-        match (self.place, self.trail.path()) {
+        match (self.place, self.cursor.path()) {
             ("", "") => "<nil>".into(),
             (place, "") => place.into(),
             ("", path) => path.into(),
@@ -93,7 +93,7 @@ impl Checker<'_> {
     }
 
     fn invalid(&self, value: &Value, what: &str) -> FieldError {
-        let detail = format!("{} in body {what}", self.trail.path());
+        let detail = format!("{} in body {what}", self.cursor.path());
         FieldError::invalid(self.field(), value, &detail)
     }
 
@@ -106,7 +106,7 @@ impl Checker<'_> {
     fn type_error(&self, schema: &Schema, value: &Value) -> Option<FieldError> {
         let is_fine = match value {
             Value::Null => schema.nullable,
-            _ => schema.types.iter().any(|one| takes(*one, value)),
+            _ => schema.types.iter().any(|one| has_type(*one, value)),
         };
         let wanted = || schema.types.iter().map(|one| one.name()).collect::<Vec<_>>().join(",");
         (!is_fine).then(|| self.wrong_type(&wanted(), type_name(value)))
@@ -114,12 +114,12 @@ impl Checker<'_> {
 
     fn wrong_type(&self, wanted: &str, shown: &str) -> FieldError {
         let shown = go_quoted(shown);
-        let detail = format!("{} in body must be of type {wanted}: {shown}", self.trail.path());
+        let detail = format!("{} in body must be of type {wanted}: {shown}", self.cursor.path());
         let head = format!("Invalid value: {shown}");
         FieldError::with(Reason::TypeInvalid, self.field(), &head, &detail)
     }
 
-    fn choice(&self, schema: &Schema, value: &Value, found: &mut Found) {
+    fn enumeration(&self, schema: &Schema, value: &Value, found: &mut Report) {
         let choices = &schema.limits.choices;
         let is_one = |one: &Value| !value.is_null() && same(one, value);
         if choices.is_empty() || choices.iter().any(is_one) {
@@ -134,7 +134,7 @@ impl Checker<'_> {
         found.errors.add(FieldError::not_supported(self.field(), value, &shown));
     }
 
-    fn text(&self, schema: &Schema, text: &str, found: &mut Found) {
+    fn text(&self, schema: &Schema, text: &str, found: &mut Report) {
         let limits = &schema.limits;
         found.score += 1;
         let length = || text.chars().count();
@@ -153,12 +153,12 @@ impl Checker<'_> {
         }
     }
 
-    fn number(&self, schema: &Schema, number: &Number, found: &mut Found) {
+    fn number(&self, schema: &Schema, number: &Number, found: &mut Report) {
         let limits = &schema.limits;
         found.score += 2;
         let value = Value::Number(number.clone());
         if let Some(type_name) = out_of_range(schema, number) {
-            let path = self.trail.path();
+            let path = self.cursor.path();
             let text = format!(
                 "Checked value must be of type {type_name} with format {} in {path}",
                 limits.format
@@ -187,14 +187,14 @@ impl Checker<'_> {
         }
     }
 
-    fn items(&mut self, schema: &Schema, items: &[Value], old: Option<&Value>, found: &mut Found) {
+    fn items(&mut self, schema: &Schema, items: &[Value], old: Option<&Value>, found: &mut Report) {
         found.score += 2;
         if let Some(inner) = &schema.items {
-            let before = Before::of(schema, old);
+            let before = OldItems::of(schema, old);
             for (at, item) in items.iter().enumerate() {
-                let up = self.trail.down(PathSegment::Index(at));
+                let up = self.cursor.push(PathSegment::Index(at));
                 let result = self.value(inner, item, before.item(item));
-                self.trail.back_to(up);
+                self.cursor.truncate(up);
                 found.merge(result);
             }
         }
@@ -213,7 +213,7 @@ impl Checker<'_> {
         schema: &Schema,
         fields: &serde_json::Map<String, Value>,
         old: Option<&Value>,
-        found: &mut Found,
+        found: &mut Report,
     ) {
         found.score += 1;
         let span = schema.limits.properties;
@@ -229,7 +229,7 @@ impl Checker<'_> {
             Some(Additional::Any(false)) => {
                 for (name, _) in unnamed {
                     let text =
-                        format!("{}.{name} in body is a forbidden property", self.trail.path());
+                        format!("{}.{name} in body is a forbidden property", self.cursor.path());
                     let error = FieldError::invalid(self.field(), &name.as_str().into(), &text);
                     found.errors.add(error);
                 }
@@ -247,33 +247,33 @@ impl Checker<'_> {
             }
         }
         for name in schema.limits.required.iter().filter(|name| !fields.contains_key(*name)) {
-            let up = self.trail.down(PathSegment::Field(name));
+            let up = self.cursor.push(PathSegment::Field(name));
             found.errors.add(FieldError::required(self.field(), ""));
-            self.trail.back_to(up);
+            self.cursor.truncate(up);
         }
     }
 
-    fn below(&mut self, name: &str, schema: &Schema, value: &Value, old: Option<&Value>) -> Found {
-        let up = self.trail.down(PathSegment::Field(name));
+    fn below(&mut self, name: &str, schema: &Schema, value: &Value, old: Option<&Value>) -> Report {
+        let up = self.cursor.push(PathSegment::Field(name));
         let found = self.value(schema, value, old.and_then(|old| old.get(name)));
-        self.trail.back_to(up);
+        self.cursor.truncate(up);
         found
     }
 
     /// `anyOf`, `oneOf`, `allOf`, `not`.
-    fn combinations(&mut self, schema: &Schema, value: &Value, found: &mut Found) {
+    fn combinations(&mut self, schema: &Schema, value: &Value, found: &mut Report) {
         let limits = &schema.limits;
         let lists = [&limits.any_of, &limits.one_of, &limits.all_of];
         if lists.iter().all(|list| list.is_empty()) && limits.not.is_none() {
             return;
         }
-        let path = go_quoted(self.trail.path());
-        let mut tried = |all: &[Schema]| -> Vec<Found> {
+        let path = go_quoted(self.cursor.path());
+        let mut tried = |all: &[Schema]| -> Vec<Report> {
             // No ratcheting here: it would change which alternative matches.
             all.iter().map(|one| self.plain(one, value, None)).collect()
         };
         let (any, one, all) = (tried(&limits.any_of), tried(&limits.one_of), tried(&limits.all_of));
-        let is_valid = |result: &Found| result.errors.is_empty();
+        let is_valid = |result: &Report| result.errors.is_empty();
         if !any.is_empty() && !any.iter().any(is_valid) {
             let text = format!("{path} must validate at least one schema (anyOf)");
             found.errors.add(self.general(&text));
@@ -310,18 +310,18 @@ impl Checker<'_> {
 }
 
 /// The errors of the closest match; the first wins a tie.
-fn best(results: Vec<Found>) -> Vec<FieldError> {
+fn best(results: Vec<Report>) -> Vec<FieldError> {
     let best = results.into_iter().reduce(|a, b| if b.score > a.score { b } else { a });
     best.map(|found| found.errors.into_vec()).unwrap_or_default()
 }
 
 /// The old items of a map list, by key. Other lists ratchet only as a whole.
-struct Before<'a> {
+struct OldItems<'a> {
     keys: &'a [String],
     items: BTreeMap<String, &'a Value>,
 }
 
-impl<'a> Before<'a> {
+impl<'a> OldItems<'a> {
     fn of(schema: &'a Schema, old: Option<&'a Value>) -> Self {
         let (List::Map(keys), Some(old)) = (&schema.list, old.and_then(Value::as_array)) else {
             return Self { keys: &[], items: BTreeMap::new() };
@@ -342,7 +342,7 @@ fn key_of(item: &Value, keys: &[String]) -> String {
     parts.join(",")
 }
 
-fn takes(wanted: Type, value: &Value) -> bool {
+fn has_type(wanted: Type, value: &Value) -> bool {
     match (wanted, value) {
         (Type::Object, Value::Object(_))
         | (Type::Array, Value::Array(_))

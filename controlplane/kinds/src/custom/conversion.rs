@@ -69,7 +69,9 @@ impl Conversion {
             return Err(format!("returned {got} objects, expected {expected}"));
         }
         let pairs = originals.iter().zip(converted);
-        pairs.map(|(original, converted)| checked(original, converted, api_version)).collect()
+        pairs
+            .map(|(original, converted)| validate_converted(original, converted, api_version))
+            .collect()
     }
 
     fn check(&self, answer: &Value, uid: &str) -> Result<(), String> {
@@ -101,7 +103,11 @@ impl Conversion {
 }
 
 /// Checks that conversion preserved the object's identity.
-fn checked(original: &Value, mut converted: Value, api_version: &str) -> Result<Value, String> {
+fn validate_converted(
+    original: &Value,
+    mut converted: Value,
+    api_version: &str,
+) -> Result<Value, String> {
     let given = converted.text("apiVersion");
     if given != api_version {
         return Err(format!(
@@ -124,14 +130,14 @@ fn checked(original: &Value, mut converted: Value, api_version: &str) -> Result<
             ));
         }
     }
-    let metadata =
-        restored(before, after).map_err(|why| format!("returned invalid metadata: {why}"))?;
+    let metadata = restore_metadata(before, after)
+        .map_err(|why| format!("returned invalid metadata: {why}"))?;
     converted["metadata"] = metadata;
     Ok(converted)
 }
 
 /// The original metadata with the converted object's labels and annotations.
-fn restored(before: &Value, after: &Value) -> Result<Value, String> {
+fn restore_metadata(before: &Value, after: &Value) -> Result<Value, String> {
     if !after.is_object() {
         return Err("missing metadata in converted object".into());
     }

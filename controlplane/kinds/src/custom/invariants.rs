@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use super::field_path::{Errors, FieldPath, PathSegment};
 use super::schema::{List, Schema};
-use super::trail::{Errors, PathSegment, Trail};
 use crate::field::FieldError;
 use crate::{codec, name, objectmeta, schema};
 
 /// Reports duplicates in lists whose `x-kubernetes-list-type` is `set` or `map`.
-pub(super) fn repetitions(schema: &Schema, object: &Value) -> Vec<FieldError> {
+pub(super) fn duplicate_items(schema: &Schema, object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let mut each = |schema: &Schema, value: &Value, trail: &mut Trail| {
+    let mut each = |schema: &Schema, value: &Value, cursor: &mut FieldPath| {
         let Value::Array(items) = value else { return };
         match &schema.list {
             List::Atomic => {}
-            List::Set => repeated(items, |item| item.clone(), trail, &mut errors),
+            List::Set => report_duplicates(items, |item| item.clone(), cursor, &mut errors),
             List::Map(keys) => {
                 if let Some(at) = items.iter().position(|one| !one.is_object() && !one.is_null()) {
                     let text = "must be an object for an array of list-type map";
-                    let field = format!("{}[{at}]", trail.path());
+                    let field = format!("{}[{at}]", cursor.path());
                     errors.add(FieldError::invalid(field, &items[at], text));
                     return;
                 }
@@ -29,23 +29,28 @@ pub(super) fn repetitions(schema: &Schema, object: &Value) -> Vec<FieldError> {
                     let parts = keys.iter().filter_map(|key| Some((key.clone(), item.get(key)?)));
                     Value::Object(parts.map(|(key, value)| (key, value.clone())).collect())
                 };
-                repeated(items, key, trail, &mut errors);
+                report_duplicates(items, key, cursor, &mut errors);
             }
         }
     };
-    walk(schema, object, &mut Trail::default(), &mut each);
+    walk(schema, object, &mut FieldPath::default(), &mut each);
     errors.into_vec()
 }
 
 /// Reports each duplicate at its second occurrence.
-fn repeated(items: &[Value], key: impl Fn(&Value) -> Value, trail: &Trail, errors: &mut Errors) {
+fn report_duplicates(
+    items: &[Value],
+    key: impl Fn(&Value) -> Value,
+    cursor: &FieldPath,
+    errors: &mut Errors,
+) {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for (at, item) in items.iter().enumerate() {
         let key = key(item);
         let times = seen.entry(key.to_string()).or_default();
         *times += 1;
         if *times == 2 {
-            errors.add(FieldError::duplicate(format!("{}[{at}]", trail.path()), &key));
+            errors.add(FieldError::duplicate(format!("{}[{at}]", cursor.path()), &key));
         }
     }
 }
@@ -53,19 +58,19 @@ fn repeated(items: &[Value], key: impl Fn(&Value) -> Value, trail: &Trail, error
 /// Validates the values marked `x-kubernetes-embedded-resource`.
 pub(super) fn embedded(schema: &Schema, object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let mut each = |schema: &Schema, value: &Value, trail: &mut Trail| {
+    let mut each = |schema: &Schema, value: &Value, cursor: &mut FieldPath| {
         if schema.embedded && value.is_object() {
-            errors.extend(embedded_one(value, trail));
+            errors.extend(embedded_one(value, cursor));
         }
     };
-    walk(schema, object, &mut Trail::default(), &mut each);
+    walk(schema, object, &mut FieldPath::default(), &mut each);
     errors.into_vec()
 }
 
-fn embedded_one(object: &Value, trail: &Trail) -> Vec<FieldError> {
+fn embedded_one(object: &Value, cursor: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["apiVersion", "kind"] {
-        let path = trail.field(field);
+        let path = cursor.field(field);
         match object.get(field) {
             None => errors.push(FieldError::required(path, "")),
             Some(Value::String(text)) if text.is_empty() => {
@@ -91,7 +96,7 @@ fn embedded_one(object: &Value, trail: &Trail) -> Vec<FieldError> {
         if let Some(known) = schema::type_named("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta")
             && let Err(why) = codec::normal(metadata.clone(), known)
         {
-            errors.push(FieldError::invalid(trail.field("metadata"), metadata, &why));
+            errors.push(FieldError::invalid(cursor.field("metadata"), metadata, &why));
         }
         let mut named = Value::Object(Map::from_iter([("metadata".into(), metadata.clone())]));
         let text = |field: &str| metadata.get(field).and_then(Value::as_str).unwrap_or_default();
@@ -101,7 +106,7 @@ fn embedded_one(object: &Value, trail: &Trail) -> Vec<FieldError> {
         let namespaced = !text("namespace").is_empty();
         let found = objectmeta::validate_any_create(&named, namespaced, name::path_segment);
         errors.extend(found.into_iter().map(|error| {
-            let field = trail.field(&error.field);
+            let field = cursor.field(&error.field);
             FieldError { field, ..error }
         }));
     }
@@ -112,10 +117,10 @@ fn embedded_one(object: &Value, trail: &Trail) -> Vec<FieldError> {
 fn walk(
     schema: &Schema,
     value: &Value,
-    trail: &mut Trail,
-    each: &mut dyn FnMut(&Schema, &Value, &mut Trail),
+    cursor: &mut FieldPath,
+    each: &mut dyn FnMut(&Schema, &Value, &mut FieldPath),
 ) {
-    each(schema, value, trail);
+    each(schema, value, cursor);
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
@@ -123,17 +128,17 @@ fn walk(
                 let Some(inner) = named.or_else(|| schema.field(name)) else { continue };
                 let step =
                     if named.is_some() { PathSegment::Field(name) } else { PathSegment::Key(name) };
-                let before = trail.down(step);
-                walk(inner, value, trail, each);
-                trail.back_to(before);
+                let before = cursor.push(step);
+                walk(inner, value, cursor, each);
+                cursor.truncate(before);
             }
         }
         Value::Array(items) => {
             let Some(inner) = schema.items.as_deref() else { return };
             for (at, item) in items.iter().enumerate() {
-                let before = trail.down(PathSegment::Index(at));
-                walk(inner, item, trail, each);
-                trail.back_to(before);
+                let before = cursor.push(PathSegment::Index(at));
+                walk(inner, item, cursor, each);
+                cursor.truncate(before);
             }
         }
         _ => {}

@@ -6,6 +6,7 @@
 pub(crate) mod check;
 pub mod conversion;
 pub mod definition;
+pub(crate) mod field_path;
 mod invariants;
 mod names;
 pub mod old_form;
@@ -14,7 +15,6 @@ pub(crate) mod prune;
 pub(crate) mod rules;
 #[cfg(test)]
 mod tests;
-pub(crate) mod trail;
 
 use std::sync::{Arc, OnceLock};
 
@@ -28,16 +28,16 @@ use crate::kinds::look::{EditFields as _, Look as _, bump_generation_if};
 use crate::kinds::show;
 use crate::objectmeta;
 use conversion::Conversion;
-use path::{Part, Plain};
+use path::{Segment, SimplePath};
 use rules::Rules;
 use schema::Schema;
 
 /// One served version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {
-    version: Arc<Form>,
+    version: Arc<Version>,
     /// The storage version.
-    stored: Arc<Form>,
+    stored: Arc<Version>,
     list_kind: String,
     has_status: bool,
     scale: Option<Scale>,
@@ -53,7 +53,7 @@ pub struct Custom {
 
 /// One version of a CRD.
 #[derive(Debug)]
-struct Form {
+struct Version {
     api_version: String,
     source: Value,
     schema: Schema,
@@ -76,7 +76,7 @@ struct Column {
     format: String,
     description: String,
     priority: i64,
-    path: Vec<Part>,
+    path: Vec<Segment>,
 }
 
 impl Custom {
@@ -141,7 +141,7 @@ impl Custom {
             errors.extend(scale.status_errors(object));
         }
         errors.extend(invariants::embedded(schema, object));
-        errors.extend(self.repetitions(object, old));
+        errors.extend(self.new_duplicates(object, old));
         self.check_rules(&mut errors, object, old);
         errors
     }
@@ -170,10 +170,11 @@ impl Custom {
     }
 
     /// Reports duplicate list items, unless the old object had some too.
-    fn repetitions(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    fn new_duplicates(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let schema = &self.version.schema;
-        let found = invariants::repetitions(schema, object);
-        let were_there = || old.is_some_and(|old| !invariants::repetitions(schema, old).is_empty());
+        let found = invariants::duplicate_items(schema, object);
+        let were_there =
+            || old.is_some_and(|old| !invariants::duplicate_items(schema, old).is_empty());
         if found.is_empty() || were_there() { Vec::new() } else { found }
     }
 }
@@ -244,7 +245,7 @@ impl Strategy for Custom {
         if let Some(scale) = &self.scale {
             errors.extend(scale.status_errors(object));
         }
-        errors.extend(self.repetitions(object, Some(old)));
+        errors.extend(self.new_duplicates(object, Some(old)));
         self.check_rules(&mut errors, object, Some(old));
         errors
     }
@@ -258,7 +259,7 @@ impl Strategy for Custom {
 
     fn selectable_field(&self, object: &Value, field: &str) -> Option<String> {
         let field = self.indexed.iter().find(|one| **one == field)?;
-        let path = Plain::new(field);
+        let path = SimplePath::new(field);
         let shown = |value: &Value| match value {
             Value::String(text) => text.clone(),
             other => other.to_string(),
@@ -329,7 +330,7 @@ impl Column {
 impl Scale {
     /// The desired replicas, if set.
     pub fn replicas(&self, object: &Value) -> Option<i64> {
-        Plain::new(&self.spec).integer(object).ok().flatten()
+        SimplePath::new(&self.spec).integer(object).ok().flatten()
     }
 
     /// The CRD's `specReplicasPath`.
@@ -339,12 +340,12 @@ impl Scale {
 
     /// Sets the desired replicas. Returns `false` if the path crosses a non-object.
     pub fn set_replicas(&self, object: &mut Value, replicas: i64) -> bool {
-        Plain::new(&self.spec).set(object, replicas.into())
+        SimplePath::new(&self.spec).set(object, replicas.into())
     }
 
     /// The observed replicas.
     pub fn status_replicas(&self, object: &Value) -> i64 {
-        Plain::new(&self.status).integer(object).ok().flatten().unwrap_or_default()
+        SimplePath::new(&self.status).integer(object).ok().flatten().unwrap_or_default()
     }
 
     /// The serialized label selector.
@@ -352,7 +353,7 @@ impl Scale {
         if self.selector.is_empty() {
             return "";
         }
-        Plain::new(&self.selector).text(object).unwrap_or_default()
+        SimplePath::new(&self.selector).text(object).unwrap_or_default()
     }
 
     fn spec_errors(&self, object: &Value) -> Option<FieldError> {
@@ -362,7 +363,7 @@ impl Scale {
     fn status_errors(&self, object: &Value) -> Vec<FieldError> {
         let mut errors: Vec<_> = count_error(&self.status, object).into_iter().collect();
         if !self.selector.is_empty()
-            && let Err(why) = Plain::new(&self.selector).text(object)
+            && let Err(why) = SimplePath::new(&self.selector).text(object)
         {
             errors.push(FieldError::invalid(&self.selector, &"".into(), &why));
         }
@@ -371,7 +372,7 @@ impl Scale {
 }
 
 fn count_error(path: &str, object: &Value) -> Option<FieldError> {
-    let (value, why) = match Plain::new(path).integer(object) {
+    let (value, why) = match SimplePath::new(path).integer(object) {
         Err(why) => (0, why),
         Ok(Some(count)) if count < 0 => (count, "should be a non-negative integer".into()),
         Ok(Some(count)) if count > i64::from(i32::MAX) => {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// One segment of a path.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Part {
+pub(super) enum Segment {
     Field(String),
     /// Negative from the end.
     Index(i64),
@@ -14,11 +14,11 @@ pub(super) enum Part {
     Slice(i64, i64),
     All,
     /// Selects items whose value at a path satisfies the comparison or, without one, exists.
-    Filter(Vec<Part>, Option<(Test, Value)>),
+    Filter(Vec<Segment>, Option<(Comparison, Value)>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Test {
+pub(super) enum Comparison {
     Equal,
     Unequal,
     Less,
@@ -27,19 +27,19 @@ pub(super) enum Test {
     GreaterOrEqual,
 }
 
-const TESTS: [(&str, Test); 6] = [
-    ("==", Test::Equal),
-    ("!=", Test::Unequal),
-    ("<=", Test::LessOrEqual),
-    (">=", Test::GreaterOrEqual),
-    ("<", Test::Less),
-    (">", Test::Greater),
+const COMPARISONS: [(&str, Comparison); 6] = [
+    ("==", Comparison::Equal),
+    ("!=", Comparison::Unequal),
+    ("<=", Comparison::LessOrEqual),
+    (">=", Comparison::GreaterOrEqual),
+    ("<", Comparison::Less),
+    (">", Comparison::Greater),
 ];
 
 /// Parses a path; `None` if it is invalid or unsupported.
 // Differs from Kubernetes: `..` and lists of indexes are not supported in the paths of printer
 // columns; such a column and those after it are not shown.
-pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
+pub(super) fn parse(path: &str) -> Option<Vec<Segment>> {
     let mut parts = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
@@ -53,8 +53,8 @@ pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
             match field.as_str() {
                 "" if name.starts_with('.') => return None,
                 "" => {}
-                "*" => parts.push(Part::All),
-                _ => parts.push(Part::Field(field)),
+                "*" => parts.push(Segment::All),
+                _ => parts.push(Segment::Field(field)),
             }
             rest = after;
         }
@@ -65,11 +65,11 @@ pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
 /// A field's name up to the next dot or bracket, without backslashes; and what follows.
 fn field(text: &str) -> (String, &str) {
     let mut name = String::new();
-    let mut letters = text.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        match letter {
+    let mut chars = text.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        match ch {
             '.' | '[' => return (name, &text[at..]),
-            '\\' => name.extend(letters.next().map(|(_, escaped)| escaped)),
+            '\\' => name.extend(chars.next().map(|(_, escaped)| escaped)),
             other => name.push(other),
         }
     }
@@ -79,11 +79,11 @@ fn field(text: &str) -> (String, &str) {
 /// Where the bracket that was opened before `text` is closed.
 fn closing(text: &str) -> Option<usize> {
     let (mut quote, mut depth) = (None, 0);
-    for (at, letter) in text.char_indices() {
-        match (quote, letter) {
-            (Some(open), letter) if open == letter => quote = None,
+    for (at, ch) in text.char_indices() {
+        match (quote, ch) {
+            (Some(open), ch) if open == ch => quote = None,
             (Some(_), _) => {}
-            (None, '\'' | '"') => quote = Some(letter),
+            (None, '\'' | '"') => quote = Some(ch),
             (None, '[') => depth += 1,
             (None, ']') if depth == 0 => return Some(at),
             (None, ']') => depth -= 1,
@@ -93,28 +93,29 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-fn bracket(text: &str) -> Option<Part> {
+fn bracket(text: &str) -> Option<Segment> {
     if text == "*" {
-        return Some(Part::All);
+        return Some(Segment::All);
     }
     if let Some(name) = quoted(text) {
-        return Some(Part::Field(name));
+        return Some(Segment::Field(name));
     }
     let filter = text.strip_prefix("?(").and_then(|text| text.strip_suffix(')'));
     // Nested filters are rejected: a CRD could use them to overflow the stack.
     if let Some(filter) = filter.filter(|filter| !filter.contains("?(")) {
-        let found = TESTS.iter().find_map(|(word, test)| Some((filter.split_once(word)?, *test)));
+        let found =
+            COMPARISONS.iter().find_map(|(word, test)| Some((filter.split_once(word)?, *test)));
         let (left, test) = match found {
             Some(((left, right), test)) => (left, Some((test, constant(right.trim())?))),
             None => (filter, None),
         };
-        return Some(Part::Filter(parse(left.trim().strip_prefix('@')?)?, test));
+        return Some(Segment::Filter(parse(left.trim().strip_prefix('@')?)?, test));
     }
     if let Some((start, end)) = text.split_once(':') {
         let bound = |text: &str, open| if text.is_empty() { Some(open) } else { text.parse().ok() };
-        return Some(Part::Slice(bound(start, 0)?, bound(end, i64::MAX)?));
+        return Some(Segment::Slice(bound(start, 0)?, bound(end, i64::MAX)?));
     }
-    text.parse().ok().map(Part::Index)
+    text.parse().ok().map(Segment::Index)
 }
 
 fn quoted(text: &str) -> Option<String> {
@@ -127,16 +128,16 @@ fn constant(text: &str) -> Option<Value> {
 }
 
 /// The first value at a path.
-pub(super) fn first<'a>(value: &'a Value, parts: &[Part]) -> Option<&'a Value> {
+pub(super) fn first<'a>(value: &'a Value, parts: &[Segment]) -> Option<&'a Value> {
     let Some((part, rest)) = parts.split_first() else { return Some(value) };
     match part {
-        Part::Field(name) => first(value.get(name)?, rest),
-        Part::Index(index) => {
+        Segment::Field(name) => first(value.get(name)?, rest),
+        Segment::Index(index) => {
             let items = value.as_array()?;
             let at = if *index < 0 { index + items.len() as i64 } else { *index };
             first(items.get(usize::try_from(at).ok()?)?, rest)
         }
-        Part::Slice(start, end) => {
+        Segment::Slice(start, end) => {
             let items = value.as_array()?;
             let count = items.len() as i64;
             let at = |index: i64| {
@@ -144,12 +145,12 @@ pub(super) fn first<'a>(value: &'a Value, parts: &[Part]) -> Option<&'a Value> {
             };
             items.get(at(*start)..at(*end))?.iter().find_map(|item| first(item, rest))
         }
-        Part::All => match value {
+        Segment::All => match value {
             Value::Array(items) => items.iter().find_map(|item| first(item, rest)),
             Value::Object(fields) => fields.values().find_map(|value| first(value, rest)),
             _ => None,
         },
-        Part::Filter(path, test) => {
+        Segment::Filter(path, test) => {
             let holds = |item: &&Value| match (first(item, path), test) {
                 (Some(found), Some((test, wanted))) => test.holds(found, wanted),
                 (found, None) => found.is_some(),
@@ -160,7 +161,7 @@ pub(super) fn first<'a>(value: &'a Value, parts: &[Part]) -> Option<&'a Value> {
     }
 }
 
-impl Test {
+impl Comparison {
     fn holds(self, value: &Value, wanted: &Value) -> bool {
         let order = match (value, wanted) {
             (Value::String(value), Value::String(wanted)) => Some(value.cmp(wanted)),
@@ -182,9 +183,9 @@ impl Test {
 
 /// A path of names only, such as `.spec.replicas`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Plain(Vec<String>);
+pub(super) struct SimplePath(Vec<String>);
 
-impl Plain {
+impl SimplePath {
     pub(super) fn new(path: &str) -> Self {
         Self(path.strip_prefix('.').unwrap_or(path).split('.').map(str::to_owned).collect())
     }
@@ -282,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_value_on_the_way_is_in_the_way() {
-        let path = Plain::new(".spec.size");
+        let path = SimplePath::new(".spec.size");
         let mut object = json!({"spec": {"size": "x"}});
         assert_eq!(
             path.integer(&object).unwrap_err(),

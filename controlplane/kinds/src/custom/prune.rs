@@ -4,8 +4,8 @@
 
 use serde_json::Value;
 
+use super::field_path::{FieldPath, PathSegment};
 use super::schema::{Additional, Schema};
-use super::trail::{PathSegment, Trail};
 use crate::codec;
 use crate::schema as table;
 
@@ -30,7 +30,7 @@ pub(crate) fn prune_part(value: &mut Value, schema: &Schema) {
 
 #[derive(Default)]
 struct Pruner {
-    trail: Trail,
+    cursor: FieldPath,
     gone: Vec<String>,
 }
 
@@ -49,9 +49,9 @@ impl Pruner {
                     return;
                 }
                 for (at, item) in items.iter_mut().enumerate() {
-                    let before = self.trail.down(PathSegment::Index(at));
+                    let before = self.cursor.push(PathSegment::Index(at));
                     self.value(item, schema, keeps);
-                    self.trail.back_to(before);
+                    self.cursor.truncate(before);
                 }
             }
             _ => {}
@@ -69,12 +69,12 @@ impl Pruner {
         fields.retain(|name, value| {
             if has_metadata && META.contains(&name.as_str()) {
                 // The root's metadata was normalised during decoding.
-                if name == "metadata" && !self.trail.path().is_empty() {
+                if name == "metadata" && !self.cursor.path().is_empty() {
                     self.metadata(value);
                 }
                 return true;
             }
-            let before = self.trail.down(PathSegment::Field(name));
+            let before = self.cursor.push(PathSegment::Field(name));
             let is_known = match schema.map(|one| (one.properties.get(name), &one.additional)) {
                 Some((Some(inner), _)) => {
                     self.value(value, Some(inner), false);
@@ -91,9 +91,9 @@ impl Pruner {
                 _ => keeps,
             };
             if !is_known && self.gone.len() < REPORTED_MAX {
-                self.gone.push(self.trail.path().to_owned());
+                self.gone.push(self.cursor.path().to_owned());
             }
-            self.trail.back_to(before);
+            self.cursor.truncate(before);
             is_known
         });
     }
@@ -108,7 +108,7 @@ impl Pruner {
         let reports = normal.strict.iter();
         let unknown =
             reports.filter_map(|one| one.strip_prefix("unknown field \"")?.strip_suffix('"'));
-        let paths = unknown.map(|field| format!("{}.metadata.{field}", self.trail.path()));
+        let paths = unknown.map(|field| format!("{}.metadata.{field}", self.cursor.path()));
         self.gone.extend(paths.take(REPORTED_MAX.saturating_sub(self.gone.len())));
     }
 }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::field_path::{Errors, FieldPath, PathSegment};
 use super::schema::{Additional, List, Schema};
-use super::trail::{Errors, PathSegment, Trail};
 pub(crate) use kijabi_model::structural::Rule;
 
 use crate::cel::{
@@ -74,7 +74,7 @@ impl Compiled {
 
 /// Normalises a rule's `fieldPath`; `None` if the schema has no such field.
 pub(crate) fn field_path(path: &str, schema: &Schema) -> Option<String> {
-    let mut trail = Trail::default();
+    let mut cursor = FieldPath::default();
     let mut schema = schema;
     let mut rest = path;
     while !rest.is_empty() {
@@ -98,22 +98,22 @@ pub(crate) fn field_path(path: &str, schema: &Schema) -> Option<String> {
         }
         if schema.properties.is_empty() {
             let Some(Additional::Of(values)) = &schema.additional else { return None };
-            trail.down(PathSegment::Key(&name));
+            cursor.push(PathSegment::Key(&name));
             schema = values;
         } else {
-            trail.down(PathSegment::Field(&name));
+            cursor.push(PathSegment::Field(&name));
             schema = schema.properties.get(&name)?;
         }
     }
-    Some(trail.path().to_owned())
+    Some(cursor.path().to_owned())
 }
 
 fn unquoted(text: &str) -> Option<String> {
     let mut out = String::new();
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        out.push(match letter {
-            '\\' => match letters.next()? {
+    let mut chars = text.chars();
+    while let Some(ch) = chars.next() {
+        out.push(match ch {
+            '\\' => match chars.next()? {
                 'a' => '\u{7}',
                 'b' => '\u{8}',
                 'f' => '\u{c}',
@@ -189,8 +189,9 @@ impl Rules {
 
     /// Evaluates the rules against an object.
     pub(crate) fn check(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut run = Run { trail: Trail::default(), errors: Errors::default(), budget: BUDGET };
-        let same = Same { here: old.map(|old| Pair::new(object, old)), above: None };
+        let mut run =
+            Evaluation { cursor: FieldPath::default(), errors: Errors::default(), budget: BUDGET };
+        let same = Ratchet { here: old.map(|old| Pair::new(object, old)), above: None };
         // An abort has already recorded its error.
         let _ = run.value(self, object, old, &same);
         run.errors.into_vec()
@@ -212,14 +213,14 @@ impl<'a> Pair<'a> {
 
 /// Decides whether an update leaves a value unchanged.
 #[derive(Clone, Default)]
-struct Same<'a> {
+struct Ratchet<'a> {
     here: Option<Rc<Pair<'a>>>,
     /// The nearest correlated ancestor, used if this value has no old counterpart.
     above: Option<Rc<Pair<'a>>>,
 }
 
-impl<'a> Same<'a> {
-    fn is_same(&self) -> bool {
+impl<'a> Ratchet<'a> {
+    fn is_unchanged(&self) -> bool {
         let pair = self.here.as_ref().or(self.above.as_ref());
         pair.is_some_and(|pair| *pair.is_same.get_or_init(|| pair.new == pair.old))
     }
@@ -235,17 +236,17 @@ impl<'a> Same<'a> {
 }
 
 /// Aborts the validation.
-struct Stop;
+struct Abort;
 
-struct Run {
-    trail: Trail,
+struct Evaluation {
+    cursor: FieldPath,
     errors: Errors,
     budget: u64,
 }
 
-impl Run {
+impl Evaluation {
     fn field(&self) -> String {
-        match self.trail.path() {
+        match self.cursor.path() {
             "" => "<nil>".into(),
             path => path.into(),
         }
@@ -260,8 +261,8 @@ impl Run {
         rules: &Rules,
         value: &'a Value,
         old: Option<&'a Value>,
-        same: &Same<'a>,
-    ) -> Result<(), Stop> {
+        same: &Ratchet<'a>,
+    ) -> Result<(), Abort> {
         if value.is_null() {
             return Ok(());
         }
@@ -279,16 +280,15 @@ impl Run {
                         _ => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
-                    // Old and new are in the same API version, so these two fields are no evidence
-                    // of a change.
+                    // The old object was converted to this version, so these two never ratchet.
                     let is_root = same.above.is_none() && same.here.is_some();
                     let same = match name.as_str() {
-                        "apiVersion" | "kind" if is_root => Same::default(),
+                        "apiVersion" | "kind" if is_root => Ratchet::default(),
                         _ => same.below(value, old),
                     };
-                    let up = self.trail.down(step);
+                    let up = self.cursor.push(step);
                     self.value(inner, value, old, &same)?;
-                    self.trail.back_to(up);
+                    self.cursor.truncate(up);
                 }
                 Ok(())
             }
@@ -301,8 +301,8 @@ impl Run {
         rules: &Rules,
         items: &'a [Value],
         old: Option<&'a Value>,
-        same: &Same<'a>,
-    ) -> Result<(), Stop> {
+        same: &Ratchet<'a>,
+    ) -> Result<(), Abort> {
         let Some(inner) = &rules.inner else { return Ok(()) };
         let mark = |item: &Value| {
             let parts = rules.keys.iter().map(|key| item.get(key).map(Value::to_string));
@@ -316,9 +316,9 @@ impl Run {
         }
         for (at, item) in items.iter().enumerate() {
             let old = mark(item).and_then(|mark| known.get(&mark).copied());
-            let up = self.trail.down(PathSegment::Index(at));
+            let up = self.cursor.push(PathSegment::Index(at));
             self.value(inner, item, old, &same.below(item, old))?;
-            self.trail.back_to(up);
+            self.cursor.truncate(up);
         }
         Ok(())
     }
@@ -329,8 +329,8 @@ impl Run {
         compiled: &Compiled,
         value: &Value,
         old: Option<&Value>,
-        same: &Same<'_>,
-    ) -> Result<(), Stop> {
+        same: &Ratchet<'_>,
+    ) -> Result<(), Abort> {
         let rule = &compiled.rule;
         let program = match &compiled.program {
             Ok(program) => program,
@@ -354,16 +354,16 @@ impl Run {
             let text = "validation failed due to running out of cost budget, no further validation \
                         rules will be run";
             self.refuse(rules, text);
-            return Err(Stop);
+            return Err(Abort);
         }
         self.budget -= meter.cost();
         match result {
             Ok(Cel::Bool(true)) => return Ok(()),
             Ok(_) => {}
-            Err(why) => return self.not_evaluated(rules, &why, rule.shown()),
+            Err(why) => return self.evaluation_failed(rules, &why, rule.shown()),
         }
         // Differs from Kubernetes: a ratcheted failure does not produce a warning.
-        let is_left = !uses_old && same.is_same();
+        let is_left = !uses_old && same.is_unchanged();
         if is_left {
             return Ok(());
         }
@@ -375,18 +375,18 @@ impl Run {
             }
             Err(text) => {
                 self.refuse(rules, &text);
-                Err(Stop)
+                Err(Abort)
             }
         }
     }
 
     /// Reports an evaluation error. Exceeding the cost limit aborts the validation.
-    fn not_evaluated(&mut self, rules: &Rules, why: &Fault, shown: &str) -> Result<(), Stop> {
+    fn evaluation_failed(&mut self, rules: &Rules, why: &Fault, shown: &str) -> Result<(), Abort> {
         if matches!(why, Fault::TooCostly) {
             let text = "no further validation rules will be run due to call cost exceeds limit \
                         for rule";
             self.refuse(rules, &format!("'{why}': {text}: {shown}"));
-            return Err(Stop);
+            return Err(Abort);
         }
         if why.to_string().starts_with("no such overload") {
             let text = "call arguments did not match a supported operator, function or macro \
@@ -406,7 +406,7 @@ impl Run {
         detail: &str,
     ) -> FieldError {
         let field = match &compiled.field {
-            Some(field) => self.trail.field(field),
+            Some(field) => self.cursor.field(field),
             None => self.field(),
         };
         // Lists and objects are not shown.

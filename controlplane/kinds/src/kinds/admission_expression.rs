@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::check;
 use super::look::{Look, Repeats};
-use crate::admission_env::{Sight, Wrong, compile};
+use crate::admission_env::{CompileError, OptionalVars, compile};
 use crate::cel::{Environment, Program, Type};
 use crate::field::{FieldError, Reason};
 
@@ -18,8 +18,10 @@ pub(crate) fn expression(
     wanted: &[Type],
 ) -> Result<Program, FieldError> {
     compile(source, environment, wanted).map_err(|wrong| match wrong {
-        Wrong::Invalid(why) => check::invalid(path, source, &why),
-        Wrong::Internal(why) => FieldError::with(Reason::Internal, path, "Internal error", &why),
+        CompileError::Invalid(why) => check::invalid(path, source, &why),
+        CompileError::Internal(why) => {
+            FieldError::with(Reason::Internal, path, "Internal error", &why)
+        }
     })
 }
 
@@ -33,7 +35,7 @@ pub(crate) fn match_conditions(path: &str, owner: &Value, has_params: bool) -> V
     if all.len() > CONDITIONS_MAX {
         errors.push(check::too_many(path, all.len(), CONDITIONS_MAX));
     }
-    let environment = Sight { params: has_params, authorizer: true }.environment();
+    let environment = OptionalVars { params: has_params, authorizer: true }.environment();
     let names = Repeats::by(all, "name");
     for (index, condition) in all.iter().enumerate() {
         let at = |field: &str| format!("{path}[{index}].{field}");

@@ -14,21 +14,21 @@ const SCOPES: &[&str] = &["*", "Cluster", "Namespaced"];
 pub(crate) fn check(path: &str, rule: &Value) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let mut errors = not_empty(&at("operations"), rule.list("operations"));
-    errors.extend(wildcard_alone(&at("operations"), rule, "operations", "operations"));
+    errors.extend(validate_wildcard_alone(&at("operations"), rule, "operations", "operations"));
     for (index, one) in rule.list("operations").iter().enumerate() {
         let path = format!("{path}.operations[{index}]");
         errors.extend(one_of(&path, one.as_str().unwrap_or_default(), OPERATIONS));
     }
     errors.extend(not_empty(&at("apiGroups"), rule.list("apiGroups")));
-    errors.extend(wildcard_alone(&at("apiGroups"), rule, "apiGroups", "API groups"));
+    errors.extend(validate_wildcard_alone(&at("apiGroups"), rule, "apiGroups", "API groups"));
     errors.extend(not_empty(&at("apiVersions"), rule.list("apiVersions")));
-    errors.extend(wildcard_alone(&at("apiVersions"), rule, "apiVersions", "API versions"));
+    errors.extend(validate_wildcard_alone(&at("apiVersions"), rule, "apiVersions", "API versions"));
     for (index, version) in rule.list("apiVersions").iter().enumerate() {
         if *version == "" {
             errors.push(FieldError::required(format!("{path}.apiVersions[{index}]"), ""));
         }
     }
-    errors.extend(resources(&at("resources"), rule));
+    errors.extend(validate_resources(&at("resources"), rule));
     if rule.has("scope") {
         errors.extend(one_of(&at("scope"), rule.text("scope"), SCOPES));
     }
@@ -40,14 +40,19 @@ fn not_empty(path: &str, list: &[Value]) -> Vec<FieldError> {
 }
 
 /// `*` must be the only entry of its list.
-fn wildcard_alone(path: &str, rule: &Value, field: &str, what: &str) -> Option<FieldError> {
+fn validate_wildcard_alone(
+    path: &str,
+    rule: &Value,
+    field: &str,
+    what: &str,
+) -> Option<FieldError> {
     let list = rule.list(field);
     let is_mixed = list.len() > 1 && list.iter().any(|one| *one == "*");
     let text = format!("if '*' is present, must not specify other {what}");
     is_mixed.then(|| FieldError::invalid(path, rule.get_or_null(field), &text))
 }
 
-fn resources(path: &str, rule: &Value) -> Vec<FieldError> {
+fn validate_resources(path: &str, rule: &Value) -> Vec<FieldError> {
     let all = rule.list("resources");
     let mut errors = not_empty(path, all);
     // The resources seen as `x/*`, the subresources seen as `*/x`.

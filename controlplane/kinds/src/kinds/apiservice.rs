@@ -75,7 +75,7 @@ impl Strategy for ApiService {
                 errors.push(FieldError::invalid(field, &priority.into(), &text));
             }
         }
-        errors.extend(place(spec));
+        errors.extend(validate_service(spec));
         errors
     }
 
@@ -122,7 +122,7 @@ pub fn available(object: &Value) -> Option<&Value> {
 }
 
 /// Validates the Service reference and its TLS settings.
-fn place(spec: &Value) -> Vec<FieldError> {
+fn validate_service(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (bundle, any) = (spec.text("caBundle"), spec.flag("insecureSkipTLSVerify"));
     let skips = |text| FieldError::invalid("spec.insecureSkipTLSVerify", &true.into(), text);

@@ -16,9 +16,9 @@ const FORM: &str = "; desired format: https://host[/path]";
 /// Checks a `clientConfig`: it has either a URL or a Service.
 pub(crate) fn errors(path: &str, config: &Value) -> Vec<FieldError> {
     match (config.get_or_null("url").as_str(), config.get_or_null("service")) {
-        (Some(text), Value::Null) => url(&format!("{path}.url"), text),
+        (Some(text), Value::Null) => validate_url(&format!("{path}.url"), text),
         (None, reference) if reference.is_object() => {
-            service(&format!("{path}.service"), reference)
+            validate_service(&format!("{path}.service"), reference)
         }
         _ => vec![FieldError::required(path, "exactly one of url or service is required")],
     }
@@ -57,7 +57,7 @@ pub(crate) fn review_versions(
     errors
 }
 
-fn url(path: &str, text: &str) -> Vec<FieldError> {
+fn validate_url(path: &str, text: &str) -> Vec<FieldError> {
     let url = match Url::parse(text) {
         Ok(url) => url,
         Err(why) => {
@@ -99,7 +99,7 @@ struct Url<'a> {
 
 impl<'a> Url<'a> {
     fn parse(text: &'a str) -> Result<Self, String> {
-        if text.chars().any(|letter| letter.is_ascii_control()) {
+        if text.chars().any(|ch| ch.is_ascii_control()) {
             return Err("net/url: invalid control character in URL".into());
         }
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -129,8 +129,8 @@ impl<'a> Url<'a> {
 }
 
 fn split_scheme(text: &str) -> Result<(&str, &str), String> {
-    for (at, letter) in text.char_indices() {
-        match letter {
+    for (at, ch) in text.char_indices() {
+        match ch {
             'a'..='z' | 'A'..='Z' => {}
             '0'..='9' | '+' | '-' | '.' if at > 0 => {}
             ':' if at == 0 => return Err("missing protocol scheme".into()),
@@ -151,7 +151,7 @@ fn check_host(host: &str) -> Result<(), String> {
     if !after_address.is_empty() && !is_port {
         return Err(format!("invalid port {} after host", go_quoted(after_address)));
     }
-    match host.chars().find(|letter| " <>\"\\^`{|}".contains(*letter)) {
+    match host.chars().find(|ch| " <>\"\\^`{|}".contains(*ch)) {
         Some(odd) => Err(format!("invalid character {} in host name", go_quoted(&odd.to_string()))),
         None => check_escapes(host),
     }
@@ -168,7 +168,7 @@ fn check_escapes(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn service(path: &str, service: &Value) -> Vec<FieldError> {
+fn validate_service(path: &str, service: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     // Kubernetes swaps these two paths.
     for (field, other) in [("name", "namespace"), ("namespace", "name")] {
@@ -182,11 +182,11 @@ fn service(path: &str, service: &Value) -> Vec<FieldError> {
         let text = format!("port is not valid: {}", wrong.join(", "));
         errors.push(FieldError::invalid(format!("{path}.port"), &port.into(), &text));
     }
-    errors.extend(service_path(&format!("{path}.path"), service.text("path")));
+    errors.extend(validate_service_path(&format!("{path}.path"), service.text("path")));
     errors
 }
 
-fn service_path(path: &str, given: &str) -> Vec<FieldError> {
+fn validate_service_path(path: &str, given: &str) -> Vec<FieldError> {
     let refuse = |text: &str| FieldError::invalid(path, &given.into(), text);
     if matches!(given, "" | "/") {
         return Vec::new();

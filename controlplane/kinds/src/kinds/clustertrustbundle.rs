@@ -32,7 +32,7 @@ impl Strategy for ClusterTrustBundle {
         if !signer.is_empty() {
             errors.extend(signer_name("spec.signerName", signer));
         }
-        errors.extend(anchors(object["spec"].text("trustBundle")));
+        errors.extend(validate_anchors(object["spec"].text("trustBundle")));
         errors
     }
 
@@ -78,7 +78,7 @@ pub(super) fn name_errors(name: &str, signer: &str, is_prefix: bool) -> Vec<Stri
     }
 }
 
-fn anchors(pem: &str) -> Vec<FieldError> {
+fn validate_anchors(pem: &str) -> Vec<FieldError> {
     const PATH: &str = "spec.trustBundle";
     if pem.len() > BUNDLE_BYTES_MAX {
         return vec![check::too_long(PATH, BUNDLE_BYTES_MAX)];

@@ -29,7 +29,7 @@ pub(super) fn validate(owner: &Value, path: &str) -> Vec<FieldError> {
         ));
         errors.extend(check::not_negative(&at("observedGeneration"), &one["observedGeneration"]));
         errors.extend(check::required(&path, one, &["lastTransitionTime", "reason"]));
-        errors.extend(reason(&at("reason"), one.text("reason")));
+        errors.extend(validate_reason(&at("reason"), one.text("reason")));
         for (field, most) in [("reason", REASON_BYTES_MAX), ("message", MESSAGE_BYTES_MAX)] {
             if one.text(field).len() > most {
                 errors.push(check::too_long(&at(field), most));
@@ -39,7 +39,7 @@ pub(super) fn validate(owner: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn reason(path: &str, reason: &str) -> Option<FieldError> {
+fn validate_reason(path: &str, reason: &str) -> Option<FieldError> {
     let is_valid = reason.starts_with(|first: char| first.is_ascii_alphabetic())
         && !reason.ends_with([',', ':'])
         && reason.chars().all(|one| one.is_ascii_alphanumeric() || "_,:".contains(one));

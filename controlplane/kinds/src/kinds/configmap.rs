@@ -52,7 +52,7 @@ impl Strategy for ConfigMap {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = frozen(object, old, &["data", "binaryData"]);
+        let mut errors = validate_immutable(object, old, &["data", "binaryData"]);
         errors.extend(self.validate_create(object));
         errors
     }
@@ -70,7 +70,7 @@ pub(crate) fn decoded_length(base64: &Value) -> usize {
 }
 
 /// Rejects changes to `fields` once `immutable` is set.
-pub(crate) fn frozen(object: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
+pub(crate) fn validate_immutable(object: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
     let detail = "field is immutable when `immutable` is set";
     if !old.flag("immutable") {
         return Vec::new();

@@ -52,12 +52,12 @@ impl Strategy for CronJob {
             let detail = format!("must be no more than {NAME_MAX} characters");
             errors.push(check::invalid("metadata.name", name, &detail));
         }
-        errors.extend(rules(object));
+        errors.extend(validate_cron_job(object));
         errors
     }
 
     fn validate_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
-        rules(object)
+        validate_cron_job(object)
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
@@ -98,9 +98,9 @@ fn is_known_zone(name: &str) -> bool {
         || zones.get(name).is_ok_and(|zone| zone.iana_name() == Some(name))
 }
 
-fn time_zone(path: &str, name: &str) -> Option<FieldError> {
+fn validate_time_zone(path: &str, name: &str) -> Option<FieldError> {
     let is_part = |part: &str| {
-        let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || b".-_+".contains(&letter);
+        let is_letter = |ch: u8| ch.is_ascii_alphanumeric() || b".-_+".contains(&ch);
         (1..=14).contains(&part.len())
             && !matches!(part, "." | "..")
             && !part.starts_with('-')
@@ -121,7 +121,7 @@ fn time_zone(path: &str, name: &str) -> Option<FieldError> {
     Some(check::invalid(path, name, &detail))
 }
 
-fn rules(object: &Value) -> Vec<FieldError> {
+fn validate_cron_job(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let schedule = spec.text("schedule");
     let mut errors = Vec::new();
@@ -137,13 +137,13 @@ fn rules(object: &Value) -> Vec<FieldError> {
         }
     }
     if spec.has("timeZone") {
-        errors.extend(time_zone("spec.timeZone", spec.text("timeZone")));
+        errors.extend(validate_time_zone("spec.timeZone", spec.text("timeZone")));
     }
     let seconds = spec.get_or_null("startingDeadlineSeconds");
     errors.extend(check::not_negative("spec.startingDeadlineSeconds", seconds));
     let policies = ["Allow", "Forbid", "Replace"];
     let policy = spec.text("concurrencyPolicy");
-    errors.extend(super::pod::check::required_word("spec.concurrencyPolicy", policy, &policies));
+    errors.extend(super::pod::check::required_enum("spec.concurrencyPolicy", policy, &policies));
     let jobs = spec.get_or_null("jobTemplate").get_or_null("spec");
     errors.extend(job::job_spec(jobs, "spec.jobTemplate.spec"));
     if jobs.has("selector") {
@@ -171,10 +171,10 @@ mod tests {
     #[test]
     fn names_of_time_zones() {
         for good in ["UTC", "Europe/Berlin", "America/Argentina/Buenos_Aires", "Etc/GMT+5"] {
-            assert!(time_zone("t", good).is_none(), "{good}");
+            assert!(validate_time_zone("t", good).is_none(), "{good}");
         }
         for bad in ["", "Local", "../etc/passwd", "Europe//Berlin", "Europe/Berlin "] {
-            assert!(time_zone("t", bad).is_some(), "{bad}");
+            assert!(validate_time_zone("t", bad).is_some(), "{bad}");
         }
     }
 }

@@ -41,7 +41,7 @@ impl Strategy for CsiDriver {
         let policies = ["File", "None", "ReadWriteOnceWithFSType"];
         let policy = spec.text("fsGroupPolicy");
         let mut errors = check::one_of("spec.fsGroupPolicy", policy, &policies);
-        errors.extend(token_requests(spec.list("tokenRequests")));
+        errors.extend(validate_token_requests(spec.list("tokenRequests")));
         for mode in spec.list("volumeLifecycleModes") {
             let modes = ["Persistent", "Ephemeral"];
             let mode = mode.as_str().unwrap_or_default();
@@ -109,7 +109,7 @@ impl Strategy for CsiDriver {
     }
 }
 
-fn token_requests(requests: &[Value]) -> Vec<FieldError> {
+fn validate_token_requests(requests: &[Value]) -> Vec<FieldError> {
     let repeats = Repeats::by(requests, "audience");
     let mut errors = Vec::new();
     for (index, request) in requests.iter().enumerate() {

@@ -66,7 +66,7 @@ impl Strategy for DaemonSet {
             "spec.minReadySeconds",
             spec.get_or_null("minReadySeconds"),
         ));
-        errors.extend(strategy(spec.get_or_null("updateStrategy")));
+        errors.extend(validate_strategy(spec.get_or_null("updateStrategy")));
         errors.extend(check::not_negative(
             "spec.revisionHistoryLimit",
             spec.get_or_null("revisionHistoryLimit"),
@@ -131,16 +131,17 @@ fn set_template_generation(object: &mut Value, generation: i64) {
     annotations.put(TEMPLATE_GENERATION, generation.to_string());
 }
 
-fn strategy(strategy: &Value) -> Vec<FieldError> {
+fn validate_strategy(strategy: &Value) -> Vec<FieldError> {
     let path = "spec.updateStrategy";
     match strategy.text("type") {
         "OnDelete" => Vec::new(),
         "RollingUpdate" if !strategy.has("rollingUpdate") => {
             vec![FieldError::required(format!("{path}.rollingUpdate"), "")]
         }
-        "RollingUpdate" => {
-            rolling_update(strategy.get_or_null("rollingUpdate"), &format!("{path}.rollingUpdate"))
-        }
+        "RollingUpdate" => validate_rolling_update(
+            strategy.get_or_null("rollingUpdate"),
+            &format!("{path}.rollingUpdate"),
+        ),
         _ => {
             let shown = golang::compact("DaemonSetUpdateStrategy", strategy);
             vec![FieldError::not_supported_text(path, &shown, &["RollingUpdate", "OnDelete"])]
@@ -148,7 +149,7 @@ fn strategy(strategy: &Value) -> Vec<FieldError> {
     }
 }
 
-fn rolling_update(rolling: &Value, path: &str) -> Vec<FieldError> {
+fn validate_rolling_update(rolling: &Value, path: &str) -> Vec<FieldError> {
     let unavailable = rolling.get_or_null("maxUnavailable");
     let surge = rolling.get_or_null("maxSurge");
     let mut errors = Vec::new();
@@ -195,7 +196,10 @@ mod tests {
     fn one_of_surge_and_unavailable() {
         let of = |unavailable: i64, surge: i64| {
             let rolling = json!({"maxUnavailable": unavailable, "maxSurge": surge});
-            rolling_update(&rolling, "r").iter().map(ToString::to_string).collect::<Vec<_>>()
+            validate_rolling_update(&rolling, "r")
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
         };
         assert_eq!(of(1, 0), [""; 0]);
         assert_eq!(

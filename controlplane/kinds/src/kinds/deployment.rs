@@ -56,7 +56,7 @@ impl Strategy for Deployment {
         let spec = object.get_or_null("spec");
         let mut errors = check::not_negative("spec.replicas", spec.get_or_null("replicas"));
         errors.extend(template::selector_and_template(spec, Owner::Replica));
-        errors.extend(strategy(spec.get_or_null("strategy")));
+        errors.extend(validate_strategy(spec.get_or_null("strategy")));
         for field in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
             errors.extend(check::not_negative(&format!("spec.{field}"), spec.get_or_null(field)));
         }
@@ -128,7 +128,7 @@ impl Strategy for Deployment {
     }
 }
 
-fn strategy(strategy: &Value) -> Vec<FieldError> {
+fn validate_strategy(strategy: &Value) -> Vec<FieldError> {
     match strategy.text("type") {
         "Recreate" if strategy.has("rollingUpdate") => vec![FieldError::forbidden(
             "spec.strategy.rollingUpdate",
@@ -139,7 +139,7 @@ fn strategy(strategy: &Value) -> Vec<FieldError> {
             "spec.strategy.rollingUpdate",
             "this should be defaulted and never be nil",
         )],
-        "RollingUpdate" => rolling_update(strategy.get_or_null("rollingUpdate")),
+        "RollingUpdate" => validate_rolling_update(strategy.get_or_null("rollingUpdate")),
         _ => {
             let shown = golang::compact("DeploymentStrategy", strategy);
             vec![FieldError::not_supported_text(
@@ -151,7 +151,7 @@ fn strategy(strategy: &Value) -> Vec<FieldError> {
     }
 }
 
-fn rolling_update(rolling: &Value) -> Vec<FieldError> {
+fn validate_rolling_update(rolling: &Value) -> Vec<FieldError> {
     let path = "spec.strategy.rollingUpdate";
     let unavailable = rolling.get_or_null("maxUnavailable");
     let surge = rolling.get_or_null("maxSurge");
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     fn shown(strategy_of: Value) -> Vec<String> {
-        strategy(&strategy_of).iter().map(ToString::to_string).collect()
+        validate_strategy(&strategy_of).iter().map(ToString::to_string).collect()
     }
 
     #[test]

@@ -36,12 +36,16 @@ impl Strategy for Endpoints {
             }
             for list in lists {
                 for (index, one) in subset.list(list).iter().enumerate() {
-                    errors.extend(address(&format!("{path}.{list}[{index}]"), one));
+                    errors.extend(validate_address(&format!("{path}.{list}[{index}]"), one));
                 }
             }
             let ports = subset.list("ports");
             for (index, one) in ports.iter().enumerate() {
-                errors.extend(port(&format!("{path}.ports[{index}]"), one, ports.len() > 1));
+                errors.extend(validate_port(
+                    &format!("{path}.ports[{index}]"),
+                    one,
+                    ports.len() > 1,
+                ));
             }
         }
         errors
@@ -91,7 +95,7 @@ fn addresses(object: &Value) -> String {
     show::first_three(&all)
 }
 
-fn address(path: &str, one: &Value) -> Vec<FieldError> {
+fn validate_address(path: &str, one: &Value) -> Vec<FieldError> {
     let ip = one.text("ip");
     let mut errors = check::ip(&format!("{path}.ip"), ip);
     if !one.text("hostname").is_empty() {
@@ -106,7 +110,7 @@ fn address(path: &str, one: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn port(path: &str, one: &Value, needs_name: bool) -> Vec<FieldError> {
+fn validate_port(path: &str, one: &Value, needs_name: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let name = one.text("name");
     if !name.is_empty() {

@@ -55,9 +55,9 @@ impl Strategy for EndpointSlice {
             return errors;
         }
         for (index, one) in endpoints.iter().enumerate() {
-            errors.extend(endpoint(&format!("endpoints[{index}]"), one, kind));
+            errors.extend(validate_endpoint(&format!("endpoints[{index}]"), one, kind));
         }
-        errors.extend(ports(object));
+        errors.extend(validate_ports(object));
         errors
     }
 
@@ -95,7 +95,7 @@ impl Strategy for EndpointSlice {
     }
 }
 
-fn endpoint(path: &str, one: &Value, kind: &str) -> Vec<FieldError> {
+fn validate_endpoint(path: &str, one: &Value, kind: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let addresses = one.list("addresses");
     if addresses.is_empty() {
@@ -107,7 +107,7 @@ fn endpoint(path: &str, one: &Value, kind: &str) -> Vec<FieldError> {
     }
     for (index, value) in addresses.iter().enumerate() {
         let path = format!("{path}.addresses[{index}]");
-        errors.extend(address(&path, value.as_str().unwrap_or(""), kind));
+        errors.extend(validate_address(&path, value.as_str().unwrap_or(""), kind));
     }
     if one.has("nodeName") {
         errors.extend(check::dns_subdomain(&format!("{path}.nodeName"), one.text("nodeName")));
@@ -119,14 +119,14 @@ fn endpoint(path: &str, one: &Value, kind: &str) -> Vec<FieldError> {
     if one.has("hostname") {
         errors.extend(check::dns_label(&format!("{path}.hostname"), one.text("hostname")));
     }
-    errors.extend(hints(path, one.get_or_null("hints")));
+    errors.extend(validate_hints(path, one.get_or_null("hints")));
     errors
 }
 
-fn address(path: &str, value: &str, kind: &str) -> Vec<FieldError> {
+fn validate_address(path: &str, value: &str, kind: &str) -> Vec<FieldError> {
     let mut errors = match kind {
         "IPv4" | "IPv6" => check::ip(path, value),
-        "FQDN" => return fqdn(path, value),
+        "FQDN" => return validate_fqdn(path, value),
         _ => return Vec::new(),
     };
     if errors.is_empty() {
@@ -142,7 +142,7 @@ fn address(path: &str, value: &str, kind: &str) -> Vec<FieldError> {
     errors
 }
 
-fn fqdn(path: &str, value: &str) -> Vec<FieldError> {
+fn validate_fqdn(path: &str, value: &str) -> Vec<FieldError> {
     if value.is_empty() {
         return vec![FieldError::required(path, "")];
     }
@@ -164,7 +164,7 @@ fn fqdn(path: &str, value: &str) -> Vec<FieldError> {
     Vec::new()
 }
 
-fn hints(path: &str, hints: &Value) -> Vec<FieldError> {
+fn validate_hints(path: &str, hints: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (list, most) in [("forZones", ZONES_MAX), ("forNodes", ZONES_MAX)] {
         let all = hints.list(list);
@@ -189,7 +189,7 @@ fn hints(path: &str, hints: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn ports(object: &Value) -> Vec<FieldError> {
+fn validate_ports(object: &Value) -> Vec<FieldError> {
     let ports = object.list("ports");
     if ports.len() > PORTS_MAX {
         return vec![check::too_many("ports", ports.len(), PORTS_MAX)];

@@ -76,11 +76,11 @@ pub fn from_core(object: &mut Value) {
 
 impl Strategy for CoreEvent {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        legacy(object, "reportingComponent")
+        validate_legacy(object, "reportingComponent")
     }
 
     fn validate_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
-        legacy(object, "reportingComponent")
+        validate_legacy(object, "reportingComponent")
     }
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
@@ -120,9 +120,9 @@ impl Strategy for NewEvent {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut core = object.clone();
         to_core(&mut core);
-        let mut errors = legacy(&core, "reportingController");
+        let mut errors = validate_legacy(&core, "reportingController");
         if core.has("series") {
-            errors.extend(series(&core["series"]));
+            errors.extend(validate_series(&core["series"]));
         }
         if !core.has("eventTime") {
             errors.push(FieldError::required("eventTime", ""));
@@ -149,9 +149,9 @@ impl Strategy for NewEvent {
         let (mut new, mut was) = (object.clone(), old.clone());
         to_core(&mut new);
         to_core(&mut was);
-        let mut errors = legacy(&new, "reportingController");
+        let mut errors = validate_legacy(&new, "reportingController");
         if new.get("series") != was.get("series") && new.has("series") {
-            errors.extend(series(new.get_or_null("series")));
+            errors.extend(validate_series(new.get_or_null("series")));
         }
         for (field, path) in [
             ("involvedObject", "involvedObject"),
@@ -265,7 +265,7 @@ fn row(object: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-fn series(series: &Value) -> Vec<FieldError> {
+fn validate_series(series: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if series.int("count") < 2 {
         errors.push(check::invalid("series.count", "", "should be at least 2"));
@@ -277,7 +277,7 @@ fn series(series: &Value) -> Vec<FieldError> {
 }
 
 /// The validation common to both APIs, on the core/v1 form.
-fn legacy(object: &Value, controller_field: &str) -> Vec<FieldError> {
+fn validate_legacy(object: &Value, controller_field: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let namespace = object.get_or_null("metadata").text("namespace");
     let involved = object.get_or_null("involvedObject").get_or_null("namespace");

@@ -39,7 +39,7 @@ impl Strategy for Ingress {
         for (index, tls) in spec.list("tls").iter().enumerate() {
             for (at, host) in tls.list("hosts").iter().enumerate() {
                 let path = format!("spec.tls[{index}].hosts[{at}]");
-                errors.extend(host_name(&path, host.as_str().unwrap_or("")));
+                errors.extend(validate_host_name(&path, host.as_str().unwrap_or("")));
             }
             let secret = tls.text("secretName");
             if !secret.is_empty() {
@@ -48,10 +48,13 @@ impl Strategy for Ingress {
             }
         }
         for (index, rule) in spec.list("rules").iter().enumerate() {
-            errors.extend(one_rule(rule, &format!("spec.rules[{index}]")));
+            errors.extend(validate_rule(rule, &format!("spec.rules[{index}]")));
         }
         if spec.has("defaultBackend") {
-            errors.extend(backend(spec.get_or_null("defaultBackend"), "spec.defaultBackend"));
+            errors.extend(validate_backend(
+                spec.get_or_null("defaultBackend"),
+                "spec.defaultBackend",
+            ));
         }
         if spec.has("ingressClassName") {
             let class = spec.text("ingressClassName");
@@ -127,19 +130,19 @@ pub(super) fn typed_reference(reference: &Value, path: &str) -> Vec<FieldError> 
     errors
 }
 
-fn host_name(path: &str, host: &str) -> Vec<FieldError> {
+fn validate_host_name(path: &str, host: &str) -> Vec<FieldError> {
     if host.contains('*') {
         return check::texts(path, host, crate::name::wildcard_dns1123_subdomain(host));
     }
     check::dns_subdomain(path, host)
 }
 
-fn one_rule(rule: &Value, path: &str) -> Vec<FieldError> {
+fn validate_rule(rule: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if !rule.text("host").is_empty() {
         let (path, host) = (format!("{path}.host"), rule.text("host"));
         errors.extend(not_an_ip(&path, host));
-        errors.extend(host_name(&path, host));
+        errors.extend(validate_host_name(&path, host));
     }
     if !rule.has("http") {
         return errors;
@@ -150,12 +153,12 @@ fn one_rule(rule: &Value, path: &str) -> Vec<FieldError> {
         errors.push(FieldError::required(path.clone(), ""));
     }
     for (index, one) in paths.iter().enumerate() {
-        errors.extend(http_path(one, &format!("{path}[{index}]")));
+        errors.extend(validate_http_path(one, &format!("{path}[{index}]")));
     }
     errors
 }
 
-fn http_path(one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_http_path(one: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let at = format!("{path}.path");
     let place = one.text("path");
@@ -193,11 +196,11 @@ fn http_path(one: &Value, path: &str) -> Vec<FieldError> {
             errors.extend(check::one_of(&format!("{path}.pathType"), other, &types));
         }
     }
-    errors.extend(backend(one.get_or_null("backend"), &format!("{path}.backend")));
+    errors.extend(validate_backend(one.get_or_null("backend"), &format!("{path}.backend")));
     errors
 }
 
-fn backend(one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_backend(one: &Value, path: &str) -> Vec<FieldError> {
     let (service, resource) = (one.has("service"), one.has("resource"));
     if service && resource {
         let detail = "cannot set both resource and service backends";

@@ -48,7 +48,7 @@ impl Strategy for IngressClass {
                 errors.push(check::invalid(path, controller, detail));
             }
         }
-        errors.extend(object["spec"].get("parameters").into_iter().flat_map(parameters));
+        errors.extend(object["spec"].get("parameters").into_iter().flat_map(validate_parameters));
         errors
     }
 
@@ -81,7 +81,7 @@ impl Strategy for IngressClass {
     }
 }
 
-fn parameters(parameters: &Value) -> Vec<FieldError> {
+fn validate_parameters(parameters: &Value) -> Vec<FieldError> {
     let mut errors = super::ingress::typed_reference(parameters, "spec.parameters");
     let (scope, at) = (parameters.text("scope"), "spec.parameters.namespace");
     errors.extend(check::one_of("spec.parameters.scope", scope, &["Cluster", "Namespace"]));

@@ -9,7 +9,7 @@ use super::check;
 use super::equality::same_at;
 use super::golang;
 use super::jobpolicy;
-use super::jobstatus::{self, holds};
+use super::jobstatus::{self, has_condition};
 use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{self, defaults};
 use super::show;
@@ -82,8 +82,8 @@ impl Strategy for Job {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = generated_selector(object);
-        errors.extend(whole_job(object));
+        let mut errors = validate_generated_selector(object);
+        errors.extend(validate_job(object));
         errors
     }
 
@@ -92,8 +92,8 @@ impl Strategy for Job {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = generated_selector(object);
-        errors.extend(whole_job(object));
+        let mut errors = validate_generated_selector(object);
+        errors.extend(validate_job(object));
         let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
         for field in [
             "selector",
@@ -116,9 +116,9 @@ impl Strategy for Job {
             errors.push(FieldError::invalid("spec.completions", both.0, detail));
         }
         let (new, was) = (spec.get_or_null("template"), before.get_or_null("template"));
-        let is_stopped = !old["status"].has("startTime") || holds(old, "Suspended");
+        let is_stopped = !old["status"].has("startTime") || has_condition(old, "Suspended");
         let is_open = before.flag("suspend") && is_stopped && old["status"].int("active") == 0;
-        let was = if is_open { &with_open_fields_of(was, new) } else { was };
+        let was = if is_open { &with_mutable_fields_of(was, new) } else { was };
         if !same_at(old, "spec.template", new, was) {
             let mut inside = new.get_or_null("metadata").clone();
             let shown = golang::internal_pod_spec(new.get_or_null("spec"));
@@ -178,7 +178,7 @@ impl Strategy for Job {
 }
 
 /// Copies the scheduling directives and resources of `other`, which are mutable while suspended.
-fn with_open_fields_of(template: &Value, other: &Value) -> Value {
+fn with_mutable_fields_of(template: &Value, other: &Value) -> Value {
     let mut template = template.clone();
     for field in ["labels", "annotations"] {
         template.child("metadata").copy_field(field, other.get_or_null("metadata"));
@@ -197,7 +197,7 @@ fn with_open_fields_of(template: &Value, other: &Value) -> Value {
 }
 
 /// Validates the spec, its selector and the name.
-fn whole_job(object: &Value) -> Vec<FieldError> {
+fn validate_job(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = job_spec(spec, "spec");
     let selector = spec.get_or_null("selector");
@@ -223,7 +223,7 @@ fn whole_job(object: &Value) -> Vec<FieldError> {
 }
 
 /// Without `manualSelector`, the labels and the selector must be the generated ones.
-fn generated_selector(object: &Value) -> Vec<FieldError> {
+fn validate_generated_selector(object: &Value) -> Vec<FieldError> {
     let spec = &object["spec"];
     if spec.flag("manualSelector") || !object["metadata"].has("uid") {
         return Vec::new();
@@ -255,7 +255,7 @@ fn generated_selector(object: &Value) -> Vec<FieldError> {
 }
 
 fn state(object: &Value) -> &'static str {
-    let holds = |condition: &str| holds(object, condition);
+    let holds = |condition: &str| has_condition(object, condition);
     let states = [
         ("Complete", "Complete"),
         ("Failed", "Failed"),

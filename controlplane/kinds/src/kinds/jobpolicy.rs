@@ -26,11 +26,11 @@ pub(crate) fn policies(spec: &Value, path: &str) -> Vec<FieldError> {
         errors.push(FieldError::required(format!("{path}.backoffLimitPerIndex"), detail));
     }
     if spec.has("managedBy") {
-        errors.extend(manager(&format!("{path}.managedBy"), spec.text("managedBy")));
+        errors.extend(validate_managed_by(&format!("{path}.managedBy"), spec.text("managedBy")));
     }
     let is_indexed = spec.text("completionMode") == "Indexed";
     if is_indexed {
-        errors.extend(index_limits(spec, path));
+        errors.extend(validate_index_limits(spec, path));
     } else if !spec.has("completionMode") || spec.text("completionMode") == "NonIndexed" {
         for field in ["backoffLimitPerIndex", "maxFailedIndexes"] {
             if spec.has(field) {
@@ -41,15 +41,19 @@ pub(crate) fn policies(spec: &Value, path: &str) -> Vec<FieldError> {
         }
     }
     if spec.has("podFailurePolicy") {
-        errors.extend(failure_policy(spec, &format!("{path}.podFailurePolicy.rules")));
+        errors.extend(validate_failure_policy(spec, &format!("{path}.podFailurePolicy.rules")));
     }
     if spec.has("successPolicy") {
         let rules = spec.get_or_null("successPolicy").list("rules");
         if is_indexed {
-            errors.extend(success_policy(spec, rules, &format!("{path}.successPolicy.rules")));
+            errors.extend(validate_success_policy(
+                spec,
+                rules,
+                &format!("{path}.successPolicy.rules"),
+            ));
         } else {
             let detail = "requires indexed completion mode";
-            let shown = inside(rules).to_string();
+            let shown = internal_success_policy(rules).to_string();
             let path = format!("{path}.successPolicy");
             errors.push(FieldError::invalid_text(path, &shown, detail));
         }
@@ -58,7 +62,7 @@ pub(crate) fn policies(spec: &Value, path: &str) -> Vec<FieldError> {
 }
 
 /// A success policy in the form of Kubernetes' internal type.
-fn inside(rules: &[Value]) -> Value {
+fn internal_success_policy(rules: &[Value]) -> Value {
     let rule = |rule: &Value| {
         json!({"SucceededIndexes": rule.get_or_null("succeededIndexes"),
             "SucceededCount": rule.get_or_null("succeededCount")})
@@ -66,7 +70,7 @@ fn inside(rules: &[Value]) -> Value {
     json!({"Rules": rules.iter().map(rule).collect::<Vec<_>>()})
 }
 
-fn manager(path: &str, name: &str) -> Vec<FieldError> {
+fn validate_managed_by(path: &str, name: &str) -> Vec<FieldError> {
     let mut errors = match name.split_once('/') {
         _ if name.is_empty() => vec![FieldError::required(path, "")],
         Some((host, rest)) if !host.is_empty() && !rest.is_empty() => {
@@ -83,7 +87,7 @@ fn manager(path: &str, name: &str) -> Vec<FieldError> {
     errors
 }
 
-fn index_limits(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_index_limits(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut at_most = |field: &str, most: i64, detail: String| {
         if spec.int(field) > most {
@@ -115,7 +119,7 @@ fn index_limits(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn failure_policy(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_failure_policy(spec: &Value, path: &str) -> Vec<FieldError> {
     let rules = spec.get_or_null("podFailurePolicy").list("rules");
     let pod = spec.get_or_null("template").get_or_null("spec");
     let containers = pod.list("containers").iter().chain(pod.list("initContainers"));
@@ -132,13 +136,13 @@ fn failure_policy(spec: &Value, path: &str) -> Vec<FieldError> {
             errors.push(check::invalid(format!("{path}.action"), action, detail));
         }
         let actions = ["Count", "FailIndex", "FailJob", "Ignore"];
-        errors.extend(word(&format!("{path}.action"), action, &actions));
+        errors.extend(required_enum(&format!("{path}.action"), action, &actions));
         let (has_codes, conditions) = (rule.has("onExitCodes"), rule.list("onPodConditions"));
         if has_codes {
             let codes = rule.get_or_null("onExitCodes");
-            errors.extend(exit_codes(codes, &format!("{path}.onExitCodes"), &names));
+            errors.extend(validate_exit_codes(codes, &format!("{path}.onExitCodes"), &names));
         }
-        errors.extend(pod_conditions(conditions, &format!("{path}.onPodConditions")));
+        errors.extend(validate_pod_conditions(conditions, &format!("{path}.onPodConditions")));
         let which = match (has_codes, conditions.is_empty()) {
             (true, false) => "specifying both OnExitCodes and OnPodConditions is not supported",
             (false, true) => "specifying one of OnExitCodes and OnPodConditions is required",
@@ -150,7 +154,7 @@ fn failure_policy(spec: &Value, path: &str) -> Vec<FieldError> {
 }
 
 /// Validates a required enum value.
-fn word(path: &str, value: &str, words: &[&str]) -> Vec<FieldError> {
+fn required_enum(path: &str, value: &str, words: &[&str]) -> Vec<FieldError> {
     if !value.is_empty() {
         return check::one_of(path, value, words);
     }
@@ -159,7 +163,7 @@ fn word(path: &str, value: &str, words: &[&str]) -> Vec<FieldError> {
     vec![FieldError::required(path, &detail)]
 }
 
-fn pod_conditions(patterns: &[Value], path: &str) -> Vec<FieldError> {
+fn validate_pod_conditions(patterns: &[Value], path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if patterns.len() > RULES_MAX {
         errors.push(check::too_many(path, patterns.len(), RULES_MAX));
@@ -168,14 +172,14 @@ fn pod_conditions(patterns: &[Value], path: &str) -> Vec<FieldError> {
         let path = format!("{path}[{index}]");
         errors.extend(check::qualified_name(&format!("{path}.type"), pattern.text("type")));
         let status = ["False", "True", "Unknown"];
-        errors.extend(word(&format!("{path}.status"), pattern.text("status"), &status));
+        errors.extend(required_enum(&format!("{path}.status"), pattern.text("status"), &status));
     }
     errors
 }
 
-fn exit_codes(rule: &Value, path: &str, names: &BTreeSet<&str>) -> Vec<FieldError> {
+fn validate_exit_codes(rule: &Value, path: &str, names: &BTreeSet<&str>) -> Vec<FieldError> {
     let operator = rule.text("operator");
-    let mut errors = word(&format!("{path}.operator"), operator, &["In", "NotIn"]);
+    let mut errors = required_enum(&format!("{path}.operator"), operator, &["In", "NotIn"]);
     if rule.has("containerName") && !names.contains(&rule.text("containerName")) {
         let detail = "must be one of the container or initContainer names in the pod template";
         let name = rule.text("containerName");
@@ -206,7 +210,7 @@ fn exit_codes(rule: &Value, path: &str, names: &BTreeSet<&str>) -> Vec<FieldErro
     errors
 }
 
-fn success_policy(spec: &Value, rules: &[Value], path: &str) -> Vec<FieldError> {
+fn validate_success_policy(spec: &Value, rules: &[Value], path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if rules.is_empty() {
         let detail = "at least one rules must be specified when the successPolicy is specified";
@@ -217,12 +221,12 @@ fn success_policy(spec: &Value, rules: &[Value], path: &str) -> Vec<FieldError> 
     }
     let completions = spec.int("completions");
     for (index, rule) in rules.iter().enumerate() {
-        errors.extend(success_rule(rule, completions, &format!("{path}[{index}]")));
+        errors.extend(validate_success_rule(rule, completions, &format!("{path}[{index}]")));
     }
     errors
 }
 
-fn success_rule(rule: &Value, completions: i64, path: &str) -> Vec<FieldError> {
+fn validate_success_rule(rule: &Value, completions: i64, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (has_indexes, count) = (rule.has("succeededIndexes"), rule.int_opt("succeededCount"));
     if !has_indexes && count.is_none() {

@@ -11,7 +11,7 @@ use crate::field::FieldError;
 const CONDITIONS: &str = "status.conditions";
 
 /// Whether a Job has the condition with the status `True`.
-pub(super) fn holds(job: &Value, condition: &str) -> bool {
+pub(super) fn has_condition(job: &Value, condition: &str) -> bool {
     let mut all = job["status"].list("conditions").iter();
     all.any(|one| one.text("type") == condition && one.text("status") == "True")
 }
@@ -21,15 +21,15 @@ pub(super) fn validate(job: &Value, old: &Value) -> Vec<FieldError> {
     let status = &job["status"];
     let mut errors =
         template::counts(status, &["active", "succeeded", "failed", "ready", "terminating"]);
-    errors.extend(uncounted(&status["uncountedTerminatedPods"]));
-    errors.extend(conditions(job, old));
-    errors.extend(fields(job));
-    errors.extend(indexes(job, old));
-    errors.extend(changes(job, old));
+    errors.extend(validate_uncounted(&status["uncountedTerminatedPods"]));
+    errors.extend(validate_conditions(job, old));
+    errors.extend(validate_fields(job));
+    errors.extend(validate_indexes(job, old));
+    errors.extend(validate_changes(job, old));
     errors
 }
 
-fn uncounted(pods: &Value) -> Vec<FieldError> {
+fn validate_uncounted(pods: &Value) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
     for list in ["succeeded", "failed"] {
         for (index, uid) in pods.list(list).iter().filter_map(Value::as_str).enumerate() {
@@ -44,22 +44,25 @@ fn uncounted(pods: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn conditions(job: &Value, old: &Value) -> Vec<FieldError> {
+fn validate_conditions(job: &Value, old: &Value) -> Vec<FieldError> {
     let mut details = Vec::new();
-    for success in ["Complete", "SuccessCriteriaMet"].into_iter().filter(|one| holds(job, one)) {
-        for failure in ["Failed", "FailureTarget"].into_iter().filter(|one| holds(job, one)) {
+    for success in
+        ["Complete", "SuccessCriteriaMet"].into_iter().filter(|one| has_condition(job, one))
+    {
+        for failure in ["Failed", "FailureTarget"].into_iter().filter(|one| has_condition(job, one))
+        {
             details.push(format!("cannot set {success}=True and {failure}=true conditions"));
         }
     }
     for (end, before) in [("Failed", "FailureTarget"), ("Complete", "SuccessCriteriaMet")] {
-        if holds(job, end) && !holds(job, before) {
+        if has_condition(job, end) && !has_condition(job, before) {
             details.push(format!(
                 "cannot set {end}=True condition without the {before}=true condition"
             ));
         }
     }
     for terminal in ["Failed", "Complete", "FailureTarget", "SuccessCriteriaMet"] {
-        if holds(old, terminal) && !holds(job, terminal) {
+        if has_condition(old, terminal) && !has_condition(job, terminal) {
             details.push(format!("cannot disable the terminal {terminal}=True condition"));
         }
     }
@@ -71,10 +74,10 @@ fn invalid(job: &Value, field: &str, detail: &str) -> FieldError {
 }
 
 /// Checks that times and counts agree with the conditions.
-fn fields(job: &Value) -> Vec<FieldError> {
+fn validate_fields(job: &Value) -> Vec<FieldError> {
     let status = &job["status"];
-    let is_complete = holds(job, "Complete");
-    let is_finished = is_complete || holds(job, "Failed");
+    let is_complete = has_condition(job, "Complete");
+    let is_finished = is_complete || has_condition(job, "Failed");
     let (start, end) =
         (show::parse_time(&status["startTime"]), show::parse_time(&status["completionTime"]));
     let pods = &status["uncountedTerminatedPods"];
@@ -121,7 +124,7 @@ fn fields(job: &Value) -> Vec<FieldError> {
 }
 
 /// Unchanged lists are not checked: after a Job was scaled down, they go beyond its completions.
-fn indexes(job: &Value, old: &Value) -> Vec<FieldError> {
+fn validate_indexes(job: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, status) = (&job["spec"], &job["status"]);
     let mut errors = Vec::new();
     for (field, may_be_set, why) in [
@@ -149,13 +152,13 @@ fn indexes(job: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// Checks that counters do not decrease and that write-once fields do not change.
-fn changes(job: &Value, old: &Value) -> Vec<FieldError> {
+fn validate_changes(job: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, status, before) = (&job["spec"], &job["status"], &old["status"]);
     let is_elastic =
         spec.text("completionMode") == "Indexed" && spec["completions"] == spec["parallelism"];
     let has_fallen = |field: &str| status.int(field) < before.int(field);
     let has_moved = |field: &str| before.has(field) && status[field] != before[field];
-    let is_suspended = spec.flag("suspend") || holds(old, "Suspended");
+    let is_suspended = spec.flag("suspend") || has_condition(old, "Suspended");
     let rules = [
         (has_fallen("failed"), "failed", "cannot decrease the failed counter"),
         (

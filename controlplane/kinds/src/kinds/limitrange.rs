@@ -61,7 +61,7 @@ impl Strategy for LimitRange {
         for (index, limit) in limits.iter().enumerate() {
             let path = format!("spec.limits[{index}]");
             let kind = limit.text("type");
-            errors.extend(limit_type(&format!("{path}.type"), kind));
+            errors.extend(validate_limit_type(&format!("{path}.type"), kind));
             if repeats.at(index) {
                 errors.push(FieldError::duplicate(format!("{path}.type"), &kind.into()));
             }
@@ -80,8 +80,8 @@ impl Strategy for LimitRange {
                     "either minimum or maximum storage value is required, but neither was provided";
                 errors.push(FieldError::required(format!("{path}.limits"), detail));
             }
-            errors.extend(resource_names(limit, &path));
-            errors.extend(order(limit, &path));
+            errors.extend(validate_resource_names(limit, &path));
+            errors.extend(validate_order(limit, &path));
         }
         errors
     }
@@ -100,7 +100,7 @@ impl Strategy for LimitRange {
     }
 }
 
-fn limit_type(path: &str, kind: &str) -> Vec<FieldError> {
+fn validate_limit_type(path: &str, kind: &str) -> Vec<FieldError> {
     let errors = check::qualified_name(path, kind);
     let known = matches!(kind, "Pod" | "Container" | "PersistentVolumeClaim");
     if errors.is_empty() && !kind.contains('/') && !known {
@@ -111,7 +111,7 @@ fn limit_type(path: &str, kind: &str) -> Vec<FieldError> {
 }
 
 /// Checks that the five limits of each resource are consistent.
-fn order(limit: &Value, path: &str) -> Vec<FieldError> {
+fn validate_order(limit: &Value, path: &str) -> Vec<FieldError> {
     let names: std::collections::BTreeSet<&str> =
         FIELDS.iter().flat_map(|field| limit.entries(field)).map(|(name, _)| name).collect();
     // The field that the error names, the field whose value it shows, and the two fields compared.
@@ -142,7 +142,7 @@ fn order(limit: &Value, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::invalid(format!("{path}.{at}[{name}]"), shown, &detail));
             }
         }
-        errors.extend(ratio(limit, name, path));
+        errors.extend(validate_ratio(limit, name, path));
         if let (Some(default), Some(request)) = (of("default"), of("defaultRequest"))
             && default != request
             && !may_overcommit(name)
@@ -160,7 +160,7 @@ fn order(limit: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn ratio(limit: &Value, name: &str, path: &str) -> Option<FieldError> {
+fn validate_ratio(limit: &Value, name: &str, path: &str) -> Option<FieldError> {
     let of = |field: &str| amount(&limit[field][name]);
     let ratio = of("maxLimitRequestRatio")?;
     let detail = if ratio < Quantity::from_milli(1000) {
@@ -174,7 +174,7 @@ fn ratio(limit: &Value, name: &str, path: &str) -> Option<FieldError> {
     Some(FieldError::invalid(format!("{path}.maxLimitRequestRatio[{name}]"), shown, &detail))
 }
 
-fn resource_names(limit: &Value, path: &str) -> Vec<FieldError> {
+fn validate_resource_names(limit: &Value, path: &str) -> Vec<FieldError> {
     let is_of_pods = matches!(limit.text("type"), "Pod" | "Container");
     let rule = if is_of_pods { container_resource } else { resource_name };
     let mut errors = Vec::new();

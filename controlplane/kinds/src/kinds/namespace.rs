@@ -49,7 +49,7 @@ impl Strategy for Namespace {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        finalizers(object, false)
+        validate_finalizers(object, false)
     }
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
@@ -92,7 +92,7 @@ fn label_with_name(object: &mut Value) {
     }
 }
 
-fn finalizers(object: &Value, by_index: bool) -> Vec<FieldError> {
+fn validate_finalizers(object: &Value, by_index: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, one) in object.get_or_null("spec").list("finalizers").iter().enumerate() {
         let path =
@@ -117,7 +117,7 @@ pub fn prepare_finalize(object: &mut Value, old: &Value) {
 
 /// Validates a `/finalize` update, except for `metadata`.
 pub fn validate_finalize(object: &Value) -> Vec<FieldError> {
-    finalizers(object, true)
+    validate_finalizers(object, true)
 }
 
 #[cfg(test)]

@@ -51,10 +51,10 @@ impl Strategy for NetworkPolicy {
             for (index, rule) in spec.list(list).iter().enumerate() {
                 let path = format!("spec.{list}[{index}]");
                 for (index, one) in rule.list("ports").iter().enumerate() {
-                    errors.extend(port(one, &format!("{path}.ports[{index}]")));
+                    errors.extend(validate_port(one, &format!("{path}.ports[{index}]")));
                 }
                 for (index, one) in rule.list(peers).iter().enumerate() {
-                    errors.extend(peer(one, &format!("{path}.{peers}[{index}]")));
+                    errors.extend(validate_peer(one, &format!("{path}.{peers}[{index}]")));
                 }
             }
         }
@@ -82,7 +82,7 @@ impl Strategy for NetworkPolicy {
     }
 }
 
-fn port(one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_port(one: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if one.has("protocol") {
         let path = format!("{path}.protocol");
@@ -112,14 +112,14 @@ fn port(one: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn peer(one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_peer(one: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["podSelector", "namespaceSelector"] {
         errors.extend(check::label_selector(&format!("{path}.{field}"), one.get_or_null(field)));
     }
     let selectors = one.has("podSelector") || one.has("namespaceSelector");
     if one.has("ipBlock") {
-        errors.extend(ip_block(&one["ipBlock"], &format!("{path}.ipBlock")));
+        errors.extend(validate_ip_block(&one["ipBlock"], &format!("{path}.ipBlock")));
         if selectors {
             let detail = "may not specify both ipBlock and another peer";
             errors.push(FieldError::forbidden(path, detail));
@@ -130,7 +130,7 @@ fn peer(one: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn ip_block(block: &Value, path: &str) -> Vec<FieldError> {
+fn validate_ip_block(block: &Value, path: &str) -> Vec<FieldError> {
     if block.text("cidr").is_empty() {
         return check::required(path, block, &["cidr"]);
     }

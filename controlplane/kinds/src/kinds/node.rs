@@ -44,17 +44,17 @@ impl Strategy for Node {
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = object.get_or_null("spec");
-        let mut errors = taints(spec);
-        errors.extend(resources(object));
-        errors.extend(declared_features(object));
-        errors.extend(pod_cidrs(spec));
+        let mut errors = validate_taints(spec);
+        errors.extend(validate_resources(object));
+        errors.extend(validate_declared_features(object));
+        errors.extend(validate_pod_cidrs(spec));
         errors
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let (spec, old_spec) = (object.get_or_null("spec"), old.get_or_null("spec"));
-        let mut errors = addresses(object);
-        errors.extend(pod_cidrs(spec));
+        let mut errors = validate_addresses(object);
+        errors.extend(validate_pod_cidrs(spec));
         let cidrs = (spec.list("podCIDRs"), old_spec.list("podCIDRs"));
         if !cidrs.1.is_empty() && cidrs.0 != cidrs.1 {
             errors.push(FieldError::forbidden(
@@ -62,8 +62,8 @@ impl Strategy for Node {
                 "node updates may not change podCIDR except from \"\" to valid",
             ));
         }
-        errors.extend(resources(object));
-        errors.extend(declared_features(object));
+        errors.extend(validate_resources(object));
+        errors.extend(validate_declared_features(object));
         let ids = (spec.text("providerID"), old_spec.text("providerID"));
         if !ids.1.is_empty() && ids.0 != ids.1 {
             errors.push(FieldError::forbidden(
@@ -72,7 +72,7 @@ impl Strategy for Node {
             ));
         }
         if !same(spec.get_or_null("taints"), old_spec.get_or_null("taints")) {
-            errors.extend(taints(spec));
+            errors.extend(validate_taints(spec));
         }
         if spec.text("externalID") != old_spec.text("externalID") {
             errors.push(FieldError::forbidden("spec.externalID", "may not be updated"));
@@ -167,7 +167,7 @@ fn address<'a>(status: &'a Value, kind: &str) -> &'a str {
     or(found.map_or("", |one| one.text("address")), NONE)
 }
 
-fn addresses(object: &Value) -> Vec<FieldError> {
+fn validate_addresses(object: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let all = object.get_or_null("status").list("addresses");
     let repeats = Repeats::of(all, ToString::to_string);
@@ -179,7 +179,7 @@ fn addresses(object: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn resources(object: &Value) -> Vec<FieldError> {
+fn validate_resources(object: &Value) -> Vec<FieldError> {
     let status = object.get_or_null("status");
     let mut errors = Vec::new();
     for list in ["capacity", "allocatable"] {
@@ -191,7 +191,7 @@ fn resources(object: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn declared_features(object: &Value) -> Vec<FieldError> {
+fn validate_declared_features(object: &Value) -> Vec<FieldError> {
     const NAME_BYTES_MAX: usize = 253;
     let is_word = |part: &str| {
         part.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -219,7 +219,7 @@ fn declared_features(object: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn pod_cidrs(spec: &Value) -> Vec<FieldError> {
+fn validate_pod_cidrs(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let all: Vec<_> = spec.list("podCIDRs").iter().filter_map(Value::as_str).collect();
     for (index, value) in all.iter().enumerate() {
@@ -233,7 +233,7 @@ fn pod_cidrs(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn taints(spec: &Value) -> Vec<FieldError> {
+fn validate_taints(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let all = spec.list("taints");
     let repeats =

@@ -24,7 +24,7 @@ const ACCESS_MODES: &[(&str, &str)] = &[
     ("ReadWriteOncePod", "RWOP"),
 ];
 const SIZE: &str = "spec.resources.requests.storage";
-const FIXED: &str = "spec is immutable after creation except resources.requests and \
+const IMMUTABLE_SPEC: &str = "spec is immutable after creation except resources.requests and \
                      volumeAttributesClassName for bound claims";
 
 /// The strategy for PersistentVolumeClaims.
@@ -58,12 +58,12 @@ impl Strategy for PersistentVolumeClaim {
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = self.validate_create(object);
-        errors.extend(fixed(object, old));
+        errors.extend(validate_immutable(object, old));
         errors
     }
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
-        status(object.get_or_null("status"))
+        validate_status(object.get_or_null("status"))
     }
 
     fn warnings(&self, object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -184,7 +184,7 @@ pub(crate) fn claim_spec(spec: &Value, path: &str) -> Vec<FieldError> {
         let mode = spec.text("volumeMode");
         errors.extend(check::one_of(&format!("{path}.volumeMode"), mode, MODES_SORTED));
     }
-    errors.extend(data_sources(spec, path));
+    errors.extend(validate_data_sources(spec, path));
     errors.extend(class("volumeAttributesClassName"));
     errors
 }
@@ -219,7 +219,7 @@ fn align_sources(spec: &mut Value, before: &Value) {
     }
 }
 
-fn data_sources(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_data_sources(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["dataSource", "dataSourceRef"] {
         if !spec.has(field) {
@@ -255,7 +255,7 @@ fn data_sources(spec: &Value, path: &str) -> Vec<FieldError> {
 
 // === updates ===
 
-fn fixed(object: &Value, old: &Value) -> Vec<FieldError> {
+fn validate_immutable(object: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (spec, mut before) = (object.get_or_null("spec"), old.get_or_null("spec").clone());
     let note = |of: &Value| of["metadata"]["annotations"].text(CLASS_NOTE).to_owned();
@@ -283,7 +283,7 @@ fn fixed(object: &Value, old: &Value) -> Vec<FieldError> {
     if !same_at(old, "spec", &new, &before) {
         let shown = |spec: &Value| golang::pretty("PersistentVolumeClaimSpec", spec);
         let diff = golang::unified(&shown(&before), &shown(&new));
-        errors.push(FieldError::forbidden("spec", &format!("{FIXED}\n{diff}")));
+        errors.push(FieldError::forbidden("spec", &format!("{IMMUTABLE_SPEC}\n{diff}")));
     }
     let has = amount(&old["status"]["capacity"]["storage"]);
     let (wanted, asked) = (amount(&size(spec)), amount(&size(&before)));
@@ -305,7 +305,7 @@ fn fixed(object: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn status(status: &Value) -> Vec<FieldError> {
+fn validate_status(status: &Value) -> Vec<FieldError> {
     const RESIZE: &[&str] = &[
         "ControllerResizeInProgress",
         "ControllerResizeInfeasible",
@@ -316,7 +316,7 @@ fn status(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let at = "status.allocatedResourceStatuses";
     for (name, value) in status.entries("allocatedResourceStatuses") {
-        errors.extend(resource(name, at));
+        errors.extend(validate_resource(name, at));
         if !RESIZE.contains(&value.as_str().unwrap_or_default()) {
             let mut sorted = RESIZE.to_vec();
             sorted.sort_unstable();
@@ -326,7 +326,7 @@ fn status(status: &Value) -> Vec<FieldError> {
     for (list, rule) in [("capacity", false), ("allocatedResources", true)] {
         for (name, value) in status.entries(list) {
             if rule {
-                errors.extend(resource(name, &format!("status.{list}")));
+                errors.extend(validate_resource(name, &format!("status.{list}")));
             }
             if amount(value).is_none_or(|amount| amount.sign() < 0) {
                 let detail = "must be a valid resource quantity";
@@ -338,7 +338,7 @@ fn status(status: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a resource name in a claim's status.
-fn resource(name: &str, path: &str) -> Vec<FieldError> {
+fn validate_resource(name: &str, path: &str) -> Vec<FieldError> {
     let errors = check::qualified_name(path, name);
     let is_native = !name.contains('/') || name.contains("kubernetes.io/");
     if errors.is_empty() && is_native && name != "storage" {
@@ -366,7 +366,7 @@ mod tests {
         let size = |size: &str| json!({"resources": {"requests": {"storage": size}}});
         let bound = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}});
         let (pending, none) = (json!({}), json!({}));
-        let immutable = format!("spec: Forbidden: {FIXED}");
+        let immutable = format!("spec: Forbidden: {IMMUTABLE_SPEC}");
         let small = format!("{SIZE}: Forbidden: field can not be less than status.capacity");
         for (before, status, after, expected) in [
             (none.clone(), &bound, size("3Gi"), vec![]),

@@ -36,7 +36,7 @@ impl Strategy for Role {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for (index, rule) in object.list("rules").iter().enumerate() {
-            errors.extend(policy_rule(rule, !self.cluster, &format!("rules[{index}]")));
+            errors.extend(validate_policy_rule(rule, !self.cluster, &format!("rules[{index}]")));
         }
         if self.cluster && object.has("aggregationRule") {
             let path = "aggregationRule.clusterRoleSelectors";
@@ -71,7 +71,7 @@ impl Strategy for Role {
     }
 }
 
-fn policy_rule(rule: &Value, in_namespace: bool, path: &str) -> Vec<FieldError> {
+fn validate_policy_rule(rule: &Value, in_namespace: bool, path: &str) -> Vec<FieldError> {
     let none = |field: &str| rule.list(field).is_empty();
     let mut errors = Vec::new();
     if none("verbs") {
@@ -129,7 +129,7 @@ impl Strategy for Binding {
             }
         }
         for (index, one) in object.list("subjects").iter().enumerate() {
-            errors.extend(subject(one, self.cluster, &format!("subjects[{index}]")));
+            errors.extend(validate_subject(one, self.cluster, &format!("subjects[{index}]")));
         }
         errors
     }
@@ -175,7 +175,7 @@ impl Strategy for Binding {
     }
 }
 
-fn subject(one: &Value, cluster: bool, path: &str) -> Vec<FieldError> {
+fn validate_subject(one: &Value, cluster: bool, path: &str) -> Vec<FieldError> {
     let name = one.text("name");
     let group = |wanted: &'static str| {
         check::one_of(&format!("{path}.apiGroup"), one.text("apiGroup"), &[wanted])

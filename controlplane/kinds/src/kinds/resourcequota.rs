@@ -38,9 +38,9 @@ impl Strategy for ResourceQuota {
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = object.get_or_null("spec");
-        let mut errors = amounts(spec, "hard", "spec.hard");
-        errors.extend(scopes(spec));
-        errors.extend(selector(spec));
+        let mut errors = validate_amounts(spec, "hard", "spec.hard");
+        errors.extend(validate_scopes(spec));
+        errors.extend(validate_selector(spec));
         errors
     }
 
@@ -61,8 +61,8 @@ impl Strategy for ResourceQuota {
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
         let status = object.get_or_null("status");
-        let mut errors = amounts(status, "hard", "status.hard");
-        errors.extend(amounts(status, "used", "status.used"));
+        let mut errors = validate_amounts(status, "hard", "status.hard");
+        errors.extend(validate_amounts(status, "used", "status.used"));
         errors
     }
 
@@ -148,7 +148,7 @@ fn unfit(spec: &Value) -> BTreeMap<&'static str, usize> {
     SCOPES.iter().map(|scope| (*scope, count(scope))).collect()
 }
 
-fn scopes(spec: &Value) -> Vec<FieldError> {
+fn validate_scopes(spec: &Value) -> Vec<FieldError> {
     let shown = spec.get_or_null("scopes");
     let refuse = |detail: &str| FieldError::invalid("spec.scopes", shown, detail);
     let scopes: Vec<&str> = spec.list("scopes").iter().filter_map(Value::as_str).collect();
@@ -164,10 +164,10 @@ fn scopes(spec: &Value) -> Vec<FieldError> {
     errors.all
 }
 
-fn selector(spec: &Value) -> Vec<FieldError> {
+fn validate_selector(spec: &Value) -> Vec<FieldError> {
     let path = "spec.scopeSelector.matchExpressions";
     let selector = spec.get_or_null("scopeSelector");
-    let (unfit, as_shown) = (unfit(spec), as_go_shows(selector));
+    let (unfit, as_shown) = (unfit(spec), format_selector(selector));
     let mut errors = Errors::default();
     let mut scopes = Vec::new();
     for one in selector.list("matchExpressions") {
@@ -214,7 +214,7 @@ fn selector(spec: &Value) -> Vec<FieldError> {
 }
 
 /// Formats the selector with the field names of Kubernetes' internal type.
-fn as_go_shows(selector: &Value) -> String {
+fn format_selector(selector: &Value) -> String {
     let each = selector.list("matchExpressions").iter().map(|one| {
         let text = |field: &str| Value::from(one.text(field));
         let (scope, operator, values) =
@@ -224,7 +224,7 @@ fn as_go_shows(selector: &Value) -> String {
     format!(r#"{{"MatchExpressions":[{}]}}"#, each.collect::<Vec<_>>().join(","))
 }
 
-fn amounts(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
+fn validate_amounts(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (name, value) in owner.entries(field) {
         let path = format!("{path}[{name}]");

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::configmap::{DATA_BYTES_MAX, decoded_length, frozen};
+use super::configmap::{DATA_BYTES_MAX, decoded_length, validate_immutable};
 use super::look::{EditFields, Look};
 use super::show;
 use crate::field::FieldError;
@@ -52,14 +52,14 @@ impl Strategy for Secret {
         if bytes > DATA_BYTES_MAX {
             errors.push(check::too_long("data", DATA_BYTES_MAX));
         }
-        errors.extend(of_type(object));
+        errors.extend(validate_by_type(object));
         errors
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors =
             check::immutable("type", object.get_or_null("type"), old.get_or_null("type"));
-        errors.extend(frozen(object, old, &["data"]));
+        errors.extend(validate_immutable(object, old, &["data"]));
         errors.extend(self.validate_create(object));
         errors
     }
@@ -87,7 +87,7 @@ impl Strategy for Secret {
 }
 
 /// Validates the keys that the Secret's type requires.
-fn of_type(object: &Value) -> Vec<FieldError> {
+fn validate_by_type(object: &Value) -> Vec<FieldError> {
     let data = object.get_or_null("data");
     let missing = |key: &str| FieldError::required(format!("data[{key}]"), "");
     match object.text("type") {
@@ -99,8 +99,8 @@ fn of_type(object: &Value) -> Vec<FieldError> {
             }
             Vec::new()
         }
-        "kubernetes.io/dockercfg" => json_data(data, ".dockercfg"),
-        "kubernetes.io/dockerconfigjson" => json_data(data, ".dockerconfigjson"),
+        "kubernetes.io/dockercfg" => validate_json_data(data, ".dockercfg"),
+        "kubernetes.io/dockerconfigjson" => validate_json_data(data, ".dockerconfigjson"),
         "kubernetes.io/basic-auth" if !data.has("username") && !data.has("password") => {
             vec![missing("username"), missing("password")]
         }
@@ -114,7 +114,7 @@ fn of_type(object: &Value) -> Vec<FieldError> {
     }
 }
 
-fn json_data(data: &Value, key: &str) -> Vec<FieldError> {
+fn validate_json_data(data: &Value, key: &str) -> Vec<FieldError> {
     let path = format!("data[{key}]");
     if !data.has(key) {
         return vec![FieldError::required(path, "")];

@@ -20,7 +20,7 @@ use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// Fields of the spec that an update may change.
-const OPEN_FIELDS: &[&str] = &[
+const MUTABLE_FIELDS: &[&str] = &[
     "replicas",
     "ordinals",
     "template",
@@ -85,15 +85,15 @@ impl Strategy for StatefulSet {
         if !service.is_empty() {
             errors.extend(check::dns_label("spec.serviceName", service));
         }
-        errors.extend(all_but_claims(object));
+        errors.extend(validate_except_claims(object));
         errors
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = all_but_claims(object);
+        let mut errors = validate_except_claims(object);
         let closed = |one: &Value| {
             let mut spec = one.get_or_null("spec").clone();
-            for field in OPEN_FIELDS {
+            for field in MUTABLE_FIELDS {
                 spec.drop_field(field);
             }
             spec
@@ -153,9 +153,9 @@ impl Strategy for StatefulSet {
 }
 
 /// Validates everything except the claim templates, which are immutable and checked on create.
-fn all_but_claims(object: &Value) -> Vec<FieldError> {
+fn validate_except_claims(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
-    let mut errors = policies(spec);
+    let mut errors = validate_policies(spec);
     for field in ["replicas", "minReadySeconds"] {
         errors.extend(check::not_negative(&format!("spec.{field}"), spec.get_or_null(field)));
     }
@@ -187,7 +187,7 @@ fn with_volumes(spec: &Value) -> Value {
     spec
 }
 
-fn policies(spec: &Value) -> Vec<FieldError> {
+fn validate_policies(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     match spec.text("podManagementPolicy") {
         "OrderedReady" | "Parallel" => {}
@@ -213,7 +213,7 @@ fn policies(spec: &Value) -> Vec<FieldError> {
             let partition = strategy.get_or_null("rollingUpdate").get_or_null("partition");
             let path = format!("{path}.rollingUpdate.partition");
             errors.extend(check::not_negative(&path, partition));
-            errors.extend(max_unavailable(&strategy["rollingUpdate"]["maxUnavailable"]));
+            errors.extend(validate_max_unavailable(&strategy["rollingUpdate"]["maxUnavailable"]));
         }
         _ => {
             let shown = golang::compact("StatefulSetUpdateStrategy", strategy);
@@ -230,7 +230,7 @@ fn policies(spec: &Value) -> Vec<FieldError> {
 }
 
 // Differs from Kubernetes: it drops the field unless its gate is turned on.
-fn max_unavailable(value: &Value) -> Vec<FieldError> {
+fn validate_max_unavailable(value: &Value) -> Vec<FieldError> {
     let path = "spec.updateStrategy.rollingUpdate.maxUnavailable";
     let mut errors = check::count_or_percent(path, value);
     if errors.is_empty() && !value.is_null() && deployment::amount(value) == 0 {

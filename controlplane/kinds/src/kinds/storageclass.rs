@@ -33,7 +33,7 @@ impl Strategy for StorageClass {
         }
         let modes = ["Immediate", "WaitForFirstConsumer"];
         errors.extend(check::one_of("volumeBindingMode", object.text("volumeBindingMode"), &modes));
-        errors.extend(topologies(object.list("allowedTopologies")));
+        errors.extend(validate_topologies(object.list("allowedTopologies")));
         errors
     }
 
@@ -67,7 +67,7 @@ pub fn is_default(object: &Value) -> bool {
         .any(|domain| notes.text(&format!("{domain}/is-default-class")) == "true")
 }
 
-fn topologies(terms: &[Value]) -> Vec<FieldError> {
+fn validate_topologies(terms: &[Value]) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, term) in terms.iter().enumerate() {
         let path = format!("allowedTopologies[{index}].matchLabelExpressions");

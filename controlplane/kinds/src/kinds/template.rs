@@ -53,7 +53,7 @@ pub(crate) fn selector_and_template(spec: &Value, owner: Owner) -> Vec<FieldErro
         errors.push(FieldError::required("spec.selector", ""));
     }
     if check::is_selector(selector) || owner == Owner::Daemon {
-        errors.extend(template(spec, selector, owner));
+        errors.extend(validate_template(spec, selector, owner));
     } else {
         let shown = super::golang::selector(selector);
         errors.push(FieldError::invalid_text("spec.selector", &shown, "invalid label selector"));
@@ -61,7 +61,7 @@ pub(crate) fn selector_and_template(spec: &Value, owner: Owner) -> Vec<FieldErro
     errors
 }
 
-fn template(spec: &Value, selector: &Value, owner: Owner) -> Vec<FieldError> {
+fn validate_template(spec: &Value, selector: &Value, owner: Owner) -> Vec<FieldError> {
     let template = spec.get_or_null("template");
     let labels = template.get_or_null("metadata").get_or_null("labels");
     let mut errors = Vec::new();

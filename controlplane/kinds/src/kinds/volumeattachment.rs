@@ -39,7 +39,7 @@ impl Strategy for VolumeAttachment {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = object.get_or_null("spec");
         let mut errors = driver_name(spec.text("attacher"), "spec.attacher");
-        errors.extend(at_any_time(object));
+        errors.extend(validate_common(object));
         let name = spec.get_or_null("source").get_or_null("persistentVolumeName");
         if let Some(name) = name.as_str() {
             errors.extend(check::dns_subdomain("spec.source.persistentVolumeName", name));
@@ -49,7 +49,7 @@ impl Strategy for VolumeAttachment {
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = check::required("spec", &object["spec"], &["attacher"]);
-        errors.extend(at_any_time(object));
+        errors.extend(validate_common(object));
         errors.extend(check::unchanged("spec", object, old));
         errors
     }
@@ -76,15 +76,15 @@ impl Strategy for VolumeAttachment {
 }
 
 /// The validation common to create and update.
-fn at_any_time(object: &Value) -> Vec<FieldError> {
+fn validate_common(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
-    let mut errors = source(spec.get_or_null("source"));
+    let mut errors = validate_source(spec.get_or_null("source"));
     errors.extend(check::dns_subdomain("spec.nodeName", spec.text("nodeName")));
-    errors.extend(status(object.get_or_null("status")));
+    errors.extend(validate_status(object.get_or_null("status")));
     errors
 }
 
-fn source(source: &Value) -> Vec<FieldError> {
+fn validate_source(source: &Value) -> Vec<FieldError> {
     let one = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     let path = "spec.source";
     match (source.has("inlineVolumeSpec"), source.has("persistentVolumeName")) {
@@ -101,7 +101,7 @@ fn source(source: &Value) -> Vec<FieldError> {
     }
 }
 
-fn status(status: &Value) -> Vec<FieldError> {
+fn validate_status(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let metadata = status.entries("attachmentMetadata");
     let bytes: usize =

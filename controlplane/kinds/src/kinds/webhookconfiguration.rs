@@ -25,7 +25,7 @@ pub struct WebhookConfiguration {
 
 /// Which of the newer rules are enforced.
 #[derive(Clone, Copy, Debug)]
-struct Demands {
+struct ValidationOptions {
     no_side_effects: bool,
     known_version: bool,
     unique_names: bool,
@@ -61,14 +61,15 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let all = Demands { no_side_effects: true, known_version: true, unique_names: true };
+        let all =
+            ValidationOptions { no_side_effects: true, known_version: true, unique_names: true };
         self.check(object, None, all)
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let hooks = old.list("webhooks");
         let names = Repeats::by(hooks, "name");
-        let kept = Demands {
+        let kept = ValidationOptions {
             no_side_effects: hooks
                 .iter()
                 .all(|hook| NO_SIDE_EFFECTS.contains(&hook.text("sideEffects"))),
@@ -95,7 +96,12 @@ impl Strategy for WebhookConfiguration {
 }
 
 impl WebhookConfiguration {
-    fn check(&self, object: &Value, old: Option<&Value>, demands: Demands) -> Vec<FieldError> {
+    fn check(
+        &self,
+        object: &Value,
+        old: Option<&Value>,
+        options: ValidationOptions,
+    ) -> Vec<FieldError> {
         let hooks = object.list("webhooks");
         let conditions = |object: &Value| -> Vec<Value> {
             let hooks = object.list("webhooks").iter();
@@ -106,7 +112,7 @@ impl WebhookConfiguration {
         let mut errors = Vec::new();
         for (index, hook) in hooks.iter().enumerate() {
             let path = format!("webhooks[{index}]");
-            errors.extend(self.hook(&path, hook, demands));
+            errors.extend(self.hook(&path, hook, options));
             if !same_conditions {
                 let path = format!("{path}.matchConditions");
                 errors.extend(match_conditions(&path, hook, false));
@@ -115,9 +121,9 @@ impl WebhookConfiguration {
                 &format!("{path}.admissionReviewVersions"),
                 hook.get_or_null("admissionReviewVersions"),
                 "must specify one of v1, v1beta1",
-                demands.known_version,
+                options.known_version,
             ));
-            if demands.unique_names && names.at(index) && !hook.text("name").is_empty() {
+            if options.unique_names && names.at(index) && !hook.text("name").is_empty() {
                 let name = hook.get_or_null("name");
                 errors.push(FieldError::duplicate(format!("{path}.name"), name));
             }
@@ -125,19 +131,19 @@ impl WebhookConfiguration {
         errors
     }
 
-    fn hook(&self, path: &str, hook: &Value, demands: Demands) -> Vec<FieldError> {
+    fn hook(&self, path: &str, hook: &Value, options: ValidationOptions) -> Vec<FieldError> {
         let at = |field: &str| format!("{path}.{field}");
         let word = |field: &str, words: &[&str]| match hook.get_or_null(field) {
             Value::Null => Vec::new(),
             _ => check::one_of(&at(field), hook.text(field), words),
         };
-        let mut errors = full_name(&at("name"), hook.text("name"));
+        let mut errors = validate_full_name(&at("name"), hook.text("name"));
         for (index, rule) in hook.list("rules").iter().enumerate() {
             errors.extend(admission_rule::check(&format!("{path}.rules[{index}]"), rule));
         }
         errors.extend(word("failurePolicy", &["Fail", "Ignore"]));
         errors.extend(word("matchPolicy", &["Equivalent", "Exact"]));
-        let effects = if demands.no_side_effects { NO_SIDE_EFFECTS } else { SIDE_EFFECTS };
+        let effects = if options.no_side_effects { NO_SIDE_EFFECTS } else { SIDE_EFFECTS };
         if !hook.has("sideEffects") {
             let text = format!("must specify one of {}", effects.join(", "));
             errors.push(FieldError::required(at("sideEffects"), &text));
@@ -160,7 +166,7 @@ impl WebhookConfiguration {
 }
 
 /// A webhook's name must be fully qualified.
-fn full_name(path: &str, name: &str) -> Vec<FieldError> {
+fn validate_full_name(path: &str, name: &str) -> Vec<FieldError> {
     let wrong = name::dns1123_subdomain(name);
     if name.is_empty() {
         vec![FieldError::required(path, "")]

@@ -81,7 +81,7 @@ impl Definitions {
             if object[PRESERVES_UNKNOWN] == true {
                 object = json!({ "type": "object" });
             }
-            weaken(&mut object);
+            downgrade_to_v2(&mut object);
         }
         object["x-kubernetes-group-version-kind"] = json!([served.gvk()]);
         let list = json!({
@@ -307,7 +307,7 @@ fn registered(target: &Type) -> Option<Value> {
 }
 
 /// Removes from a CRD's schema what OpenAPI v2 cannot express.
-fn weaken(schema: &mut Value) {
+fn downgrade_to_v2(schema: &mut Value) {
     let Some(fields) = schema.as_object_mut() else { return };
     let is_nullable = |schema: &Value| schema["nullable"] == true;
     let is_open = [PRESERVES_UNKNOWN, "nullable"].map(|name| fields.get(name));
@@ -329,10 +329,10 @@ fn weaken(schema: &mut Value) {
     }
     for name in ["items", "additionalProperties"] {
         if let Some(inner) = fields.get_mut(name) {
-            weaken(inner);
+            downgrade_to_v2(inner);
         }
     }
     if let Some(properties) = fields.get_mut("properties").and_then(Value::as_object_mut) {
-        properties.values_mut().for_each(weaken);
+        properties.values_mut().for_each(downgrade_to_v2);
     }
 }

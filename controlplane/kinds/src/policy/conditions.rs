@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject};
-use crate::admission_env::Sight;
+use super::evaluation::{BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject};
+use crate::admission_env::OptionalVars;
 use crate::cel::{Type, Value};
 use crate::kinds::look::Look as _;
 
@@ -19,7 +19,7 @@ pub struct Conditions(Vec<Expression>);
 impl Conditions {
     /// Compiles `matchConditions`. Only a policy with parameters has the variable `params`.
     pub fn new(source: &Json, has_params: bool) -> Self {
-        let environment = Sight { params: has_params, authorizer: true }.environment();
+        let environment = OptionalVars { params: has_params, authorizer: true }.environment();
         let all = source.list("matchConditions").iter();
         let all =
             all.map(|one| Expression::new(one.text("expression"), &environment, &[Type::Bool]));
@@ -37,14 +37,14 @@ impl Conditions {
         // As in Kubernetes, they do not see the namespace.
         let subject = Subject { namespace: &Json::Null, ..subject.clone() };
         let failed = |why: String| if fails_open { Ok(false) } else { Err(why) };
-        let mut run = Run::new(&subject, None, BUDGET);
+        let mut run = Evaluation::new(&subject, None, BUDGET);
         let (mut errors, mut holds) = (Vec::new(), true);
         for condition in &self.0 {
             match run.evaluate(condition) {
                 Ok(Ok(Value::Bool(value))) => holds &= value,
                 Ok(Ok(_)) => {}
                 Ok(Err(why)) => errors.push(why),
-                Err(Spent) => return failed(SPENT.into()),
+                Err(BudgetExceeded) => return failed(BUDGET_EXCEEDED.into()),
             }
         }
         if holds && !errors.is_empty() { failed(joined(&errors)) } else { Ok(holds) }

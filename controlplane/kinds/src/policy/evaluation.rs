@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 
-use crate::admission_env::{compile, simple};
+use crate::admission_env::{compile, variable_type};
 use crate::cel::{
     Access, Authorizer, CALL_MAX, Environment, Fault, Key, Map, Meter, Outcome, Program, Question,
     Scope, Type, Value,
@@ -18,7 +18,7 @@ use crate::cel::{
 /// The limit on the combined expression depth of variables that refer to each other.
 const DEPTH_MAX: usize = 250;
 
-pub(super) const SPENT: &str =
+pub(super) const BUDGET_EXCEEDED: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
 /// The inputs of an evaluation.
@@ -51,7 +51,7 @@ impl Expression {
     pub(super) fn new(source: &str, environment: &Environment, wanted: &[Type]) -> Self {
         let mut program = compile(source, environment, wanted).map_err(Into::into);
         if let Ok(program) = &mut program {
-            program.forget_result(simple(program.result()));
+            program.forget_result(variable_type(program.result()));
         }
         Self { source: source.to_owned(), program }
     }
@@ -83,10 +83,10 @@ impl Variables {
     }
 }
 
-pub(super) struct Spent;
+pub(super) struct BudgetExceeded;
 
 /// A series of evaluations that share variable values and a budget.
-pub(super) struct Run<'a, 's> {
+pub(super) struct Evaluation<'a, 's> {
     subject: &'s Subject<'a>,
     variables: Option<&'s Variables>,
     known: RefCell<Vec<Option<Outcome<'a>>>>,
@@ -97,7 +97,7 @@ pub(super) struct Run<'a, 's> {
     budget: u64,
 }
 
-impl<'a, 's> Run<'a, 's> {
+impl<'a, 's> Evaluation<'a, 's> {
     pub(super) fn new(
         subject: &'s Subject<'a>,
         variables: Option<&'s Variables>,
@@ -116,7 +116,7 @@ impl<'a, 's> Run<'a, 's> {
     pub(super) fn evaluate(
         &mut self,
         expression: &Expression,
-    ) -> Result<Result<Value<'a>, String>, Spent> {
+    ) -> Result<Result<Value<'a>, String>, BudgetExceeded> {
         let program = match &expression.program {
             Ok(program) => program,
             Err(why) => return Ok(Err(format!("compilation error: {why}"))),
@@ -124,7 +124,7 @@ impl<'a, 's> Run<'a, 's> {
         let mut meter = Meter::new(CALL_MAX);
         let outcome = program.run(&*self, &mut meter);
         let cost = self.cost.take().saturating_add(meter.cost());
-        self.budget = self.budget.checked_sub(cost).ok_or(Spent)?;
+        self.budget = self.budget.checked_sub(cost).ok_or(BudgetExceeded)?;
         let failed = |why| format!("expression '{}' resulted in error: {why}", expression.source);
         Ok(outcome.map_err(failed))
     }
@@ -168,7 +168,7 @@ impl<'a, 's> Run<'a, 's> {
     }
 }
 
-impl<'a> Scope<'a> for Run<'a, '_> {
+impl<'a> Scope<'a> for Evaluation<'a, '_> {
     fn variable(&self, name: &str, meter: &mut Meter) -> Option<Outcome<'a>> {
         let subject = self.subject;
         Some(Ok(match name {

@@ -4,9 +4,11 @@
 use serde_json::Value as Json;
 
 use super::conditions::Conditions;
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
+use super::evaluation::{
+    BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject, Variables,
+};
 use super::validating::{BUDGET, variables};
-use crate::admission_env::{Sight, wanted};
+use crate::admission_env::{OptionalVars, mutation_type};
 use crate::kinds::look::Look as _;
 
 /// A compiled MutatingAdmissionPolicy.
@@ -36,19 +38,19 @@ pub enum PolicyPatch {
 impl MutatingPolicy {
     /// Compiles a policy's `spec`. Compile errors surface at evaluation.
     pub fn new(spec: &Json) -> Self {
-        let sight = Sight { params: spec.has("paramKind"), authorizer: true };
-        let (variables, environment) = variables(spec, sight);
+        let declared = OptionalVars { params: spec.has("paramKind"), authorizer: true };
+        let (variables, environment) = variables(spec, declared);
         let environment = environment.with_patches();
         let mutation = |one: &Json| {
             let is_patch = one.text("patchType") == "JSONPatch";
             let field = if is_patch { "jsonPatch" } else { "applyConfiguration" };
             let source = one.get_or_null(field).text("expression");
-            let expression = Expression::new(source, &environment, &[wanted(is_patch)]);
+            let expression = Expression::new(source, &environment, &[mutation_type(is_patch)]);
             Mutation { is_patch, expression }
         };
         Self {
             fails_open: spec.text("failurePolicy") == "Ignore",
-            conditions: Conditions::new(spec, sight.params),
+            conditions: Conditions::new(spec, declared.params),
             mutations: spec.list("mutations").iter().map(mutation).collect(),
             variables,
         }
@@ -70,10 +72,10 @@ impl MutatingPolicy {
             return Err("there is no such mutation".into());
         };
         let program = expression.program.as_ref().map_err(Clone::clone)?;
-        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
+        let mut run = Evaluation::new(subject, Some(&self.variables), BUDGET);
         let value = match run.evaluate(expression) {
             Ok(value) => value?,
-            Err(Spent) => return Err(SPENT.into()),
+            Err(BudgetExceeded) => return Err(BUDGET_EXCEEDED.into()),
         };
         if let Some(why) = program.misnamed() {
             return Err(format!("type mismatch: {why}"));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-use crate::admission_env::{self, Sight, add_variable, simple};
+use crate::admission_env::{self, OptionalVars, add_variable, variable_type};
 use crate::catalogue;
 use crate::cel::{Environment, Shape, Type};
 use crate::custom::schema::Schema;
@@ -20,12 +20,12 @@ const KINDS_MAX: usize = 10;
 pub type Warning = (String, String);
 
 /// Group, version and kind. Warnings are sorted by it.
-type Place = (String, String, String);
+type Gvk = (String, String, String);
 
 /// Type-checks a ValidatingAdmissionPolicy. `definitions` are the cluster's CRDs.
 pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
     let spec = policy.get_or_null("spec");
-    let places = places(spec, definitions).into_iter();
+    let places = matched_kinds(spec, definitions).into_iter();
     let kinds: Vec<(String, Type)> = places
         .filter_map(|place| {
             let (group, version, kind) = &place;
@@ -62,22 +62,22 @@ pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
 
 /// The environment in which `object` and `params` have these types.
 fn environment(spec: &Json, object: &Type, params: Option<&Type>) -> Environment {
-    let sight = Sight { params: params.is_some(), authorizer: true };
-    let known = sight.environment();
+    let declared = OptionalVars { params: params.is_some(), authorizer: true };
+    let known = declared.environment();
     let mut known = known.with("object", object.clone()).with("oldObject", object.clone());
     if let Some(params) = params {
         known = known.with("params", params.clone());
     }
     for one in spec.list("variables") {
         let found = admission_env::type_of(one.text("expression"), &known);
-        let ty = found.map_or(Type::Dyn, |ty| simple(&ty));
+        let ty = found.map_or(Type::Dyn, |ty| variable_type(&ty));
         add_variable(&mut known, one.text("name"), ty);
     }
     known
 }
 
 /// The kinds that a policy's rules match, ignoring wildcards.
-fn places(spec: &Json, definitions: &[Json]) -> BTreeSet<Place> {
+fn matched_kinds(spec: &Json, definitions: &[Json]) -> BTreeSet<Gvk> {
     let mut found = BTreeSet::new();
     for rule in spec.get_or_null("matchConstraints").list("resourceRules") {
         let texts = |field: &str| {
@@ -117,7 +117,7 @@ fn kind_of(group: &str, version: &str, plural: &str, definitions: &[Json]) -> Op
 }
 
 /// The type of a kind's objects, if it has a schema.
-fn type_of((group, version, kind): &Place, definitions: &[Json]) -> Option<Type> {
+fn type_of((group, version, kind): &Gvk, definitions: &[Json]) -> Option<Type> {
     if let Some(known) = type_of_kind(group, version, kind) {
         return Shape::of_known(known).type_of();
     }

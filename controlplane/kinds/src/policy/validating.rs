@@ -4,8 +4,10 @@
 use serde_json::Value as Json;
 
 use super::conditions::Conditions;
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
-use crate::admission_env::{Sight, add_variable};
+use super::evaluation::{
+    BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject, Variables,
+};
+use crate::admission_env::{OptionalVars, add_variable};
 use crate::cel::{Environment, Type, Value};
 use crate::kinds::look::Look as _;
 
@@ -56,8 +58,8 @@ pub struct Refusal {
 
 /// Compiles a policy's variables and returns an environment that declares them. Each may refer to
 /// earlier ones.
-pub(super) fn variables(spec: &Json, sight: Sight) -> (Variables, Environment) {
-    let (mut all, mut environment) = (Vec::new(), sight.environment());
+pub(super) fn variables(spec: &Json, declared: OptionalVars) -> (Variables, Environment) {
+    let (mut all, mut environment) = (Vec::new(), declared.environment());
     for one in spec.list("variables") {
         let expression = Expression::new(one.text("expression"), &environment, &[]);
         add_variable(&mut environment, one.text("name"), expression.result());
@@ -69,8 +71,8 @@ pub(super) fn variables(spec: &Json, sight: Sight) -> (Variables, Environment) {
 impl ValidatingPolicy {
     /// Compiles a policy's `spec`. Compile errors surface at evaluation.
     pub fn new(spec: &Json) -> Self {
-        let sight = Sight { params: spec.has("paramKind"), authorizer: true };
-        let (variables, environment) = variables(spec, sight);
+        let declared = OptionalVars { params: spec.has("paramKind"), authorizer: true };
+        let (variables, environment) = variables(spec, declared);
         let for_messages = environment.clone().without("authorizer");
         let validation = |one: &Json| Validation {
             expression: Expression::new(one.text("expression"), &environment, &[Type::Bool]),
@@ -87,7 +89,7 @@ impl ValidatingPolicy {
         };
         Self {
             fails_open: spec.text("failurePolicy") == "Ignore",
-            conditions: Conditions::new(spec, sight.params),
+            conditions: Conditions::new(spec, declared.params),
             validations: spec.list("validations").iter().map(validation).collect(),
             annotations: spec.list("auditAnnotations").iter().map(annotation).collect(),
             variables,
@@ -101,11 +103,11 @@ impl ValidatingPolicy {
             Ok(false) => return Verdict::default(),
             Err(why) => return self.failed(&why),
         }
-        let Ok(refusals) = self.refusals(subject) else { return self.failed(SPENT) };
+        let Ok(refusals) = self.refusals(subject) else { return self.failed(BUDGET_EXCEEDED) };
         let mut verdict = Verdict { refusals, ..Verdict::default() };
         match self.annotate(subject, &mut verdict) {
             Ok(()) => verdict,
-            Err(Spent) => self.failed(SPENT),
+            Err(BudgetExceeded) => self.failed(BUDGET_EXCEEDED),
         }
     }
 
@@ -116,8 +118,8 @@ impl ValidatingPolicy {
         Verdict { refusals, ..Verdict::default() }
     }
 
-    fn refusals(&self, subject: &Subject<'_>) -> Result<Vec<Refusal>, Spent> {
-        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
+    fn refusals(&self, subject: &Subject<'_>) -> Result<Vec<Refusal>, BudgetExceeded> {
+        let mut run = Evaluation::new(subject, Some(&self.variables), BUDGET);
         let mut failed = Vec::new();
         for (index, validation) in self.validations.iter().enumerate() {
             match run.evaluate(&validation.expression)? {
@@ -127,7 +129,7 @@ impl ValidatingPolicy {
             }
         }
         // Message expressions re-evaluate variables, within the remaining budget.
-        let mut run = Run::new(subject, Some(&self.variables), run.left());
+        let mut run = Evaluation::new(subject, Some(&self.variables), run.left());
         let mut refusals = Vec::new();
         for (index, validation, error) in failed {
             let (message, reason) = match error {
@@ -139,8 +141,8 @@ impl ValidatingPolicy {
         Ok(refusals)
     }
 
-    fn annotate(&self, subject: &Subject<'_>, verdict: &mut Verdict) -> Result<(), Spent> {
-        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
+    fn annotate(&self, subject: &Subject<'_>, verdict: &mut Verdict) -> Result<(), BudgetExceeded> {
+        let mut run = Evaluation::new(subject, Some(&self.variables), BUDGET);
         for (key, expression) in &self.annotations {
             match run.evaluate(expression)? {
                 Ok(Value::Text(text)) if !text.trim().is_empty() => {
@@ -156,12 +158,14 @@ impl ValidatingPolicy {
 
 impl Validation {
     /// The failure message: from `messageExpression`, else `message`, else the expression's source.
-    fn message(&self, run: &mut Run<'_, '_>) -> String {
+    fn message(&self, run: &mut Evaluation<'_, '_>) -> String {
         let made = match &self.message_expression {
             None => None,
             Some(expression) => match run.evaluate(expression) {
                 Ok(value) => value.ok().and_then(|value| value.as_text().map(str::to_owned)),
-                Err(Spent) => return format!("failed messageExpression: {SPENT}"),
+                Err(BudgetExceeded) => {
+                    return format!("failed messageExpression: {BUDGET_EXCEEDED}");
+                }
             },
         };
         let made = made.as_deref().unwrap_or_default().trim();

@@ -5,7 +5,7 @@
 use serde_json::{Map, Value};
 
 use super::special;
-use super::typed::{self, is_left_out, is_written_when_absent, zero};
+use super::typed::{self, is_omitted, is_written_when_absent, zero};
 use crate::schema::{Element, Field, Shape, Type};
 
 /// Returns whether `object` is now in normal form. If not, it may be partly normalised.
@@ -28,7 +28,7 @@ fn structure(object: &mut Map<String, Value>, target: &'static Type) -> Option<(
         due.extend(rest[..at].iter().filter(is_due));
         rest = &rest[at + 1..];
         value(inner, &field.element)?;
-        if is_left_out(field, inner) {
+        if is_omitted(field, inner) {
             left_out.push(field.name);
         }
     }

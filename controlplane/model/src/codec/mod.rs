@@ -50,13 +50,13 @@ pub struct DecodeError(pub String);
 
 /// The type that a body declares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Named {
+struct TypeMeta {
     group: String,
     version: String,
     kind: String,
 }
 
-impl Named {
+impl TypeMeta {
     fn from_parts(api_version: &str, kind: String) -> Result<Self, String> {
         let (group, version) = match api_version.split('/').collect::<Vec<_>>().as_slice() {
             [version] => (String::new(), (*version).to_owned()),
@@ -88,7 +88,7 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
     };
     if media == Media::Json
         && let Some(mut object) = plain::read(body)
-        && let Some(named) = plainly_named(&object)
+        && let Some(named) = type_meta_of_value(&object)
     {
         return decode_with(named, expected, |target| {
             if in_place::normalize(&mut object, target) {
@@ -109,12 +109,13 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
             (document.node, document.duplicates)
         }
         Media::Protobuf => {
-            let (named, message) = protobuf::opened(body).map_err(|why| unrecognized(&why))?;
+            let (named, message) =
+                protobuf::decode_envelope(body).map_err(|why| unrecognized(&why))?;
             let read = |target| protobuf::message(message, target);
             return decode_as(named, expected, read);
         }
     };
-    let named = named(&node).map_err(|why| unrecognized(&interpreted(&why)))?;
+    let named = type_meta(&node).map_err(|why| unrecognized(&interpreted(&why)))?;
     let mut decoded = decode_as(named, expected, |_| Ok(node))?;
     if let Some(duplicates) = duplicates {
         decoded.strict.insert(0, duplicates);
@@ -124,7 +125,7 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
 
 /// Whether a beta version has the same protobuf encoding as `v1`. kube-apiserver goes on storing a
 /// kind as beta for one release after it is stable, and never rewrites old objects.
-fn is_encoded_as_v1(named: &Named) -> bool {
+fn is_encoded_as_v1(named: &TypeMeta) -> bool {
     matches!(
         (named.group.as_str(), named.version.as_str(), named.kind.as_str()),
         (
@@ -158,7 +159,7 @@ pub fn decode_stored(value: &[u8]) -> Result<Value, DecodeError> {
 
 /// [`decode_stored`], with reports of the fields that a newer version has set.
 pub fn decode_stored_strict(value: &[u8]) -> Result<Decoded, DecodeError> {
-    let (mut named, message) = protobuf::opened(value).map_err(DecodeError)?;
+    let (mut named, message) = protobuf::decode_envelope(value).map_err(DecodeError)?;
     if is_encoded_as_v1(&named) {
         named.version = "v1".into();
     }
@@ -213,7 +214,7 @@ fn summary(body: &[u8]) -> String {
 }
 
 /// Reads the body's `apiVersion` and `kind`.
-fn named(node: &Node) -> Result<Named, String> {
+fn type_meta(node: &Node) -> Result<TypeMeta, String> {
     const HEAD: &str = "struct { APIVersion string \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }";
     match node {
         Node::Object(_) | Node::Null => {}
@@ -233,18 +234,18 @@ fn named(node: &Node) -> Result<Named, String> {
         }
     };
     let (api_version, kind) = (text("apiVersion")?, text("kind")?);
-    Named::from_parts(&api_version, kind)
+    TypeMeta::from_parts(&api_version, kind)
 }
 
 /// Reads `apiVersion` and `kind` from a parsed value; `None` if they are malformed.
-fn plainly_named(object: &Value) -> Option<Named> {
+fn type_meta_of_value(object: &Value) -> Option<TypeMeta> {
     let fields = object.as_object()?;
     let text = |name: &str| fields.get(name).map_or(Some(""), Value::as_str);
-    Named::from_parts(text("apiVersion")?, text("kind")?.into()).ok()
+    TypeMeta::from_parts(text("apiVersion")?, text("kind")?.into()).ok()
 }
 
 fn decode_as(
-    named: Named,
+    named: TypeMeta,
     expected: Expected<'_>,
     read: impl FnOnce(&'static Type) -> Result<Node, String>,
 ) -> Result<Decoded, DecodeError> {
@@ -253,7 +254,7 @@ fn decode_as(
 
 /// Decodes a body as its declared type, and checks that this is the expected one.
 fn decode_with(
-    mut named: Named,
+    mut named: TypeMeta,
     expected: Expected<'_>,
     decode: impl FnOnce(&'static Type) -> Result<Decoded, String>,
 ) -> Result<Decoded, DecodeError> {
@@ -286,7 +287,7 @@ fn decode_with(
         return Err(refuse(&format!("converting ({from}) to ({into}): unknown conversion")));
     }
     if named.version != expected.version && !is_options(expected) {
-        let wanted = Named {
+        let wanted = TypeMeta {
             group: expected.group.into(),
             version: expected.version.into(),
             kind: String::new(),
@@ -309,12 +310,12 @@ fn is_options(expected: Expected<'_>) -> bool {
     expected.group == "meta.k8s.io"
 }
 
-fn target(named: &Named, expected: Expected<'_>) -> Option<&'static Type> {
+fn target(named: &TypeMeta, expected: Expected<'_>) -> Option<&'static Type> {
     let known = schema::type_of_kind(expected.group, expected.version, expected.kind);
     if is_options(expected) && named.kind == expected.kind {
         return known;
     }
-    let Named { group, version, kind } = named;
+    let TypeMeta { group, version, kind } = named;
     if (Expected { group, version, kind }) == expected {
         return known.or_else(|| Some(schema::custom_object()));
     }

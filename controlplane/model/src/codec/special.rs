@@ -20,7 +20,7 @@ const OUTSIDE_YEARS: &str = "year outside of range [0,9999]";
 
 /// An error that aborts decoding.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Stop {
+pub(super) enum UnmarshalError {
     /// A complete message.
     Text(String),
     /// A type mismatch, to which the decoder adds the field.
@@ -63,36 +63,43 @@ pub(super) fn bytes(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn quantity(node: Node) -> Result<Value, Stop> {
+pub(super) fn quantity(node: Node) -> Result<Value, UnmarshalError> {
     let text = match &node {
         Node::String(text) | Node::Number(text) => text.trim(),
         // Kubernetes parses the raw text of these too, and fails.
         Node::Bool(_) | Node::Array(_) | Node::Object(_) | Node::Null => "x",
     };
-    Quantity::canonical(text).map(Value::String).map_err(|error| Stop::Text(error.to_string()))
+    Quantity::canonical(text)
+        .map(Value::String)
+        .map_err(|error| UnmarshalError::Text(error.to_string()))
 }
 
-pub(super) fn int_or_string(node: Node) -> Result<Value, Stop> {
+pub(super) fn int_or_string(node: Node) -> Result<Value, UnmarshalError> {
     match node {
         Node::String(text) => Ok(Value::String(text)),
         Node::Number(text) => match text.parse::<i32>() {
             Ok(number) => Ok(number.into()),
-            Err(_) => Err(Stop::Mismatch { found: format!("number {text}"), wanted: "int32" }),
+            Err(_) => {
+                Err(UnmarshalError::Mismatch { found: format!("number {text}"), wanted: "int32" })
+            }
         },
-        other => Err(Stop::Mismatch { found: other.go_kind().into(), wanted: "int32" }),
+        other => Err(UnmarshalError::Mismatch { found: other.go_kind().into(), wanted: "int32" }),
     }
 }
 
-pub(super) fn time(node: Node, precision: Precision) -> Result<Value, Stop> {
+pub(super) fn time(node: Node, precision: Precision) -> Result<Value, UnmarshalError> {
     let text = match node {
         Node::String(text) => text,
         other => {
-            return Err(Stop::Mismatch { found: other.go_kind().into(), wanted: "string" });
+            return Err(UnmarshalError::Mismatch {
+                found: other.go_kind().into(),
+                wanted: "string",
+            });
         }
     };
     match parse_time(&text, precision) {
         Ok(time) => Ok(time_value(time, precision)),
-        Err(text) => Err(Stop::Text(text)),
+        Err(text) => Err(UnmarshalError::Text(text)),
     }
 }
 
@@ -255,7 +262,7 @@ mod tests {
             ("2026-02-30T00:00:00Z", "parsing time \"2026-02-30T00:00:00Z\": day out of range"),
         ] {
             let found = time(Node::String(given.into()), Precision::Seconds).unwrap_err();
-            assert_eq!(found, Stop::Text(error.into()));
+            assert_eq!(found, UnmarshalError::Text(error.into()));
         }
     }
 

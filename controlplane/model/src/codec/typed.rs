@@ -85,7 +85,8 @@ impl Decoder {
         let place = match self.fields.last() {
             None => "Go value".into(),
             Some((holder, _)) => {
-                let path: Vec<_> = self.fields.iter().map(|(one, name)| told(one, name)).collect();
+                let path: Vec<_> =
+                    self.fields.iter().map(|(one, name)| go_field_path(one, name)).collect();
                 format!("Go struct field {}.{}", holder.short, path.join("."))
             }
         };
@@ -93,10 +94,12 @@ impl Decoder {
     }
 
     /// Formats a custom unmarshaler's error, which takes precedence over any saved error.
-    fn stop(&self, stop: special::Stop) -> String {
+    fn abort(&self, stop: special::UnmarshalError) -> String {
         match stop {
-            special::Stop::Text(text) => text,
-            special::Stop::Mismatch { found, wanted } => self.mismatch_text(&found, wanted),
+            special::UnmarshalError::Text(text) => text,
+            special::UnmarshalError::Mismatch { found, wanted } => {
+                self.mismatch_text(&found, wanted)
+            }
         }
     }
 
@@ -224,15 +227,15 @@ impl Decoder {
             }),
             (Shape::Any, node) => Ok(self.untyped(node)),
             (Shape::Raw | Shape::Json | Shape::FieldsV1, node) => Ok(node.into()),
-            (Shape::Quantity, node) => special::quantity(node).map_err(|stop| self.stop(stop)),
+            (Shape::Quantity, node) => special::quantity(node).map_err(|stop| self.abort(stop)),
             (Shape::IntOrString, node) => {
-                special::int_or_string(node).map_err(|stop| self.stop(stop))
+                special::int_or_string(node).map_err(|stop| self.abort(stop))
             }
             (Shape::Time, node) => {
-                special::time(node, special::Precision::Seconds).map_err(|stop| self.stop(stop))
+                special::time(node, special::Precision::Seconds).map_err(|stop| self.abort(stop))
             }
             (Shape::MicroTime, node) => {
-                special::time(node, special::Precision::Micros).map_err(|stop| self.stop(stop))
+                special::time(node, special::Precision::Micros).map_err(|stop| self.abort(stop))
             }
             (Shape::Duration, Node::String(text)) => Ok(Value::String(text)),
             (Shape::SchemaOrArray | Shape::SchemaOrBool | Shape::SchemaOrStrings, node) => {
@@ -298,14 +301,14 @@ impl Decoder {
 }
 
 /// A field's name in a type error, prefixed by the names of embedded types.
-fn told(holder: &'static Type, name: &str) -> String {
+fn go_field_path(holder: &'static Type, name: &str) -> String {
     if holder.own.iter().any(|one| one.name == name) {
         return name.into();
     }
     for inline in &holder.inlines {
         let target = inline.target.get();
         if target.field(name).is_some() {
-            return format!("{}.{}", target.short, told(target, name));
+            return format!("{}.{}", target.short, go_field_path(target, name));
         }
     }
     name.into()
@@ -315,7 +318,7 @@ fn told(holder: &'static Type, name: &str) -> String {
 fn finish(object: &mut Map<String, Value>, target: &'static Type) {
     for field in &target.fields {
         match object.get(field.name) {
-            Some(value) if is_left_out(field, value) => {
+            Some(value) if is_omitted(field, value) => {
                 object.remove(field.name);
             }
             Some(_) => {}
@@ -327,7 +330,7 @@ fn finish(object: &mut Map<String, Value>, target: &'static Type) {
     }
 }
 
-pub(super) fn is_left_out(field: &Field, value: &Value) -> bool {
+pub(super) fn is_omitted(field: &Field, value: &Value) -> bool {
     if !field.omit_empty {
         return false;
     }

@@ -85,8 +85,8 @@ fn unicode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
     let (pairs, []) = bytes.as_chunks::<2>() else {
         return Err("yaml: incomplete UTF-16 character".into());
     };
-    let letters = char::decode_utf16(pairs.iter().copied().map(unit));
-    letters.collect::<Result<String, _>>().map(Cow::Owned).map_err(|why| format!("yaml: {why}"))
+    let chars = char::decode_utf16(pairs.iter().copied().map(unit));
+    chars.collect::<Result<String, _>>().map(Cow::Owned).map_err(|why| format!("yaml: {why}"))
 }
 
 fn unfinished_line(text: &str) -> Option<usize> {

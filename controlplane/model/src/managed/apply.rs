@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 use super::compare::{compare, field_set};
 use super::entries::{self, Entry, Manager};
 use super::merge::{check, merge, remove};
-use super::place::Place;
-use super::set::{PathElement, Set, shown};
+use super::schema_ref::SchemaRef;
+use super::set::{PathElement, Set, format_path};
 use super::{Rules, STRIPPED, Write, record};
 use crate::codec::{self, yaml};
 use crate::equality::json_equal;
@@ -95,7 +95,7 @@ pub fn apply(
         Failure::Other(error) => error,
     })?;
     if write.manager == KUBECTL {
-        request.renew_last_applied(&mut object);
+        request.update_last_applied(&mut object);
     }
     Ok(object)
 }
@@ -168,7 +168,7 @@ impl Request<'_> {
             Some(last) => pruned(place, merged, &entries, &last),
             None => merged,
         };
-        self.settle(live, &object, &mut entries, &manager, force)?;
+        self.transfer_ownership(live, &object, &mut entries, &manager, force)?;
         // The timestamp changes only if the object does.
         let same = json_equal(live, &object);
         for entry in entries.iter_mut().filter(|one| one.manager == manager) {
@@ -184,7 +184,7 @@ impl Request<'_> {
     }
 
     /// Takes changed and removed fields from other managers, or reports the conflicts.
-    fn settle(
+    fn transfer_ownership(
         &self,
         live: &Value,
         object: &Value,
@@ -230,7 +230,7 @@ impl Request<'_> {
     }
 
     /// Updates the last-applied annotation for clients that still use it.
-    fn renew_last_applied(&self, object: &mut Value) {
+    fn update_last_applied(&self, object: &mut Value) {
         let annotation = &object["metadata"]["annotations"][LAST_APPLIED];
         if annotation.as_str().is_none_or(str::is_empty) {
             return;
@@ -244,8 +244,9 @@ impl Request<'_> {
 }
 
 /// Removes the fields that the manager no longer applies, unless another manager owns them.
-fn pruned(place: Place<'_>, merged: Value, entries: &[Entry], last: &Set) -> Value {
-    let named = |set: &Set| set.with_named(place, &|place: Place<'_>, step: &str| place.step(step));
+fn pruned(place: SchemaRef<'_>, merged: Value, entries: &[Entry], last: &Set) -> Value {
+    let named =
+        |set: &Set| set.with_named(place, &|place: SchemaRef<'_>, step: &str| place.step(step));
     let without = |gone: &Set| remove(place, &merged, gone).unwrap_or(Value::Null);
     let last = named(last);
     let merged_set = named(&field_set(place, &merged));
@@ -266,7 +267,9 @@ fn conflict_error(mut conflicts: Vec<(Manager, Vec<PathElement>)>) -> ApplyError
     });
     let causes: Vec<_> = conflicts
         .iter()
-        .map(|(manager, path)| (shown(path), format!("conflict with {}", told(manager))))
+        .map(|(manager, path)| {
+            (format_path(path), format!("conflict with {}", format_manager(manager)))
+        })
         .collect();
     let message = match causes.as_slice() {
         [(field, message)] => format!("Apply failed with 1 conflict: {message}: {field}"),
@@ -275,10 +278,10 @@ fn conflict_error(mut conflicts: Vec<(Manager, Vec<PathElement>)>) -> ApplyError
             let mut current: Option<&Manager> = None;
             for (manager, path) in &conflicts {
                 if current != Some(manager) {
-                    lines.push(format!("conflicts with {}:", told(manager)));
+                    lines.push(format!("conflicts with {}:", format_manager(manager)));
                     current = Some(manager);
                 }
-                lines.push(format!("- {}", shown(path)));
+                lines.push(format!("- {}", format_path(path)));
             }
             format!("Apply failed with {} conflicts: {}", conflicts.len(), lines.join("\n"))
         }
@@ -287,7 +290,7 @@ fn conflict_error(mut conflicts: Vec<(Manager, Vec<PathElement>)>) -> ApplyError
 }
 
 /// Formats a manager for a conflict message.
-fn told(manager: &Manager) -> String {
+fn format_manager(manager: &Manager) -> String {
     let Manager { name, subresource, version, .. } = manager;
     let below = if subresource.is_empty() {
         String::new()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::place::{Atom, List, Place, item_step};
+use super::schema_ref::{Atom, List, SchemaRef, item_step};
 use super::set::{Entry, PathElement, Set};
 use crate::equality::json_equal;
 
@@ -20,7 +20,7 @@ pub(super) struct Comparison {
     pub(super) added: Set,
 }
 
-pub(super) fn compare(place: Place<'_>, old: &Value, new: &Value) -> Comparison {
+pub(super) fn compare(place: SchemaRef<'_>, old: &Value, new: &Value) -> Comparison {
     let mut found = Difference::default();
     found.compare(place, Some(old), Some(new));
     let Difference { removed, modified, added } = found;
@@ -46,7 +46,7 @@ struct Difference {
 }
 
 /// Whether a list or map is empty or absent.
-pub(super) fn is_void(value: Option<&Value>) -> bool {
+pub(super) fn is_empty(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,
         Some(Value::Object(fields)) => fields.is_empty(),
@@ -60,7 +60,7 @@ fn same_kind(a: &Atom<'_>, b: &Atom<'_>) -> bool {
 }
 
 impl Difference {
-    fn compare(&mut self, place: Place<'_>, old: Option<&Value>, new: Option<&Value>) {
+    fn compare(&mut self, place: SchemaRef<'_>, old: Option<&Value>, new: Option<&Value>) {
         let is_leaf = match (old, new) {
             (Some(old_value), Some(new_value)) => {
                 let (was, is) = (place.atom(Some(old_value)), place.atom(Some(new_value)));
@@ -85,14 +85,14 @@ impl Difference {
     fn atom(
         &mut self,
         atom: Atom<'_>,
-        place: Place<'_>,
+        place: SchemaRef<'_>,
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> bool {
         match atom {
             Atom::Scalar => self.leaf(old, new),
             Atom::List(list, item) => {
-                let void = is_void(old) && is_void(new);
+                let void = is_empty(old) && is_empty(new);
                 if matches!(list, List::Atomic) || void {
                     return self.leaf(old, new);
                 }
@@ -100,7 +100,7 @@ impl Difference {
                 false
             }
             Atom::Map { atomic, place } => {
-                if atomic || (is_void(old) && is_void(new)) {
+                if atomic || (is_empty(old) && is_empty(new)) {
                     return self.leaf(old, new);
                 }
                 self.fields(place, old, new);
@@ -134,7 +134,7 @@ impl Difference {
         }
     }
 
-    fn fields(&mut self, place: Place<'_>, old: Option<&Value>, new: Option<&Value>) {
+    fn fields(&mut self, place: SchemaRef<'_>, old: Option<&Value>, new: Option<&Value>) {
         let [mut olds, mut news] =
             [old, new].map(|one| one.and_then(Value::as_object).into_iter().flatten().peekable());
         loop {
@@ -153,7 +153,7 @@ impl Difference {
             if old == new {
                 continue;
             }
-            let inner = place.field(name).0.unwrap_or(Place::Anything);
+            let inner = place.field(name).0.unwrap_or(SchemaRef::Anything);
             self.at(["f:", name].concat(), |found| found.compare(inner, old, new));
         }
     }
@@ -161,8 +161,8 @@ impl Difference {
     fn items(
         &mut self,
         list: List,
-        holder: Place<'_>,
-        item: Place<'_>,
+        holder: SchemaRef<'_>,
+        item: SchemaRef<'_>,
         old: Option<&Value>,
         new: Option<&Value>,
     ) {
@@ -180,7 +180,7 @@ impl Difference {
     }
 
     /// Compares the items under one path element. Duplicates are treated as one atomic value.
-    fn item(&mut self, item: Place<'_>, was: &[&Value], is: &[&Value]) {
+    fn item(&mut self, item: SchemaRef<'_>, was: &[&Value], is: &[&Value]) {
         match (was, is) {
             ([] | [_], [] | [_]) => {
                 self.compare(item, was.first().copied(), is.first().copied());
@@ -205,8 +205,8 @@ impl Difference {
 /// Groups items by path element, omitting those that have none.
 fn grouped<'v>(
     list: List,
-    holder: Place<'_>,
-    item: Place<'_>,
+    holder: SchemaRef<'_>,
+    item: SchemaRef<'_>,
     value: Option<&'v Value>,
 ) -> BTreeMap<PathElement, Vec<&'v Value>> {
     let mut out: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
@@ -219,13 +219,13 @@ fn grouped<'v>(
 }
 
 /// The paths of an object's leaves and list items.
-pub(super) fn field_set(place: Place<'_>, value: &Value) -> Set {
+pub(super) fn field_set(place: SchemaRef<'_>, value: &Value) -> Set {
     let mut out = Set::default();
-    mentioned(place, value, &mut Vec::new(), &mut out);
+    collect_paths(place, value, &mut Vec::new(), &mut out);
     out
 }
 
-fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, out: &mut Set) {
+fn collect_paths(place: SchemaRef<'_>, value: &Value, path: &mut Vec<PathElement>, out: &mut Set) {
     match place.atom(Some(value)) {
         Atom::Scalar | Atom::List(List::Atomic, _) | Atom::Map { atomic: true, .. } => {
             out.insert(path);
@@ -234,7 +234,7 @@ fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, out: 
             for (step, values) in grouped(list, place, item, Some(value)) {
                 path.push(step);
                 if let [one] = values.as_slice() {
-                    mentioned(item, one, path, out);
+                    collect_paths(item, one, path, out);
                 }
                 out.insert(path);
                 path.pop();
@@ -244,7 +244,7 @@ fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, out: 
             for (name, one) in value.as_object().into_iter().flatten() {
                 let (inner, named) = place.field(name);
                 path.push(format!("f:{name}"));
-                mentioned(inner.unwrap_or(Place::Anything), one, path, out);
+                collect_paths(inner.unwrap_or(SchemaRef::Anything), one, path, out);
                 let empty_map = one.as_object().is_some_and(serde_json::Map::is_empty);
                 if one.is_null() || empty_map || !named {
                     out.insert(path);

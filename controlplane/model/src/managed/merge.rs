@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::compare::is_void;
-use super::place::{Atom, List, Place, item_step};
+use super::compare::is_empty;
+use super::schema_ref::{Atom, List, SchemaRef, item_step};
 use super::set::{PathElement, Set};
 
 /// Merges `config` into `live`. Fails if a list cannot be merged.
-pub(super) fn merge(place: Place<'_>, live: &Value, config: &Value) -> Result<Value, String> {
+pub(super) fn merge(place: SchemaRef<'_>, live: &Value, config: &Value) -> Result<Value, String> {
     Ok(merged(place, Some(live), Some(config))?.unwrap_or(Value::Null))
 }
 
 fn merged(
-    place: Place<'_>,
+    place: SchemaRef<'_>,
     live: Option<&Value>,
     config: Option<&Value>,
 ) -> Result<Option<Value>, String> {
@@ -24,7 +24,7 @@ fn merged(
     match place.atom(config.or(live)) {
         Atom::Scalar => leaf(),
         Atom::List(List::Atomic, _) | Atom::Map { atomic: true, .. } => leaf(),
-        _ if is_void(live) && is_void(config) => leaf(),
+        _ if is_empty(live) && is_empty(config) => leaf(),
         Atom::List(list, item) => merge_items(list, place, item, live, config),
         Atom::Map { place, .. } => {
             let old = live.and_then(Value::as_object);
@@ -34,7 +34,7 @@ fn merged(
                 if out.contains_key(name) {
                     continue;
                 }
-                let inner = place.field(name).0.unwrap_or(Place::Anything);
+                let inner = place.field(name).0.unwrap_or(SchemaRef::Anything);
                 let (old, new) =
                     (old.and_then(|one| one.get(name)), new.and_then(|one| one.get(name)));
                 if let Some(value) = merged(inner, old, new)? {
@@ -50,8 +50,8 @@ type Indexed<'v> = Vec<(PathElement, &'v Value)>;
 
 fn indexed<'v>(
     list: List,
-    holder: Place<'_>,
-    item: Place<'_>,
+    holder: SchemaRef<'_>,
+    item: SchemaRef<'_>,
     value: Option<&'v Value>,
 ) -> Result<Indexed<'v>, String> {
     let items = value.and_then(Value::as_array).into_iter().flatten().enumerate();
@@ -67,8 +67,8 @@ fn indexed<'v>(
 /// where they are between them.
 fn merge_items(
     list: List,
-    holder: Place<'_>,
-    item: Place<'_>,
+    holder: SchemaRef<'_>,
+    item: SchemaRef<'_>,
     live: Option<&Value>,
     config: Option<&Value>,
 ) -> Result<Option<Value>, String> {
@@ -126,7 +126,7 @@ fn merge_items(
 }
 
 /// The value without the paths of a set; `None` if nothing is left of it.
-pub(super) fn remove(place: Place<'_>, value: &Value, gone: &Set) -> Option<Value> {
+pub(super) fn remove(place: SchemaRef<'_>, value: &Value, gone: &Set) -> Option<Value> {
     match place.atom(Some(value)) {
         Atom::Scalar => Some(value.clone()),
         Atom::List(List::Atomic, _) | Atom::Map { atomic: true, .. } => None,
@@ -159,7 +159,7 @@ pub(super) fn remove(place: Place<'_>, value: &Value, gone: &Set) -> Option<Valu
                 let kept = match gone.below(&step) {
                     Some(below) => {
                         touched = true;
-                        let inner = place.field(name).0.unwrap_or(Place::Anything);
+                        let inner = place.field(name).0.unwrap_or(SchemaRef::Anything);
                         remove(inner, one, below).unwrap_or_else(|| emptied(one))
                     }
                     None => one.clone(),
@@ -181,7 +181,7 @@ fn emptied(value: &Value) -> Value {
 }
 
 /// Validates a configuration: undeclared fields, wrong types and duplicate items.
-pub(super) fn check(place: Place<'_>, value: &Value) -> Result<(), String> {
+pub(super) fn check(place: SchemaRef<'_>, value: &Value) -> Result<(), String> {
     let mut errors = Vec::new();
     check_at(place, value, &mut Vec::new(), &mut errors);
     match errors.as_slice() {
@@ -192,13 +192,13 @@ pub(super) fn check(place: Place<'_>, value: &Value) -> Result<(), String> {
 }
 
 fn check_at(
-    place: Place<'_>,
+    place: SchemaRef<'_>,
     value: &Value,
     path: &mut Vec<PathElement>,
     errors: &mut Vec<String>,
 ) {
     let wrong = |path: &[PathElement], what: &str| {
-        let path = super::set::shown(path);
+        let path = super::set::format_path(path);
         if path.is_empty() { what.to_owned() } else { format!("{path}: {what}") }
     };
     match (place.atom(Some(value)), value) {
@@ -226,7 +226,7 @@ fn check_at(
                     },
                 };
                 if seen.contains(&step) {
-                    let shown = super::set::shown(std::slice::from_ref(&step));
+                    let shown = super::set::format_path(std::slice::from_ref(&step));
                     errors.push(wrong(path, &format!("duplicate entries for key {shown}")));
                 }
                 path.push(step.clone());
@@ -259,11 +259,11 @@ fn go_value(value: &Value) -> String {
     format!("&{{{}}}", value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
-fn scalar_error(place: Place<'_>, value: &Value) -> Option<String> {
+fn scalar_error(place: SchemaRef<'_>, value: &Value) -> Option<String> {
     use crate::schema::Shape;
     let shape = match place {
-        Place::Field(field) => field.element.shape,
-        Place::Item(element) => element.shape,
+        SchemaRef::Field(field) => field.element.shape,
+        SchemaRef::Item(element) => element.shape,
         _ => return None,
     };
     match (shape, value) {

@@ -7,7 +7,7 @@ mod apply;
 mod compare;
 mod entries;
 mod merge;
-mod place;
+mod schema_ref;
 mod set;
 mod unmanaged;
 
@@ -23,7 +23,7 @@ use crate::objectmeta;
 use crate::schema::Type;
 use compare::compare;
 use entries::{Entry, Manager};
-use place::Place;
+use schema_ref::SchemaRef;
 use set::Set;
 
 /// Where the merge rules of an object come from.
@@ -38,11 +38,11 @@ pub enum Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    fn place(self) -> Place<'a> {
+    fn place(self) -> SchemaRef<'a> {
         match self {
-            Self::Known(target) => Place::Structure(target),
-            Self::Custom(schema) => Place::CustomObject(schema),
-            Self::Free => Place::Anything,
+            Self::Known(target) => SchemaRef::Structure(target),
+            Self::Custom(schema) => SchemaRef::CustomObject(schema),
+            Self::Free => SchemaRef::Anything,
         }
     }
 }
@@ -146,7 +146,9 @@ fn record(
     let manager = write.manager(false);
     for entry in entries.iter_mut() {
         let is_touched = |fields: &mut Value| {
-            entry.manager == manager || set.meets(fields) || changes.removed.meets(fields)
+            entry.manager == manager
+                || set.intersects_encoded(fields)
+                || changes.removed.intersects_encoded(fields)
         };
         if let Some(fields) = entry.unread.take_if(is_touched) {
             entry.set = Set::from_json(&fields);
@@ -198,26 +200,31 @@ static STRIPPED: LazyLock<Set> = LazyLock::new(|| {
 
 /// Restores the old timestamps of managed fields if nothing else changed, making the write a no-op.
 pub fn keep_times_if_same(object: &mut Value, old: &Value) {
-    if same_but(object, old, &["metadata", "managedFields"], &same_but_times) {
+    if equal_except(object, old, &["metadata", "managedFields"], &equal_except_times) {
         objectmeta::set(object, "managedFields", old["metadata"]["managedFields"].clone());
     }
 }
 
 /// Compares two values, using `judge` for the part at `path`.
-fn same_but(a: &Value, b: &Value, path: &[&str], judge: &dyn Fn(&Value, &Value) -> bool) -> bool {
+fn equal_except(
+    a: &Value,
+    b: &Value,
+    path: &[&str],
+    judge: &dyn Fn(&Value, &Value) -> bool,
+) -> bool {
     let Some((apart, path)) = path.split_first() else { return judge(a, b) };
     let (Some(one), Some(other)) = (a.as_object(), b.as_object()) else { return a == b };
     let others =
         |fields: &'_ Map<String, Value>| fields.len() - usize::from(fields.contains_key(*apart));
     others(one) == others(other)
         && one.iter().all(|(name, value)| name == apart || other.get(name) == Some(value))
-        && same_but(&a[*apart], &b[*apart], path, judge)
+        && equal_except(&a[*apart], &b[*apart], path, judge)
 }
 
 /// Whether two lists of managed fields differ at most in their times.
-fn same_but_times(a: &Value, b: &Value) -> bool {
+fn equal_except_times(a: &Value, b: &Value) -> bool {
     let (Some(one), Some(other)) = (a.as_array(), b.as_array()) else { return a == b };
-    let same = |(a, b): (&Value, &Value)| same_but(a, b, &["time"], &|_, _| true);
+    let same = |(a, b): (&Value, &Value)| equal_except(a, b, &["time"], &|_, _| true);
     one.len() == other.len() && one.iter().zip(other).all(same)
 }
 

@@ -60,11 +60,11 @@ impl Set {
     }
 
     /// Whether the set intersects an encoded `fieldsV1`.
-    pub(super) fn meets(&self, fields: &Value) -> bool {
+    pub(super) fn intersects_encoded(&self, fields: &Value) -> bool {
         self.entries.iter().any(|(step, mine)| {
-            fields
-                .get(step)
-                .is_some_and(|below| (mine.member && is_member(below)) || mine.below.meets(below))
+            fields.get(step).is_some_and(|below| {
+                (mine.member && is_member(below)) || mine.below.intersects_encoded(below)
+            })
         })
     }
 
@@ -222,11 +222,11 @@ fn is_member(below: &Value) -> bool {
 }
 
 /// Formats a path for errors: `.spec.containers[name="c"].image`.
-pub(super) fn shown(path: &[PathElement]) -> String {
-    path.iter().map(|step| shown_step(step)).collect()
+pub(super) fn format_path(path: &[PathElement]) -> String {
+    path.iter().map(|step| format_element(step)).collect()
 }
 
-fn shown_step(step: &str) -> String {
+fn format_element(step: &str) -> String {
     let (kind, rest) = step.split_at(step.len().min(2));
     match kind {
         "f:" => format!(".{rest}"),
@@ -273,7 +273,7 @@ mod tests {
         let set = Set::from_json(
             &json!({"f:spec": {"f:ports": {"k:{\"port\":80,\"protocol\":\"TCP\"}": {"f:name": {}}}, "f:f": {"v:\"x\"": {}}}}),
         );
-        let paths: Vec<_> = set.paths().iter().map(|one| shown(one)).collect();
+        let paths: Vec<_> = set.paths().iter().map(|one| format_path(one)).collect();
         assert_eq!(paths, [".spec.f[=\"x\"]", ".spec.ports[port=80,protocol=\"TCP\"].name"]);
     }
 }

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::Rules;
 use super::merge::{check, merge};
-use super::place::{Atom, List, Place};
-use super::set::{PathElement, shown};
+use super::schema_ref::{Atom, List, SchemaRef};
+use super::set::{PathElement, format_path};
 
 /// Merges `fields` into `object`.
 pub fn merge_fields(rules: Rules<'_>, object: &Value, fields: &Value) -> Result<Value, String> {
@@ -15,7 +15,7 @@ pub fn merge_fields(rules: Rules<'_>, object: &Value, fields: &Value) -> Result<
     check(place, fields)
         .map_err(|why| format!("failed to convert patch object to typed object: {why}"))?;
     let mut found = Vec::new();
-    units(place, fields, &mut Vec::new(), &mut found);
+    atomic_paths(place, fields, &mut Vec::new(), &mut found);
     if !found.is_empty() {
         let found = found.join(", ");
         return Err(format!(
@@ -26,26 +26,31 @@ pub fn merge_fields(rules: Rules<'_>, object: &Value, fields: &Value) -> Result<
 }
 
 /// Collects the paths of atomic values.
-fn units(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, found: &mut Vec<String>) {
+fn atomic_paths(
+    place: SchemaRef<'_>,
+    value: &Value,
+    path: &mut Vec<PathElement>,
+    found: &mut Vec<String>,
+) {
     match (place.atom(Some(value)), value) {
         (Atom::List(list, item), Value::Array(items)) => {
             if matches!(list, List::Atomic) {
-                found.push(shown(path));
+                found.push(format_path(path));
             }
             for (at, one) in items.iter().enumerate() {
                 path.push(format!("i:{at}"));
-                units(item, one, path, found);
+                atomic_paths(item, one, path, found);
                 path.pop();
             }
         }
         (Atom::Map { atomic, place }, Value::Object(fields)) => {
             if atomic {
-                found.push(shown(path));
+                found.push(format_path(path));
             }
             for (name, one) in fields {
                 let Some(inner) = place.field(name).0 else { continue };
                 path.push(format!("f:{name}"));
-                units(inner, one, path, found);
+                atomic_paths(inner, one, path, found);
                 path.pop();
             }
         }

@@ -20,13 +20,13 @@ fn identity<'a>(item: &'a Value, key: Option<&str>) -> Option<&'a Value> {
 
 /// An index from item identity to position, which avoids repeated searches of long lists.
 #[derive(Clone, Default)]
-pub(super) struct Places {
+pub(super) struct Positions {
     strings: BTreeMap<String, usize>,
     /// By their JSON text.
     others: BTreeMap<String, usize>,
 }
 
-impl Places {
+impl Positions {
     /// Indexes the first occurrence of each item.
     pub(super) fn of(list: &[Value], key: Option<&str>) -> Self {
         let mut places = Self::default();
@@ -81,14 +81,14 @@ pub(super) fn ordered(
     for list in [&merged, wanted, server] {
         check_keys(list, key)?;
     }
-    Ok(by_places(merged, &Places::of(wanted, key), &Places::of(server, key), key))
+    Ok(by_positions(merged, &Positions::of(wanted, key), &Positions::of(server, key), key))
 }
 
 /// Orders items whose merge keys are already checked.
-pub(super) fn by_places(
+pub(super) fn by_positions(
     merged: Vec<Value>,
-    wanted: &Places,
-    server: &Places,
+    wanted: &Positions,
+    server: &Positions,
     key: Option<&str>,
 ) -> Vec<Value> {
     let (mut named, mut others): (Vec<_>, Vec<_>) =

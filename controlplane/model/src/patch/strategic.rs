@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::order::{self, Places};
+use super::order::{self, Positions};
 use super::{PatchError, Patched, go_value, read_object};
 use crate::schema::{Element, Shape, Type};
 
@@ -26,26 +26,26 @@ pub(super) fn apply(object: Value, patch: &[u8], target: &'static Type) -> Resul
     let (Value::Object(object), Value::Object(patch)) = (object, patch) else {
         return Err(PatchError::BadRequest("invalid JSON document".into()));
     };
-    let object = Value::Object(merge_fields(object, patch, Place::Structure(target))?);
+    let object = Value::Object(merge_fields(object, patch, SchemaRef::Structure(target))?);
     Ok(Patched { object, strict })
 }
 
 /// The schema of the object being merged.
 #[derive(Clone, Copy)]
-enum Place {
+enum SchemaRef {
     Structure(&'static Type),
     /// A map or a value without structure: its fields cannot be looked up.
     Other(&'static str),
 }
 
 /// A field's patch strategy and merge key.
-struct Meta {
-    place: Place,
+struct PatchMeta {
+    place: SchemaRef,
     merge: bool,
     key: Option<&'static str>,
 }
 
-impl Place {
+impl SchemaRef {
     fn of(element: &Element) -> Self {
         match element.shape {
             Shape::Struct(target) => Self::Structure(target.get()),
@@ -55,7 +55,7 @@ impl Place {
         }
     }
 
-    fn field(self, name: &str) -> Result<Meta> {
+    fn field(self, name: &str) -> Result<PatchMeta> {
         match self {
             Self::Structure(target) => match target.field(name) {
                 Some(field) => {
@@ -63,10 +63,14 @@ impl Place {
                         Shape::List(item) => item,
                         _ => &field.element,
                     };
-                    Ok(Meta { place: Self::of(item), merge: field.merge, key: field.merge_key })
+                    Ok(PatchMeta {
+                        place: Self::of(item),
+                        merge: field.merge,
+                        key: field.merge_key,
+                    })
                 }
                 None if target.open => {
-                    Ok(Meta { place: Self::Other("map"), merge: false, key: None })
+                    Ok(PatchMeta { place: Self::Other("map"), merge: false, key: None })
                 }
                 None => Err(PatchError::Internal(format!(
                     "unable to find api field in struct {} for the json field {name:?}",
@@ -101,7 +105,7 @@ fn unknown_directive(directive: &Value, patch: &Fields) -> PatchError {
     PatchError::Internal(format!("unknown patch type: {directive} in map: {patch}"))
 }
 
-fn merge_fields(mut object: Fields, mut patch: Fields, place: Place) -> Result<Fields> {
+fn merge_fields(mut object: Fields, mut patch: Fields, place: SchemaRef) -> Result<Fields> {
     if let Some(directive) = patch.get(DIRECTIVE) {
         return match directive.as_str() {
             Some("replace") => {
@@ -136,7 +140,7 @@ fn merge_fields(mut object: Fields, mut patch: Fields, place: Place) -> Result<F
             (Some(Value::Array(old)), Value::Array(new)) => {
                 let meta = place.field(&key)?;
                 let merged = if deletes {
-                    let gone = Places::of(&new, None);
+                    let gone = Positions::of(&new, None);
                     old.into_iter().filter(|one| gone.find(one, None).is_none()).collect()
                 } else if meta.merge {
                     merge_lists(old, new, &meta)?
@@ -179,7 +183,7 @@ fn retain_keys(object: &mut Fields, patch: &mut Fields) -> Result<()> {
 }
 
 /// `$setElementOrder/x`: merges list `x` and orders it as asked.
-fn set_element_orders(object: &mut Fields, patch: &mut Fields, place: Place) -> Result<()> {
+fn set_element_orders(object: &mut Fields, patch: &mut Fields, place: SchemaRef) -> Result<()> {
     let orders: Vec<_> =
         patch.keys().filter(|key| key.starts_with(ELEMENT_ORDER_BARE)).cloned().collect();
     for name in orders {
@@ -263,11 +267,11 @@ fn check_items(old: &[Value], new: &[Value]) -> Result<()> {
     Ok(())
 }
 
-fn merge_lists(old: Vec<Value>, new: Vec<Value>, meta: &Meta) -> Result<Vec<Value>> {
+fn merge_lists(old: Vec<Value>, new: Vec<Value>, meta: &PatchMeta) -> Result<Vec<Value>> {
     check_items(&old, &new)?;
     if !old.iter().chain(&new).any(Value::is_object) {
         let mut merged: Vec<Value> = Vec::new();
-        let mut places = Places::of(&[], None);
+        let mut places = Positions::of(&[], None);
         for one in old.iter().chain(&new) {
             if places.find(one, None).is_none() {
                 places.add(one, None, merged.len());
@@ -283,8 +287,8 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, meta: &Meta) -> Result<Vec<Valu
         )));
     };
     let (mut merged, new) = special_items(old, new, key)?;
-    let (wanted, server) = (Places::of(&new, Some(key)), Places::of(&merged, Some(key)));
-    let mut added = Places::default();
+    let (wanted, server) = (Positions::of(&new, Some(key)), Positions::of(&merged, Some(key)));
+    let mut added = Positions::default();
     for one in new {
         let place = server.find(&one, Some(key)).or_else(|| added.find(&one, Some(key)));
         match (place, one) {
@@ -302,7 +306,7 @@ fn merge_lists(old: Vec<Value>, new: Vec<Value>, meta: &Meta) -> Result<Vec<Valu
         }
     }
     order::check_keys(&merged, Some(key))?;
-    Ok(order::by_places(merged, &wanted, &server, Some(key)))
+    Ok(order::by_positions(merged, &wanted, &server, Some(key)))
 }
 
 /// Items with a directive: those to delete are deleted, `replace` empties the list first.

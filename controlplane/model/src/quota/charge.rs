@@ -21,7 +21,7 @@ const RESOURCE_CLAIMS: &str = "count/resourceclaims.resource.k8s.io";
 /// What a request for all devices is charged: the most that a claim can get.
 const ALL_DEVICES: i64 = 32;
 /// Resources that every container must specify if a quota limits them.
-const TO_BE_SAID: [&str; 6] =
+const MUST_SPECIFY: [&str; 6] =
     ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
@@ -55,10 +55,10 @@ pub struct Charge {
 pub(super) struct PodFacts {
     pub(super) has_deadline: bool,
     pub(super) is_best_effort: bool,
-    pub(super) looks_at_other_namespaces: bool,
+    pub(super) has_cross_namespace_affinity: bool,
     pub(super) priority_class: Option<String>,
     /// For each resource, the containers that do not specify it.
-    unsaid: BTreeMap<&'static str, BTreeSet<String>>,
+    unspecified: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
 // === impl Sort ===
@@ -159,9 +159,9 @@ impl Charge {
     }
 
     /// The error for limited resources that some container does not specify.
-    pub(super) fn lacks(&self, names: &[&str]) -> Option<String> {
-        let unsaid = &self.pod.as_ref()?.unsaid;
-        let lacking = unsaid.iter().filter(|(name, _)| names.contains(*name));
+    pub(super) fn missing_constraints(&self, names: &[&str]) -> Option<String> {
+        let unspecified = &self.pod.as_ref()?.unspecified;
+        let lacking = unspecified.iter().filter(|(name, _)| names.contains(*name));
         let lacking: Vec<String> = lacking
             .map(|(name, containers)| {
                 let containers: Vec<&str> = containers.iter().map(String::as_str).collect();
@@ -172,7 +172,7 @@ impl Charge {
     }
 
     /// The increase in usage over `before`.
-    pub(super) fn beyond(&self, before: Option<&Self>) -> Amounts {
+    pub(super) fn increase_over(&self, before: Option<&Self>) -> Amounts {
         let had = |name: &String| before.and_then(|one| one.usage.get(name)).copied();
         let each = self.usage.iter().map(|(name, amount)| {
             (name.clone(), had(name).map_or(*amount, |had| amount.minus(had)))
@@ -269,35 +269,37 @@ impl PodFacts {
         Self {
             has_deadline: spec.int_opt("activeDeadlineSeconds").is_some_and(|seconds| seconds >= 0),
             is_best_effort: qos_class(spec) == "BestEffort",
-            looks_at_other_namespaces: looks_at_other_namespaces(spec.get_or_null("affinity")),
+            has_cross_namespace_affinity: has_cross_namespace_affinity(
+                spec.get_or_null("affinity"),
+            ),
             priority_class: (!class.is_empty()).then(|| class.to_owned()),
-            unsaid: unsaid(spec),
+            unspecified: unspecified(spec),
         }
     }
 }
 
-fn unsaid(spec: &Value) -> BTreeMap<&'static str, BTreeSet<String>> {
-    let mut unsaid: BTreeMap<&'static str, BTreeSet<String>> = BTreeMap::new();
+fn unspecified(spec: &Value) -> BTreeMap<&'static str, BTreeSet<String>> {
+    let mut unspecified: BTreeMap<&'static str, BTreeSet<String>> = BTreeMap::new();
     let whole = spec.get_or_null("resources");
     if whole.size("requests") + whole.size("limits") > 0 {
-        return unsaid;
+        return unspecified;
     }
     for container in ["containers", "initContainers"].iter().flat_map(|list| spec.list(list)) {
         let resources = container.get_or_null("resources");
-        for name in TO_BE_SAID {
+        for name in MUST_SPECIFY {
             let said = match name.split_once('.') {
                 Some((list, plain)) => resources.get_or_null(list).has(plain),
                 None => resources.get_or_null("requests").has(name),
             };
             if !said {
-                unsaid.entry(name).or_default().insert(container.text("name").to_owned());
+                unspecified.entry(name).or_default().insert(container.text("name").to_owned());
             }
         }
     }
-    unsaid
+    unspecified
 }
 
-fn looks_at_other_namespaces(affinity: &Value) -> bool {
+fn has_cross_namespace_affinity(affinity: &Value) -> bool {
     let goes_out =
         |term: &Value| !term.list("namespaces").is_empty() || term.has("namespaceSelector");
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {

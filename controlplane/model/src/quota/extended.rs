@@ -48,7 +48,7 @@ impl Charge {
             .filter(|pod| is_claim_of(pod, claim, claims))
             .map(|pod| Self::of("", "pods", pod, now));
         let extended = Self { sort: charge.sort.clone(), usage: extended, pod: None };
-        charge.usage.extend(extended.beyond(pod.as_ref()));
+        charge.usage.extend(extended.increase_over(pod.as_ref()));
         charge
     }
 }

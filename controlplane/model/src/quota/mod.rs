@@ -120,7 +120,7 @@ pub fn admit(quotas: &mut [Quota], now: &Charge, before: Option<&Charge>) -> Res
     for quota in concerned.iter().map(|at| &quotas[*at]) {
         let names: Vec<&str> =
             quota.hard.keys().map(String::as_str).filter(|name| now.sort.counts(name)).collect();
-        if let Some(lacking) = now.lacks(&names) {
+        if let Some(lacking) = now.missing_constraints(&names) {
             return Err(format!("failed quota: {}: {lacking}", quota.name));
         }
         if names.iter().any(|name| !quota.used.contains_key(*name)) {
@@ -136,7 +136,7 @@ pub fn admit(quotas: &mut [Quota], now: &Charge, before: Option<&Charge>) -> Res
     let mut changes = Vec::new();
     for at in concerned {
         let counted = before.filter(|before| quotas[at].concerns(before));
-        let more = now.beyond(counted);
+        let more = now.increase_over(counted);
         if !more.is_empty() {
             let used = quotas[at].with(&more)?;
             if used != quotas[at].used {

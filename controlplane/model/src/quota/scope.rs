@@ -41,7 +41,7 @@ impl Scope {
             "NotTerminating" => !pod.has_deadline,
             "BestEffort" => pod.is_best_effort,
             "NotBestEffort" => !pod.is_best_effort,
-            "CrossNamespacePodAffinity" => pod.looks_at_other_namespaces,
+            "CrossNamespacePodAffinity" => pod.has_cross_namespace_affinity,
             "PriorityClass" => self.has_class(pod),
             _ => false,
         }

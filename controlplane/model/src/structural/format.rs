@@ -133,23 +133,23 @@ fn is_cidr(text: &str) -> bool {
 
 fn is_uuid(text: &str, version: Option<char>) -> bool {
     let mut plain = String::with_capacity(32);
-    for (at, letter) in text.char_indices() {
+    for (at, ch) in text.char_indices() {
         // Dashes are allowed only between the five groups.
-        match letter {
+        match ch {
             '-' if [8, 12, 16, 20].contains(&plain.len()) && !text[..at].ends_with('-') => {}
-            letter if letter.is_ascii_hexdigit() => plain.push(letter.to_ascii_lowercase()),
+            ch if ch.is_ascii_hexdigit() => plain.push(ch.to_ascii_lowercase()),
             _ => return false,
         }
     }
     let at = |index: usize| plain.chars().nth(index);
-    let is_variant = at(16).is_some_and(|letter| "89ab".contains(letter));
+    let is_variant = at(16).is_some_and(|ch| "89ab".contains(ch));
     plain.len() == 32 && version.is_none_or(|v| at(12) == Some(v) && (v == '3' || is_variant))
 }
 
 fn is_hostname(text: &str) -> bool {
     let labels: Vec<&str> = text.split('.').collect();
     let is_label = |label: &&str| {
-        let fits = |letter: char| letter.is_alphanumeric() || letter == '-' || !letter.is_ascii();
+        let fits = |ch: char| ch.is_alphanumeric() || ch == '-' || !ch.is_ascii();
         !label.is_empty()
             && label.len() <= 63
             && !label.starts_with('-')
@@ -164,7 +164,7 @@ fn is_hostname(text: &str) -> bool {
 }
 
 fn digits(text: &str) -> String {
-    text.chars().filter(|letter| !matches!(letter, ' ' | '-')).collect()
+    text.chars().filter(|ch| !matches!(ch, ' ' | '-')).collect()
 }
 
 fn is_isbn10(text: &str) -> bool {
@@ -173,10 +173,10 @@ fn is_isbn10(text: &str) -> bool {
         return false;
     }
     let mut sum = 0;
-    for (weight, letter) in (1..).zip(plain.chars()) {
-        let digit = match letter {
+    for (weight, ch) in (1..).zip(plain.chars()) {
+        let digit = match ch {
             'X' if weight == 10 => Some(10),
-            letter => letter.to_digit(10),
+            ch => ch.to_digit(10),
         };
         let Some(digit) = digit else { return false };
         sum += weight * digit;
@@ -190,13 +190,13 @@ fn is_isbn13(text: &str) -> bool {
     let sum = plain
         .chars()
         .zip(weights)
-        .try_fold(0, |sum, (letter, weight)| letter.to_digit(10).map(|digit| sum + digit * weight));
+        .try_fold(0, |sum, (ch, weight)| ch.to_digit(10).map(|digit| sum + digit * weight));
     plain.len() == 13 && sum.is_some_and(|sum| sum % 10 == 0)
 }
 
 /// Checks the length and the Luhn checksum.
 fn is_credit_card(text: &str) -> bool {
-    let digits: Vec<u32> = text.chars().filter_map(|letter| letter.to_digit(10)).collect();
+    let digits: Vec<u32> = text.chars().filter_map(|ch| ch.to_digit(10)).collect();
     // Every second digit from the end counts twice, as the sum of its own digits.
     let twice = |digit: u32| if digit > 4 { digit * 2 - 9 } else { digit * 2 };
     let counted = digits.iter().rev().enumerate();

@@ -10,9 +10,9 @@ use regex::{Regex, RegexBuilder};
 pub const PATTERN_BYTES_MAX: usize = 2 << 20;
 
 /// How often a part of a pattern may be repeated, which is Go's limit.
-const TIMES_MAX: u64 = 1_000;
+const REPEAT_MAX: u64 = 1_000;
 /// The lookahead, in characters, for deciding whether a brace begins a repetition.
-const REPETITION_LETTERS_MAX: usize = 24;
+const REPETITION_CHARS_MAX: usize = 24;
 
 /// Compiles a pattern in Go's syntax.
 pub fn compile(pattern: &str) -> Result<Regex, regex::Error> {
@@ -28,27 +28,27 @@ pub fn compile_within(pattern: &str, bytes: usize) -> Result<Regex, regex::Error
 /// characters are special inside brackets.
 fn translated(pattern: &str) -> Result<String, regex::Error> {
     let mut out = String::with_capacity(pattern.len() + 16);
-    let mut letters = pattern.chars().peekable();
+    let mut chars = pattern.chars().peekable();
     // How many repetition operators came just before this character.
     let mut repeated = 0;
-    while let Some(letter) = letters.next() {
+    while let Some(ch) = chars.next() {
         let before = std::mem::take(&mut repeated);
-        match letter {
+        match ch {
             '*' | '+' | '?' => {
                 repeated = before + 1;
-                if before > 1 || before == 1 && letter != '?' {
+                if before > 1 || before == 1 && ch != '?' {
                     return Err(syntax("invalid nested repetition operator"));
                 }
-                out.push(letter);
+                out.push(ch);
             }
-            '\\' if letters.next_if_eq(&'Q').is_some() => quoted(&mut letters, &mut out),
-            '\\' => match escape(&mut letters)? {
-                Atom::Letter(letter) => push_literal(letter, &mut out),
+            '\\' if chars.next_if_eq(&'Q').is_some() => quoted(&mut chars, &mut out),
+            '\\' => match escape(&mut chars)? {
+                Atom::Letter(ch) => push_literal(ch, &mut out),
                 Atom::Class(text) => out.push_str(&text),
                 Atom::Anchor(text) => out.push_str(text),
             },
             '{' => {
-                let Some(times) = repetition(&letters)? else {
+                let Some(times) = repetition(&chars)? else {
                     out.push_str(r"\{");
                     continue;
                 };
@@ -57,16 +57,16 @@ fn translated(pattern: &str) -> Result<String, regex::Error> {
                 }
                 repeated = 1;
                 out.push('{');
-                out.extend(letters.by_ref().take(times));
+                out.extend(chars.by_ref().take(times));
             }
-            '(' if letters.peek() == Some(&'?') => {
-                let mut flags = letters.clone().skip(1).skip_while(|one| "imsU-".contains(*one));
+            '(' if chars.peek() == Some(&'?') => {
+                let mut flags = chars.clone().skip(1).skip_while(|one| "imsU-".contains(*one));
                 if !flags.next().is_some_and(|next| ":)P<".contains(next)) {
                     return Err(syntax("invalid or unsupported Perl syntax"));
                 }
                 out.push('(');
             }
-            '[' => class(&mut letters, &mut out)?,
+            '[' => class(&mut chars, &mut out)?,
             other => out.push(other),
         }
     }
@@ -84,36 +84,36 @@ enum Atom {
     Anchor(&'static str),
 }
 
-fn push_literal(letter: char, out: &mut String) {
-    if letter.is_alphanumeric() {
-        out.push(letter);
+fn push_literal(ch: char, out: &mut String) {
+    if ch.is_alphanumeric() {
+        out.push(ch);
     } else {
-        let _ = write!(out, r"\x{{{:x}}}", u32::from(letter));
+        let _ = write!(out, r"\x{{{:x}}}", u32::from(ch));
     }
 }
 
 /// The literal text between `\Q` and `\E`.
-fn quoted(letters: &mut Peekable<Chars<'_>>, out: &mut String) {
-    while let Some(letter) = letters.next() {
-        if letter == '\\' && letters.next_if_eq(&'E').is_some() {
+fn quoted(chars: &mut Peekable<Chars<'_>>, out: &mut String) {
+    while let Some(ch) = chars.next() {
+        if ch == '\\' && chars.next_if_eq(&'E').is_some() {
             return;
         }
-        push_literal(letter, out);
+        push_literal(ch, out);
     }
 }
 
 /// Translates a class after its opening bracket. Go has no nested classes and no set operations.
-fn class(letters: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), regex::Error> {
+fn class(chars: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), regex::Error> {
     out.push('[');
-    out.extend(letters.next_if_eq(&'^'));
+    out.extend(chars.next_if_eq(&'^'));
     loop {
-        match member(letters)? {
+        match member(chars)? {
             Atom::Letter(low) => {
                 push_literal(low, out);
-                let mut ahead = letters.clone();
+                let mut ahead = chars.clone();
                 if ahead.next() == Some('-') && ahead.next() != Some(']') {
-                    letters.next();
-                    let Atom::Letter(high) = member(letters)? else {
+                    chars.next();
+                    let Atom::Letter(high) = member(chars)? else {
                         return Err(syntax("invalid character class range"));
                     };
                     out.push('-');
@@ -124,35 +124,35 @@ fn class(letters: &mut Peekable<Chars<'_>>, out: &mut String) -> Result<(), rege
             Atom::Anchor(_) => return Err(syntax("invalid escape sequence")),
         }
         // A leading `]` is a literal.
-        if letters.next_if_eq(&']').is_some() {
+        if chars.next_if_eq(&']').is_some() {
             out.push(']');
             return Ok(());
         }
     }
 }
 
-fn member(letters: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
-    match letters.next().ok_or_else(|| syntax("missing closing ]"))? {
-        '\\' => escape(letters),
-        '[' if letters.peek() == Some(&':') => {
-            let ahead: String = letters.clone().take(":^xdigit:]".len()).collect();
+fn member(chars: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
+    match chars.next().ok_or_else(|| syntax("missing closing ]"))? {
+        '\\' => escape(chars),
+        '[' if chars.peek() == Some(&':') => {
+            let ahead: String = chars.clone().take(":^xdigit:]".len()).collect();
             let Some((name, _)) = ahead[1..].split_once(":]") else { return Ok(Atom::Letter('[')) };
-            letters.nth(name.chars().count() + 2);
+            chars.nth(name.chars().count() + 2);
             Ok(Atom::Class(format!("[:{name}:]")))
         }
-        letter => Ok(Atom::Letter(letter)),
+        ch => Ok(Atom::Letter(ch)),
     }
 }
 
 /// Translates an escape sequence after its backslash.
-fn escape(letters: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
+fn escape(chars: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
     let invalid = || syntax("invalid escape sequence");
     let class = |text: &str| Atom::Class(text.into());
     let coded = |digits: &str, radix| {
         let code = u32::from_str_radix(digits, radix).ok().and_then(char::from_u32);
         code.map(Atom::Letter).ok_or_else(invalid)
     };
-    Ok(match letters.next().ok_or_else(|| syntax("trailing backslash at end of expression"))? {
+    Ok(match chars.next().ok_or_else(|| syntax("trailing backslash at end of expression"))? {
         'd' => class("[0-9]"),
         'D' => class("[^0-9]"),
         'w' => class("[0-9A-Za-z_]"),
@@ -170,13 +170,13 @@ fn escape(letters: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
         't' => Atom::Letter('\t'),
         'v' => Atom::Letter('\x0b'),
         sign @ ('p' | 'P') => {
-            let name = argument(letters, 1).ok_or_else(invalid)?;
+            let name = argument(chars, 1).ok_or_else(invalid)?;
             let sign = if (sign == 'P') == name.starts_with('^') { 'p' } else { 'P' };
             Atom::Class(format!(r"\{sign}{{{}}}", name.trim_start_matches('^')))
         }
-        'x' => coded(&argument(letters, 2).ok_or_else(invalid)?, 16)?,
+        'x' => coded(&argument(chars, 2).ok_or_else(invalid)?, 16)?,
         first @ '0'..='7' => {
-            let more = std::iter::from_fn(|| letters.next_if(|one| one.is_digit(8))).take(2);
+            let more = std::iter::from_fn(|| chars.next_if(|one| one.is_digit(8))).take(2);
             let digits: String = std::iter::once(first).chain(more).collect();
             // One digit alone would be a back reference.
             if digits.len() == 1 && first != '0' {
@@ -190,17 +190,17 @@ fn escape(letters: &mut Peekable<Chars<'_>>) -> Result<Atom, regex::Error> {
 }
 
 /// The argument of `\p` or `\x`: text in braces, or `length` characters.
-fn argument(letters: &mut Peekable<Chars<'_>>, length: usize) -> Option<String> {
-    if letters.next_if_eq(&'{').is_none() {
-        return (0..length).map(|_| letters.next()).collect();
+fn argument(chars: &mut Peekable<Chars<'_>>, length: usize) -> Option<String> {
+    if chars.next_if_eq(&'{').is_none() {
+        return (0..length).map(|_| chars.next()).collect();
     }
-    let text = std::iter::from_fn(|| letters.next_if(|one| *one != '}')).collect();
-    letters.next().map(|_| text)
+    let text = std::iter::from_fn(|| chars.next_if(|one| *one != '}')).collect();
+    chars.next().map(|_| text)
 }
 
 /// The length of a repetition such as `{2,5}` after its `{`; `None` if the brace is a literal.
-fn repetition(letters: &Peekable<Chars<'_>>) -> Result<Option<usize>, regex::Error> {
-    let inner: String = letters.clone().take(REPETITION_LETTERS_MAX).collect();
+fn repetition(chars: &Peekable<Chars<'_>>) -> Result<Option<usize>, regex::Error> {
+    let inner: String = chars.clone().take(REPETITION_CHARS_MAX).collect();
     let Some((inner, _)) = inner.split_once('}') else { return Ok(None) };
     let (least, most) = inner.split_once(',').unwrap_or((inner, inner));
     let is_number = |text: &str| {
@@ -210,7 +210,7 @@ fn repetition(letters: &Peekable<Chars<'_>>) -> Result<Option<usize>, regex::Err
         return Ok(None);
     }
     let is_too_many =
-        |text: &str| !text.is_empty() && text.parse().is_ok_and(|times: u64| times > TIMES_MAX);
+        |text: &str| !text.is_empty() && text.parse().is_ok_and(|times: u64| times > REPEAT_MAX);
     if is_too_many(least) || is_too_many(most) {
         return Err(regex::Error::Syntax("invalid repeat count".into()));
     }

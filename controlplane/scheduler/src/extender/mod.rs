@@ -151,8 +151,10 @@ impl Extender {
         let mut proposed = Map::new();
         for (node, victims) in &advice.victims {
             let all: Vec<_> = victims.uids.iter().filter_map(|uid| describe(node, uid)).collect();
-            proposed
-                .insert(node.clone(), json!({"Pods": all, "NumPDBViolations": victims.breaches}));
+            proposed.insert(
+                node.clone(),
+                json!({"Pods": all, "NumPDBViolations": victims.pdb_violations}),
+            );
         }
         let name = if by_uid { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
         let result =
@@ -160,10 +162,10 @@ impl Extender {
         let mut kept = BTreeMap::new();
         for (node, victims) in entries(field(&result, "NodeNameToMetaVictims")) {
             let uids = items(field(victims, "Pods")).filter_map(|one| field(one, "UID").as_str());
-            let breaches = field(victims, "NumPDBViolations").as_u64().unwrap_or(0) as usize;
+            let pdb_violations = field(victims, "NumPDBViolations").as_u64().unwrap_or(0) as usize;
             kept.insert(
                 node.clone(),
-                Victims { uids: uids.map(str::to_owned).collect(), breaches },
+                Victims { uids: uids.map(str::to_owned).collect(), pdb_violations },
             );
         }
         advice.victims = kept;

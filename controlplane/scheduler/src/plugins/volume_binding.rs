@@ -25,7 +25,7 @@ use crate::selector::Labels;
 use crate::storage::{Reserved, Storage};
 
 /// An unbound `WaitForFirstConsumer` claim.
-struct Waiting {
+struct UnboundClaim {
     claim: Arc<PersistentVolumeClaim>,
     class: Arc<StorageClass>,
     /// The node already selected for it through another pod.
@@ -41,7 +41,7 @@ struct Volumes {
     bound: Vec<Arc<PersistentVolume>>,
     is_any_gone: bool,
     /// Smallest first, so that large volumes are left for large claims.
-    waiting: Vec<Waiting>,
+    waiting: Vec<UnboundClaim>,
 }
 
 /// Why the pod's claims make it unschedulable on every node, if they do.
@@ -75,7 +75,7 @@ pub fn barred(pod: &PodInfo, storage: &Storage) -> Option<String> {
                 "PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"
             ));
         }
-        is_waiting |= !is_complete(claim) && class_that_waits(claim, storage).is_none();
+        is_waiting |= !is_complete(claim) && delayed_binding_class(claim, storage).is_none();
     }
     is_waiting.then(|| "pod has unbound immediate PersistentVolumeClaims".to_owned())
 }
@@ -86,7 +86,10 @@ fn is_owner(pod: &PodInfo, claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// The claim's class, if its binding mode is `WaitForFirstConsumer`.
-fn class_that_waits(claim: &PersistentVolumeClaim, storage: &Storage) -> Option<Arc<StorageClass>> {
+fn delayed_binding_class(
+    claim: &PersistentVolumeClaim,
+    storage: &Storage,
+) -> Option<Arc<StorageClass>> {
     let class = storage.classes.get(&Key::new("", class_of_claim(claim)))?;
     let waits = class.volume_binding_mode.as_deref() == Some(WAIT_FOR_FIRST_CONSUMER);
     (waits && volume_of(claim).is_none()).then(|| class.clone())
@@ -133,7 +136,7 @@ impl Volumes {
                     Some(volume) => all.bound.push(volume.clone()),
                     None => all.is_any_gone = true,
                 }
-            } else if let Some(class) = class_that_waits(claim, storage) {
+            } else if let Some(class) = delayed_binding_class(claim, storage) {
                 let name = class_of_claim(claim);
                 let may_suit = |volume: &&Arc<PersistentVolume>| {
                     let is_free = volume.spec.as_ref().is_some_and(|it| it.claim_ref.is_none());
@@ -143,7 +146,7 @@ impl Volumes {
                             && class_of_volume(volume) == name
                             && !storage.is_taken(name_of_volume)
                 };
-                all.waiting.push(Waiting {
+                all.waiting.push(UnboundClaim {
                     claim: claim.clone(),
                     space: space_for(claim, &class, storage),
                     class,
@@ -176,7 +179,7 @@ impl Volumes {
             };
             match best_match(&one.claim, volumes, Search::On(place)) {
                 Some(volume) => chosen.volumes.push((key, name(&volume))),
-                None if !can_be_made(&one.class, &node.labels) => return Err(Reason::NoVolume),
+                None if !can_provision(&one.class, &node.labels) => return Err(Reason::NoVolume),
                 None if has_space() => chosen.new.push(key),
                 None => return Err(Reason::NoStorageCapacity),
             }
@@ -205,7 +208,7 @@ fn space_for(
 }
 
 /// Whether a class can provision volumes for a node with these labels.
-fn can_be_made(class: &StorageClass, labels: &Labels) -> bool {
+fn can_provision(class: &StorageClass, labels: &Labels) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     let holds = |term: &TopologySelectorTerm| {
         term.match_label_expressions

@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::{ClaimUse, PodInfo};
 
-struct OnePod {
+struct ReadWriteOncePod {
     claims: Vec<ClaimUse>,
     /// How often other pods use them.
     uses: usize,
@@ -21,19 +21,19 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
     if claims.is_empty() {
         return None;
     }
-    let mut found = OnePod { claims, uses: 0 };
+    let mut found = ReadWriteOncePod { claims, uses: 0 };
     let nodes = cluster.slots().map(|slot| cluster.node(slot));
     found.uses = nodes.flat_map(|node| node.pods.values()).map(|other| found.used_by(other)).sum();
     Some(Box::new(found))
 }
 
-impl OnePod {
+impl ReadWriteOncePod {
     fn used_by(&self, other: &PodInfo) -> usize {
         self.claims.iter().filter(|one| other.claims.iter().any(|it| it.key == one.key)).count()
     }
 }
 
-impl Filter for OnePod {
+impl Filter for ReadWriteOncePod {
     fn filter(&self, _view: View<'_>, _slot: Slot) -> Result<(), Refusal> {
         if self.uses == 0 {
             return Ok(());

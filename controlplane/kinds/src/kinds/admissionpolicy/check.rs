@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::admission_env::{Sight, add_variable, simple};
+use crate::admission_env::{OptionalVars, add_variable, variable_type};
 use crate::cel::{Environment, Type, is_identifier};
 use crate::field::FieldError;
 use crate::kinds::admission_expression::{expression, match_conditions};
@@ -21,8 +21,8 @@ const NEEDS_ONE: &str = "validations or auditAnnotations must contain at least o
 pub(super) fn policy(object: &Value, with_conditions: bool) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = common(spec, &[], with_conditions);
-    let sight = Sight { params: spec.has("paramKind"), authorizer: true };
-    let environment = variables(spec, sight, &mut errors);
+    let declared = OptionalVars { params: spec.has("paramKind"), authorizer: true };
+    let environment = variables(spec, declared, &mut errors);
     if spec.list("validations").is_empty() && spec.list("auditAnnotations").is_empty() {
         errors.push(FieldError::required("spec.validations", NEEDS_ONE));
         errors.push(FieldError::required("spec.auditAnnotations", NEEDS_ONE));
@@ -31,9 +31,9 @@ pub(super) fn policy(object: &Value, with_conditions: bool) -> Vec<FieldError> {
     let for_messages = environment.clone().without("authorizer");
     for (index, one) in spec.list("validations").iter().enumerate() {
         let path = format!("spec.validations[{index}]");
-        errors.extend(validation(&path, one, &environment, &for_messages));
+        errors.extend(validate_entry(&path, one, &environment, &for_messages));
     }
-    errors.extend(annotations(object, &environment));
+    errors.extend(validate_annotations(object, &environment));
     errors
 }
 
@@ -42,17 +42,17 @@ pub(super) fn common(spec: &Value, operations: &[&str], with_conditions: bool) -
     let mut errors =
         check::one_of("spec.failurePolicy", spec.text("failurePolicy"), &["Fail", "Ignore"]);
     if spec.has("paramKind") {
-        errors.extend(param_kind("spec.paramKind", spec.get_or_null("paramKind")));
+        errors.extend(validate_param_kind("spec.paramKind", spec.get_or_null("paramKind")));
     }
     let constraints = spec.get_or_null("matchConstraints");
     if constraints.is_null() {
         errors.push(FieldError::required("spec.matchConstraints", ""));
     } else {
-        errors.extend(resources("spec.matchConstraints", constraints));
+        errors.extend(validate_match_resources("spec.matchConstraints", constraints));
         if constraints.list("resourceRules").is_empty() {
             errors.push(FieldError::required("spec.matchConstraints.resourceRules", ""));
         }
-        errors.extend(only("spec.matchConstraints", constraints, operations));
+        errors.extend(validate_operations("spec.matchConstraints", constraints, operations));
     }
     if with_conditions {
         errors.extend(match_conditions("spec.matchConditions", spec, spec.has("paramKind")));
@@ -61,7 +61,11 @@ pub(super) fn common(spec: &Value, operations: &[&str], with_conditions: bool) -
 }
 
 /// Rejects rules with operations outside `operations`, unless that is empty.
-pub(super) fn only(path: &str, resources: &Value, operations: &[&str]) -> Vec<FieldError> {
+pub(super) fn validate_operations(
+    path: &str,
+    resources: &Value,
+    operations: &[&str],
+) -> Vec<FieldError> {
     let path = format!("{path}.resourceRules.operations");
     let rules = resources.list("resourceRules").iter();
     let given = rules.flat_map(|rule| rule.list("operations")).filter(|_| !operations.is_empty());
@@ -71,12 +75,12 @@ pub(super) fn only(path: &str, resources: &Value, operations: &[&str]) -> Vec<Fi
 }
 
 /// Joins all messages about a name into one error.
-fn named(path: &str, shown: &str, before: &str, wrong: &[String]) -> Option<FieldError> {
+fn name_error(path: &str, shown: &str, before: &str, wrong: &[String]) -> Option<FieldError> {
     let text = || format!("{before}{}", wrong.join(","));
     (!wrong.is_empty()).then(|| check::invalid(path, shown, &text()))
 }
 
-fn param_kind(path: &str, kind: &Value) -> Vec<FieldError> {
+fn validate_param_kind(path: &str, kind: &Value) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let (path, given) = (at("apiVersion"), kind.text("apiVersion"));
     let mut errors = Vec::new();
@@ -88,12 +92,12 @@ fn param_kind(path: &str, kind: &Value) -> Vec<FieldError> {
         errors.push(check::invalid(path, given, &text));
     } else {
         if !group.is_empty() {
-            errors.extend(named(&path, group, "", &name::dns1123_subdomain(group)));
+            errors.extend(name_error(&path, group, "", &name::dns1123_subdomain(group)));
         }
         if version.is_empty() {
             errors.push(check::invalid(path, given, "version must be specified"));
         } else {
-            errors.extend(named(&path, version, "", &name::dns1035_label(version)));
+            errors.extend(name_error(&path, version, "", &name::dns1035_label(version)));
         }
     }
     let kind = kind.text("kind");
@@ -102,13 +106,13 @@ fn param_kind(path: &str, kind: &Value) -> Vec<FieldError> {
     } else {
         let before = "may have mixed case, but should otherwise match: ";
         let wrong = name::dns1035_label(&kind.to_lowercase());
-        errors.extend(named(&at("kind"), kind, before, &wrong));
+        errors.extend(name_error(&at("kind"), kind, before, &wrong));
     }
     errors
 }
 
 /// Validates a `MatchResources`.
-fn resources(path: &str, wanted: &Value) -> Vec<FieldError> {
+fn validate_match_resources(path: &str, wanted: &Value) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let policies = &["Equivalent", "Exact"];
     let mut errors = check::one_of(&at("matchPolicy"), wanted.text("matchPolicy"), policies);
@@ -136,8 +140,12 @@ fn resources(path: &str, wanted: &Value) -> Vec<FieldError> {
 
 /// Validates the variables and returns an environment that declares them. Each may refer to earlier
 /// ones.
-pub(super) fn variables(spec: &Value, sight: Sight, errors: &mut Vec<FieldError>) -> Environment {
-    let mut environment = sight.environment();
+pub(super) fn variables(
+    spec: &Value,
+    declared: OptionalVars,
+    errors: &mut Vec<FieldError>,
+) -> Environment {
+    let mut environment = declared.environment();
     for (index, variable) in spec.list("variables").iter().enumerate() {
         let at = |field: &str| format!("spec.variables[{index}].{field}");
         let (name, source) = (variable.text("name"), variable.text("expression"));
@@ -151,14 +159,14 @@ pub(super) fn variables(spec: &Value, sight: Sight, errors: &mut Vec<FieldError>
             continue;
         }
         let compiled = expression(&at("expression"), source, &environment, &[]);
-        let ty = compiled.as_ref().map_or(Type::Dyn, |program| simple(program.result()));
+        let ty = compiled.as_ref().map_or(Type::Dyn, |program| variable_type(program.result()));
         errors.extend(compiled.err());
         add_variable(&mut environment, name, ty);
     }
     environment
 }
 
-fn validation(
+fn validate_entry(
     path: &str,
     one: &Value,
     environment: &Environment,
@@ -192,7 +200,7 @@ fn validation(
     errors
 }
 
-fn annotations(object: &Value, environment: &Environment) -> Vec<FieldError> {
+fn validate_annotations(object: &Value, environment: &Environment) -> Vec<FieldError> {
     let all = object.get_or_null("spec").list("auditAnnotations");
     let mut errors = Vec::new();
     if all.len() > ANNOTATIONS_MAX {
@@ -259,15 +267,18 @@ pub(super) fn reference(spec: &Value) -> Vec<FieldError> {
         policy => errors.extend(check::dns_subdomain("spec.policyName", policy)),
     }
     if spec.has("paramRef") {
-        errors.extend(param_ref("spec.paramRef", spec.get_or_null("paramRef")));
+        errors.extend(validate_param_ref("spec.paramRef", spec.get_or_null("paramRef")));
     }
     if spec.has("matchResources") {
-        errors.extend(resources("spec.matchResources", spec.get_or_null("matchResources")));
+        errors.extend(validate_match_resources(
+            "spec.matchResources",
+            spec.get_or_null("matchResources"),
+        ));
     }
     errors
 }
 
-fn param_ref(path: &str, reference: &Value) -> Vec<FieldError> {
+fn validate_param_ref(path: &str, reference: &Value) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let (name, has_selector) = (reference.text("name"), reference.has("selector"));
     let both = "name and selector are mutually exclusive";

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::check::{common, only, reference, variables};
-use crate::admission_env::{Sight, wanted};
+use super::check::{common, reference, validate_operations, variables};
+use crate::admission_env::{OptionalVars, mutation_type};
 use crate::cel::Environment;
 use crate::field::FieldError;
 use crate::kinds::admission_expression::expression;
@@ -16,10 +16,10 @@ const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];
 /// Validates a policy's `spec`. Match conditions are checked only `with_conditions`.
 pub(super) fn policy(spec: &Value, with_conditions: bool) -> Vec<FieldError> {
     let mut errors = common(spec, OPERATIONS, with_conditions);
-    let sight = Sight { params: spec.has("paramKind"), authorizer: true };
-    let environment = variables(spec, sight, &mut errors).with_patches();
+    let declared = OptionalVars { params: spec.has("paramKind"), authorizer: true };
+    let environment = variables(spec, declared, &mut errors).with_patches();
     for (index, one) in spec.list("mutations").iter().enumerate() {
-        errors.extend(mutation(&format!("spec.mutations[{index}]"), one, &environment));
+        errors.extend(validate_mutation(&format!("spec.mutations[{index}]"), one, &environment));
     }
     if spec.list("mutations").is_empty() {
         let text = "mutations must contain at least one item";
@@ -33,7 +33,7 @@ pub(super) fn policy(spec: &Value, with_conditions: bool) -> Vec<FieldError> {
     errors
 }
 
-fn mutation(path: &str, one: &Value, environment: &Environment) -> Vec<FieldError> {
+fn validate_mutation(path: &str, one: &Value, environment: &Environment) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let kind = one.text("patchType");
     let (own, other) = match kind {
@@ -53,7 +53,7 @@ fn mutation(path: &str, one: &Value, environment: &Environment) -> Vec<FieldErro
     } else if source.is_empty() {
         errors.push(FieldError::required(place, ""));
     } else {
-        let wanted = wanted(own == "jsonPatch");
+        let wanted = mutation_type(own == "jsonPatch");
         errors.extend(expression(&place, source, environment, &[wanted]).err());
     }
     if one.has(other) {
@@ -66,7 +66,11 @@ fn mutation(path: &str, one: &Value, environment: &Environment) -> Vec<FieldErro
 /// Checks the `spec` of a binding.
 pub(super) fn binding(spec: &Value) -> Vec<FieldError> {
     let mut errors = reference(spec);
-    errors.extend(only("spec.matchResources", spec.get_or_null("matchResources"), OPERATIONS));
+    errors.extend(validate_operations(
+        "spec.matchResources",
+        spec.get_or_null("matchResources"),
+        OPERATIONS,
+    ));
     errors
 }
 

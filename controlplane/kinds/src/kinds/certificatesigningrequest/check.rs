@@ -47,7 +47,7 @@ const USAGES: [&str; 23] = [
 
 /// The endpoint through which an update arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Endpoint {
     Object,
     Status,
     Approval,
@@ -61,7 +61,7 @@ pub(super) fn object(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Err(error) = CertificateRequest::parse(&request) {
         errors.push(invalid("spec.request", spec.text("request"), &error.to_string()));
     }
-    errors.extend(usages(spec, old.map(|old| old.get_or_null("spec"))));
+    errors.extend(validate_usages(spec, old.map(|old| old.get_or_null("spec"))));
     let signer = spec.text("signerName");
     let was_legacy = old.is_some_and(|old| old["spec"]["signerName"] == LEGACY_SIGNER);
     if signer == LEGACY_SIGNER && !was_legacy {
@@ -76,12 +76,12 @@ pub(super) fn object(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
         errors.push(FieldError::invalid("spec.expirationSeconds", &seconds.into(), detail));
     }
-    errors.extend(checked_conditions(object, old));
-    errors.extend(certificate(object, old));
+    errors.extend(validate_conditions(object, old));
+    errors.extend(validate_certificate(object, old));
     errors
 }
 
-pub(super) fn update(new: &Value, old: &Value, way: Way) -> Vec<FieldError> {
+pub(super) fn update(new: &Value, old: &Value, endpoint: Endpoint) -> Vec<FieldError> {
     let mut errors = object(new, Some(old));
     let at = "status.conditions";
     let counts = |kind| (of_type(new, kind).count(), of_type(old, kind).count());
@@ -92,7 +92,7 @@ pub(super) fn update(new: &Value, old: &Value, way: Way) -> Vec<FieldError> {
             errors.push(FieldError::forbidden(at, &detail));
         }
     }
-    for kind in [APPROVED, DENIED].into_iter().filter(|_| way != Way::Approval) {
+    for kind in [APPROVED, DENIED].into_iter().filter(|_| endpoint != Endpoint::Approval) {
         let (is, was) = counts(kind);
         if is > was {
             let detail = format!("updates may not add a condition of type {kind:?}");
@@ -102,7 +102,7 @@ pub(super) fn update(new: &Value, old: &Value, way: Way) -> Vec<FieldError> {
     let [is, was] = [new, old].map(|one| one.get_or_null("status").text("certificate"));
     let refused = match () {
         () if is == was => None,
-        () if way != Way::Status => Some("updates may not set certificate content"),
+        () if endpoint != Endpoint::Status => Some("updates may not set certificate content"),
         () if !was.is_empty() => Some("updates may not modify existing certificate content"),
         () => None,
     };
@@ -110,7 +110,7 @@ pub(super) fn update(new: &Value, old: &Value, way: Way) -> Vec<FieldError> {
     errors
 }
 
-fn usages(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
+fn validate_usages(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let is_unknown = |usage: &Value| !usage.as_str().is_some_and(|one| USAGES.contains(&one));
     let repeats = |spec: &Value| {
         let usages = spec.list("usages");
@@ -152,12 +152,12 @@ pub(crate) fn signer_name(path: &str, signer: &str) -> Vec<FieldError> {
     if domain.len() > DOMAIN_MAX {
         errors.push(too_long(path, DOMAIN_MAX));
     }
-    errors.extend(labels(path, domain, name::dns1123_label));
+    errors.extend(validate_labels(path, domain, name::dns1123_label));
     if !domain.contains('.') {
         let detail = "should be a domain with at least two segments separated by dots";
         errors.push(invalid(path, domain, detail));
     }
-    errors.extend(labels(path, rest, name::dns1123_subdomain));
+    errors.extend(validate_labels(path, rest, name::dns1123_subdomain));
     if signer.len() > SIGNER_MAX {
         errors.push(too_long(path, SIGNER_MAX));
     }
@@ -165,14 +165,14 @@ pub(crate) fn signer_name(path: &str, signer: &str) -> Vec<FieldError> {
 }
 
 /// Reports the first invalid label of `text`.
-fn labels(path: &str, text: &str, rule: fn(&str) -> Vec<String>) -> Vec<FieldError> {
+fn validate_labels(path: &str, text: &str, rule: fn(&str) -> Vec<String>) -> Vec<FieldError> {
     let bad = text.split('.').map(|label| (label, rule(label))).find(|(_, bad)| !bad.is_empty());
     let Some((label, texts)) = bad else { return Vec::new() };
     let detail = |why: &String| format!("validating label {}: {why}", go_quoted(label));
     texts.iter().map(|why| invalid(path, text, &detail(why))).collect()
 }
 
-fn checked_conditions(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+fn validate_conditions(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let had = |test: fn(&Value) -> bool| old.is_some_and(test);
     let both = had(|old| [APPROVED, DENIED].iter().all(|one| of_type(old, one).next().is_some()));
     let untyped = had(|old| of_type(old, "").next().is_some());
@@ -212,7 +212,7 @@ fn checked_conditions(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-fn certificate(object: &Value, old: Option<&Value>) -> Option<FieldError> {
+fn validate_certificate(object: &Value, old: Option<&Value>) -> Option<FieldError> {
     let refused = |encoded: &str| {
         let pem = STANDARD.decode(encoded).unwrap_or_default();
         if encoded.is_empty() { None } else { end_of_chain(&pem).err() }

@@ -12,7 +12,7 @@ use super::look::{EditFields, Look};
 use super::{check as common, show};
 use crate::field::FieldError;
 use crate::kind::Strategy;
-use check::Way;
+use check::Endpoint;
 pub(crate) use check::signer_name;
 
 const APPROVED: &str = "Approved";
@@ -68,11 +68,11 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        check::update(object, old, Way::Object)
+        check::update(object, old, Endpoint::Object)
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        check::update(object, old, Way::Status)
+        check::update(object, old, Endpoint::Status)
     }
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
@@ -112,7 +112,7 @@ pub fn prepare_approval(object: &mut Value, old: &Value) {
 
 /// Validates an `/approval` update.
 pub fn validate_approval(object: &Value, old: &Value) -> Vec<FieldError> {
-    check::update(object, old, Way::Approval)
+    check::update(object, old, Endpoint::Approval)
 }
 
 fn conditions(object: &Value) -> &[Value] {

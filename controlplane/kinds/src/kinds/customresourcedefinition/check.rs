@@ -33,7 +33,7 @@ pub(super) fn definition(object: &Value, old: Option<&Value>) -> Vec<FieldError>
             }
         }
     }
-    errors.extend(self::spec(spec));
+    errors.extend(validate_spec(spec));
     if let Some(old) = old {
         let old_spec = old.get_or_null("spec");
         let names =
@@ -49,7 +49,10 @@ pub(super) fn definition(object: &Value, old: Option<&Value>) -> Vec<FieldError>
     }
     let status = object.get_or_null("status");
     errors.extend(names("status.acceptedNames", status.get_or_null("acceptedNames")));
-    errors.extend(stored_versions(status.get_or_null("storedVersions"), spec.list("versions")));
+    errors.extend(validate_stored_versions(
+        status.get_or_null("storedVersions"),
+        spec.list("versions"),
+    ));
     errors.extend(approval_error(object, old));
     if spec.flag("preserveUnknownFields") {
         let text = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in \
@@ -59,13 +62,13 @@ pub(super) fn definition(object: &Value, old: Option<&Value>) -> Vec<FieldError>
     errors
 }
 
-fn spec(spec: &Value) -> Vec<FieldError> {
+fn validate_spec(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let group = spec.text("group");
     if group.is_empty() {
         errors.push(FieldError::required("spec.group", ""));
     } else {
-        errors.extend(label("spec.group", group, &name::dns1123_subdomain(group)));
+        errors.extend(validate_label("spec.group", group, &name::dns1123_subdomain(group)));
         if !group.contains('.') {
             let text = "should be a domain with at least one dot";
             errors.push(FieldError::invalid("spec.group", &group.into(), text));
@@ -90,24 +93,24 @@ fn spec(spec: &Value) -> Vec<FieldError> {
     for (at, version) in versions.iter().enumerate() {
         let path = format!("spec.versions[{at}]");
         let name = version.text("name");
-        errors.extend(label(&format!("{path}.name"), name, &name::dns1035_label(name)));
-        errors.extend(deprecation(&path, version));
+        errors.extend(validate_label(&format!("{path}.name"), name, &name::dns1035_label(name)));
+        errors.extend(validate_deprecation(&path, version));
         for (field, _, _) in shared.iter().filter(|(_, _, shared)| !shared) {
-            errors.extend(part(version, field, &format!("{path}.{field}")));
+            errors.extend(validate_part(version, field, &format!("{path}.{field}")));
         }
     }
     errors.extend(version_errors(versions));
     // Kubernetes also checks the first name as the field that v1beta1 had for it.
     if let Some(first) = versions.first().map(|one| one.text("name")).filter(|one| !one.is_empty())
     {
-        errors.extend(label("spec.version", first, &name::dns1035_label(first)));
+        errors.extend(validate_label("spec.version", first, &name::dns1035_label(first)));
     }
     errors.extend(required_names(spec.get_or_null("names")));
     for (field, top, _) in shared.iter().filter(|(_, _, shared)| *shared) {
         let version = versions.first().unwrap_or(&Value::Null);
-        errors.extend(part(version, field, &format!("spec.{top}")));
+        errors.extend(validate_part(version, field, &format!("spec.{top}")));
     }
-    errors.extend(conversion(spec.get_or_null("conversion")));
+    errors.extend(validate_conversion(spec.get_or_null("conversion")));
     errors
 }
 
@@ -119,7 +122,7 @@ const PARTS: [(&str, &str); 4] = [
     ("selectableFields", "selectableFields"),
 ];
 
-fn part(version: &Value, field: &str, path: &str) -> Vec<FieldError> {
+fn validate_part(version: &Value, field: &str, path: &str) -> Vec<FieldError> {
     let schema = version.get_or_null("schema").get_or_null("openAPIV3Schema");
     match field {
         "schema" if schema.is_null() => Vec::new(),
@@ -127,12 +130,12 @@ fn part(version: &Value, field: &str, path: &str) -> Vec<FieldError> {
             let has_status = version.get_or_null("subresources").has("status");
             schema::check(schema, &format!("{path}.openAPIV3Schema"), has_status)
         }
-        "subresources" => scale(version.get_or_null(field).get_or_null("scale"), path),
+        "subresources" => validate_scale(version.get_or_null(field).get_or_null("scale"), path),
         "additionalPrinterColumns" => {
             let columns = version.list(field).iter().enumerate();
-            columns.flat_map(|(at, one)| column(one, &format!("{path}[{at}]"))).collect()
+            columns.flat_map(|(at, one)| validate_column(one, &format!("{path}[{at}]"))).collect()
         }
-        _ => selectable(version.list(field), schema, path),
+        _ => validate_selectable(version.list(field), schema, path),
     }
 }
 
@@ -168,11 +171,11 @@ fn version_errors(versions: &[Value]) -> Vec<FieldError> {
 }
 
 /// Joins all messages about a name into one error.
-fn label(path: &str, value: &str, texts: &[String]) -> Option<FieldError> {
+fn validate_label(path: &str, value: &str, texts: &[String]) -> Option<FieldError> {
     (!texts.is_empty()).then(|| FieldError::invalid(path, &value.into(), &texts.join(",")))
 }
 
-fn deprecation(path: &str, version: &Value) -> Vec<FieldError> {
+fn validate_deprecation(path: &str, version: &Value) -> Vec<FieldError> {
     let warning = version.get_or_null("deprecationWarning");
     let Some(text) = warning.as_str() else { return Vec::new() };
     let mut wrong = Vec::new();
@@ -183,7 +186,7 @@ fn deprecation(path: &str, version: &Value) -> Vec<FieldError> {
         if text.is_empty() {
             wrong.push("must not be an empty string".to_owned());
         }
-        let odd = text.char_indices().find(|(_, letter)| letter.is_control());
+        let odd = text.char_indices().find(|(_, ch)| ch.is_control());
         wrong.extend(odd.map(|(at, _)| {
             format!(
                 "must only contain printable UTF-8 characters; non-printable character found at \
@@ -217,13 +220,13 @@ pub(super) fn names(path: &str, names: &Value) -> Vec<FieldError> {
             *first = format!("may have mixed case, but should otherwise match: {first}");
         }
         if !value.is_empty() {
-            errors.extend(label(&format!("{path}.{field}"), value, &wrong));
+            errors.extend(validate_label(&format!("{path}.{field}"), value, &wrong));
         }
     }
     let list = |field: &str| -> Vec<FieldError> {
         let all = names.list(field).iter().filter_map(Value::as_str).enumerate();
         all.filter_map(|(at, one)| {
-            label(&format!("{path}.{field}[{at}]"), one, &name::dns1035_label(one))
+            validate_label(&format!("{path}.{field}[{at}]"), one, &name::dns1035_label(one))
         })
         .collect()
     };
@@ -237,7 +240,7 @@ pub(super) fn names(path: &str, names: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn scale(scale: &Value, path: &str) -> Vec<FieldError> {
+fn validate_scale(scale: &Value, path: &str) -> Vec<FieldError> {
     if scale.is_null() {
         return Vec::new();
     }
@@ -263,7 +266,7 @@ fn scale(scale: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn column(column: &Value, path: &str) -> Vec<FieldError> {
+fn validate_column(column: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if column.text("name").is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
@@ -295,7 +298,7 @@ fn column(column: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn selectable(fields: &[Value], schema: &Value, path: &str) -> Vec<FieldError> {
+fn validate_selectable(fields: &[Value], schema: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut known: Vec<&str> = Vec::new();
     for (at, field) in fields.iter().enumerate() {
@@ -336,7 +339,7 @@ fn selectable(fields: &[Value], schema: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn conversion(conversion: &Value) -> Vec<FieldError> {
+fn validate_conversion(conversion: &Value) -> Vec<FieldError> {
     let at = |field: &str| format!("spec.conversion.{field}");
     let strategy = conversion.text("strategy");
     if strategy.is_empty() {
@@ -368,7 +371,7 @@ fn conversion(conversion: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn stored_versions(stored: &Value, versions: &[Value]) -> Vec<FieldError> {
+fn validate_stored_versions(stored: &Value, versions: &[Value]) -> Vec<FieldError> {
     let path = "status.storedVersions";
     let all = stored.as_array().map(Vec::as_slice).unwrap_or_default();
     if all.is_empty() {

@@ -6,9 +6,9 @@
 use serde_json::Value;
 
 use crate::cel::Shape;
+use crate::custom::field_path::{Errors, FieldPath, PathSegment};
 use crate::custom::rules::{Compiled, Rule, field_path};
 use crate::custom::schema::{Additional, List, Schema};
-use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::field::{FieldError, Reason};
 use crate::kinds::look::Look as _;
 
@@ -24,46 +24,46 @@ const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
 /// Validates the fields of one schema node's rules, without descending.
-pub(super) fn form(source: &Value, trail: &mut Trail) -> Vec<FieldError> {
+pub(super) fn validate_fields(source: &Value, cursor: &mut FieldPath) -> Vec<FieldError> {
     let rules = source.list(NAME);
     if rules.is_empty() {
         return Vec::new();
     }
     let schema = Schema::of(source);
-    let up = trail.down(PathSegment::Field(NAME));
+    let up = cursor.push(PathSegment::Field(NAME));
     let mut errors = Vec::new();
     for (at, rule) in schema.rules.iter().enumerate() {
-        let up = trail.down(PathSegment::Index(at));
-        errors.extend(one(rule, &schema, trail));
-        trail.back_to(up);
+        let up = cursor.push(PathSegment::Index(at));
+        errors.extend(validate_rule(rule, &schema, cursor));
+        cursor.truncate(up);
     }
-    trail.back_to(up);
+    cursor.truncate(up);
     errors
 }
 
-fn one(rule: &Rule, schema: &Schema, trail: &Trail) -> Vec<FieldError> {
+fn validate_rule(rule: &Rule, schema: &Schema, cursor: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let has_breaks = |text: &str| text.trim().contains(['\n', '\r']);
     let is_blank = |text: &str| !text.is_empty() && text.trim().is_empty();
     let refuse = |field: &str, value: &str, text: &str| {
-        FieldError::invalid(trail.field(field), &value.into(), text)
+        FieldError::invalid(cursor.field(field), &value.into(), text)
     };
     if rule.expression.trim().is_empty() {
-        errors.push(FieldError::required(trail.field("rule"), "rule is not specified"));
+        errors.push(FieldError::required(cursor.field("rule"), "rule is not specified"));
     } else if is_blank(&rule.message) {
         errors.push(refuse("message", &rule.message, "must be non-empty if specified"));
     } else if has_breaks(&rule.message) {
         errors.push(refuse("message", &rule.message, "must not contain line breaks"));
     } else if has_breaks(&rule.expression) && rule.message.is_empty() {
         let text = "message must be specified if rule contains line breaks";
-        errors.push(FieldError::required(trail.field("message"), text));
+        errors.push(FieldError::required(cursor.field("message"), text));
     }
     if is_blank(&rule.message_expression) {
         let text = "messageExpression must be non-empty if specified";
-        errors.push(FieldError::required(trail.field("messageExpression"), text));
+        errors.push(FieldError::required(cursor.field("messageExpression"), text));
     }
     if !rule.reason.is_empty() && !REASONS.contains(&rule.reason.as_str()) {
-        let (field, reason) = (trail.field("reason"), rule.reason.as_str().into());
+        let (field, reason) = (cursor.field("reason"), rule.reason.as_str().into());
         errors.push(FieldError::not_supported(field, &reason, &REASONS));
     }
     let path = &rule.field_path;
@@ -80,13 +80,17 @@ fn one(rule: &Rule, schema: &Schema, trail: &Trail) -> Vec<FieldError> {
 }
 
 /// Compiles the rules and checks their cost. The schema at `path` must be otherwise valid.
-pub(super) fn meaning(source: &Value, path: &str) -> Vec<FieldError> {
+pub(super) fn validate_expressions(source: &Value, path: &str) -> Vec<FieldError> {
     let schema = Schema::of(source);
     if !schema.has_rules() {
         return Vec::new();
     }
-    let mut walk =
-        Walk { trail: Trail::at(path), errors: Errors::default(), total: 0, costly: Vec::new() };
+    let mut walk = Validator {
+        cursor: FieldPath::at(path),
+        errors: Errors::default(),
+        total: 0,
+        costly: Vec::new(),
+    };
     walk.node(&schema, &Shape::of_schema(&schema, true, "selfType"), Some(1), None);
     if walk.total > TOTAL_MAX {
         for (_, field) in &walk.costly {
@@ -101,15 +105,15 @@ pub(super) fn meaning(source: &Value, path: &str) -> Vec<FieldError> {
     walk.errors.into_vec()
 }
 
-struct Walk {
-    trail: Trail,
+struct Validator {
+    cursor: FieldPath,
     errors: Errors,
     total: u64,
     /// The most costly rules, the worst first.
     costly: Vec<(u64, String)>,
 }
 
-impl Walk {
+impl Validator {
     /// `times` is the node's maximum cardinality, if bounded. `unknown` is the path below which old
     /// values cannot be correlated.
     fn node(&mut self, schema: &Schema, shape: &Shape, times: Option<u64>, unknown: Option<&str>) {
@@ -118,10 +122,10 @@ impl Walk {
         }
         for (name, part) in &schema.properties {
             let Some(shape) = shape.field(name) else { continue };
-            let up = self.trail.down(PathSegment::Field("properties"));
-            self.trail.down(PathSegment::Key(name));
+            let up = self.cursor.push(PathSegment::Field("properties"));
+            self.cursor.push(PathSegment::Key(name));
             self.node(part, shape, times, unknown);
-            self.trail.back_to(up);
+            self.cursor.truncate(up);
         }
         let limits = &schema.limits;
         let (inner, name, most) = match (&schema.items, &schema.additional) {
@@ -132,33 +136,33 @@ impl Walk {
             _ => (None, "", None),
         };
         if let (Some(inner), Some(shape)) = (inner, shape.inner()) {
-            let here = self.trail.path().to_owned();
+            let here = self.cursor.path().to_owned();
             let is_known = name != "items" || matches!(schema.list, List::Map(_));
             let unknown = unknown.or((!is_known).then_some(here.as_str()));
             let times = times.zip(most).map(|(times, most)| times.saturating_mul(most as u64));
-            let up = self.trail.down(PathSegment::Field(name));
+            let up = self.cursor.push(PathSegment::Field(name));
             self.node(inner, shape, times, unknown);
-            self.trail.back_to(up);
+            self.cursor.truncate(up);
         }
         if schema.rules.is_empty() {
             return;
         }
-        let up = self.trail.down(PathSegment::Field(NAME));
+        let up = self.cursor.push(PathSegment::Field(NAME));
         if shape.type_of().is_none() {
             let text = "internal error: failed to construct type information for \
                         x-kubernetes-validations rules: unable to convert structural schema to CEL \
                         declarations";
-            let field = self.trail.path().to_owned();
+            let field = self.cursor.path().to_owned();
             self.errors.add(FieldError::with(Reason::Internal, field, "Internal error", text));
         } else {
             let times = times.unwrap_or_else(|| shape.times_max());
             for (at, rule) in schema.rules.iter().enumerate() {
-                let up = self.trail.down(PathSegment::Index(at));
+                let up = self.cursor.push(PathSegment::Index(at));
                 self.rule(rule, &Compiled::new(rule, schema, shape), times, unknown);
-                self.trail.back_to(up);
+                self.cursor.truncate(up);
             }
         }
-        self.trail.back_to(up);
+        self.cursor.truncate(up);
     }
 
     fn rule(&mut self, rule: &Rule, compiled: &Compiled, times: u64, unknown: Option<&str>) {
@@ -166,7 +170,7 @@ impl Walk {
         let cost = compiled.program.as_ref().map_or(0, |program| program.cost_max());
         self.cost("rule", "estimated rule cost", cost.saturating_mul(times));
         if let Err(why) = &compiled.program {
-            self.errors.add(FieldError::invalid_text(self.trail.field("rule"), &shown, why));
+            self.errors.add(FieldError::invalid_text(self.cursor.field("rule"), &shown, why));
         }
         match &compiled.message {
             Some(Ok(program)) => {
@@ -174,7 +178,7 @@ impl Walk {
                 self.cost("messageExpression", what, program.cost_max());
             }
             Some(Err(why)) => {
-                let field = self.trail.field("messageExpression");
+                let field = self.cursor.field("messageExpression");
                 self.errors.add(FieldError::invalid_text(field, &shown, why));
             }
             None => {}
@@ -184,7 +188,7 @@ impl Walk {
                 let text = format!(
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within {place}"
                 );
-                let field = self.trail.field("rule");
+                let field = self.cursor.field("rule");
                 self.errors.add(FieldError::invalid(
                     field,
                     &rule.expression.as_str().into(),
@@ -193,7 +197,7 @@ impl Walk {
             }
             (false, _, Some(given)) => {
                 let text = "may not be set if oldSelf is not used in rule";
-                let field = self.trail.field("optionalOldSelf");
+                let field = self.cursor.field("optionalOldSelf");
                 self.errors.add(FieldError::invalid(field, &given.into(), text));
             }
             _ => {}
@@ -201,7 +205,7 @@ impl Walk {
     }
 
     fn cost(&mut self, field: &str, what: &str, cost: u64) {
-        let field = self.trail.field(field);
+        let field = self.cursor.field(field);
         self.total = self.total.saturating_add(cost);
         if cost >= TOTAL_MAX / 100 {
             self.costly.push((cost, field.clone()));

@@ -4,9 +4,9 @@
 use serde_json::Value;
 
 use super::{rules, structural};
+use crate::custom::field_path::{Errors, FieldPath, PathSegment};
 use crate::custom::rules::Rules;
 use crate::custom::schema::{Schema, parts};
-use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::custom::{check, format, prune};
 use crate::field::FieldError;
 use crate::kinds::look::Look;
@@ -51,16 +51,16 @@ pub(super) fn check(schema: &Value, path: &str, has_status: bool) -> Vec<FieldEr
     }
     let structural = structural::check(schema, path);
     if structural.is_empty() {
-        defaults(schema, &mut Trail::at(path), &mut errors, default_by_schema);
+        defaults(schema, &mut FieldPath::at(path), &mut errors, validate_default_by_schema);
     }
     errors.extend(structural);
-    let mut walk = Walk { trail: Trail::at(path), errors };
+    let mut walk = Validator { cursor: FieldPath::at(path), errors };
     walk.node(schema, None);
     if walk.errors.is_empty() {
-        walk.errors.extend(rules::meaning(schema, path));
+        walk.errors.extend(rules::validate_expressions(schema, path));
     }
     if walk.errors.is_empty() {
-        defaults(schema, &mut Trail::at(path), &mut walk.errors, default_by_rules);
+        defaults(schema, &mut FieldPath::at(path), &mut walk.errors, validate_default_by_rules);
     }
     walk.errors.into_vec()
 }
@@ -98,28 +98,28 @@ pub(super) fn unknown_formats(definition: &Value) -> Vec<String> {
 /// Checks each default with `rule`, which gets its schema, the value and its path.
 fn defaults(
     schema: &Value,
-    trail: &mut Trail,
+    cursor: &mut FieldPath,
     errors: &mut Errors,
     rule: fn(&Schema, &Value, &str) -> Vec<FieldError>,
 ) {
     if schema.has("default") {
-        errors.extend(rule(&Schema::of(schema), &schema["default"], &trail.field("default")));
+        errors.extend(rule(&Schema::of(schema), &schema["default"], &cursor.field("default")));
     }
     if let Some(items) = schema.get("items") {
-        let before = trail.down(PathSegment::Field("items"));
-        defaults(items, trail, errors, rule);
-        trail.back_to(before);
+        let before = cursor.push(PathSegment::Field("items"));
+        defaults(items, cursor, errors, rule);
+        cursor.truncate(before);
     }
     for (name, part) in schema.entries("properties") {
-        let before = trail.down(PathSegment::Field("properties"));
-        trail.down(PathSegment::Key(name));
-        defaults(part, trail, errors, rule);
-        trail.back_to(before);
+        let before = cursor.push(PathSegment::Field("properties"));
+        cursor.push(PathSegment::Key(name));
+        defaults(part, cursor, errors, rule);
+        cursor.truncate(before);
     }
 }
 
 /// A default must be valid, and unchanged by pruning.
-fn default_by_schema(schema: &Schema, default: &Value, path: &str) -> Vec<FieldError> {
+fn validate_default_by_schema(schema: &Schema, default: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut pruned = default.clone();
     prune::prune_part(&mut pruned, schema);
@@ -130,7 +130,7 @@ fn default_by_schema(schema: &Schema, default: &Value, path: &str) -> Vec<FieldE
     errors
 }
 
-fn default_by_rules(schema: &Schema, default: &Value, path: &str) -> Vec<FieldError> {
+fn validate_default_by_rules(schema: &Schema, default: &Value, path: &str) -> Vec<FieldError> {
     let mut errors =
         Rules::of_part(schema).map(|rules| rules.check(default, None)).unwrap_or_default();
     for error in &mut errors {
@@ -140,22 +140,22 @@ fn default_by_rules(schema: &Schema, default: &Value, path: &str) -> Vec<FieldEr
     errors
 }
 
-struct Walk {
-    trail: Trail,
+struct Validator {
+    cursor: FieldPath,
     errors: Errors,
 }
 
-impl Walk {
+impl Validator {
     fn forbid(&mut self, field: &str, text: &str) {
-        self.errors.add(FieldError::forbidden(self.trail.field(field), text));
+        self.errors.add(FieldError::forbidden(self.cursor.field(field), text));
     }
 
     fn require(&mut self, field: &str, text: &str) {
-        self.errors.add(FieldError::required(self.trail.field(field), text));
+        self.errors.add(FieldError::required(self.cursor.field(field), text));
     }
 
     fn refuse(&mut self, field: &str, value: &Value, text: &str) {
-        self.errors.add(FieldError::invalid(self.trail.field(field), value, text));
+        self.errors.add(FieldError::invalid(self.cursor.field(field), value, text));
     }
 
     /// `no_default` is the reason why defaults are forbidden here, if they are.
@@ -172,29 +172,29 @@ impl Walk {
             self.forbid("additionalProperties", text);
         }
         self.lists(schema);
-        self.errors.extend(rules::form(schema, &mut self.trail));
+        self.errors.extend(rules::validate_fields(schema, &mut self.cursor));
         for name in ["additionalProperties", "not", "items"] {
             if let Some(part) = schema.get(name).filter(|part| part.is_object()) {
-                let before = self.trail.down(PathSegment::Field(name));
+                let before = self.cursor.push(PathSegment::Field(name));
                 self.node(part, no_default);
-                self.trail.back_to(before);
+                self.cursor.truncate(before);
             }
         }
-        let is_root = self.trail.path().ends_with("openAPIV3Schema");
+        let is_root = self.cursor.path().ends_with("openAPIV3Schema");
         for (name, part) in schema.entries("properties") {
             let is_meta = is_root && ["metadata", "kind", "apiVersion"].contains(&name);
             let why = is_meta.then(|| format!("in top-level {name}"));
-            let before = self.trail.down(PathSegment::Field("properties"));
-            self.trail.down(PathSegment::Key(name));
+            let before = self.cursor.push(PathSegment::Field("properties"));
+            self.cursor.push(PathSegment::Key(name));
             self.node(part, why.as_deref().or(no_default));
-            self.trail.back_to(before);
+            self.cursor.truncate(before);
         }
         for name in ["allOf", "oneOf", "anyOf"] {
             for (at, part) in schema.list(name).iter().enumerate() {
-                let before = self.trail.down(PathSegment::Field(name));
-                self.trail.down(PathSegment::Index(at));
+                let before = self.cursor.push(PathSegment::Field(name));
+                self.cursor.push(PathSegment::Index(at));
                 self.node(part, no_default);
-                self.trail.back_to(before);
+                self.cursor.truncate(before);
             }
         }
     }
@@ -202,7 +202,7 @@ impl Walk {
     fn standard(&mut self, schema: &Value, no_default: Option<&str>) {
         let type_name = schema.text("type");
         if !type_name.is_empty() && !TYPES.contains(&type_name) {
-            let field = self.trail.field("type");
+            let field = self.cursor.field("type");
             self.errors.add(FieldError::not_supported(field, &type_name.into(), &TYPES));
         }
         if let Some(why) = no_default.filter(|_| schema.has("default")) {
@@ -244,7 +244,7 @@ impl Walk {
                 self.refuse("type", &type_name.into(), &text);
             }
             if !words.contains(&schema.text(marker)) {
-                let field = self.trail.field(marker);
+                let field = self.cursor.field(marker);
                 self.errors.add(FieldError::not_supported(field, &schema[marker], words));
             }
         }

@@ -121,14 +121,14 @@ pub fn settle(definitions: &mut [Value], now: Timestamp) -> Vec<usize> {
     };
     order.sort_by_cached_key(|at| age(&definitions[*at]));
     // Names are scoped to a group.
-    let mut taken = Taken::default();
+    let mut taken = AcceptedNames::default();
     for one in definitions.iter() {
         taken.add(one);
     }
     let mut changed = Vec::new();
     for at in order {
         let old = definitions[at].clone();
-        settle_one(&mut definitions[at], &mut taken, now);
+        accept_names(&mut definitions[at], &mut taken, now);
         if equality::changed(&definitions[at], &old, "status") {
             changed.push(at);
         }
@@ -138,12 +138,12 @@ pub fn settle(definitions: &mut [Value], now: Timestamp) -> Vec<usize> {
 
 /// The accepted names, with their groups.
 #[derive(Default)]
-struct Taken {
+struct AcceptedNames {
     resources: BTreeSet<(String, String)>,
     kinds: BTreeSet<(String, String)>,
 }
 
-impl Taken {
+impl AcceptedNames {
     fn add(&mut self, definition: &Value) {
         let group = definition.get_or_null("spec").text("group");
         let names = definition.get_or_null("status").get_or_null("acceptedNames");
@@ -156,7 +156,7 @@ impl Taken {
     }
 }
 
-fn settle_one(definition: &mut Value, taken: &mut Taken, now: Timestamp) {
+fn accept_names(definition: &mut Value, taken: &mut AcceptedNames, now: Timestamp) {
     let spec = definition.get_or_null("spec");
     let group = spec.text("group").to_owned();
     let wanted = spec.get_or_null("names").clone();

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::custom::field_path::{Errors, FieldPath, PathSegment};
 use crate::custom::schema::compile;
-use crate::custom::trail::{Errors, PathSegment, Trail};
 use crate::field::FieldError;
 use crate::kinds::look::Look;
 
@@ -43,33 +43,36 @@ enum Level {
 
 /// Validates the schema at `path`. Errors are sorted by message.
 pub(super) fn check(schema: &Value, path: &str) -> Vec<FieldError> {
-    let mut walk =
-        Walk { trail: Trail::at(path), errors: Errors::default(), patterns: BTreeSet::new() };
+    let mut walk = Validator {
+        cursor: FieldPath::at(path),
+        errors: Errors::default(),
+        patterns: BTreeSet::new(),
+    };
     walk.node(schema, Level::Root);
     let mut errors = walk.errors.into_vec();
     errors.sort_by_cached_key(ToString::to_string);
     errors
 }
 
-struct Walk {
-    trail: Trail,
+struct Validator {
+    cursor: FieldPath,
     errors: Errors,
     /// Patterns already compiled; compilation is expensive.
     patterns: BTreeSet<String>,
 }
 
-impl Walk {
+impl Validator {
     fn add(&mut self, make: impl FnOnce(String, &str) -> FieldError, field: &str, text: &str) {
-        self.errors.add(make(self.trail.field(field), text));
+        self.errors.add(make(self.cursor.field(field), text));
     }
 
     fn below(&mut self, steps: &[PathSegment<'_>], inner: impl FnOnce(&mut Self)) {
-        let before = self.trail.path().len();
+        let before = self.cursor.path().len();
         for step in steps {
-            self.trail.down(*step);
+            self.cursor.push(*step);
         }
         inner(self);
-        self.trail.back_to(before);
+        self.cursor.truncate(before);
     }
 
     fn node(&mut self, schema: &Value, level: Level) {
@@ -96,7 +99,7 @@ impl Walk {
             for marker in [PRESERVE, EMBEDDED] {
                 if schema.flag(marker) {
                     let text = "must be false if x-kubernetes-int-or-string is true";
-                    let field = self.trail.field(marker);
+                    let field = self.cursor.field(marker);
                     self.errors.add(FieldError::invalid(field, &true.into(), text));
                 }
             }
@@ -109,7 +112,7 @@ impl Walk {
 
     fn types(&mut self, schema: &Value, level: Level) {
         let type_name = schema.text("type");
-        let field = self.trail.field("type");
+        let field = self.cursor.field("type");
         if schema.flag(EMBEDDED) {
             let text = "must be object if x-kubernetes-embedded-resource is true";
             match type_name {
@@ -136,7 +139,7 @@ impl Walk {
         }
         if level == Level::Root && !matches!(type_name, "" | "object") {
             let text = "must be object at the root";
-            let error = FieldError::invalid(self.trail.field("type"), &type_name.into(), text);
+            let error = FieldError::invalid(self.cursor.field("type"), &type_name.into(), text);
             self.errors.add(error);
         }
     }
@@ -150,7 +153,7 @@ impl Walk {
             {
                 let part = properties.get_or_null(name);
                 if !part.is_null() && part.text("type") != wanted {
-                    let field = self.trail.field(&format!("properties[{name}].type"));
+                    let field = self.cursor.field(&format!("properties[{name}].type"));
                     let text = format!("must be {wanted}");
                     let value = part.text("type").into();
                     self.errors.add(FieldError::invalid(field, &value, &text));
@@ -220,7 +223,7 @@ impl Walk {
         };
         // Differs from Kubernetes: the detail is this parser's text, and patterns are bounded in number.
         let text = format!("must be a valid regular expression, but isn't: {why}");
-        let field = self.trail.field("pattern");
+        let field = self.cursor.field("pattern");
         self.errors.add(FieldError::invalid(field, &pattern.into(), &text));
     }
 
@@ -233,12 +236,12 @@ impl Walk {
         }
         if let Some(items) = schema.get("items") {
             let known = structure.map(|structure| &structure["items"]);
-            self.below(&[PathSegment::Field("items")], |walk| walk.known(items, known));
+            self.below(&[PathSegment::Field("items")], |walk| walk.require_declared(items, known));
         }
         for (name, part) in schema.entries("properties") {
             let known = structure.map(|structure| &structure["properties"][name]);
             let steps = [PathSegment::Field("properties"), PathSegment::Key(name)];
-            self.below(&steps, |walk| walk.known(part, known));
+            self.below(&steps, |walk| walk.require_declared(part, known));
             if name == "metadata" {
                 let text = "must not be specified in a nested context";
                 self.add(FieldError::forbidden, "properties[metadata]", text);
@@ -247,20 +250,20 @@ impl Walk {
     }
 
     /// A constrained field must be declared outside `allOf` and the like.
-    fn known(&mut self, schema: &Value, structure: Option<&Value>) {
+    fn require_declared(&mut self, schema: &Value, structure: Option<&Value>) {
         if !structure.is_some_and(Value::is_null) {
             return self.nested(schema, structure);
         }
-        let here = self.trail.path();
+        let here = self.cursor.path();
         let text = format!("because it is defined in {here}");
-        self.errors.add(FieldError::required(outside(here), &text));
+        self.errors.add(FieldError::required(structural_path(here), &text));
         // Its children are undeclared too; report only the parent.
         self.nested(schema, None);
     }
 }
 
 /// Maps a path inside `allOf` and the like to its structural counterpart.
-fn outside(path: &str) -> String {
+fn structural_path(path: &str) -> String {
     let is_nested = |part: &&str| {
         !["allOf[", "anyOf[", "oneOf["].iter().any(|start| part.starts_with(start))
             && *part != "not"

@@ -73,7 +73,7 @@ pub(super) fn flow_schema(object: &Value) -> Vec<FieldError> {
         level => errors.extend(check::dns_subdomain(path, level)),
     }
     for (index, rule) in spec.list("rules").iter().enumerate() {
-        errors.extend(policy_rule(&format!("spec.rules[{index}]"), rule));
+        errors.extend(validate_policy_rule(&format!("spec.rules[{index}]"), rule));
     }
     let wanted = mandatory(defaults::mandatory_schemas(), object);
     if wanted.is_some_and(|wanted| !same_at(object, "spec", &wanted, spec)) {
@@ -82,11 +82,11 @@ pub(super) fn flow_schema(object: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn policy_rule(path: &str, rule: &Value) -> Vec<FieldError> {
+fn validate_policy_rule(path: &str, rule: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let subjects = rule.list("subjects");
     for (index, one) in subjects.iter().enumerate() {
-        errors.extend(subject(&format!("{path}.subjects[{index}]"), one));
+        errors.extend(validate_subject(&format!("{path}.subjects[{index}]"), one));
     }
     if subjects.is_empty() {
         let detail = "subjects must contain at least one value";
@@ -98,15 +98,15 @@ fn policy_rule(path: &str, rule: &Value) -> Vec<FieldError> {
         errors.push(FieldError::required(path, detail));
     }
     for (index, one) in resources.iter().enumerate() {
-        errors.extend(resource_rule(&format!("{path}.resourceRules[{index}]"), one));
+        errors.extend(validate_resource_rule(&format!("{path}.resourceRules[{index}]"), one));
     }
     for (index, one) in others.iter().enumerate() {
-        errors.extend(path_rule(&format!("{path}.nonResourceRules[{index}]"), one));
+        errors.extend(validate_path_rule(&format!("{path}.nonResourceRules[{index}]"), one));
     }
     errors
 }
 
-fn subject(path: &str, subject: &Value) -> Vec<FieldError> {
+fn validate_subject(path: &str, subject: &Value) -> Vec<FieldError> {
     let kinds = [("ServiceAccount", "serviceAccount"), ("User", "user"), ("Group", "group")];
     let kind = subject.text("kind");
     let Some((_, own)) = kinds.iter().find(|(one, _)| *one == kind) else {
@@ -149,7 +149,7 @@ fn subject(path: &str, subject: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a list in which `*` must be the only entry.
-fn wildcard(path: &str, list: &Value, lacking: &str, others: &str) -> Option<FieldError> {
+fn validate_wildcard(path: &str, list: &Value, lacking: &str, others: &str) -> Option<FieldError> {
     let all = list.as_array().map(Vec::as_slice).unwrap_or_default();
     if all.is_empty() {
         return Some(FieldError::required(path, lacking));
@@ -159,9 +159,9 @@ fn wildcard(path: &str, list: &Value, lacking: &str, others: &str) -> Option<Fie
     is_mixed.then(|| FieldError::invalid(path, list, &detail))
 }
 
-fn verbs(path: &str, rule: &Value) -> Option<FieldError> {
+fn validate_verbs(path: &str, rule: &Value) -> Option<FieldError> {
     let (path, list) = (format!("{path}.verbs"), rule.get_or_null("verbs"));
-    let wrong = wildcard(&path, list, "verbs must contain at least one value", "verbs");
+    let wrong = validate_wildcard(&path, list, "verbs must contain at least one value", "verbs");
     let is_known =
         |one: &Value| one.as_str().is_some_and(|verb| verb == "*" || VERBS.contains(&verb));
     let unknown = || {
@@ -171,10 +171,10 @@ fn verbs(path: &str, rule: &Value) -> Option<FieldError> {
     wrong.or_else(unknown)
 }
 
-fn resource_rule(path: &str, rule: &Value) -> Vec<FieldError> {
-    let mut errors: Vec<FieldError> = verbs(path, rule).into_iter().collect();
+fn validate_resource_rule(path: &str, rule: &Value) -> Vec<FieldError> {
+    let mut errors: Vec<FieldError> = validate_verbs(path, rule).into_iter().collect();
     let list = |field: &str, lacking: &str, others: &str| {
-        wildcard(&format!("{path}.{field}"), rule.get_or_null(field), lacking, others)
+        validate_wildcard(&format!("{path}.{field}"), rule.get_or_null(field), lacking, others)
     };
     let lacking = "resource rules must supply at least one api group";
     errors.extend(list("apiGroups", lacking, "api groups"));
@@ -200,12 +200,12 @@ fn resource_rule(path: &str, rule: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn path_rule(path: &str, rule: &Value) -> Vec<FieldError> {
-    let mut errors: Vec<FieldError> = verbs(path, rule).into_iter().collect();
+fn validate_path_rule(path: &str, rule: &Value) -> Vec<FieldError> {
+    let mut errors: Vec<FieldError> = validate_verbs(path, rule).into_iter().collect();
     let at = format!("{path}.nonResourceURLs");
     let lacking = "nonResourceURLs must contain at least one value";
     let list = rule.get_or_null("nonResourceURLs");
-    if let Some(wrong) = wildcard(&at, list, lacking, "non-resource URLs") {
+    if let Some(wrong) = validate_wildcard(&at, list, lacking, "non-resource URLs") {
         errors.push(wrong);
         return errors;
     }
@@ -243,8 +243,8 @@ pub(super) fn priority_level(object: &Value) -> Vec<FieldError> {
                 let detail = "must be nil if the type is not Limited";
                 errors.push(FieldError::forbidden("spec.limited", detail));
             }
-            errors.extend(shares("spec.exempt", spec.get_or_null("exempt")));
-            errors.extend(lendable("spec.exempt", spec.get_or_null("exempt")));
+            errors.extend(validate_shares("spec.exempt", spec.get_or_null("exempt")));
+            errors.extend(validate_lendable("spec.exempt", spec.get_or_null("exempt")));
         }
         "Limited" => {
             if spec.has("exempt") {
@@ -256,7 +256,7 @@ pub(super) fn priority_level(object: &Value) -> Vec<FieldError> {
                     let detail = "must not be empty when type is Limited";
                     errors.push(FieldError::required("spec.limited", detail));
                 }
-                level => errors.extend(limited(level)),
+                level => errors.extend(validate_limited(level)),
             }
         }
         "" => errors.push(FieldError::required("spec.type", "")),
@@ -276,23 +276,23 @@ pub(super) fn priority_level(object: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn shares(path: &str, level: &Value) -> Option<FieldError> {
+fn validate_shares(path: &str, level: &Value) -> Option<FieldError> {
     let shares = level.int("nominalConcurrencyShares");
     let path = format!("{path}.nominalConcurrencyShares");
     let detail = "must be a non-negative integer";
     (shares < 0).then(|| FieldError::invalid(path, &shares.into(), detail))
 }
 
-fn lendable(path: &str, level: &Value) -> Option<FieldError> {
+fn validate_lendable(path: &str, level: &Value) -> Option<FieldError> {
     let percent = level.int("lendablePercent");
     let detail = "must be between 0 and 100, inclusive";
     let path = format!("{path}.lendablePercent");
     (!(0..=100).contains(&percent)).then(|| FieldError::invalid(path, &percent.into(), detail))
 }
 
-fn limited(level: &Value) -> Vec<FieldError> {
+fn validate_limited(level: &Value) -> Vec<FieldError> {
     let path = "spec.limited";
-    let mut errors: Vec<FieldError> = shares(path, level).into_iter().collect();
+    let mut errors: Vec<FieldError> = validate_shares(path, level).into_iter().collect();
     let response = level.get_or_null("limitResponse");
     let at = format!("{path}.limitResponse.queuing");
     match response.text("type") {
@@ -305,14 +305,14 @@ fn limited(level: &Value) -> Vec<FieldError> {
             let detail = "must not be empty if limited.limitResponse.type is Limited";
             errors.push(FieldError::required(at, detail));
         }
-        "Queue" => errors.extend(queuing(&at, response.get_or_null("queuing"))),
+        "Queue" => errors.extend(validate_queuing(&at, response.get_or_null("queuing"))),
         "" => errors.push(FieldError::required(format!("{path}.limitResponse.type"), "")),
         other => {
             let path = format!("{path}.limitResponse.type");
             errors.extend(check::one_of(&path, other, &["Queue", "Reject"]));
         }
     }
-    errors.extend(lendable(path, level));
+    errors.extend(validate_lendable(path, level));
     let borrowing = level.int("borrowingLimitPercent");
     if borrowing < 0 {
         let detail = "if specified, must be a non-negative integer";
@@ -322,7 +322,7 @@ fn limited(level: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn queuing(path: &str, queuing: &Value) -> Vec<FieldError> {
+fn validate_queuing(path: &str, queuing: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut refuse = |field: &str, detail: &str| {
         let path = format!("{path}.{field}");

@@ -22,7 +22,7 @@ const SOURCES: [(&str, &str); 5] = [
     ("Resource", "resource"),
     ("ContainerResource", "containerResource"),
 ];
-const SOURCE_WORDS: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Resource"];
+const SOURCE_TYPES: [&str; 5] = ["ContainerResource", "External", "Object", "Pods", "Resource"];
 
 /// How much of a reference's `apiVersion` is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub(super) fn spec(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
         _ if target.text("kind") == "ReplicationController" => ApiVersion::WithOrWithoutGroup,
         _ => ApiVersion::WithGroup,
     };
-    errors.extend(reference(target, "spec.scaleTargetRef", version));
+    errors.extend(validate_reference(target, "spec.scaleTargetRef", version));
     let was_wrong = old.is_some_and(|old| {
         let references = old.list("metrics").iter().map(|it| &it["object"]["describedObject"]);
         let mut versions = references.map(|it| it.text("apiVersion"));
@@ -64,7 +64,7 @@ pub(super) fn spec(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
     });
     let version = if was_wrong { ApiVersion::Any } else { ApiVersion::WithOrWithoutGroup };
     for (at, one) in spec.list("metrics").iter().enumerate() {
-        errors.extend(metric(one, &format!("spec.metrics[{at}]"), version));
+        errors.extend(validate_metric(one, &format!("spec.metrics[{at}]"), version));
     }
     let may_go_to_zero = |one: &Value| matches!(one.text("type"), "Object" | "External");
     if least == Some(0) && !spec.list("metrics").iter().any(may_go_to_zero) {
@@ -74,13 +74,13 @@ pub(super) fn spec(spec: &Value, old: Option<&Value>) -> Vec<FieldError> {
     for direction in ["scaleUp", "scaleDown"] {
         let rules = spec.get_or_null("behavior").get_or_null(direction);
         if rules.is_object() {
-            errors.extend(scaling_rules(rules, &format!("spec.behavior.{direction}")));
+            errors.extend(validate_scaling_rules(rules, &format!("spec.behavior.{direction}")));
         }
     }
     errors
 }
 
-fn reference(object: &Value, path: &str, version: ApiVersion) -> Vec<FieldError> {
+fn validate_reference(object: &Value, path: &str, version: ApiVersion) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["kind", "name"] {
         let (path, value) = (format!("{path}.{field}"), object.text(field));
@@ -105,7 +105,7 @@ fn reference(object: &Value, path: &str, version: ApiVersion) -> Vec<FieldError>
     errors
 }
 
-fn metric(metric: &Value, path: &str, version: ApiVersion) -> Vec<FieldError> {
+fn validate_metric(metric: &Value, path: &str, version: ApiVersion) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (kind, kind_path) = (metric.text("type"), format!("{path}.type"));
     if kind.is_empty() {
@@ -113,12 +113,12 @@ fn metric(metric: &Value, path: &str, version: ApiVersion) -> Vec<FieldError> {
     }
     let expected = SOURCES.iter().find(|(word, _)| *word == kind).map(|(_, field)| *field);
     if expected.is_none() {
-        errors.extend(check::one_of(&kind_path, kind, &SOURCE_WORDS));
+        errors.extend(check::one_of(&kind_path, kind, &SOURCE_TYPES));
     }
     let given = SOURCES.iter().map(|(_, field)| *field).filter(|field| metric.has(field));
     let mut given: Vec<&str> = given.collect();
     if let Some(first) = given.first() {
-        errors.extend(source(
+        errors.extend(validate_source(
             metric.get_or_null(first),
             &format!("{path}.{first}"),
             first,
@@ -126,7 +126,7 @@ fn metric(metric: &Value, path: &str, version: ApiVersion) -> Vec<FieldError> {
         ));
     }
     match expected {
-        None => errors.extend(check::one_of(&kind_path, kind, &SOURCE_WORDS)),
+        None => errors.extend(check::one_of(&kind_path, kind, &SOURCE_TYPES)),
         Some(field) if !metric.has(field) => {
             let detail = "must populate information for the given metric source";
             errors.push(FieldError::required(format!("{path}.{field}"), detail));
@@ -141,15 +141,20 @@ fn metric(metric: &Value, path: &str, version: ApiVersion) -> Vec<FieldError> {
     errors
 }
 
-fn source(source: &Value, path: &str, field: &str, version: ApiVersion) -> Vec<FieldError> {
+fn validate_source(
+    source: &Value,
+    path: &str,
+    field: &str,
+    version: ApiVersion,
+) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if field == "object" {
         let object = source.get_or_null("describedObject");
-        errors.extend(reference(object, &format!("{path}.describedObject"), version));
+        errors.extend(validate_reference(object, &format!("{path}.describedObject"), version));
     }
     let is_resource = matches!(field, "resource" | "containerResource");
     if is_resource {
-        errors.extend(resource(source, path, field == "containerResource"));
+        errors.extend(validate_resource(source, path, field == "containerResource"));
     } else {
         let (name, path) = (source["metric"].text("name"), format!("{path}.metric.name"));
         if name.is_empty() {
@@ -159,7 +164,7 @@ fn source(source: &Value, path: &str, field: &str, version: ApiVersion) -> Vec<F
         }
     }
     let wanted = source.get_or_null("target");
-    errors.extend(target(wanted, &format!("{path}.target")));
+    errors.extend(validate_target(wanted, &format!("{path}.target")));
     let (other, detail, both) = match field {
         "object" => ("value", "must set either a target value or averageValue", None),
         "external" => (
@@ -185,7 +190,7 @@ fn source(source: &Value, path: &str, field: &str, version: ApiVersion) -> Vec<F
     errors
 }
 
-fn resource(source: &Value, path: &str, of_container: bool) -> Vec<FieldError> {
+fn validate_resource(source: &Value, path: &str, of_container: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let name = source.text("name");
     if name.is_empty() {
@@ -205,7 +210,7 @@ fn resource(source: &Value, path: &str, of_container: bool) -> Vec<FieldError> {
     errors
 }
 
-fn target(target: &Value, path: &str) -> Vec<FieldError> {
+fn validate_target(target: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let kind = target.text("type");
     if kind.is_empty() {
@@ -237,7 +242,7 @@ fn sign(quantity: &str) -> i32 {
     Quantity::parse(quantity).map_or(0, Quantity::sign)
 }
 
-fn scaling_rules(rules: &Value, path: &str) -> Vec<FieldError> {
+fn validate_scaling_rules(rules: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let window = rules.get_or_null("stabilizationWindowSeconds");
     let window_path = format!("{path}.stabilizationWindowSeconds");
@@ -258,7 +263,7 @@ fn scaling_rules(rules: &Value, path: &str) -> Vec<FieldError> {
         errors.push(FieldError::required(format!("{path}.policies"), detail));
     }
     for (at, one) in rules.list("policies").iter().enumerate() {
-        errors.extend(policy(one, &format!("{path}.policies[{at}]")));
+        errors.extend(validate_policy(one, &format!("{path}.policies[{at}]")));
     }
     let tolerance = rules.get_or_null("tolerance");
     if tolerance.as_str().is_some_and(|text| sign(text) < 0) {
@@ -267,7 +272,7 @@ fn scaling_rules(rules: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn policy(policy: &Value, path: &str) -> Vec<FieldError> {
+fn validate_policy(policy: &Value, path: &str) -> Vec<FieldError> {
     let mut errors =
         check::one_of(&format!("{path}.type"), policy.text("type"), &["Percent", "Pods"]);
     for field in ["value", "periodSeconds"] {

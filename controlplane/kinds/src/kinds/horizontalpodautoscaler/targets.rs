@@ -13,7 +13,9 @@ pub(super) fn text(metrics: &[Value], current: &[Value]) -> String {
     if metrics.is_empty() {
         return NONE.into();
     }
-    let one = |(at, metric): (usize, &Value)| one(metric, current.get(at).unwrap_or(&Value::Null));
+    let one = |(at, metric): (usize, &Value)| {
+        format_metric(metric, current.get(at).unwrap_or(&Value::Null))
+    };
     let shown: Vec<String> = metrics.iter().enumerate().take(SHOWN).map(one).collect();
     let shown = shown.join(", ");
     match metrics.len().checked_sub(SHOWN) {
@@ -22,7 +24,7 @@ pub(super) fn text(metrics: &[Value], current: &[Value]) -> String {
     }
 }
 
-fn one(metric: &Value, status: &Value) -> String {
+fn format_metric(metric: &Value, status: &Value) -> String {
     let field = match metric.text("type") {
         "External" => "external",
         "Pods" => "pods",

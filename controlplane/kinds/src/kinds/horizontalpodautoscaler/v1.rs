@@ -120,7 +120,7 @@ const CURRENT: [(&str, &[Renamed]); 5] = [
 
 type Table = [(&'static str, &'static [Renamed]); 5];
 
-fn to_older(table: &Table, metrics: &[Value]) -> Value {
+fn metrics_to_v1(table: &Table, metrics: &[Value]) -> Value {
     let one = |metric: &Value| {
         let mut out = json!({"type": metric.text("type")});
         for (source, fields) in table.iter().filter(|(source, _)| metric.has(source)) {
@@ -140,7 +140,7 @@ fn to_older(table: &Table, metrics: &[Value]) -> Value {
     metrics.iter().map(one).collect()
 }
 
-fn to_newer(table: &Table, metrics: &[Value]) -> Vec<Value> {
+fn metrics_to_v2(table: &Table, metrics: &[Value]) -> Vec<Value> {
     let one = |metric: &Value| {
         let mut out = json!({"type": metric.text("type")});
         for (source, fields) in table.iter().filter(|(source, _)| metric.has(source)) {
@@ -160,7 +160,7 @@ fn to_newer(table: &Table, metrics: &[Value]) -> Vec<Value> {
 }
 
 /// Sets each target's `type`, which in v1 is implied by the fields that are set.
-fn name_targets(metrics: &mut [Value]) {
+fn infer_target_types(metrics: &mut [Value]) {
     for metric in metrics {
         for (source, _) in SOURCES {
             let Some(target) = metric.child_if(source).map(|it| it.child("target")) else {
@@ -195,25 +195,25 @@ pub fn from_stored(object: &mut Value) {
     let (spec, status) = (object.get_or_null("spec").clone(), object.get_or_null("status").clone());
     let (cpu, others): (Vec<_>, Vec<_>) =
         spec.list("metrics").iter().cloned().partition(|it| cpu_percent(it).is_some());
-    let mut notes = take_notes(object);
-    notes
+    let mut annotations = take_annotations(object);
+    annotations
         .retain(|key, _| ![METRICS, CURRENT_METRICS, CONDITIONS, BEHAVIOR].contains(&key.as_str()));
     let mut note =
-        |key: &str, value: Value| drop(notes.insert(key.into(), value.to_string().into()));
+        |key: &str, value: Value| drop(annotations.insert(key.into(), value.to_string().into()));
     if !others.is_empty() {
-        note(METRICS, to_older(&SOURCES, &others));
+        note(METRICS, metrics_to_v1(&SOURCES, &others));
     }
     if !status.list("currentMetrics").is_empty() {
-        note(CURRENT_METRICS, to_older(&CURRENT, status.list("currentMetrics")));
+        note(CURRENT_METRICS, metrics_to_v1(&CURRENT, status.list("currentMetrics")));
     }
     if !status.list("conditions").is_empty() {
         note(CONDITIONS, status["conditions"].clone());
     }
     if spec.has("behavior") {
         let shown = golang::compact("HorizontalPodAutoscalerBehavior", &spec["behavior"]);
-        notes.insert(BEHAVIOR.into(), shown.into());
+        annotations.insert(BEHAVIOR.into(), shown.into());
     }
-    put_notes(object, notes);
+    put_annotations(object, annotations);
     let older = object.child("spec");
     older.drop_field("metrics");
     older.drop_field("behavior");
@@ -238,24 +238,26 @@ pub fn from_stored(object: &mut Value) {
 
 /// Converts v1 to v2. Annotations that do not parse are dropped.
 pub fn to_stored(object: &mut Value) {
-    let mut notes = take_notes(object);
+    let mut annotations = take_annotations(object);
     let mut noted = |key: &str| {
-        let text = notes.remove(key)?;
+        let text = annotations.remove(key)?;
         serde_json::from_str::<Value>(text.as_str().unwrap_or_default()).ok()
     };
     let (metrics, current) = (noted(METRICS), noted(CURRENT_METRICS));
     let (conditions, behavior) = (noted(CONDITIONS), noted(BEHAVIOR));
-    put_notes(object, notes);
+    put_annotations(object, annotations);
     let spec = object.child("spec");
-    let mut all =
-        to_newer(&SOURCES, metrics.as_ref().and_then(Value::as_array).map_or(&[], Vec::as_slice));
-    name_targets(&mut all);
+    let mut all = metrics_to_v2(
+        &SOURCES,
+        metrics.as_ref().and_then(Value::as_array).map_or(&[], Vec::as_slice),
+    );
+    infer_target_types(&mut all);
     all.extend(spec.int_opt("targetCPUUtilizationPercentage").map(cpu_metric));
     spec.drop_field("targetCPUUtilizationPercentage");
     if !all.is_empty() {
         spec.put("metrics", all);
     }
-    if let Some(behavior) = behavior.map(with_small_letters).filter(|it| *it != json!({})) {
+    if let Some(behavior) = behavior.map(with_json_names).filter(|it| *it != json!({})) {
         spec.put("behavior", behavior);
     }
     if let Some(status) = object.child_if("status") {
@@ -265,7 +267,8 @@ pub fn to_stored(object: &mut Value) {
             json!([{"type": "Resource",
                 "resource": {"name": "cpu", "current": {"averageUtilization": percent}}}])
         });
-        let noted = current.and_then(|it| it.as_array().map(|all| to_newer(&CURRENT, all).into()));
+        let noted =
+            current.and_then(|it| it.as_array().map(|all| metrics_to_v2(&CURRENT, all).into()));
         status.put("currentMetrics", noted.or(of_cpu).unwrap_or_default());
         if let Some(conditions) = conditions.filter(Value::is_array) {
             status.put("conditions", conditions);
@@ -274,36 +277,36 @@ pub fn to_stored(object: &mut Value) {
     object.put("apiVersion", "autoscaling/v2");
 }
 
-fn take_notes(object: &mut Value) -> Map<String, Value> {
-    let notes = object.child("metadata").get_mut("annotations").map(Value::take);
-    match notes {
-        Some(Value::Object(notes)) => notes,
+fn take_annotations(object: &mut Value) -> Map<String, Value> {
+    let annotations = object.child("metadata").get_mut("annotations").map(Value::take);
+    match annotations {
+        Some(Value::Object(annotations)) => annotations,
         _ => Map::new(),
     }
 }
 
-fn put_notes(object: &mut Value, notes: Map<String, Value>) {
+fn put_annotations(object: &mut Value, annotations: Map<String, Value>) {
     let metadata = object.child("metadata");
-    if notes.is_empty() {
+    if annotations.is_empty() {
         metadata.drop_field("annotations");
     } else {
-        metadata.put("annotations", notes);
+        metadata.put("annotations", annotations);
     }
 }
 
 /// Renames Go field names to JSON names, and drops unset fields.
-fn with_small_letters(value: Value) -> Value {
+fn with_json_names(value: Value) -> Value {
     match value {
         Value::Object(map) => {
             let fields = map.into_iter().filter(|(_, value)| !value.is_null());
             let renamed = fields.map(|(name, value)| {
-                let mut letters = name.chars();
-                let first = letters.next().map(|letter| letter.to_ascii_lowercase());
-                (first.into_iter().chain(letters).collect(), with_small_letters(value))
+                let mut chars = name.chars();
+                let first = chars.next().map(|ch| ch.to_ascii_lowercase());
+                (first.into_iter().chain(chars).collect(), with_json_names(value))
             });
             Value::Object(renamed.collect())
         }
-        Value::Array(all) => all.into_iter().map(with_small_letters).collect(),
+        Value::Array(all) => all.into_iter().map(with_json_names).collect(),
         other => other,
     }
 }
@@ -398,9 +401,12 @@ mod tests {
         assert_eq!(older["spec"]["targetCPUUtilizationPercentage"], 70);
         assert_eq!(older["status"]["currentCPUUtilizationPercentage"], 12);
         assert!(!older["spec"].has("metrics") && !older["spec"].has("behavior"));
-        let notes = &older["metadata"]["annotations"];
-        assert_eq!(notes["mine"], "x");
-        assert!(notes.text(BEHAVIOR).starts_with(r#"{"ScaleUp":null,"ScaleDown":{"#), "{notes}");
+        let annotations = &older["metadata"]["annotations"];
+        assert_eq!(annotations["mine"], "x");
+        assert!(
+            annotations.text(BEHAVIOR).starts_with(r#"{"ScaleUp":null,"ScaleDown":{"#),
+            "{annotations}"
+        );
         to_stored(&mut older);
         assert_eq!(older, object);
     }

@@ -71,16 +71,16 @@ pub(super) fn spec(spec: &Value, path: &str) -> Vec<FieldError> {
         errors.push(FieldError::required(at.clone(), ""));
     }
     errors.extend(modes(spec.list("accessModes"), &at));
-    errors.extend(capacity(spec, path));
+    errors.extend(validate_capacity(spec, path));
     let policy = spec.text("persistentVolumeReclaimPolicy");
     let at = format!("{path}.persistentVolumeReclaimPolicy");
     if !policy.is_empty() {
         errors.extend(check::one_of(&at, policy, &["Delete", "Recycle", "Retain"]));
     }
     if spec.has("nodeAffinity") {
-        errors.extend(affinity(spec.get_or_null("nodeAffinity"), path));
+        errors.extend(validate_affinity(spec.get_or_null("nodeAffinity"), path));
     }
-    errors.extend(source(spec, path));
+    errors.extend(validate_source(spec, path));
     let place = spec.get_or_null("hostPath").text("path");
     if policy == "Recycle" && place.starts_with('/') && place.trim_matches('/').is_empty() {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
@@ -95,7 +95,7 @@ pub(super) fn spec(spec: &Value, path: &str) -> Vec<FieldError> {
         errors.extend(check::one_of(&format!("{path}.volumeMode"), mode, MODES_SORTED));
     }
     if spec.has("volumeAttributesClassName") {
-        errors.extend(attributes_class(spec, path));
+        errors.extend(validate_attributes_class(spec, path));
     }
     errors
 }
@@ -119,7 +119,7 @@ pub(crate) fn inline_spec(inline: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn capacity(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_capacity(spec: &Value, path: &str) -> Vec<FieldError> {
     let at = format!("{path}.capacity");
     let (given, all) = (spec.get_or_null("capacity"), spec.entries("capacity"));
     let mut errors = Vec::new();
@@ -140,7 +140,7 @@ fn capacity(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn affinity(affinity: &Value, path: &str) -> Vec<FieldError> {
+fn validate_affinity(affinity: &Value, path: &str) -> Vec<FieldError> {
     let at = format!("{path}.nodeAffinity.required");
     if affinity.has("required") {
         return node_selector(affinity.get_or_null("required"), &at);
@@ -148,7 +148,7 @@ fn affinity(affinity: &Value, path: &str) -> Vec<FieldError> {
     vec![FieldError::required(at, "must specify required node constraints")]
 }
 
-fn source(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_source(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut is_found = false;
     for (kind, needed) in SOURCES.iter().filter(|(kind, _)| spec.has(kind)) {
@@ -165,7 +165,7 @@ fn source(spec: &Value, path: &str) -> Vec<FieldError> {
         match *kind {
             "hostPath" => errors.extend(host_path(source, &at)),
             "nfs" => errors.extend(nfs(source, &at)),
-            "csi" => errors.extend(csi(source, &at)),
+            "csi" => errors.extend(validate_csi(source, &at)),
             "local" => {
                 let place = format!("{at}.path");
                 match source.text("path") {
@@ -186,7 +186,7 @@ fn source(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn csi(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_csi(source: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = driver_name(source.text("driver"), &format!("{path}.driver"));
     if source.text("volumeHandle").is_empty() {
         errors.push(FieldError::required(format!("{path}.volumeHandle"), ""));
@@ -198,13 +198,16 @@ fn csi(source: &Value, path: &str) -> Vec<FieldError> {
         "nodeExpandSecretRef",
     ] {
         if source.has(reference) {
-            errors.extend(secret(source.get_or_null(reference), &format!("{path}.{reference}")));
+            errors.extend(validate_secret(
+                source.get_or_null(reference),
+                &format!("{path}.{reference}"),
+            ));
         }
     }
     errors
 }
 
-fn secret(reference: &Value, path: &str) -> Vec<FieldError> {
+fn validate_secret(reference: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["name", "namespace"] {
         let at = format!("{path}.{field}");
@@ -217,7 +220,7 @@ fn secret(reference: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn attributes_class(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_attributes_class(spec: &Value, path: &str) -> Vec<FieldError> {
     let at = format!("{path}.volumeAttributesClassName");
     let mut errors = match spec.text("volumeAttributesClassName") {
         "" => vec![FieldError::required(at, "an empty string is disallowed")],
@@ -234,10 +237,11 @@ fn attributes_class(spec: &Value, path: &str) -> Vec<FieldError> {
 pub(super) fn mount_options(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let notes = object.get_or_null("metadata").get_or_null("annotations");
-    if !notes.has(super::MOUNT_OPTIONS_NOTE) || WITH_MOUNT_OPTIONS.iter().any(|kind| spec.has(kind))
+    if !notes.has(super::MOUNT_OPTIONS_ANNOTATION)
+        || WITH_MOUNT_OPTIONS.iter().any(|kind| spec.has(kind))
     {
         return Vec::new();
     }
-    let at = format!("metadata.annotations.{}", super::MOUNT_OPTIONS_NOTE);
+    let at = format!("metadata.annotations.{}", super::MOUNT_OPTIONS_ANNOTATION);
     vec![FieldError::forbidden(at, "may not specify mount options for this volume type")]
 }

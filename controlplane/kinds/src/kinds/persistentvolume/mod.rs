@@ -15,12 +15,12 @@ use super::look::{EditFields, Look, same};
 use super::persistentvolumeclaim::{CLASS_NOTE, access_modes, class_of};
 use super::pod::defaults::plugin_volume;
 use super::pod::resources::round_lists;
-use super::pod::warning::OLD_LABELS;
+use super::pod::warning::DEPRECATED_LABELS;
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-const MOUNT_OPTIONS_NOTE: &str = "volume.beta.kubernetes.io/mount-options";
+const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 const LAST_CHANGE: &str = "lastPhaseTransitionTime";
 
 /// The strategy for PersistentVolumes.
@@ -77,7 +77,7 @@ impl Strategy for PersistentVolume {
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = self.validate_create(object);
         errors.extend(check::spec(object.get_or_null("spec"), "spec"));
-        errors.extend(fixed(object.get_or_null("spec"), old.get_or_null("spec")));
+        errors.extend(validate_immutable(object.get_or_null("spec"), old.get_or_null("spec")));
         errors
     }
 
@@ -87,7 +87,10 @@ impl Strategy for PersistentVolume {
         let mut texts = Vec::new();
         for (note, why) in [
             (CLASS_NOTE, r#"deprecated since v1.8; use "storageClassName" attribute instead"#),
-            (MOUNT_OPTIONS_NOTE, r#"deprecated since v1.31; use "mountOptions" attribute instead"#),
+            (
+                MOUNT_OPTIONS_ANNOTATION,
+                r#"deprecated since v1.31; use "mountOptions" attribute instead"#,
+            ),
         ] {
             if notes.has(note) {
                 texts.push(format!("metadata.annotations[{note}]: {why}"));
@@ -141,7 +144,7 @@ impl Strategy for PersistentVolume {
     }
 }
 
-fn fixed(spec: &Value, before: &Value) -> Vec<FieldError> {
+fn validate_immutable(spec: &Value, before: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut source = check::source_of(spec);
     let old_source = check::source_of(before);
@@ -159,7 +162,9 @@ fn fixed(spec: &Value, before: &Value) -> Vec<FieldError> {
     }
     let mode = |spec: &Value| spec.get_or_null("volumeMode").clone();
     errors.extend(common::immutable("volumeMode", &mode(spec), &mode(before)));
-    if before.has("nodeAffinity") && !same_nodes(&spec["nodeAffinity"], &before["nodeAffinity"]) {
+    if before.has("nodeAffinity")
+        && !same_node_affinity(&spec["nodeAffinity"], &before["nodeAffinity"])
+    {
         let detail = "field is immutable, except for updating from beta label to GA";
         errors.push(FieldError::invalid("nodeAffinity", &spec["nodeAffinity"], detail));
     }
@@ -172,14 +177,14 @@ fn fixed(spec: &Value, before: &Value) -> Vec<FieldError> {
 }
 
 /// Whether the node affinity is unchanged, apart from beta labels replaced by their GA names.
-fn same_nodes(new: &Value, old: &Value) -> bool {
+fn same_node_affinity(new: &Value, old: &Value) -> bool {
     let mut old = old.clone();
     let terms = old.child("required").items_mut("nodeSelectorTerms");
     for (term, new) in terms.iter_mut().zip(new["required"].list("nodeSelectorTerms")) {
         for (one, new) in
             term.items_mut("matchExpressions").iter_mut().zip(new.list("matchExpressions"))
         {
-            if OLD_LABELS
+            if DEPRECATED_LABELS
                 .iter()
                 .any(|(beta, _, stable)| one["key"] == *beta && new["key"] == *stable)
             {

@@ -31,9 +31,9 @@ pub(super) fn validate(pod: &Value, path: &str) -> Vec<FieldError> {
         } else if key == DELETION_COST && !is_deletion_cost(value) {
             errors.push(invalid(value, "must be a 32bit integer"));
         } else if key == TOLERATIONS && !value.is_empty() {
-            errors.extend(tolerations(value, path));
+            errors.extend(validate_tolerations(value, path));
         } else if key == SECCOMP_POD || key.starts_with(SECCOMP_CONTAINER) {
-            errors.extend(seccomp(value, &format!("{path}.{key}")));
+            errors.extend(validate_seccomp(value, &format!("{path}.{key}")));
         } else if let Some(name) = key.strip_prefix(APPARMOR) {
             if !names.contains(name) {
                 errors.push(invalid(name, "container not found"));
@@ -52,7 +52,7 @@ fn is_deletion_cost(cost: &str) -> bool {
     is_plain && cost.parse::<i32>().is_ok()
 }
 
-fn tolerations(text: &str, path: &str) -> Vec<FieldError> {
+fn validate_tolerations(text: &str, path: &str) -> Vec<FieldError> {
     match serde_json::from_str::<Option<Vec<Value>>>(text) {
         Ok(list) => placement_check::tolerations(
             &json!({"tolerations": list}),
@@ -62,7 +62,7 @@ fn tolerations(text: &str, path: &str) -> Vec<FieldError> {
     }
 }
 
-fn seccomp(value: &str, path: &str) -> Vec<FieldError> {
+fn validate_seccomp(value: &str, path: &str) -> Vec<FieldError> {
     match value.strip_prefix("localhost/") {
         Some(file) => descending_path(path, file),
         None if matches!(value, "runtime/default" | "docker/default" | "unconfined") => Vec::new(),

@@ -31,7 +31,7 @@ pub(crate) fn new_pod(object: &Value) -> Vec<FieldError> {
 pub(crate) fn pod(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = annotations::validate(object, "metadata.annotations");
-    errors.extend(pod_spec(spec, "spec", true));
+    errors.extend(validate_pod_spec(spec, "spec", true));
     errors.extend(volume_check::claim_names(object));
     if spec.text("serviceAccountName").is_empty() {
         errors.extend(volume_check::no_tokens(spec));
@@ -55,7 +55,7 @@ pub(crate) fn template(template: &Value, path: &str) -> Vec<FieldError> {
     let at = format!("{path}.annotations");
     errors.extend(crate::objectmeta::annotation_errors(metadata.get_or_null("annotations"), &at));
     errors.extend(annotations::validate(template, &at));
-    errors.extend(pod_spec(template.get_or_null("spec"), &format!("{path}.spec"), false));
+    errors.extend(validate_pod_spec(template.get_or_null("spec"), &format!("{path}.spec"), false));
     errors.extend(annotations::match_fields(template, &format!("{path}.spec")));
     if !template.get_or_null("spec").list("ephemeralContainers").is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
@@ -64,18 +64,18 @@ pub(crate) fn template(template: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn pod_spec(spec: &Value, path: &str, is_pod: bool) -> Vec<FieldError> {
+fn validate_pod_spec(spec: &Value, path: &str, is_pod: bool) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let (volumes, mut errors) = volume_check::volumes(spec, &at("volumes"));
-    errors.extend(resource_claims(spec, &at("resourceClaims")));
+    errors.extend(validate_resource_claims(spec, &at("resourceClaims")));
     errors.extend(container_check::containers(spec, &volumes, path));
     errors.extend(resource_check::pod_level(spec, &at("resources")));
-    errors.extend(required_word(
+    errors.extend(required_enum(
         &at("restartPolicy"),
         spec.text("restartPolicy"),
         &["Always", "OnFailure", "Never"],
     ));
-    errors.extend(required_word(
+    errors.extend(required_enum(
         &at("dnsPolicy"),
         spec.text("dnsPolicy"),
         &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
@@ -83,7 +83,7 @@ fn pod_spec(spec: &Value, path: &str, is_pod: bool) -> Vec<FieldError> {
     errors.extend(check::labels(&at("nodeSelector"), spec, "nodeSelector"));
     errors.extend(security_check::pod(spec, path, is_pod));
     errors.extend(placement_check::affinity(spec.get_or_null("affinity"), &at("affinity")));
-    errors.extend(dns_config(spec, &at("dnsConfig")));
+    errors.extend(validate_dns_config(spec, &at("dnsConfig")));
     for (index, gate) in spec.list("readinessGates").iter().enumerate() {
         let path = format!("{path}.readinessGates[{index}].conditionType");
         errors.extend(check::qualified_name(&path, gate.text("conditionType")));
@@ -92,13 +92,13 @@ fn pod_spec(spec: &Value, path: &str, is_pod: bool) -> Vec<FieldError> {
     errors.extend(placement_check::spread(spec, &at("topologySpreadConstraints")));
     errors.extend(security_check::host_users(spec, path));
     errors.extend(os_check::host_process(spec, path));
-    errors.extend(hostname_override(spec, &at("hostnameOverride")));
-    errors.extend(plain_fields(spec, path));
+    errors.extend(validate_hostname_override(spec, &at("hostnameOverride")));
+    errors.extend(validate_plain_fields(spec, path));
     errors.extend(env_check::file_volumes(spec, path));
     errors
 }
 
-fn hostname_override(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_hostname_override(spec: &Value, path: &str) -> Vec<FieldError> {
     const LENGTH_MAX: usize = 64;
     let Some(name) = spec["hostnameOverride"].as_str() else { return Vec::new() };
     let mut errors = Vec::new();
@@ -115,7 +115,7 @@ fn hostname_override(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn plain_fields(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_plain_fields(spec: &Value, path: &str) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let mut errors = Vec::new();
     for field in ["serviceAccountName", "nodeName"] {
@@ -133,7 +133,7 @@ fn plain_fields(spec: &Value, path: &str) -> Vec<FieldError> {
         }
     }
     errors.extend(placement_check::tolerations(spec, &at("tolerations")));
-    errors.extend(host_aliases(spec, &at("hostAliases")));
+    errors.extend(validate_host_aliases(spec, &at("hostAliases")));
     if !spec.text("priorityClassName").is_empty() {
         errors
             .extend(check::dns_subdomain(&at("priorityClassName"), spec.text("priorityClassName")));
@@ -144,7 +144,7 @@ fn plain_fields(spec: &Value, path: &str) -> Vec<FieldError> {
     if spec.has("preemptionPolicy") {
         let policies = ["PreemptLowerPriority", "Never"];
         let policy = spec.text("preemptionPolicy");
-        errors.extend(required_word(&at("preemptionPolicy"), policy, &policies));
+        errors.extend(required_enum(&at("preemptionPolicy"), policy, &policies));
     }
     if spec.has("overhead") {
         errors.extend(resource_check::overhead(spec, &at("overhead")));
@@ -156,14 +156,14 @@ fn plain_fields(spec: &Value, path: &str) -> Vec<FieldError> {
 }
 
 /// Validates a required enum value.
-pub(crate) fn required_word(path: &str, word: &str, words: &[&str]) -> Vec<FieldError> {
+pub(crate) fn required_enum(path: &str, word: &str, words: &[&str]) -> Vec<FieldError> {
     if word.is_empty() {
         return vec![FieldError::required(path, "")];
     }
     check::one_of(path, word, words)
 }
 
-fn resource_claims(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_resource_claims(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let claims = spec.list("resourceClaims");
     let repeats = Repeats::by(claims, "name");
@@ -195,7 +195,7 @@ fn resource_claims(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn dns_config(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_dns_config(spec: &Value, path: &str) -> Vec<FieldError> {
     const NAMESERVERS_MAX: usize = 3;
     const SEARCHES_MAX: usize = 32;
     const SEARCH_BYTES_MAX: usize = 2048;
@@ -272,7 +272,7 @@ fn subdomain_with_underscore(text: &str) -> Vec<String> {
     wrong
 }
 
-fn host_aliases(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_host_aliases(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, alias) in spec.list("hostAliases").iter().enumerate() {
         errors.extend(check::ip(&format!("{path}[{index}].ip"), alias.text("ip")));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::volume_check::{descending_path, no_backsteps};
-use super::{check::required_word, env_check, probe_check, resource_check, security_check};
+use super::{check::required_enum, env_check, probe_check, resource_check, security_check};
 use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
@@ -35,13 +35,23 @@ pub(super) fn containers(spec: &Value, volumes: &Volumes<'_>, path: &str) -> Vec
         grace_seconds: spec.int_opt("terminationGracePeriodSeconds"),
     };
     let mut names = BTreeSet::new();
-    let mut errors = regular(spec, &pod, &mut names, &format!("{path}.containers"));
-    errors.extend(init(spec, &pod, &mut names, &format!("{path}.initContainers")));
-    errors.extend(ephemeral(spec, &pod, &mut names, &format!("{path}.ephemeralContainers")));
+    let mut errors = validate_containers(spec, &pod, &mut names, &format!("{path}.containers"));
+    errors.extend(validate_init_containers(
+        spec,
+        &pod,
+        &mut names,
+        &format!("{path}.initContainers"),
+    ));
+    errors.extend(validate_ephemeral_containers(
+        spec,
+        &pod,
+        &mut names,
+        &format!("{path}.ephemeralContainers"),
+    ));
     errors
 }
 
-fn regular<'a>(
+fn validate_containers<'a>(
     spec: &'a Value,
     pod: &Pod<'_>,
     names: &mut BTreeSet<&'a str>,
@@ -54,19 +64,19 @@ fn regular<'a>(
     let mut errors = Vec::new();
     for (index, one) in containers.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        errors.extend(common(one, pod, &path));
+        errors.extend(validate_common(one, pod, &path));
         if !names.insert(one.text("name")) {
             errors.push(FieldError::duplicate(format!("{path}.name"), one.get_or_null("name")));
         }
         errors.extend(probe_check::lifecycle(one, pod.grace_seconds, &path));
         errors.extend(probe_check::probes(one, pod.grace_seconds, &path));
-        errors.extend(restart(one, &["Always", "Never", "OnFailure"], &path));
+        errors.extend(validate_restart(one, &["Always", "Never", "OnFailure"], &path));
     }
-    errors.extend(host_port_conflicts(containers, path));
+    errors.extend(validate_host_port_conflicts(containers, path));
     errors
 }
 
-fn init<'a>(
+fn validate_init_containers<'a>(
     spec: &'a Value,
     pod: &Pod<'_>,
     names: &mut BTreeSet<&'a str>,
@@ -77,15 +87,15 @@ fn init<'a>(
         let whole = path;
         let path = format!("{path}[{index}]");
         let runs_on = one.text("restartPolicy") == "Always";
-        errors.extend(common(one, pod, &path));
+        errors.extend(validate_common(one, pod, &path));
         if one.has("restartPolicy") {
-            errors.extend(restart(one, &["Always", "Never", "OnFailure"], &path));
+            errors.extend(validate_restart(one, &["Always", "Never", "OnFailure"], &path));
         }
         let name = one.text("name");
         if !name.is_empty() && !names.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &name.into()));
         }
-        errors.extend(host_port_conflicts(std::slice::from_ref(one), whole));
+        errors.extend(validate_host_port_conflicts(std::slice::from_ref(one), whole));
         if runs_on {
             errors.extend(probe_check::lifecycle(one, pod.grace_seconds, &path));
             errors.extend(probe_check::probes(one, pod.grace_seconds, &path));
@@ -108,7 +118,7 @@ fn init<'a>(
     errors
 }
 
-fn ephemeral<'a>(
+fn validate_ephemeral_containers<'a>(
     spec: &'a Value,
     pod: &Pod<'_>,
     names: &mut BTreeSet<&'a str>,
@@ -129,7 +139,7 @@ fn ephemeral<'a>(
     let mut errors = Vec::new();
     for (index, one) in spec.list("ephemeralContainers").iter().enumerate() {
         let path = format!("{path}[{index}]");
-        errors.extend(common(one, pod, &path));
+        errors.extend(validate_common(one, pod, &path));
         let name = one.text("name");
         if !name.is_empty() && !names.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &name.into()));
@@ -161,7 +171,7 @@ fn ephemeral<'a>(
 }
 
 /// The container's own restart policy and its rules.
-fn restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> {
+fn validate_restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> {
     const RULES_MAX: usize = 20;
     const CODES_MAX: usize = 255;
     let mut errors = Vec::new();
@@ -204,7 +214,7 @@ fn restart(container: &Value, policies: &[&str], path: &str) -> Vec<FieldError> 
     errors
 }
 
-fn common(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
+fn validate_common(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     match container.text("name") {
         "" => errors.push(FieldError::required(format!("{path}.name"), "")),
@@ -213,31 +223,31 @@ fn common(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
     if container.text("image").is_empty() {
         errors.push(FieldError::required(format!("{path}.image"), ""));
     }
-    errors.extend(required_word(
+    errors.extend(required_enum(
         &format!("{path}.terminationMessagePolicy"),
         container.text("terminationMessagePolicy"),
         &["File", "FallbackToLogsOnError"],
     ));
-    errors.extend(ports(container, &format!("{path}.ports")));
+    errors.extend(validate_ports(container, &format!("{path}.ports")));
     errors.extend(env_check::env(container, &format!("{path}.env")));
     errors.extend(env_check::env_from(container, &format!("{path}.envFrom")));
-    errors.extend(mounts(container, pod, &format!("{path}.volumeMounts")));
-    errors.extend(devices(container, pod, &format!("{path}.volumeDevices")));
-    errors.extend(required_word(
+    errors.extend(validate_mounts(container, pod, &format!("{path}.volumeMounts")));
+    errors.extend(validate_devices(container, pod, &format!("{path}.volumeDevices")));
+    errors.extend(required_enum(
         &format!("{path}.imagePullPolicy"),
         container.text("imagePullPolicy"),
         &["Always", "IfNotPresent", "Never"],
     ));
     let resources = container.get_or_null("resources");
     errors.extend(resource_check::container(resources, &pod.claims, &format!("{path}.resources")));
-    errors.extend(resize_policy(container, pod, &format!("{path}.resizePolicy")));
+    errors.extend(validate_resize_policy(container, pod, &format!("{path}.resizePolicy")));
     let context = container.get_or_null("securityContext");
     let at = format!("{path}.securityContext");
     errors.extend(security_check::container(context, pod.host_users, &at));
     errors
 }
 
-fn ports(container: &Value, path: &str) -> Vec<FieldError> {
+fn validate_ports(container: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut names = BTreeSet::new();
     for (index, port) in container.list("ports").iter().enumerate() {
@@ -258,12 +268,12 @@ fn ports(container: &Value, path: &str) -> Vec<FieldError> {
             errors.extend(check::port(&format!("{path}.hostPort"), port.int("hostPort")));
         }
         let protocol = format!("{path}.protocol");
-        errors.extend(required_word(&protocol, port.text("protocol"), check::PROTOCOLS));
+        errors.extend(required_enum(&protocol, port.text("protocol"), check::PROTOCOLS));
     }
     errors
 }
 
-fn host_port_conflicts(containers: &[Value], path: &str) -> Vec<FieldError> {
+fn validate_host_port_conflicts(containers: &[Value], path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut taken = BTreeSet::new();
     for (index, container) in containers.iter().enumerate() {
@@ -284,7 +294,7 @@ fn texts_of<'a>(owner: &'a Value, list: &str, field: &str) -> BTreeSet<&'a str> 
     owner.list(list).iter().map(|one| one.text(field)).collect()
 }
 
-fn mounts(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
+fn validate_mounts(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut places = BTreeSet::new();
     let device_names = texts_of(container, "volumeDevices", "name");
@@ -324,12 +334,12 @@ fn mounts(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
             }
             errors.extend(descending_path(&format!("{whole}.subPathExpr"), expression));
         }
-        errors.extend(propagation(mount, container, whole));
+        errors.extend(validate_propagation(mount, container, whole));
     }
     errors
 }
 
-fn propagation(mount: &Value, container: &Value, path: &str) -> Vec<FieldError> {
+fn validate_propagation(mount: &Value, container: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let way = mount.text("mountPropagation");
     if mount.has("mountPropagation") {
@@ -367,7 +377,7 @@ fn propagation(mount: &Value, container: &Value, path: &str) -> Vec<FieldError> 
     errors
 }
 
-fn devices(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
+fn validate_devices(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let (mut names, mut places) = (BTreeSet::new(), BTreeSet::new());
     let mount_names = texts_of(container, "volumeMounts", "name");
@@ -409,7 +419,7 @@ fn devices(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn resize_policy(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
+fn validate_resize_policy(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut names = BTreeSet::new();
     for (index, policy) in container.list("resizePolicy").iter().enumerate() {
@@ -417,9 +427,9 @@ fn resize_policy(container: &Value, pod: &Pod<'_>, path: &str) -> Vec<FieldError
         if !names.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}[{index}]"), &name.into()));
         }
-        errors.extend(required_word(path, name, &["cpu", "memory"]));
+        errors.extend(required_enum(path, name, &["cpu", "memory"]));
         let policies = ["NotRequired", "RestartContainer"];
-        errors.extend(required_word(path, restart, &policies));
+        errors.extend(required_enum(path, restart, &policies));
         if pod.restart_policy == "Never" && restart != "NotRequired" {
             let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.push(check::invalid(path, restart, detail));

@@ -60,13 +60,13 @@ pub(super) fn env(container: &Value, path: &str) -> Vec<FieldError> {
             errors.extend(check::texts(&format!("{path}.name"), name, texts));
         }
         if variable.has("valueFrom") {
-            errors.extend(value_from(variable, &format!("{path}.valueFrom")));
+            errors.extend(validate_value_from(variable, &format!("{path}.valueFrom")));
         }
     }
     errors
 }
 
-fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
+fn validate_value_from(variable: &Value, path: &str) -> Vec<FieldError> {
     let from = variable.get_or_null("valueFrom");
     let mut errors = Vec::new();
     let mut sources = 0;
@@ -83,12 +83,15 @@ fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
     for kind in ["configMapKeyRef", "secretKeyRef"] {
         if from.has(kind) {
             sources += 1;
-            errors.extend(key_ref(from.get_or_null(kind), &format!("{path}.{kind}")));
+            errors.extend(validate_key_ref(from.get_or_null(kind), &format!("{path}.{kind}")));
         }
     }
     if from.has("fileKeyRef") {
         sources += 1;
-        errors.extend(file_ref(from.get_or_null("fileKeyRef"), &format!("{path}.fileKeyRef")));
+        errors.extend(validate_file_ref(
+            from.get_or_null("fileKeyRef"),
+            &format!("{path}.fileKeyRef"),
+        ));
     }
     if sources == 0 {
         errors.push(check::invalid(path, "", ONE_OF));
@@ -101,7 +104,7 @@ fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn key_ref(of: &Value, path: &str) -> Vec<FieldError> {
+fn validate_key_ref(of: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = check::dns_subdomain(&format!("{path}.name"), of.text("name"));
     match of.text("key") {
         "" => errors.push(FieldError::required(format!("{path}.key"), "")),
@@ -110,7 +113,7 @@ fn key_ref(of: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn file_ref(of: &Value, path: &str) -> Vec<FieldError> {
+fn validate_file_ref(of: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = check::required(path, of, &["key", "volumeName", "path"]);
     let (key, volume) = (of.text("key"), of.text("volumeName"));
     if !key.is_empty() {
@@ -229,11 +232,11 @@ pub(super) fn resource_ref(of: &Value, in_file: bool, path: &str) -> Vec<FieldEr
     } else if !huge.iter().any(|prefix| resource.starts_with(prefix)) {
         errors.extend(check::one_of(&format!("{path}.resource"), resource, RESOURCES));
     }
-    errors.extend(divisor(resource, of.get_or_null("divisor"), path));
+    errors.extend(validate_divisor(resource, of.get_or_null("divisor"), path));
     errors
 }
 
-fn divisor(resource: &str, divisor: &Value, path: &str) -> Vec<FieldError> {
+fn validate_divisor(resource: &str, divisor: &Value, path: &str) -> Vec<FieldError> {
     const SIZES: &[&str] =
         &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
     let Some(given) = amount(divisor).filter(|given| !given.is_zero()) else { return Vec::new() };

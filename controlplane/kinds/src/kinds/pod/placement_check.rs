@@ -25,26 +25,30 @@ pub(super) fn affinity(affinity: &Value, path: &str) -> Vec<FieldError> {
     }
     for (index, term) in nodes.list(PREFERRED).iter().enumerate() {
         let path = format!("{at}.{PREFERRED}[{index}]");
-        errors.extend(weight(term, &path));
+        errors.extend(validate_weight(term, &path));
         let preference = term.get_or_null("preference");
-        errors.extend(node_selector_term(preference, &format!("{path}.preference"), false));
+        errors.extend(validate_node_selector_term(
+            preference,
+            &format!("{path}.preference"),
+            false,
+        ));
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
         let pods = affinity.get_or_null(kind);
         for (index, term) in pods.list(REQUIRED).iter().enumerate() {
-            errors.extend(pod_term(term, &format!("{path}.{kind}.{REQUIRED}[{index}]")));
+            errors.extend(validate_pod_term(term, &format!("{path}.{kind}.{REQUIRED}[{index}]")));
         }
         for (index, term) in pods.list(PREFERRED).iter().enumerate() {
             let path = format!("{path}.{kind}.{PREFERRED}[{index}]");
-            errors.extend(weight(term, &path));
+            errors.extend(validate_weight(term, &path));
             let inner = term.get_or_null("podAffinityTerm");
-            errors.extend(pod_term(inner, &format!("{path}.podAffinityTerm")));
+            errors.extend(validate_pod_term(inner, &format!("{path}.podAffinityTerm")));
         }
     }
     errors
 }
 
-fn weight(term: &Value, path: &str) -> Vec<FieldError> {
+fn validate_weight(term: &Value, path: &str) -> Vec<FieldError> {
     let weight = term.int("weight");
     if (1..=100).contains(&weight) {
         return Vec::new();
@@ -60,27 +64,34 @@ pub(crate) fn node_selector(selector: &Value, path: &str) -> Vec<FieldError> {
     if terms.is_empty() {
         return vec![FieldError::required(path, "must have at least one node selector term")];
     }
-    let one = |(index, term)| node_selector_term(term, &format!("{path}[{index}]"), true);
+    let one = |(index, term)| validate_node_selector_term(term, &format!("{path}[{index}]"), true);
     terms.iter().enumerate().flat_map(one).collect()
 }
 
 /// Only the values of a required term must be label values.
-fn node_selector_term(term: &Value, path: &str, is_required: bool) -> Vec<FieldError> {
+fn validate_node_selector_term(term: &Value, path: &str, is_required: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, requirement) in term.list("matchExpressions").iter().enumerate() {
-        errors.extend(node_requirement(
+        errors.extend(validate_node_requirement(
             requirement,
             &format!("{path}.matchExpressions[{index}]"),
             is_required,
         ));
     }
     for (index, requirement) in term.list("matchFields").iter().enumerate() {
-        errors.extend(field_requirement(requirement, &format!("{path}.matchFields[{index}]")));
+        errors.extend(validate_field_requirement(
+            requirement,
+            &format!("{path}.matchFields[{index}]"),
+        ));
     }
     errors
 }
 
-fn node_requirement(requirement: &Value, path: &str, is_required: bool) -> Vec<FieldError> {
+fn validate_node_requirement(
+    requirement: &Value,
+    path: &str,
+    is_required: bool,
+) -> Vec<FieldError> {
     let values = requirement.list("values");
     let at = format!("{path}.values");
     let mut errors = match requirement.text("operator") {
@@ -108,7 +119,7 @@ fn node_requirement(requirement: &Value, path: &str, is_required: bool) -> Vec<F
     errors
 }
 
-fn field_requirement(requirement: &Value, path: &str) -> Vec<FieldError> {
+fn validate_field_requirement(requirement: &Value, path: &str) -> Vec<FieldError> {
     let values = requirement.list("values");
     let mut errors = match requirement.text("operator") {
         "In" | "NotIn" if values.len() != 1 => vec![FieldError::required(
@@ -131,7 +142,7 @@ fn field_requirement(requirement: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn pod_term(term: &Value, path: &str) -> Vec<FieldError> {
+fn validate_pod_term(term: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["labelSelector", "namespaceSelector"] {
         errors.extend(check::label_selector(&format!("{path}.{field}"), term.get_or_null(field)));
@@ -140,12 +151,12 @@ fn pod_term(term: &Value, path: &str) -> Vec<FieldError> {
         errors.extend(check::dns_label(&format!("{path}.namespace"), name));
     }
     errors.extend(label_keys::validate(term, path));
-    errors.extend(topology_key(term, path));
+    errors.extend(validate_topology_key(term, path));
     errors.extend(check::qualified_name(&format!("{path}.topologyKey"), term.text("topologyKey")));
     errors
 }
 
-fn topology_key(term: &Value, path: &str) -> Option<FieldError> {
+fn validate_topology_key(term: &Value, path: &str) -> Option<FieldError> {
     let is_missing = term.text("topologyKey").is_empty();
     is_missing.then(|| FieldError::required(format!("{path}.topologyKey"), "can not be empty"))
 }
@@ -218,7 +229,7 @@ pub(super) fn spread(spec: &Value, path: &str) -> Vec<FieldError> {
         let path = format!("{path}[{index}]");
         let (key, when) = (one.text("topologyKey"), one.text("whenUnsatisfiable"));
         errors.extend(positive(format!("{path}.maxSkew"), one.int("maxSkew")));
-        errors.extend(topology_key(one, &path));
+        errors.extend(validate_topology_key(one, &path));
         let whens = ["DoNotSchedule", "ScheduleAnyway"];
         errors.extend(check::one_of(&format!("{path}.whenUnsatisfiable"), when, &whens));
         if last.get(&pair(one)) != Some(&index) {

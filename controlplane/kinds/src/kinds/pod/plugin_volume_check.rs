@@ -18,12 +18,12 @@ static ISCSI_NAME: LazyLock<Regex> = LazyLock::new(|| {
 /// Validates the volume source of type `kind` at `path`.
 pub(crate) fn plugin_source(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = match kind {
-        "iscsi" => iscsi(source, path),
-        "fc" => fibre_channel(source, path),
-        "flocker" => flocker(source, path),
-        "flexVolume" => flex_options(source, path),
-        "azureDisk" => azure_disk(source, path),
-        "gcePersistentDisk" | "awsElasticBlockStore" => byte(source, "partition", path),
+        "iscsi" => validate_iscsi(source, path),
+        "fc" => validate_fibre_channel(source, path),
+        "flocker" => validate_flocker(source, path),
+        "flexVolume" => validate_flex_options(source, path),
+        "azureDisk" => validate_azure_disk(source, path),
+        "gcePersistentDisk" | "awsElasticBlockStore" => validate_byte(source, "partition", path),
         "rbd" | "cephfs" if source.list("monitors").is_empty() => {
             vec![FieldError::required(format!("{path}.monitors"), "")]
         }
@@ -55,11 +55,11 @@ pub(crate) fn plugin_source(kind: &str, source: &Value, path: &str) -> Vec<Field
     errors
 }
 
-fn byte(source: &Value, field: &str, path: &str) -> Vec<FieldError> {
+fn validate_byte(source: &Value, field: &str, path: &str) -> Vec<FieldError> {
     check::within(&format!("{path}.{field}"), source.int(field), 0, 255)
 }
 
-fn iscsi(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_iscsi(source: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let iqn = Some(source.text("iqn")).filter(|iqn| !iqn.is_empty());
     for (field, name) in [("iqn", iqn), ("initiatorname", source["initiatorName"].as_str())] {
@@ -73,7 +73,7 @@ fn iscsi(source: &Value, path: &str) -> Vec<FieldError> {
             ));
         }
     }
-    errors.extend(byte(source, "lun", path));
+    errors.extend(validate_byte(source, "lun", path));
     if (source.flag("chapAuthDiscovery") || source.flag("chapAuthSession"))
         && !source.has("secretRef")
     {
@@ -82,7 +82,7 @@ fn iscsi(source: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn fibre_channel(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_fibre_channel(source: &Value, path: &str) -> Vec<FieldError> {
     let at = format!("{path}.targetWWNs");
     let (has_targets, has_ids) =
         (!source.list("targetWWNs").is_empty(), !source.list("wwids").is_empty());
@@ -102,12 +102,12 @@ fn fibre_channel(source: &Value, path: &str) -> Vec<FieldError> {
             "lun is required if targetWWNs is specified",
         ));
     } else if has_targets {
-        errors.extend(byte(source, "lun", path));
+        errors.extend(validate_byte(source, "lun", path));
     }
     errors
 }
 
-fn flocker(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_flocker(source: &Value, path: &str) -> Vec<FieldError> {
     let error = match (source.text("datasetName"), source.text("datasetUUID")) {
         ("", "") => FieldError::required(path, "one of datasetName and datasetUUID is required"),
         (name, "") if name.contains('/') => {
@@ -123,7 +123,7 @@ fn flocker(source: &Value, path: &str) -> Vec<FieldError> {
     vec![error]
 }
 
-fn flex_options(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_flex_options(source: &Value, path: &str) -> Vec<FieldError> {
     let is_reserved = |key: &&str| {
         let domain = key.split('/').next().unwrap_or_default().to_lowercase();
         let mut labels = domain.rsplit('.');
@@ -134,7 +134,7 @@ fn flex_options(source: &Value, path: &str) -> Vec<FieldError> {
     keys.map(|key| check::invalid(format!("{path}.options[{key}]"), key, detail)).collect()
 }
 
-fn azure_disk(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_azure_disk(source: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (field, words) in [
         ("cachingMode", ["None", "ReadOnly", "ReadWrite"]),

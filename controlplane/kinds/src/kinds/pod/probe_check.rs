@@ -15,7 +15,7 @@ pub(super) fn probes(container: &Value, grace: Option<i64>, path: &str) -> Vec<F
             continue;
         }
         let (probe, path) = (container.get_or_null(name), format!("{path}.{name}"));
-        errors.extend(one_probe(probe, grace, &path));
+        errors.extend(validate_probe(probe, grace, &path));
         if name == "readinessProbe" {
             if let Some(seconds) = probe.int_opt("terminationGracePeriodSeconds") {
                 let path = format!("{path}.terminationGracePeriodSeconds");
@@ -34,8 +34,8 @@ pub(super) fn probes(container: &Value, grace: Option<i64>, path: &str) -> Vec<F
     errors
 }
 
-fn one_probe(probe: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
-    let mut errors = handler(probe, grace, path);
+fn validate_probe(probe: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
+    let mut errors = validate_handler(probe, grace, path);
     for field in [
         "initialDelaySeconds",
         "timeoutSeconds",
@@ -59,13 +59,13 @@ pub(super) fn lifecycle(container: &Value, grace: Option<i64>, path: &str) -> Ve
     for name in ["postStart", "preStop"] {
         if lifecycle.has(name) {
             let path = format!("{path}.lifecycle.{name}");
-            errors.extend(handler(lifecycle.get_or_null(name), grace, &path));
+            errors.extend(validate_handler(lifecycle.get_or_null(name), grace, &path));
         }
     }
     errors
 }
 
-fn handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
+fn validate_handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut found = false;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {
@@ -84,7 +84,7 @@ fn handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::required(format!("{path}.command"), ""));
             }
             "exec" => {}
-            "httpGet" => errors.extend(http_get(action, &path)),
+            "httpGet" => errors.extend(validate_http_get(action, &path)),
             "sleep" => {
                 let seconds = action.int("seconds");
                 if let Some(grace) = grace.filter(|grace| seconds < 0 || seconds > *grace) {
@@ -106,7 +106,7 @@ fn handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn http_get(action: &Value, path: &str) -> Vec<FieldError> {
+fn validate_http_get(action: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if action.text("path").is_empty() {
         errors.push(FieldError::required(format!("{path}.path"), ""));

@@ -49,7 +49,7 @@ pub fn validate_resize(object: &Value, old: &Value) -> Vec<FieldError> {
         let detail = "Pod QOS Class may not change as a result of resizing";
         errors.push(check::invalid("spec", qos_class(before), detail));
     }
-    errors.extend(resources(spec, before, "spec"));
+    errors.extend(validate_resources(spec, before, "spec"));
     for list in LISTS {
         if spec.list(list).len() != before.list(list).len() {
             let detail = format!("{list} may not be added or removed on resize");
@@ -59,8 +59,8 @@ pub fn validate_resize(object: &Value, old: &Value) -> Vec<FieldError> {
         for (index, (new, old)) in spec.list(list).iter().zip(before.list(list)).enumerate() {
             let path = format!("spec.{list}[{index}]");
             if new.text("name") == old.text("name") {
-                errors.extend(resources(new, old, &path));
-                errors.extend(policies(new, old, list == "initContainers", &path));
+                errors.extend(validate_resources(new, old, &path));
+                errors.extend(validate_policies(new, old, list == "initContainers", &path));
             } else {
                 let detail = format!("{list} may not be renamed or reordered on resize");
                 errors.push(FieldError::forbidden(format!("{path}.name"), &detail));
@@ -75,7 +75,7 @@ fn names<'a>(spec: &'a Value, list: &str) -> Vec<&'a str> {
 }
 
 /// A resize policy cannot change, and an init container that runs to its end is not restarted.
-fn policies(new: &Value, old: &Value, is_init: bool, path: &str) -> Option<FieldError> {
+fn validate_policies(new: &Value, old: &Value, is_init: bool, path: &str) -> Option<FieldError> {
     if new.list("resizePolicy") != old.list("resizePolicy") {
         let path = if is_init { path } else { "spec" };
         return Some(FieldError::forbidden(path, "only cpu and memory resources are mutable"));
@@ -91,7 +91,7 @@ fn policies(new: &Value, old: &Value, is_init: bool, path: &str) -> Option<Field
 }
 
 /// Compares the `resources` field of two containers or two pod specs.
-fn resources(new: &Value, old: &Value, path: &str) -> Vec<FieldError> {
+fn validate_resources(new: &Value, old: &Value, path: &str) -> Vec<FieldError> {
     let (new, old) = (new.get_or_null("resources"), old.get_or_null("resources"));
     let mut errors = Vec::new();
     let mut others_changed = new.list("claims") != old.list("claims");

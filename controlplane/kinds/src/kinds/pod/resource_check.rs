@@ -35,7 +35,7 @@ const STANDARD: &[&str] = &[
     "services.nodeports",
     "services.loadbalancers",
 ];
-const WHOLE: &[&str] = &[
+const INTEGER_RESOURCES: &[&str] = &[
     "pods",
     "resourcequotas",
     "services",
@@ -113,7 +113,7 @@ pub(crate) fn quantity_of(path: &str, name: &str, value: &Value) -> Vec<FieldErr
     if amount.sign() < 0 {
         errors.push(FieldError::invalid(path, value, check::NOT_NEGATIVE));
     }
-    if (WHOLE.contains(&name) || is_extended(name)) && !amount.is_whole() {
+    if (INTEGER_RESOURCES.contains(&name) || is_extended(name)) && !amount.is_whole() {
         errors.push(FieldError::invalid(path, value, "must be an integer"));
     }
     errors
@@ -121,13 +121,13 @@ pub(crate) fn quantity_of(path: &str, name: &str, value: &Value) -> Vec<FieldErr
 
 /// The `resources` of a container.
 pub(crate) fn container(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
-    let mut errors = requirements(resources, container_resource, path);
-    errors.extend(claim_names(resources, claims, path));
+    let mut errors = validate_requirements(resources, container_resource, path);
+    errors.extend(validate_claim_names(resources, claims, path));
     errors
 }
 
 /// Limits and requests; `name_rule` checks the name of a resource.
-fn requirements(
+fn validate_requirements(
     resources: &Value,
     name_rule: fn(&str, &str) -> Vec<FieldError>,
     path: &str,
@@ -139,9 +139,9 @@ fn requirements(
             errors.extend(name_rule(&at, name));
             errors.extend(quantity_of(&at, name, value));
             if list == "requests" {
-                errors.extend(against_limit(resources, name, value, path));
+                errors.extend(validate_against_limit(resources, name, value, path));
             }
-            errors.extend(whole_pages(&at, name, value));
+            errors.extend(validate_whole_pages(&at, name, value));
             has_pages |= is_huge_page(name);
             has_compute |= matches!(name, "cpu" | "memory");
         }
@@ -152,7 +152,7 @@ fn requirements(
     errors
 }
 
-fn whole_pages(path: &str, name: &str, value: &Value) -> Option<FieldError> {
+fn validate_whole_pages(path: &str, name: &str, value: &Value) -> Option<FieldError> {
     let page = Quantity::parse(name.strip_prefix("hugepages-")?).ok();
     let page = page.and_then(Quantity::as_integer).filter(|bytes| *bytes > 0);
     let given = amount(value)?;
@@ -162,7 +162,7 @@ fn whole_pages(path: &str, name: &str, value: &Value) -> Option<FieldError> {
 }
 
 /// A container uses a claim of its pod once as a whole, or each of its requests once.
-fn claim_names(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
+fn validate_claim_names(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut seen: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (index, claim) in resources.list("claims").iter().enumerate() {
@@ -188,7 +188,12 @@ fn claim_names(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<Fi
     errors
 }
 
-fn against_limit(resources: &Value, name: &str, value: &Value, path: &str) -> Vec<FieldError> {
+fn validate_against_limit(
+    resources: &Value,
+    name: &str,
+    value: &Value,
+    path: &str,
+) -> Vec<FieldError> {
     let limits = resources.get_or_null("limits");
     if !limits.has(name) {
         if may_overcommit(name) {
@@ -221,7 +226,7 @@ pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
         return vec![FieldError::forbidden(path, "may not be set for a windows pod")];
     }
     let resources = spec.get_or_null("resources");
-    let mut errors = requirements(resources, pod_resource, path);
+    let mut errors = validate_requirements(resources, validate_pod_resource, path);
     for list in ["requests", "limits"] {
         for (name, sum) in of_containers(spec, list) {
             let own = &resources[list][&name];
@@ -255,7 +260,7 @@ pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn pod_resource(path: &str, name: &str) -> Vec<FieldError> {
+fn validate_pod_resource(path: &str, name: &str) -> Vec<FieldError> {
     let errors = resource_name(path, name);
     if !errors.is_empty() || is_huge_page(name) {
         return errors;
@@ -278,7 +283,11 @@ pub(crate) fn resource_name(path: &str, name: &str) -> Vec<FieldError> {
 
 /// The `overhead` of a pod.
 pub(super) fn overhead(spec: &Value, path: &str) -> Vec<FieldError> {
-    requirements(&serde_json::json!({"limits": spec["overhead"]}), container_resource, path)
+    validate_requirements(
+        &serde_json::json!({"limits": spec["overhead"]}),
+        container_resource,
+        path,
+    )
 }
 
 #[cfg(test)]

@@ -13,14 +13,14 @@ use crate::kinds::{check, golang};
 const ID_MAX: i64 = i32::MAX as i64;
 const PROFILE_BYTES_MAX: usize = 4095;
 
-fn id(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
+fn validate_id(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     match owner.int_opt(field) {
         Some(id) => check::within(&format!("{path}.{field}"), id, 0, ID_MAX),
         None => Vec::new(),
     }
 }
 
-fn word(owner: &Value, field: &str, path: &str, words: &[&str]) -> Vec<FieldError> {
+fn optional_enum(owner: &Value, field: &str, path: &str, words: &[&str]) -> Vec<FieldError> {
     if owner.has(field) {
         check::one_of(&format!("{path}.{field}"), owner.text(field), words)
     } else {
@@ -34,10 +34,10 @@ pub(super) fn pod(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError
     let path = format!("{spec_path}.securityContext");
     let mut errors = Vec::new();
     if spec.flag("hostNetwork") {
-        errors.extend(host_ports(spec, spec_path, is_pod));
+        errors.extend(validate_host_ports(spec, spec_path, is_pod));
     }
     for field in ["fsGroup", "runAsUser", "runAsGroup"] {
-        errors.extend(id(context, field, &path));
+        errors.extend(validate_id(context, field, &path));
     }
     for (index, group) in context.list("supplementalGroups").iter().enumerate() {
         let path = format!("{path}.supplementalGroups[{index}]");
@@ -48,18 +48,28 @@ pub(super) fn pod(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError
         let path = format!("{path}.shareProcessNamespace");
         errors.push(FieldError::invalid(path, &true.into(), detail));
     }
-    errors.extend(sysctls(spec, &format!("{path}.sysctls")));
-    errors.extend(word(context, "fsGroupChangePolicy", &path, &["Always", "OnRootMismatch"]));
-    errors.extend(profile(context, "seccompProfile", "seccomp", &path));
+    errors.extend(validate_sysctls(spec, &format!("{path}.sysctls")));
+    errors.extend(optional_enum(
+        context,
+        "fsGroupChangePolicy",
+        &path,
+        &["Always", "OnRootMismatch"],
+    ));
+    errors.extend(validate_profile(context, "seccompProfile", "seccomp", &path));
     errors.extend(os_check::windows_options(context, &path));
-    errors.extend(profile(context, "appArmorProfile", "AppArmor", &path));
-    errors.extend(word(context, "supplementalGroupsPolicy", &path, &["Merge", "Strict"]));
-    errors.extend(word(context, "seLinuxChangePolicy", &path, &["MountOption", "Recursive"]));
+    errors.extend(validate_profile(context, "appArmorProfile", "AppArmor", &path));
+    errors.extend(optional_enum(context, "supplementalGroupsPolicy", &path, &["Merge", "Strict"]));
+    errors.extend(optional_enum(
+        context,
+        "seLinuxChangePolicy",
+        &path,
+        &["MountOption", "Recursive"],
+    ));
     errors
 }
 
 /// With `hostNetwork`, host ports must equal container ports.
-fn host_ports(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError> {
+fn validate_host_ports(spec: &Value, spec_path: &str, is_pod: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, container) in spec.list("containers").iter().enumerate() {
         for (at, port) in container.list("ports").iter().enumerate() {
@@ -107,7 +117,7 @@ fn is_low(byte: u8) -> bool {
     byte.is_ascii_lowercase() || byte.is_ascii_digit()
 }
 
-fn sysctls(spec: &Value, path: &str) -> Vec<FieldError> {
+fn validate_sysctls(spec: &Value, path: &str) -> Vec<FieldError> {
     const FORMAT: &str = "([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
     let mut errors = Vec::new();
     let all = spec.get_or_null("securityContext").list("sysctls");
@@ -143,7 +153,7 @@ fn sysctls(spec: &Value, path: &str) -> Vec<FieldError> {
 }
 
 /// A seccomp or AppArmor profile.
-fn profile(owner: &Value, field: &str, what: &str, path: &str) -> Vec<FieldError> {
+fn validate_profile(owner: &Value, field: &str, what: &str, path: &str) -> Vec<FieldError> {
     if !owner.has(field) {
         return Vec::new();
     }
@@ -189,14 +199,14 @@ pub(super) fn container(context: &Value, host_users: bool, path: &str) -> Vec<Fi
     if !context.is_object() {
         return Vec::new();
     }
-    let mut errors = id(context, "runAsUser", path);
-    errors.extend(id(context, "runAsGroup", path));
-    errors.extend(word(context, "procMount", path, &["Default", "Unmasked"]));
+    let mut errors = validate_id(context, "runAsUser", path);
+    errors.extend(validate_id(context, "runAsGroup", path));
+    errors.extend(optional_enum(context, "procMount", path, &["Default", "Unmasked"]));
     if context.text("procMount") == "Unmasked" && host_users {
         let detail = "`hostUsers` must be false to use `Unmasked`";
         errors.push(check::invalid(format!("{path}.procMount"), "Unmasked", detail));
     }
-    errors.extend(profile(context, "seccompProfile", "seccomp", path));
+    errors.extend(validate_profile(context, "seccompProfile", "seccomp", path));
     if context.has("allowPrivilegeEscalation") && !context.flag("allowPrivilegeEscalation") {
         let shown = || golang::compact("SecurityContext", context);
         let cannot = "cannot set `allowPrivilegeEscalation` to false and";
@@ -211,7 +221,7 @@ pub(super) fn container(context: &Value, host_users: bool, path: &str) -> Vec<Fi
         }
     }
     errors.extend(os_check::windows_options(context, path));
-    errors.extend(profile(context, "appArmorProfile", "AppArmor", path));
+    errors.extend(validate_profile(context, "appArmorProfile", "AppArmor", path));
     errors
 }
 

@@ -17,7 +17,7 @@ pub(super) fn status(object: &Value, old: &Value) -> Vec<FieldError> {
         (object.get_or_null("spec"), object.get_or_null("status"), old.get_or_null("status"));
     let mut errors = annotations::validate_update(object, old);
     errors.extend(annotations::validate(object, "metadata.annotations"));
-    errors.extend(conditions(status));
+    errors.extend(validate_conditions(status));
     if spec.text("nodeName") != old.get_or_null("spec").text("nodeName") {
         errors.push(FieldError::forbidden("status.nodeName", "may not be changed directly"));
     }
@@ -33,17 +33,23 @@ pub(super) fn status(object: &Value, old: &Value) -> Vec<FieldError> {
     errors.extend(check::immutable("status.qosClass", class, class_before));
     if spec.text("restartPolicy") != "Always" {
         let failures_restart = spec.text("restartPolicy") == "OnFailure";
-        errors.extend(no_resurrection(spec, status, before, "containerStatuses", failures_restart));
+        errors.extend(validate_state_transition(
+            spec,
+            status,
+            before,
+            "containerStatuses",
+            failures_restart,
+        ));
     }
-    errors.extend(claims(spec, status));
-    errors.extend(extended_claim(spec, &status["extendedResourceClaimStatus"]));
-    errors.extend(addresses(status));
-    errors.extend(users(status));
-    errors.extend(resource_health(spec, status));
+    errors.extend(validate_claims(spec, status));
+    errors.extend(validate_extended_claim(spec, &status["extendedResourceClaimStatus"]));
+    errors.extend(validate_addresses(status));
+    errors.extend(validate_users(status));
+    errors.extend(validate_resource_health(spec, status));
     errors
 }
 
-fn conditions(status: &Value) -> Vec<FieldError> {
+fn validate_conditions(status: &Value) -> Vec<FieldError> {
     let generation = |owner: &Value, path: &str| {
         let value = &owner["observedGeneration"];
         let is_negative = owner.int("observedGeneration") < 0;
@@ -59,7 +65,7 @@ fn conditions(status: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn claims(spec: &Value, status: &Value) -> Vec<FieldError> {
+fn validate_claims(spec: &Value, status: &Value) -> Vec<FieldError> {
     let known: BTreeSet<_> =
         spec.list("resourceClaims").iter().map(|one| one.text("name")).collect();
     let all = status.list("resourceClaimStatuses");
@@ -82,7 +88,7 @@ fn claims(spec: &Value, status: &Value) -> Vec<FieldError> {
 }
 
 /// The claim that the scheduler has made for the pod's extended resources.
-fn extended_claim(spec: &Value, claim: &Value) -> Vec<FieldError> {
+fn validate_extended_claim(spec: &Value, claim: &Value) -> Vec<FieldError> {
     const PATH: &str = "status.extendedResourceClaimStatus";
     const KEY: [&str; 3] = ["containerName", "resourceName", "requestName"];
     const NO_CONTAINER: &str =
@@ -123,7 +129,7 @@ fn extended_claim(spec: &Value, claim: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn addresses(status: &Value) -> Vec<FieldError> {
+fn validate_addresses(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if let Some(first) =
         status.list("hostIPs").first().filter(|first| first.text("ip") != status.text("hostIP"))
@@ -148,7 +154,7 @@ fn addresses(status: &Value) -> Vec<FieldError> {
 }
 
 /// The resources whose health a container's status reports must be the container's.
-fn resource_health(spec: &Value, status: &Value) -> Vec<FieldError> {
+fn validate_resource_health(spec: &Value, status: &Value) -> Vec<FieldError> {
     let made = &status["extendedResourceClaimStatus"];
     let extended: BTreeSet<_> = made
         .list("requestMappings")
@@ -191,7 +197,7 @@ fn resource_health(spec: &Value, status: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn users(status: &Value) -> Vec<FieldError> {
+fn validate_users(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for list in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
         for (index, container) in status.list(list).iter().enumerate() {
@@ -216,7 +222,7 @@ fn users(status: &Value) -> Vec<FieldError> {
 }
 
 /// A container that will not be restarted stays terminated.
-fn no_resurrection(
+fn validate_state_transition(
     spec: &Value,
     status: &Value,
     before: &Value,

@@ -13,7 +13,7 @@ use crate::kinds::show;
 
 /// The READY, STATUS and RESTARTS of a pod.
 #[derive(Debug)]
-struct Tally {
+struct Summary {
     total: usize,
     ready: usize,
     restarts: i64,
@@ -24,13 +24,13 @@ struct Tally {
 /// The cells of a pod's row.
 pub(crate) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (pod.get_or_null("spec"), pod.get_or_null("status"));
-    let tally = tally(pod);
-    let restarts = match tally.last_restart {
-        Some(at) if tally.restarts != 0 => {
+    let summary = summarize(pod);
+    let restarts = match summary.last_restart {
+        Some(at) if summary.restarts != 0 => {
             let ago = show::human_duration(now.duration_since(at).as_secs());
-            format!("{} ({ago} ago)", tally.restarts)
+            format!("{} ({ago} ago)", summary.restarts)
         }
-        _ => tally.restarts.to_string(),
+        _ => summary.restarts.to_string(),
     };
     let ip = match status.list("podIPs").first() {
         Some(first) => first.text("ip"),
@@ -38,8 +38,8 @@ pub(crate) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     };
     vec![
         show::name(pod),
-        format!("{}/{}", tally.ready, tally.total).into(),
-        tally.reason.into(),
+        format!("{}/{}", summary.ready, summary.total).into(),
+        summary.reason.into(),
         restarts.into(),
         show::age(pod, now),
         show::or(ip, show::NONE).into(),
@@ -77,15 +77,15 @@ fn is_true(status: &Value, condition: &str) -> bool {
 }
 
 /// Whether an init container is restartable.
-fn runs_on(container: &Value) -> bool {
+fn is_sidecar(container: &Value) -> bool {
     container.text("restartPolicy") == "Always"
 }
 
-fn tally(pod: &Value) -> Tally {
+fn summarize(pod: &Value) -> Summary {
     let (spec, status) = (pod.get_or_null("spec"), pod.get_or_null("status"));
     let inits = spec.list("initContainers");
-    let mut tally = Tally {
-        total: spec.list("containers").len() + inits.iter().filter(|one| runs_on(one)).count(),
+    let mut summary = Summary {
+        total: spec.list("containers").len() + inits.iter().filter(|one| is_sidecar(one)).count(),
         ready: 0,
         restarts: 0,
         last_restart: None,
@@ -94,55 +94,55 @@ fn tally(pod: &Value) -> Tally {
     let gated =
         |one: &Value| one.text("type") == "PodScheduled" && one.text("reason") == "SchedulingGated";
     if status.list("conditions").iter().any(gated) {
-        tally.reason = "SchedulingGated".into();
+        summary.reason = "SchedulingGated".into();
     }
-    let beside = add_init_containers(&mut tally, inits, status);
-    if let Some((restarts, last_restart)) = beside {
-        tally.restarts = restarts;
-        tally.last_restart = last_restart;
-        add_containers(&mut tally, status);
+    let sidecars = add_init_containers(&mut summary, inits, status);
+    if let Some((restarts, last_restart)) = sidecars {
+        summary.restarts = restarts;
+        summary.last_restart = last_restart;
+        add_containers(&mut summary, status);
     }
     let ended = matches!(status.text("phase"), "Succeeded" | "Failed");
     if pod.get_or_null("metadata").has("deletionTimestamp") {
         if status.text("reason") == "NodeLost" {
-            tally.reason = "Unknown".into();
+            summary.reason = "Unknown".into();
         } else if !ended {
-            tally.reason = "Terminating".into();
+            summary.reason = "Terminating".into();
         }
     }
-    tally
+    summary
 }
 
 /// Adds the init containers. Returns the sidecars' restarts once the pod is initialized, and `None`
 /// while an init container determines the status.
 fn add_init_containers(
-    tally: &mut Tally,
+    summary: &mut Summary,
     inits: &[Value],
     status: &Value,
 ) -> Option<(i64, Option<Timestamp>)> {
-    let beside: BTreeSet<&str> =
-        inits.iter().filter(|one| runs_on(one)).map(|one| one.text("name")).collect();
-    let (mut restarts_beside, mut last_beside) = (0, None);
+    let sidecars: BTreeSet<&str> =
+        inits.iter().filter(|one| is_sidecar(one)).map(|one| one.text("name")).collect();
+    let (mut restarts, mut last_restart) = (0, None);
     let mut initializing = false;
     for (index, one) in status.list("initContainerStatuses").iter().enumerate() {
-        let runs_on = beside.contains(one.text("name"));
-        tally.restarts += one.int("restartCount");
-        tally.last_restart = tally.last_restart.max(last_end(one));
-        if runs_on {
-            restarts_beside += one.int("restartCount");
-            last_beside = last_beside.max(last_end(one));
+        let restartable = sidecars.contains(one.text("name"));
+        summary.restarts += one.int("restartCount");
+        summary.last_restart = summary.last_restart.max(last_termination(one));
+        if restartable {
+            restarts += one.int("restartCount");
+            last_restart = last_restart.max(last_termination(one));
         }
         let state = one.get_or_null("state");
         let (ended, waiting) = (state.get_or_null("terminated"), state.get_or_null("waiting"));
         if ended.is_object() && ended.int("exitCode") == 0 {
             continue;
         }
-        if runs_on && one.flag("started") {
-            tally.ready += usize::from(one.flag("ready"));
+        if restartable && one.flag("started") {
+            summary.ready += usize::from(one.flag("ready"));
             continue;
         }
-        tally.reason = if ended.is_object() {
-            format!("Init:{}", end_reason(ended))
+        summary.reason = if ended.is_object() {
+            format!("Init:{}", termination_reason(ended))
         } else if !matches!(waiting.text("reason"), "" | "PodInitializing") {
             format!("Init:{}", waiting.text("reason"))
         } else {
@@ -151,37 +151,37 @@ fn add_init_containers(
         initializing = true;
         break;
     }
-    (!initializing || is_true(status, "Initialized")).then_some((restarts_beside, last_beside))
+    (!initializing || is_true(status, "Initialized")).then_some((restarts, last_restart))
 }
 
-fn add_containers(tally: &mut Tally, status: &Value) {
+fn add_containers(summary: &mut Summary, status: &Value) {
     let mut running = false;
     for one in status.list("containerStatuses").iter().rev() {
-        tally.restarts += one.int("restartCount");
-        tally.last_restart = tally.last_restart.max(last_end(one));
+        summary.restarts += one.int("restartCount");
+        summary.last_restart = summary.last_restart.max(last_termination(one));
         let state = one.get_or_null("state");
         let (ended, waiting) = (state.get_or_null("terminated"), state.get_or_null("waiting"));
         if !waiting.text("reason").is_empty() {
-            tally.reason = waiting.text("reason").into();
+            summary.reason = waiting.text("reason").into();
         } else if ended.is_object() {
-            tally.reason = end_reason(ended);
+            summary.reason = termination_reason(ended);
         } else if one.flag("ready") && state.has("running") {
             running = true;
-            tally.ready += 1;
+            summary.ready += 1;
         }
     }
-    if tally.reason == "Completed" && running {
-        tally.reason = if is_true(status, "Ready") { "Running" } else { "NotReady" }.into();
+    if summary.reason == "Completed" && running {
+        summary.reason = if is_true(status, "Ready") { "Running" } else { "NotReady" }.into();
     }
 }
 
 /// When the container's previous instance terminated.
-fn last_end(status: &Value) -> Option<Timestamp> {
+fn last_termination(status: &Value) -> Option<Timestamp> {
     let ended = status.get_or_null("lastState").get_or_null("terminated");
     show::parse_time(ended.get_or_null("finishedAt"))
 }
 
-fn end_reason(ended: &Value) -> String {
+fn termination_reason(ended: &Value) -> String {
     match (ended.text("reason"), ended.int("signal")) {
         ("", 0) => format!("ExitCode:{}", ended.int("exitCode")),
         ("", signal) => format!("Signal:{signal}"),

@@ -15,7 +15,7 @@ use crate::kinds::equality::same_at;
 use crate::kinds::golang;
 use crate::kinds::look::{EditFields, Look};
 
-const OPEN_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 /// Longest spec whose change is shown as a diff.
 const DIFF_LINES_MAX: usize = 20_000;
 
@@ -44,7 +44,7 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     if same_at(old, "spec", spec, before) {
         return errors;
     }
-    let mut munged = with_open_fields_of(spec, before);
+    let mut munged = with_mutable_fields_of(spec, before);
     if !before.list("schedulingGates").is_empty() {
         errors.extend(only_narrower(spec, before));
         munged.copy_field("nodeSelector", before);
@@ -54,7 +54,8 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     }
     if !same_at(old, "spec", &munged, before) {
         let diff = diff(before, &munged);
-        let detail = format!("pod updates may not change fields other than {OPEN_FIELDS}\n{diff}");
+        let detail =
+            format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{diff}");
         errors.push(FieldError::forbidden("spec", &detail));
     }
     errors
@@ -123,7 +124,7 @@ fn only_fewer_gates(spec: &Value, before: &Value) -> Vec<FieldError> {
 }
 
 /// The new spec with every mutable field reset to its old value.
-fn with_open_fields_of(spec: &Value, before: &Value) -> Value {
+fn with_mutable_fields_of(spec: &Value, before: &Value) -> Value {
     let mut munged = spec.clone();
     for list in ["containers", "initContainers"] {
         for (one, old) in munged.items_mut(list).iter_mut().zip(before.list(list)) {

@@ -68,7 +68,7 @@ pub(super) fn volumes<'a>(spec: &'a Value, path: &str) -> (Volumes<'a>, Vec<Fiel
     for (index, volume) in spec.list("volumes").iter().enumerate() {
         let path = format!("{path}[{index}]");
         let name = volume.text("name");
-        let mut wrong = source(volume, &path);
+        let mut wrong = validate_source(volume, &path);
         let at = format!("{path}.name");
         if name.is_empty() {
             wrong.push(FieldError::required(at.clone(), ""));
@@ -86,7 +86,7 @@ pub(super) fn volumes<'a>(spec: &'a Value, path: &str) -> (Volumes<'a>, Vec<Fiel
     (good, errors)
 }
 
-fn source(volume: &Value, path: &str) -> Vec<FieldError> {
+fn validate_source(volume: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut found = false;
     for (kind, needed) in SOURCES {
@@ -107,7 +107,7 @@ fn source(volume: &Value, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::required(format!("{path}.{field}"), ""));
             }
         }
-        errors.extend(of_kind(kind, source, &path));
+        errors.extend(validate_source_fields(kind, source, &path));
     }
     if !found {
         errors.push(FieldError::required(path, "must specify a volume type"));
@@ -115,7 +115,7 @@ fn source(volume: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_source_fields(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
     match kind {
         "emptyDir" => match amount(source.get_or_null("sizeLimit")) {
             Some(limit) if limit.sign() < 0 => {
@@ -127,23 +127,25 @@ fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
         "hostPath" => host_path(source, path),
         "gitRepo" => descending_path(&format!("{path}.directory"), source.text("directory")),
         "secret" | "configMap" => {
-            let mut errors = mode(source, "defaultMode", path);
+            let mut errors = validate_mode(source, "defaultMode", path);
             for (index, item) in source.list("items").iter().enumerate() {
-                errors.extend(key_to_path(item, &format!("{path}.items[{index}]")));
+                errors.extend(validate_key_to_path(item, &format!("{path}.items[{index}]")));
             }
             errors
         }
         "nfs" => nfs(source, path),
         "downwardAPI" => {
-            let mut errors = mode(source, "defaultMode", path);
+            let mut errors = validate_mode(source, "defaultMode", path);
             // Kubernetes leaves the index out of these paths.
-            errors.extend(source.list("items").iter().flat_map(|item| downward_file(item, path)));
+            errors.extend(
+                source.list("items").iter().flat_map(|item| validate_downward_file(item, path)),
+            );
             errors
         }
-        "projected" => projected(source, path),
-        "csi" => csi(source, path),
-        "ephemeral" => ephemeral(source, path),
-        "image" => super::check::required_word(
+        "projected" => validate_projected(source, path),
+        "csi" => validate_csi(source, path),
+        "ephemeral" => validate_ephemeral(source, path),
+        "image" => super::check::required_enum(
             &format!("{path}.pullPolicy"),
             source.text("pullPolicy"),
             &["Always", "IfNotPresent", "Never"],
@@ -176,7 +178,7 @@ pub(crate) fn host_path(source: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn mode(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
+fn validate_mode(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     match owner.int_opt(field) {
         Some(mode) if !(0..=0o777).contains(&mode) => {
             vec![FieldError::invalid(format!("{path}.{field}"), &mode.into(), MODE)]
@@ -185,7 +187,7 @@ fn mode(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     }
 }
 
-fn key_to_path(item: &Value, path: &str) -> Vec<FieldError> {
+fn validate_key_to_path(item: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["key", "path"] {
         if item.text(field).is_empty() {
@@ -193,11 +195,11 @@ fn key_to_path(item: &Value, path: &str) -> Vec<FieldError> {
         }
     }
     errors.extend(local_path(&format!("{path}.path"), item.text("path")));
-    errors.extend(mode(item, "mode", path));
+    errors.extend(validate_mode(item, "mode", path));
     errors
 }
 
-fn downward_file(item: &Value, path: &str) -> Vec<FieldError> {
+fn validate_downward_file(item: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if item.text("path").is_empty() {
         errors.push(FieldError::required(format!("{path}.path"), ""));
@@ -221,11 +223,11 @@ fn downward_file(item: &Value, path: &str) -> Vec<FieldError> {
             errors.push(FieldError::required(path, detail));
         }
     }
-    errors.extend(mode(item, "mode", path));
+    errors.extend(validate_mode(item, "mode", path));
     errors
 }
 
-fn projected(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_projected(source: &Value, path: &str) -> Vec<FieldError> {
     const KINDS: &[&str] = &[
         "secret",
         "configMap",
@@ -234,14 +236,14 @@ fn projected(source: &Value, path: &str) -> Vec<FieldError> {
         "clusterTrustBundle",
         "podCertificate",
     ];
-    let mut errors = mode(source, "defaultMode", path);
+    let mut errors = validate_mode(source, "defaultMode", path);
     let mut taken = std::collections::BTreeSet::new();
     for (index, part) in source.list("sources").iter().enumerate() {
         let at = format!("{path}.sources[{index}]");
         let given: Vec<_> = KINDS.iter().copied().filter(|kind| part.has(kind)).collect();
         for kind in &given {
             let (one, at) = (part.get_or_null(kind), format!("{at}.{kind}"));
-            errors.extend(projection(kind, one, &at));
+            errors.extend(validate_projection(kind, one, &at));
             if *kind == "serviceAccountToken" {
                 errors.extend(check::required(path, one, &["path"]));
                 errors.extend(local_path(&format!("{path}.path"), one.text("path")));
@@ -266,7 +268,7 @@ fn projected(source: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
     const SECONDS_MIN: i64 = 600;
     const SECONDS_MAX: i64 = 1 << 32;
     let mut errors = Vec::new();
@@ -276,11 +278,13 @@ fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::required(format!("{path}.name"), ""));
             }
             for (index, item) in one.list("items").iter().enumerate() {
-                errors.extend(key_to_path(item, &format!("{path}.items[{index}]")));
+                errors.extend(validate_key_to_path(item, &format!("{path}.items[{index}]")));
             }
         }
         "downwardAPI" => {
-            errors.extend(one.list("items").iter().flat_map(|item| downward_file(item, path)));
+            errors.extend(
+                one.list("items").iter().flat_map(|item| validate_downward_file(item, path)),
+            );
         }
         "clusterTrustBundle" => return certificate_check::trust_bundle(one, path),
         "podCertificate" => return certificate_check::pod_certificate(one, path),
@@ -300,7 +304,7 @@ fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn csi(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_csi(source: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = driver_name(source.text("driver"), &format!("{path}.driver"));
     if source.has("nodePublishSecretRef") {
         match source.get_or_null("nodePublishSecretRef").text("name") {
@@ -327,7 +331,7 @@ pub(crate) fn driver_name(driver: &str, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn ephemeral(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_ephemeral(source: &Value, path: &str) -> Vec<FieldError> {
     let path = format!("{path}.volumeClaimTemplate");
     if !source.has("volumeClaimTemplate") {
         return vec![FieldError::required(path, "")];

@@ -20,7 +20,7 @@ const NULL_SELECTOR: &str = "labelSelector: a null labelSelector results in matc
 pub(super) const COMPARED_MAX: usize = 128;
 
 /// Deprecated node labels: the key, the version that deprecated it, and its replacement.
-pub(crate) const OLD_LABELS: &[(&str, &str, &str)] = &[
+pub(crate) const DEPRECATED_LABELS: &[(&str, &str, &str)] = &[
     ("beta.kubernetes.io/arch", "v1.14", "kubernetes.io/arch"),
     ("beta.kubernetes.io/os", "v1.14", "kubernetes.io/os"),
     ("failure-domain.beta.kubernetes.io/region", "v1.17", "topology.kubernetes.io/region"),
@@ -30,7 +30,7 @@ pub(crate) const OLD_LABELS: &[(&str, &str, &str)] = &[
 
 /// Warnings about a new pod.
 pub(super) fn pod(object: &Value) -> Vec<String> {
-    let mut all = dns_label_is_better(object, "the Pod's hostname");
+    let mut all = dns_label_warning(object, "the Pod's hostname");
     all.extend(seccomp_annotations(object, ""));
     all.extend(spec(&object["spec"], "spec"));
     all
@@ -51,7 +51,7 @@ pub(crate) fn with_template(object: &Value, old: Option<&Value>) -> Vec<String> 
 
 /// Warns about a workload name that is unsuitable for its pods' names.
 pub(crate) fn name_of_workload(object: &Value) -> Vec<String> {
-    dns_label_is_better(object, "Pod names and hostnames")
+    dns_label_warning(object, "Pod names and hostnames")
 }
 
 /// Warnings about a pod template. `prefix` is its path and a dot.
@@ -62,7 +62,7 @@ pub(crate) fn template(template: &Value, prefix: &str) -> Vec<String> {
     all
 }
 
-fn dns_label_is_better(object: &Value, use_of_it: &str) -> Vec<String> {
+fn dns_label_warning(object: &Value, use_of_it: &str) -> Vec<String> {
     let wrong = crate::name::dns1123_label(object["metadata"].text("name"));
     if wrong.is_empty() {
         return Vec::new();
@@ -118,8 +118,8 @@ pub(super) fn apparmor_annotations(pod: &Value, prefix: &str) -> Vec<String> {
 }
 
 /// The deprecation message for a label, if it has one.
-fn old_label(key: &str) -> Option<String> {
-    let (_, since, new) = OLD_LABELS.iter().find(|(old, ..)| *old == key)?;
+fn deprecated_label(key: &str) -> Option<String> {
+    let (_, since, new) = DEPRECATED_LABELS.iter().find(|(old, ..)| *old == key)?;
     Some(format!("deprecated since {since}; use \"{new}\" instead"))
 }
 
@@ -142,10 +142,10 @@ fn spec(spec: &Value, path: &str) -> Vec<String> {
     }
     let containers = containers(spec, path);
     for (path, container) in &containers {
-        all.extend(of_container(container, path));
+        all.extend(container_warnings(container, path));
     }
     let ports = containers.iter().flat_map(|(path, one)| items(one, path, "ports"));
-    all.extend(of_ports(&ports.take(COMPARED_MAX).collect::<Vec<_>>()));
+    all.extend(port_warnings(&ports.take(COMPARED_MAX).collect::<Vec<_>>()));
     if spec.int("terminationGracePeriodSeconds") < 0 {
         all.push(format!(
             "{path}.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1"
@@ -163,11 +163,11 @@ fn spec(spec: &Value, path: &str) -> Vec<String> {
 fn placement(spec: &Value, path: &str) -> Vec<String> {
     let mut all = Vec::new();
     for (key, _) in spec.entries("nodeSelector") {
-        all.extend(old_label(key).map(|why| format!("{path}.nodeSelector[{key}]: {why}")));
+        all.extend(deprecated_label(key).map(|why| format!("{path}.nodeSelector[{key}]: {why}")));
     }
     for (path, one) in items(spec, path, "topologySpreadConstraints") {
         let key = one.text("topologyKey");
-        all.extend(old_label(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
+        all.extend(deprecated_label(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
         if !one.has("labelSelector") {
             all.push(format!("{path}.{NULL_SELECTOR}"));
         }
@@ -198,7 +198,7 @@ fn node_selector_term(term: &Value, path: &str) -> Vec<String> {
     let mut all = Vec::new();
     for (path, one) in items(term, path, "matchExpressions") {
         let key = one.text("key");
-        all.extend(old_label(key).map(|why| format!("{path}.key: {key} is {why}")));
+        all.extend(deprecated_label(key).map(|why| format!("{path}.key: {key} is {why}")));
         for (path, value) in items(one, &path, "values") {
             let value = value.as_str().unwrap_or_default();
             let wrong = crate::name::label_value(value).into_iter();
@@ -223,7 +223,7 @@ pub(super) fn fractional_bytes(resources: &Value, path: &str, names: &[&str]) ->
     all
 }
 
-fn of_container(container: &Value, path: &str) -> Vec<String> {
+fn container_warnings(container: &Value, path: &str) -> Vec<String> {
     let mut all = fractional_bytes(&container["resources"], path, &["memory", "ephemeral-storage"]);
     let variables = container.list("env");
     let repeats = Repeats::by(variables, "name");
@@ -240,7 +240,7 @@ fn of_container(container: &Value, path: &str) -> Vec<String> {
 }
 
 /// Warns about duplicate or overlapping ports, within or across containers.
-fn of_ports(ports: &[(String, &Value)]) -> Vec<String> {
+fn port_warnings(ports: &[(String, &Value)]) -> Vec<String> {
     let (mut all, mut names) = (Vec::new(), BTreeMap::new());
     for (index, (path, port)) in ports.iter().enumerate() {
         let (name, number, protocol) =

@@ -20,7 +20,7 @@ pub(super) fn verdict(status: &Value) -> Option<&'static str> {
 }
 
 pub(super) fn validate(status: &Value, old: &Value) -> Vec<FieldError> {
-    let errors = [verdicts(status), conditions::validate(status, "status")].concat();
+    let errors = [validate_verdicts(status), conditions::validate(status, "status")].concat();
     if !errors.is_empty() || same(status, &old["status"]) {
         return errors;
     }
@@ -29,7 +29,7 @@ pub(super) fn validate(status: &Value, old: &Value) -> Vec<FieldError> {
         (None, None) => {
             r#"status is immutable unless transitioning to "Issued", "Denied", or "Failed""#
         }
-        (None, Some("Issued")) => return issued(status, &old["spec"]),
+        (None, Some("Issued")) => return validate_issued(status, &old["spec"]),
         _ if status.as_object().is_some_and(|fields| fields.len() == 1) => return errors,
         _ => {
             "non-condition status fields must be empty when denying or failing the PodCertificateRequest"
@@ -38,7 +38,7 @@ pub(super) fn validate(status: &Value, old: &Value) -> Vec<FieldError> {
     vec![check::invalid_unshown("status", detail)]
 }
 
-fn verdicts(status: &Value) -> Vec<FieldError> {
+fn validate_verdicts(status: &Value) -> Vec<FieldError> {
     const ONE: &str =
         r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#;
     let (mut errors, mut has_one) = (Vec::new(), false);
@@ -56,13 +56,13 @@ fn verdicts(status: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn issued(status: &Value, spec: &Value) -> Vec<FieldError> {
+fn validate_issued(status: &Value, spec: &Value) -> Vec<FieldError> {
     const CONSISTENT: &str = "must be present and consistent with the issued certificate";
     let leaf = match leaf(status.text("certificateChain"), spec) {
         Ok(leaf) => leaf,
         Err(error) => return vec![error],
     };
-    let mut errors = names(&leaf);
+    let mut errors = validate_names(&leaf);
     for (field, detail) in [
         ("notBefore", CONSISTENT),
         ("notAfter", CONSISTENT),
@@ -73,7 +73,7 @@ fn issued(status: &Value, spec: &Value) -> Vec<FieldError> {
         }
     }
     if errors.is_empty() {
-        errors.extend(times(status, &leaf, spec.int("maxExpirationSeconds")));
+        errors.extend(validate_times(status, &leaf, spec.int("maxExpirationSeconds")));
     }
     errors
 }
@@ -105,7 +105,7 @@ fn leaf(chain: &str, spec: &Value) -> Result<Certificate, FieldError> {
     Ok(leaf)
 }
 
-fn names(leaf: &Certificate) -> Vec<FieldError> {
+fn validate_names(leaf: &Certificate) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for name in &leaf.dns_names {
         let faults = [
@@ -130,7 +130,7 @@ fn names(leaf: &Certificate) -> Vec<FieldError> {
     errors
 }
 
-fn times(status: &Value, leaf: &Certificate, seconds_max: i64) -> Option<FieldError> {
+fn validate_times(status: &Value, leaf: &Certificate, seconds_max: i64) -> Option<FieldError> {
     let time = |field: &str| show::parse_time(&status[field]).unwrap_or_default().as_second();
     let wrong = |field: &str, detail| {
         Some(FieldError::invalid(format!("status.{field}"), &status[field], detail))

@@ -31,12 +31,17 @@ pub(super) fn validate(capacity: &Value, is_shared: bool, path: &str) -> Vec<Fie
     let (whole, path) =
         (amount(&capacity["value"]).unwrap_or(Quantity::ZERO), format!("{path}.{field}"));
     match &policy[field] {
-        Value::Array(all) => values(all, default, whole, &path),
-        limits => range(limits, default, whole, &path),
+        Value::Array(all) => validate_values(all, default, whole, &path),
+        limits => validate_range(limits, default, whole, &path),
     }
 }
 
-fn values(all: &[Value], default: Quantity, whole: Quantity, path: &str) -> Vec<FieldError> {
+fn validate_values(
+    all: &[Value],
+    default: Quantity,
+    whole: Quantity,
+    path: &str,
+) -> Vec<FieldError> {
     if all.len() > VALUES_MAX {
         return vec![check::too_many(path, all.len(), VALUES_MAX)];
     }
@@ -67,7 +72,12 @@ fn values(all: &[Value], default: Quantity, whole: Quantity, path: &str) -> Vec<
     errors
 }
 
-fn range(limits: &Value, default: Quantity, whole: Quantity, path: &str) -> Vec<FieldError> {
+fn validate_range(
+    limits: &Value,
+    default: Quantity,
+    whole: Quantity,
+    path: &str,
+) -> Vec<FieldError> {
     let [Some(min), max, step] = ["min", "max", "step"].map(|field| amount(&limits[field])) else {
         return vec![FieldError::required(
             format!("{path}.min"),

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
-    ITEMS_MAX, TAINT_EFFECTS, TAINTS_MAX, claim_status, configuration, each, each_unique,
-    label_field, qualified_name, selector, taint_value,
+    ITEMS_MAX, TAINT_EFFECTS, TAINTS_MAX, claim_status, each, each_unique, validate_configuration,
+    validate_label_field, validate_qualified_name, validate_selector, validate_taint_value,
 };
 use crate::field::FieldError;
 use crate::kind::Strategy;
@@ -48,7 +48,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        device_claim(&object["spec"]["devices"], "spec.devices")
+        validate_device_claim(&object["spec"]["devices"], "spec.devices")
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
@@ -86,7 +86,8 @@ impl Strategy for ResourceClaimTemplate {
                 errors.push(FieldError::forbidden(path, "cannot be set"));
             }
         }
-        errors.extend(device_claim(&object["spec"]["spec"]["devices"], "spec.spec.devices"));
+        errors
+            .extend(validate_device_claim(&object["spec"]["spec"]["devices"], "spec.spec.devices"));
         errors
     }
 
@@ -120,7 +121,7 @@ fn default_tolerations(owner: &mut Value) {
     }
 }
 
-fn device_claim(claim: &Value, path: &str) -> Vec<FieldError> {
+fn validate_device_claim(claim: &Value, path: &str) -> Vec<FieldError> {
     let references = |owner: &Value, path: &str| {
         let mut errors = each(owner, path, "requests", ITEMS_MAX, |name, path| {
             request_reference(claim, name, path)
@@ -133,12 +134,12 @@ fn device_claim(claim: &Value, path: &str) -> Vec<FieldError> {
         }
         errors
     };
-    let mut errors = each_unique(claim, path, ("requests", "name"), ITEMS_MAX, request);
+    let mut errors = each_unique(claim, path, ("requests", "name"), ITEMS_MAX, validate_request);
     errors.extend(each(claim, path, "constraints", ITEMS_MAX, |item, path| {
-        [references(item, path), constraint(item, path)].concat()
+        [references(item, path), validate_constraint(item, path)].concat()
     }));
     errors.extend(each(claim, path, "config", ITEMS_MAX, |item, path| {
-        [references(item, path), configuration(item, path)].concat()
+        [references(item, path), validate_configuration(item, path)].concat()
     }));
     errors
 }
@@ -157,32 +158,33 @@ pub(super) fn request_reference(claim: &Value, name: &Value, path: &str) -> Vec<
     if exists { Vec::new() } else { vec![FieldError::invalid(path, name, detail)] }
 }
 
-fn request(request: &Value, path: &str) -> Vec<FieldError> {
+fn validate_request(request: &Value, path: &str) -> Vec<FieldError> {
     const ONE: &str = "exactly one of `exactly` or `firstAvailable` is required";
-    let mut errors = label_field(request, path, "name");
+    let mut errors = validate_label_field(request, path, "name");
     errors.extend(match (request.has("exactly"), !request.list("firstAvailable").is_empty()) {
         (false, false) => vec![FieldError::required(path, ONE)],
         (true, true) => {
             let detail = format!("{ONE}, but multiple fields are set");
             vec![FieldError::invalid(path, &Value::Null, &detail)]
         }
-        (true, false) => exact_request(&request["exactly"], &format!("{path}.exactly")),
+        (true, false) => validate_exact_request(&request["exactly"], &format!("{path}.exactly")),
         (false, true) => {
             each_unique(request, path, ("firstAvailable", "name"), SUBREQUESTS_MAX, |sub, path| {
-                [label_field(sub, path, "name"), exact_request(sub, path)].concat()
+                [validate_label_field(sub, path, "name"), validate_exact_request(sub, path)]
+                    .concat()
             })
         }
     });
     errors
 }
 
-fn exact_request(request: &Value, path: &str) -> Vec<FieldError> {
+fn validate_exact_request(request: &Value, path: &str) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let mut errors = match request.text("deviceClassName") {
         "" => vec![FieldError::required(at("deviceClassName"), "")],
         class => check::dns_subdomain(&at("deviceClassName"), class),
     };
-    errors.extend(each(request, path, "selectors", ITEMS_MAX, selector));
+    errors.extend(each(request, path, "selectors", ITEMS_MAX, validate_selector));
     let bad_count = |detail| vec![FieldError::invalid(at("count"), &request["count"], detail)];
     errors.extend(match (request.text("allocationMode"), request.int("count")) {
         ("All", 0) | ("ExactCount", 1..) => Vec::new(),
@@ -190,11 +192,11 @@ fn exact_request(request: &Value, path: &str) -> Vec<FieldError> {
         ("ExactCount", _) => bad_count("must be greater than zero"),
         (mode, _) => check::one_of(&at("allocationMode"), mode, &["All", "ExactCount"]),
     });
-    errors.extend(each(request, path, "tolerations", TAINTS_MAX, toleration));
+    errors.extend(each(request, path, "tolerations", TAINTS_MAX, validate_toleration));
     errors
 }
 
-fn toleration(toleration: &Value, path: &str) -> Vec<FieldError> {
+fn validate_toleration(toleration: &Value, path: &str) -> Vec<FieldError> {
     let at = |field: &str| format!("{path}.{field}");
     let mut errors = Vec::new();
     if !toleration.text("key").is_empty() {
@@ -205,7 +207,7 @@ fn toleration(toleration: &Value, path: &str) -> Vec<FieldError> {
         ("Exists", value) => {
             vec![check::invalid(at("value"), value, "must be empty for operator `Exists`")]
         }
-        ("Equal", _) => taint_value(toleration, path),
+        ("Equal", _) => validate_taint_value(toleration, path),
         (operator, _) => check::one_of(&at("operator"), operator, &["Equal", "Exists"]),
     });
     if !toleration.text("effect").is_empty() {
@@ -214,13 +216,13 @@ fn toleration(toleration: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn constraint(constraint: &Value, path: &str) -> Vec<FieldError> {
+fn validate_constraint(constraint: &Value, path: &str) -> Vec<FieldError> {
     let mut fields = ["matchAttribute", "distinctAttribute"].into_iter();
     let Some(field) = fields.find(|field| constraint.has(field)) else {
         return vec![FieldError::required(format!("{path}.matchAttribute"), "")];
     };
     let (name, path) = (constraint.text(field), format!("{path}.{field}"));
-    let mut errors = qualified_name(name, &path);
+    let mut errors = validate_qualified_name(name, &path);
     if !name.contains('/') {
         errors.push(check::invalid(path, name, "must include a domain"));
     }

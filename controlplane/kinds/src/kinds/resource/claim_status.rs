@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::claim::request_reference;
 use super::{
-    ITEMS_MAX, configuration, each, each_unique, label_field, payload, pool_name, required_word,
+    ITEMS_MAX, each, each_unique, required_enum, validate_configuration, validate_label_field,
+    validate_payload, validate_pool_name,
 };
 use crate::field::FieldError;
 use crate::kinds::check;
@@ -20,10 +21,11 @@ const ADDRESSES_MAX: usize = 16;
 /// Validates an update through `/status`.
 pub(super) fn validate(claim: &Value, old: &Value) -> Vec<FieldError> {
     let (status, before) = (&claim["status"], &old["status"]);
-    let mut errors = each_unique(status, "status", ("reservedFor", "uid"), CONSUMERS_MAX, consumer);
+    let mut errors =
+        each_unique(status, "status", ("reservedFor", "uid"), CONSUMERS_MAX, validate_consumer);
     let results = status["allocation"]["devices"].list("results");
     errors.extend(each(status, "status", "devices", ITEMS_MAX, |device, path| {
-        device_status(device, results, path)
+        validate_device_status(device, results, path)
     }));
     errors.extend(repeated(status.list("devices"), "status.devices", id));
     let consumers = status.list("reservedFor");
@@ -39,26 +41,26 @@ pub(super) fn validate(claim: &Value, old: &Value) -> Vec<FieldError> {
     }
     errors.extend(match (&status["allocation"], &before["allocation"]) {
         (Value::Null, _) => Vec::new(),
-        (new, Value::Null) => allocation(new, &claim["spec"]["devices"]),
+        (new, Value::Null) => validate_allocation(new, &claim["spec"]["devices"]),
         (new, old) if same_at(claim, "status.allocation", new, old) => Vec::new(),
         (new, old) => check::immutable("status.allocation", new, old),
     });
     errors
 }
 
-fn consumer(consumer: &Value, path: &str) -> Vec<FieldError> {
+fn validate_consumer(consumer: &Value, path: &str) -> Vec<FieldError> {
     let missing = ["resource", "name", "uid"].into_iter().filter(|it| consumer.text(it).is_empty());
     missing.map(|field| FieldError::required(format!("{path}.{field}"), "")).collect()
 }
 
-fn allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
+fn validate_allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
     let (devices, path) = (&allocation["devices"], "status.allocation.devices");
     let mut errors = each(devices, path, "results", ITEMS_MAX, |result, path| {
         [
             request_reference(requested, &result["request"], &format!("{path}.request")),
-            device_name(result, path),
-            super::binding_conditions(result, path),
-            consumed_capacity(result, path),
+            validate_device_name(result, path),
+            super::validate_binding_conditions(result, path),
+            validate_consumed_capacity(result, path),
         ]
         .concat()
     });
@@ -66,9 +68,9 @@ fn allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
         let sources = ["FromClaim", "FromClass"];
         let reference = |name: &Value, path: &str| request_reference(requested, name, path);
         [
-            required_word(config, path, "source", &sources),
+            required_enum(config, path, "source", &sources),
             each(config, path, "requests", ITEMS_MAX, reference),
-            configuration(config, path),
+            validate_configuration(config, path),
         ]
         .concat()
     }));
@@ -78,17 +80,17 @@ fn allocation(allocation: &Value, requested: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn device_name(owner: &Value, path: &str) -> Vec<FieldError> {
+fn validate_device_name(owner: &Value, path: &str) -> Vec<FieldError> {
     [
         driver_name(owner.text("driver"), &format!("{path}.driver")),
-        pool_name(owner.text("pool"), &format!("{path}.pool")),
-        label_field(owner, path, "device"),
-        share_id(owner, path),
+        validate_pool_name(owner.text("pool"), &format!("{path}.pool")),
+        validate_label_field(owner, path, "device"),
+        validate_share_id(owner, path),
     ]
     .concat()
 }
 
-fn share_id(owner: &Value, path: &str) -> Vec<FieldError> {
+fn validate_share_id(owner: &Value, path: &str) -> Vec<FieldError> {
     let Some(id) = owner["shareID"].as_str() else { return Vec::new() };
     if id.split('-').map(str::len).eq([8, 4, 4, 4, 12])
         && id.bytes().all(|it| matches!(it, b'-' | b'0'..=b'9' | b'a'..=b'f'))
@@ -99,10 +101,12 @@ fn share_id(owner: &Value, path: &str) -> Vec<FieldError> {
     vec![check::invalid(format!("{path}.shareID"), id, detail)]
 }
 
-fn consumed_capacity(result: &Value, path: &str) -> Vec<FieldError> {
+fn validate_consumed_capacity(result: &Value, path: &str) -> Vec<FieldError> {
     let names = result["consumedCapacity"].as_object().into_iter().flat_map(serde_json::Map::keys);
     names
-        .flat_map(|it| super::qualified_name(it, &format!("{path}.consumedCapacity[{it}]")))
+        .flat_map(|it| {
+            super::validate_qualified_name(it, &format!("{path}.consumedCapacity[{it}]"))
+        })
         .collect()
 }
 
@@ -119,8 +123,8 @@ fn repeated(items: &[Value], path: &str, key: impl Fn(&Value) -> String) -> Vec<
         .collect()
 }
 
-fn device_status(device: &Value, results: &[Value], path: &str) -> Vec<FieldError> {
-    let mut errors = device_name(device, path);
+fn validate_device_status(device: &Value, results: &[Value], path: &str) -> Vec<FieldError> {
+    let mut errors = validate_device_name(device, path);
     if !results.iter().any(|result| id(result) == id(device)) {
         errors.push(check::invalid(path, &id(device), "must be an allocated device in the claim"));
     }
@@ -128,7 +132,7 @@ fn device_status(device: &Value, results: &[Value], path: &str) -> Vec<FieldErro
         check::one_of(&format!("{path}.status"), it.text("status"), &["False", "True", "Unknown"])
     }));
     if device.has("data") {
-        errors.extend(payload(&device["data"], &format!("{path}.data")));
+        errors.extend(validate_payload(&device["data"], &format!("{path}.data")));
     }
     let (network, path) = (&device["networkData"], format!("{path}.networkData"));
     for (field, bytes_max) in [("interfaceName", 256), ("hardwareAddress", 128)] {
@@ -136,13 +140,13 @@ fn device_status(device: &Value, results: &[Value], path: &str) -> Vec<FieldErro
             errors.push(check::too_long(&format!("{path}.{field}"), bytes_max));
         }
     }
-    errors.extend(each(network, &path, "ips", ADDRESSES_MAX, interface_address));
+    errors.extend(each(network, &path, "ips", ADDRESSES_MAX, validate_interface_address));
     let text = |ip: &Value| ip.as_str().unwrap_or_default().to_owned();
     errors.extend(repeated(network.list("ips"), &format!("{path}.ips"), text));
     errors
 }
 
-fn interface_address(address: &Value, path: &str) -> Vec<FieldError> {
+fn validate_interface_address(address: &Value, path: &str) -> Vec<FieldError> {
     let parts = address.as_str().and_then(|text| text.split_once('/'));
     let is_valid = parts.is_some_and(|(ip, bits)| match bits.parse::<u8>() {
         Ok(bits) => check::is_ipv4(ip) && bits <= 32 || check::is_ipv6(ip) && bits <= 128,

@@ -44,8 +44,8 @@ impl Strategy for DeviceClass {
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = &object["spec"];
-        let mut errors = each(spec, "spec", "selectors", ITEMS_MAX, selector);
-        errors.extend(each(spec, "spec", "config", ITEMS_MAX, configuration));
+        let mut errors = each(spec, "spec", "selectors", ITEMS_MAX, validate_selector);
+        errors.extend(each(spec, "spec", "config", ITEMS_MAX, validate_configuration));
         if let Some(name) = spec["extendedResourceName"].as_str().filter(|it| !is_extended(it)) {
             errors.push(check::invalid(
                 "spec.extendedResourceName",
@@ -99,11 +99,11 @@ fn each_unique(
     errors
 }
 
-fn label_field(owner: &Value, path: &str, field: &str) -> Vec<FieldError> {
+fn validate_label_field(owner: &Value, path: &str, field: &str) -> Vec<FieldError> {
     check::dns_label(&format!("{path}.{field}"), owner.text(field))
 }
 
-fn selector(selector: &Value, path: &str) -> Vec<FieldError> {
+fn validate_selector(selector: &Value, path: &str) -> Vec<FieldError> {
     if !selector.has("cel") {
         return vec![FieldError::required(format!("{path}.cel"), "")];
     }
@@ -114,17 +114,17 @@ fn selector(selector: &Value, path: &str) -> Vec<FieldError> {
     check::texts(&path, source, DeviceSelector::compile(source).err().into_iter().collect())
 }
 
-fn configuration(configuration: &Value, path: &str) -> Vec<FieldError> {
+fn validate_configuration(configuration: &Value, path: &str) -> Vec<FieldError> {
     let (opaque, path) = (&configuration["opaque"], format!("{path}.opaque"));
     if opaque.is_null() {
         return vec![FieldError::required(path, "")];
     }
     let mut errors = driver_name(opaque.text("driver"), &format!("{path}.driver"));
-    errors.extend(payload(&opaque["parameters"], &format!("{path}.parameters")));
+    errors.extend(validate_payload(&opaque["parameters"], &format!("{path}.parameters")));
     errors
 }
 
-fn payload(value: &Value, path: &str) -> Option<FieldError> {
+fn validate_payload(value: &Value, path: &str) -> Option<FieldError> {
     match value {
         Value::Null => Some(FieldError::required(path, "")),
         Value::Object(_) => (value.to_string().len() > PAYLOAD_BYTES_MAX)
@@ -134,7 +134,7 @@ fn payload(value: &Value, path: &str) -> Option<FieldError> {
 }
 
 /// The name of an attribute or capacity: a C identifier with an optional `domain/`.
-fn qualified_name(name: &str, path: &str) -> Vec<FieldError> {
+fn validate_qualified_name(name: &str, path: &str) -> Vec<FieldError> {
     let (mut errors, id) = match name.split_once('/') {
         // Kubernetes has no rule for more than one slash.
         Some((_, id)) if id.contains('/') => return Vec::new(),
@@ -152,7 +152,7 @@ fn qualified_name(name: &str, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn pool_name(name: &str, path: &str) -> Vec<FieldError> {
+fn validate_pool_name(name: &str, path: &str) -> Vec<FieldError> {
     if name.is_empty() {
         return vec![FieldError::required(path, "")];
     }
@@ -163,29 +163,29 @@ fn pool_name(name: &str, path: &str) -> Vec<FieldError> {
 }
 
 /// Validates a required enum value.
-fn required_word(owner: &Value, path: &str, field: &str, words: &[&str]) -> Vec<FieldError> {
+fn required_enum(owner: &Value, path: &str, field: &str, words: &[&str]) -> Vec<FieldError> {
     match owner.text(field) {
         "" => check::required(path, owner, &[field]),
         word => check::one_of(&format!("{path}.{field}"), word, words),
     }
 }
 
-fn taint_value(owner: &Value, path: &str) -> Vec<FieldError> {
+fn validate_taint_value(owner: &Value, path: &str) -> Vec<FieldError> {
     let value = owner.text("value");
     check::texts(&format!("{path}.value"), value, name::label_value(value))
 }
 
-fn taint(taint: &Value, path: &str) -> Vec<FieldError> {
+fn validate_taint(taint: &Value, path: &str) -> Vec<FieldError> {
     [
         check::qualified_name(&format!("{path}.key"), taint.text("key")),
-        taint_value(taint, path),
-        required_word(taint, path, "effect", TAINT_EFFECTS),
+        validate_taint_value(taint, path),
+        required_enum(taint, path, "effect", TAINT_EFFECTS),
     ]
     .concat()
 }
 
 /// Validates the binding conditions and failure conditions of a device or allocation result.
-fn binding_conditions(owner: &Value, path: &str) -> Vec<FieldError> {
+fn validate_binding_conditions(owner: &Value, path: &str) -> Vec<FieldError> {
     let (good, bad, mut errors) = ("bindingConditions", "bindingFailureConditions", Vec::new());
     for (field, other) in [(good, bad), (bad, good)] {
         errors.extend(each(owner, path, field, BINDING_CONDITIONS_MAX, |name, path| {

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
-    ITEMS_MAX, TAINTS_MAX, binding_conditions, capacity, each, each_unique, label_field, pool_name,
-    qualified_name, taint,
+    ITEMS_MAX, TAINTS_MAX, capacity, each, each_unique, validate_binding_conditions,
+    validate_label_field, validate_pool_name, validate_qualified_name, validate_taint,
 };
 use crate::cel::Version;
 use crate::field::FieldError;
@@ -47,7 +47,7 @@ impl Strategy for ResourceSlice {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = &object["spec"];
         let mut errors = driver_name(spec.text("driver"), "spec.driver");
-        errors.extend(pool_name(spec["pool"].text("name"), "spec.pool.name"));
+        errors.extend(validate_pool_name(spec["pool"].text("name"), "spec.pool.name"));
         for (field, least, detail) in [
             ("resourceSliceCount", 1, "must be greater than zero"),
             ("generation", 0, "must be greater than or equal to zero"),
@@ -63,7 +63,7 @@ impl Strategy for ResourceSlice {
         }
         let required = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, \
                         `perDeviceNodeSelection` is required";
-        errors.extend(node_selection(spec, "spec", required));
+        errors.extend(validate_node_selection(spec, "spec", required));
         if spec.has("sharedCounters") && spec.has("devices") {
             let detail = "only one of `sharedCounters` or `devices` is allowed";
             errors.push(check::invalid("spec", "", detail));
@@ -72,9 +72,14 @@ impl Strategy for ResourceSlice {
         let most =
             if spec.list("devices").iter().any(is_rich) { DEVICES_MAX / 2 } else { DEVICES_MAX };
         errors.extend(each_unique(spec, "spec", ("devices", "name"), most, |one, path| {
-            device(one, path, spec.flag(PER_DEVICE))
+            validate_device(one, path, spec.flag(PER_DEVICE))
         }));
-        errors.extend(counter_sets(spec, "spec", ("sharedCounters", "name"), COUNTER_SETS_MAX));
+        errors.extend(validate_counter_sets(
+            spec,
+            "spec",
+            ("sharedCounters", "name"),
+            COUNTER_SETS_MAX,
+        ));
         errors
     }
 
@@ -115,7 +120,7 @@ impl Strategy for ResourceSlice {
     }
 }
 
-fn node_selection(owner: &Value, path: &str, required: &str) -> Vec<FieldError> {
+fn validate_node_selection(owner: &Value, path: &str, required: &str) -> Vec<FieldError> {
     let (mut errors, mut set) = (Vec::new(), Vec::new());
     for field in NODE_FIELDS.into_iter().chain([PER_DEVICE]) {
         let (value, path) = (&owner[field], format!("{path}.{field}"));
@@ -160,8 +165,8 @@ fn node_selection(owner: &Value, path: &str, required: &str) -> Vec<FieldError> 
     errors
 }
 
-fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
-    let mut errors = label_field(device, path, "name");
+fn validate_device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
+    let mut errors = validate_label_field(device, path, "name");
     let count = device.size("attributes") + device.size("capacity");
     if count > ITEMS_MAX {
         let detail =
@@ -171,17 +176,17 @@ fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
     }
     for (name, value) in device.entries("attributes") {
         let path = format!("{path}.attributes[{name}]");
-        errors.extend(qualified_name(name, &path));
-        errors.extend(attribute(value, &path));
+        errors.extend(validate_qualified_name(name, &path));
+        errors.extend(validate_attribute(value, &path));
     }
     for (name, one) in device.entries("capacity") {
         let path = format!("{path}.capacity[{name}]");
-        errors.extend(qualified_name(name, &path));
+        errors.extend(validate_qualified_name(name, &path));
         errors.extend(capacity::validate(one, device.flag("allowMultipleAllocations"), &path));
     }
-    errors.extend(each(device, path, "taints", TAINTS_MAX, taint));
-    errors.extend(binding_conditions(device, path));
-    errors.extend(counter_sets(
+    errors.extend(each(device, path, "taints", TAINTS_MAX, validate_taint));
+    errors.extend(validate_binding_conditions(device, path));
+    errors.extend(validate_counter_sets(
         device,
         path,
         ("consumesCounters", "counterSet"),
@@ -190,7 +195,7 @@ fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
     if selects_nodes {
         let required = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when \
                         `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
-        errors.extend(node_selection(device, path, required));
+        errors.extend(validate_node_selection(device, path, required));
     } else if NODE_FIELDS.iter().any(|field| device.has(field)) {
         let detail = "`nodeName`, `nodeSelector` and `allNodes` can only be set if \
                       `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
@@ -199,7 +204,7 @@ fn device(device: &Value, path: &str, selects_nodes: bool) -> Vec<FieldError> {
     errors
 }
 
-fn attribute(attribute: &Value, path: &str) -> Vec<FieldError> {
+fn validate_attribute(attribute: &Value, path: &str) -> Vec<FieldError> {
     const ONE: &str = "exactly one value must be specified";
     let mut errors = Vec::new();
     if let Some(version) =
@@ -221,11 +226,16 @@ fn attribute(attribute: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn counter_sets(owner: &Value, path: &str, list: (&str, &str), max: usize) -> Vec<FieldError> {
+fn validate_counter_sets(
+    owner: &Value,
+    path: &str,
+    list: (&str, &str),
+    max: usize,
+) -> Vec<FieldError> {
     each_unique(owner, path, list, max, |set, path| {
         let mut errors = check::required(path, set, &[list.1]);
         if errors.is_empty() {
-            errors = label_field(set, path, list.1);
+            errors = validate_label_field(set, path, list.1);
         }
         let (counters, path) = (set.entries("counters"), format!("{path}.counters"));
         match counters.len() {

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{label_field, pool_name, taint};
+use super::{validate_label_field, validate_pool_name, validate_taint};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 use crate::kinds::look::{EditFields as _, Look as _, bump_generation_for};
@@ -45,12 +45,12 @@ impl Strategy for DeviceTaintRule {
             errors.extend(driver_name(driver, "spec.deviceSelector.driver"));
         }
         if let Some(pool) = selector["pool"].as_str() {
-            errors.extend(pool_name(pool, "spec.deviceSelector.pool"));
+            errors.extend(validate_pool_name(pool, "spec.deviceSelector.pool"));
         }
         if selector.has("device") {
-            errors.extend(label_field(selector, "spec.deviceSelector", "device"));
+            errors.extend(validate_label_field(selector, "spec.deviceSelector", "device"));
         }
-        errors.extend(taint(&object["spec"]["taint"], "spec.taint"));
+        errors.extend(validate_taint(&object["spec"]["taint"], "spec.taint"));
         errors
     }
 

@@ -22,10 +22,10 @@ pub(super) fn service(object: &Value) -> Vec<FieldError> {
     if spec.list("ports").is_empty() && !is_headless(spec) && kind != "ExternalName" {
         errors.push(FieldError::required("spec.ports", ""));
     }
-    errors.extend(of_type(spec));
-    errors.extend(ports(spec));
+    errors.extend(validate_by_type(spec));
+    errors.extend(validate_ports(spec));
     errors.extend(check::labels("spec.selector", spec, "selector"));
-    errors.extend(session_affinity(spec));
+    errors.extend(validate_session_affinity(spec));
     for (index, ip) in spec.list("externalIPs").iter().enumerate() {
         let (path, ip) = (format!("spec.externalIPs[{index}]"), ip.as_str().unwrap_or(""));
         let wrong = check::ip(&path, ip);
@@ -37,14 +37,14 @@ pub(super) fn service(object: &Value) -> Vec<FieldError> {
     } else {
         check::one_of("spec.type", kind, &types)
     });
-    errors.extend(node_ports(spec));
-    errors.extend(same_ports(spec));
-    errors.extend(load_balancer(spec));
-    errors.extend(traffic(spec));
+    errors.extend(validate_node_ports(spec));
+    errors.extend(duplicate_ports(spec));
+    errors.extend(validate_load_balancer(spec));
+    errors.extend(validate_traffic(spec));
     errors
 }
 
-fn of_type(spec: &Value) -> Vec<FieldError> {
+fn validate_by_type(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let no_headless = |kind: &str| {
         let detail = format!("may not be set to 'None' for {kind} services");
@@ -86,7 +86,7 @@ fn of_type(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn ports(spec: &Value) -> Vec<FieldError> {
+fn validate_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut names = BTreeSet::new();
     let ports = spec.list("ports");
@@ -114,7 +114,7 @@ fn ports(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn session_affinity(spec: &Value) -> Vec<FieldError> {
+fn validate_session_affinity(spec: &Value) -> Vec<FieldError> {
     let affinity = spec.text("sessionAffinity");
     let mut errors = match affinity {
         "" => vec![FieldError::required("spec.sessionAffinity", "")],
@@ -151,7 +151,7 @@ fn session_affinity(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn node_ports(spec: &Value) -> Vec<FieldError> {
+fn validate_node_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut taken = BTreeSet::new();
     for (index, port) in spec.list("ports").iter().enumerate() {
@@ -171,7 +171,7 @@ fn node_ports(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn same_ports(spec: &Value) -> Vec<FieldError> {
+fn duplicate_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut taken = BTreeSet::new();
     for (index, port) in spec.list("ports").iter().enumerate() {
@@ -184,7 +184,7 @@ fn same_ports(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn load_balancer(spec: &Value) -> Vec<FieldError> {
+fn validate_load_balancer(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let balanced = spec.text("type") == "LoadBalancer";
     let only = "may only be used when `type` is 'LoadBalancer'";
@@ -213,7 +213,7 @@ fn load_balancer(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn traffic(spec: &Value) -> Vec<FieldError> {
+fn validate_traffic(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let path = "spec.externalTrafficPolicy";
     let policy = spec.text("externalTrafficPolicy");

@@ -18,7 +18,7 @@ const LISTS: [(&str, &str, &str); 2] =
     [("clusterIPs", "cluster IP", "cluster IPs"), ("ipFamilies", "IP family", "IP families")];
 
 /// A headless Service without a selector needs no range, and may have any families.
-fn is_free(spec: &Value) -> bool {
+fn is_headless_selectorless(spec: &Value) -> bool {
     spec.text("clusterIP") == "None" && spec.size("selector") == 0
 }
 
@@ -31,13 +31,13 @@ pub(super) fn default(spec: &mut Value, before: &Value, cluster: &[&str]) {
         }
         return;
     }
-    if stays(spec, before) {
+    if keeps_families(spec, before) {
         return;
     }
-    let usual = if is_free(spec) { "RequireDualStack" } else { "SingleStack" };
+    let usual = if is_headless_selectorless(spec) { "RequireDualStack" } else { "SingleStack" };
     spec.default_to(POLICY, before[POLICY].as_str().unwrap_or(usual));
     let is_single = spec.text(POLICY) == "SingleStack";
-    if !cluster_ips(spec).is_empty() {
+    if !validate_cluster_ips(spec).is_empty() {
         return;
     }
     for (list, ..) in LISTS {
@@ -53,14 +53,14 @@ pub(super) fn default(spec: &mut Value, before: &Value, cluster: &[&str]) {
     if families.is_empty() {
         families.extend(cluster.first().map(|it| (*it).into()));
     }
-    if (is_free(spec) || cluster.len() == 2) && families.len() == 1 && !is_single {
+    if (is_headless_selectorless(spec) || cluster.len() == 2) && families.len() == 1 && !is_single {
         families.push(if families[0] == "IPv4" { "IPv6" } else { "IPv4" }.into());
     }
     spec.put("ipFamilies", families);
 }
 
 /// A `PreferDualStack` Service keeps its families when the cluster gains or loses one.
-fn stays(spec: &Value, before: &Value) -> bool {
+fn keeps_families(spec: &Value, before: &Value) -> bool {
     let is_same = |field: &str| spec[field] == before[field];
     spec.text(POLICY) == "PreferDualStack"
         && [POLICY, "clusterIPs", "ipFamilies"].into_iter().all(is_same)
@@ -76,15 +76,18 @@ fn implied(spec: &Value) -> impl Iterator<Item = (usize, &'static str)> {
 
 /// The errors of the first stage that has any.
 pub(super) fn validate(spec: &Value, before: &Value, cluster: &[&str]) -> Vec<FieldError> {
-    if !needs_cluster_ip(spec) || stays(spec, before) {
+    if !needs_cluster_ip(spec) || keeps_families(spec, before) {
         return Vec::new();
     }
-    let stages =
-        [cluster_ips(spec), against_policy(spec, before, cluster), against_cluster(spec, cluster)];
+    let stages = [
+        validate_cluster_ips(spec),
+        validate_against_policy(spec, before, cluster),
+        validate_against_cluster(spec, cluster),
+    ];
     stages.into_iter().find(|errors| !errors.is_empty()).unwrap_or_default()
 }
 
-fn against_policy(spec: &Value, before: &Value, cluster: &[&str]) -> Vec<FieldError> {
+fn validate_against_policy(spec: &Value, before: &Value, cluster: &[&str]) -> Vec<FieldError> {
     let (mut errors, policy) = (Vec::new(), spec.text(POLICY));
     for (list, one, several) in LISTS {
         let count = spec.list(list).len();
@@ -112,9 +115,9 @@ fn against_policy(spec: &Value, before: &Value, cluster: &[&str]) -> Vec<FieldEr
     errors
 }
 
-fn against_cluster(spec: &Value, cluster: &[&str]) -> Vec<FieldError> {
+fn validate_against_cluster(spec: &Value, cluster: &[&str]) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if is_free(spec) {
+    if is_headless_selectorless(spec) {
         return errors;
     }
     if spec.text(POLICY) == "RequireDualStack" && cluster.len() < 2 {
@@ -133,7 +136,7 @@ fn against_cluster(spec: &Value, cluster: &[&str]) -> Vec<FieldError> {
     errors
 }
 
-fn cluster_ips(spec: &Value) -> Vec<FieldError> {
+fn validate_cluster_ips(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let path = "spec.clusterIPs";
     let (ip, all) = (spec.text("clusterIP"), spec.list("clusterIPs"));
@@ -150,7 +153,7 @@ fn cluster_ips(spec: &Value) -> Vec<FieldError> {
         }
         _ => {}
     }
-    errors.extend(families(spec));
+    errors.extend(validate_families(spec));
     let mut bad = false;
     for (index, ip) in all.iter().enumerate() {
         if index == 0 && ip == "None" {
@@ -190,7 +193,7 @@ fn cluster_ips(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn families(spec: &Value) -> Vec<FieldError> {
+fn validate_families(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let families = spec.list("ipFamilies");
     let repeats = Repeats::of(families, ToString::to_string);

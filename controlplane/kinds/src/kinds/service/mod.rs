@@ -190,9 +190,9 @@ impl Strategy for WithFamilies {
         object.copy_field("status", old);
         let before = old.get_or_null("spec");
         let spec = object.child("spec");
-        agree_on_cluster_ip(spec, before);
-        drop_what_the_type_lost(spec, before);
-        keep_what_was_allocated(spec, before);
+        normalize_cluster_ips(spec, before);
+        drop_type_dependent_fields(spec, before);
+        patch_allocated_values(spec, before);
         families::default(spec, before, &self.0);
         if spec.text("type") != "LoadBalancer" {
             object.child("status").put("loadBalancer", json!({}));
@@ -251,7 +251,7 @@ pub(crate) fn is_externally_accessible(spec: &Value) -> bool {
 }
 
 /// Propagates a change of `clusterIP` to `clusterIPs`, or the reverse.
-fn agree_on_cluster_ip(spec: &mut Value, before: &Value) {
+fn normalize_cluster_ips(spec: &mut Value, before: &Value) {
     let same_ip = spec.text("clusterIP") == before.text("clusterIP");
     let same_ips = spec.list("clusterIPs") == before.list("clusterIPs");
     if !same_ip && same_ips {
@@ -272,7 +272,7 @@ fn agree_on_cluster_ip(spec: &mut Value, before: &Value) {
 }
 
 /// Clears fields that only the old type needed, unless the client changed them.
-fn drop_what_the_type_lost(spec: &mut Value, before: &Value) {
+fn drop_type_dependent_fields(spec: &mut Value, before: &Value) {
     let lost = |needs: fn(&Value) -> bool, spec: &Value| needs(before) && !needs(spec);
     let unchanged = |spec: &Value, fields: &[&str]| {
         fields.iter().all(|field| same(spec.get_or_null(field), before.get_or_null(field)))
@@ -301,7 +301,7 @@ fn drop_what_the_type_lost(spec: &mut Value, before: &Value) {
 }
 
 /// A client that replaces a service need not repeat what was allocated to it.
-fn keep_what_was_allocated(spec: &mut Value, before: &Value) {
+fn patch_allocated_values(spec: &mut Value, before: &Value) {
     if needs_cluster_ip(before) && needs_cluster_ip(spec) {
         if spec.text("clusterIP").is_empty() {
             spec.copy_field("clusterIP", before);

@@ -14,9 +14,9 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
     let mut errors = Vec::new();
     if spec.text("type") != "ExternalName" && before.text("type") != "ExternalName" {
-        errors.extend(kept_addresses(spec, before));
+        errors.extend(validate_kept_addresses(spec, before));
         if !is_headless(spec) && !is_headless(before) {
-            errors.extend(kept_families(spec, before));
+            errors.extend(validate_kept_families(spec, before));
         }
     }
     if spec.text("type") == "LoadBalancer"
@@ -38,7 +38,7 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn kept_addresses(spec: &Value, before: &Value) -> Vec<FieldError> {
+fn validate_kept_addresses(spec: &Value, before: &Value) -> Vec<FieldError> {
     let (new, old) = (spec.list("clusterIPs"), before.list("clusterIPs"));
     let shown = spec.get_or_null("clusterIPs");
     let fixed = |index: usize| {
@@ -63,7 +63,7 @@ fn kept_addresses(spec: &Value, before: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn kept_families(spec: &Value, before: &Value) -> Vec<FieldError> {
+fn validate_kept_families(spec: &Value, before: &Value) -> Vec<FieldError> {
     let (new, old) = (spec.list("ipFamilies"), before.list("ipFamilies"));
     let shown = spec.get_or_null("ipFamilies");
     match (new.first(), old.first()) {

@@ -9,7 +9,7 @@ mod wire;
 
 use serde_json::Value;
 
-use super::Named;
+use super::TypeMeta;
 use super::json::{NESTING_MAX, Node};
 use crate::schema::{self, Type};
 
@@ -17,7 +17,7 @@ use crate::schema::{self, Type};
 pub const PREFIX: &[u8] = b"k8s\0";
 
 /// Splits an envelope into the declared type and the message.
-pub(super) fn opened(body: &[u8]) -> Result<(Named, &[u8]), String> {
+pub(super) fn decode_envelope(body: &[u8]) -> Result<(TypeMeta, &[u8]), String> {
     if body.is_empty() {
         return Err("empty data".into());
     }
@@ -45,7 +45,7 @@ pub(super) fn opened(body: &[u8]) -> Result<(Named, &[u8]), String> {
             _ => {}
         }
     }
-    Ok((Named::from_parts(&api_version, kind)?, raw))
+    Ok((TypeMeta::from_parts(&api_version, kind)?, raw))
 }
 
 /// Reads a message as a tree.
@@ -79,7 +79,7 @@ pub fn item(object: &Value, target: &'static Type) -> Vec<u8> {
 
 /// An envelope around a message.
 pub fn enveloped(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(message.len() + AROUND_BYTES);
+    let mut out = Vec::with_capacity(message.len() + ENVELOPE_BYTES);
     open_envelope(&mut out, api_version, kind, message.len());
     out.extend_from_slice(message);
     close_envelope(&mut out);
@@ -97,7 +97,7 @@ pub fn list<'a>(
     let metadata = encode::message(metadata, target.expect("the table has it"));
     let sizes = items.clone().map(|item| wire::bytes_len(item.len()));
     let size = wire::bytes_len(metadata.len()) + sizes.sum::<usize>();
-    let mut out = Vec::with_capacity(size + AROUND_BYTES);
+    let mut out = Vec::with_capacity(size + ENVELOPE_BYTES);
     open_envelope(&mut out, api_version, kind, size);
     wire::put_bytes(&mut out, 1, &metadata);
     items.for_each(|item| wire::put_bytes(&mut out, 2, item));
@@ -106,7 +106,7 @@ pub fn list<'a>(
 }
 
 /// Enough capacity for an envelope, unless the kind has a very long name.
-const AROUND_BYTES: usize = 128;
+const ENVELOPE_BYTES: usize = 128;
 
 /// Writes the part of the envelope before the message.
 fn open_envelope(out: &mut Vec<u8>, api_version: &str, kind: &str, message_len: usize) {

@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
         }
         let value = match tag & 7 {
             0 => Wire::Varint(self.varint()?),
-            1 => Wire::Fixed64(u64::from_le_bytes(self.eight()?)),
+            1 => Wire::Fixed64(u64::from_le_bytes(self.take_fixed64()?)),
             2 => {
                 let length = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
                 Wire::Bytes(self.take(length)?)
@@ -75,14 +75,14 @@ impl<'a> Reader<'a> {
         Ok(Some((number, value)))
     }
 
-    fn eight(&mut self) -> Result<[u8; 8], String> {
+    fn take_fixed64(&mut self) -> Result<[u8; 8], String> {
         let bytes = self.take(8)?;
         Ok(bytes.try_into().expect("take gives as many bytes as asked"))
     }
 }
 
 impl<'a> Wire<'a> {
-    fn wrong(self, field: &str) -> String {
+    fn wrong_wire_type(self, field: &str) -> String {
         let found = match self {
             Self::Varint(_) => 0,
             Self::Fixed64(_) => 1,
@@ -95,7 +95,7 @@ impl<'a> Wire<'a> {
     pub(super) fn bytes(self, field: &str) -> Result<&'a [u8], String> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_wire_type(field)),
         }
     }
 
@@ -106,14 +106,14 @@ impl<'a> Wire<'a> {
     pub(super) fn number(self, field: &str) -> Result<u64, String> {
         match self {
             Self::Varint(value) => Ok(value),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_wire_type(field)),
         }
     }
 
     pub(super) fn double(self, field: &str) -> Result<f64, String> {
         match self {
             Self::Fixed64(bits) => Ok(f64::from_bits(bits)),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_wire_type(field)),
         }
     }
 }

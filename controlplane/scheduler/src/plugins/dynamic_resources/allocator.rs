@@ -176,7 +176,7 @@ impl<'a> Search<'a> {
                 !self.picks.iter().any(conflicts)
             }
             && (alternative.is_admin() || self.has_counters_for(device))
-            && constraints.all(|constraint| self.obeys(constraint, pick))
+            && constraints.all(|constraint| self.satisfies_constraint(constraint, pick))
     }
 
     fn has_share_for(&self, (alternative, device): Pick<'a>) -> bool {
@@ -207,7 +207,11 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn obeys(&self, constraint: &DeviceConstraint, (alternative, device): Pick<'_>) -> bool {
+    fn satisfies_constraint(
+        &self,
+        constraint: &DeviceConstraint,
+        (alternative, device): Pick<'_>,
+    ) -> bool {
         let applies = |to: &Alternative| {
             to.claim == alternative.claim && to.is_among(constraint.requests.as_deref())
         };

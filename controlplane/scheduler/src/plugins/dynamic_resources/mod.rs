@@ -145,7 +145,7 @@ impl PodClaims {
                 all.own.add(claim, devices)?;
             }
         }
-        if leftover(pod, devices).is_some() {
+        if stale_extended_claim(pod, devices).is_some() {
             return Err(ClaimError::StaleExtendedClaim);
         }
         if !all.own.requests.is_empty()
@@ -202,7 +202,10 @@ impl PodClaims {
 
 /// The claim for extended resources that a failed binding left. It must be deleted before the next
 /// attempt.
-pub(crate) fn leftover<'a>(pod: &PodInfo, devices: &'a Devices) -> Option<&'a Arc<ResourceClaim>> {
+pub(crate) fn stale_extended_claim<'a>(
+    pod: &PodInfo,
+    devices: &'a Devices,
+) -> Option<&'a Arc<ResourceClaim>> {
     pod.extended.first()?;
     devices.claims.get(&extended::key(pod)).filter(|it| check_owner(it, &pod.key, &pod.uid).is_ok())
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::{WeightedSum, query};
 use crate::affinity::{Rule, Term};
-use crate::census::Query;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::PodInfo;
+use crate::pod_counts::Query;
 use crate::topology::{DomainCounts, Partition, add_count};
 
 struct Required {
@@ -41,7 +41,7 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
     if near.is_empty() && away.is_empty() && kept_away_by.is_empty() && !cluster.has_promises() {
         return None;
     }
-    let wants_itself = wanted.selects(pod, cluster.census.namespaces());
+    let wants_itself = wanted.selects(pod, cluster.pod_counts.namespaces());
     let corrections = BTreeMap::new();
     Some(Box::new(Required { wanted, near, wants_itself, away, kept_away_by, corrections }))
 }
@@ -66,7 +66,7 @@ impl Filter for Required {
     }
 
     fn moved(&mut self, view: View<'_>, slot: Slot, other: &PodInfo, there: bool) {
-        let (spaces, by) = (view.cluster.census.namespaces(), if there { 1 } else { -1 });
+        let (spaces, by) = (view.cluster.pod_counts.namespaces(), if there { 1 } else { -1 });
         if self.wanted.selects(other, spaces) {
             for counts in &mut self.near {
                 Arc::make_mut(counts).add(slot, by);

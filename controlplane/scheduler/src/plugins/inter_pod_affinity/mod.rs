@@ -9,9 +9,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use crate::affinity::{Namespaces, Rule, Term};
-use crate::census::Query;
 use crate::cluster::Slot;
 use crate::pod::PodInfo;
+use crate::pod_counts::Query;
 use crate::topology::{DomainCounts, Topology};
 
 /// Counts of a sum that are looked up for each node. Smaller ones are added up in advance, because

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use super::{constraints, partition, query};
-use crate::census::Query;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::PodInfo;
+use crate::pod_counts::Query;
 use crate::topology::DomainCounts;
 
 struct Hard {
@@ -31,7 +31,7 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
         let query = query(spread, pod);
         let counts = cluster.selected(&query, partition(spread, &hard, pod));
         let has_min_domains = counts.topology.eligible_domains as i64 >= spread.min_domains;
-        let itself = i64::from(query.selects(pod, cluster.census.namespaces()));
+        let itself = i64::from(query.selects(pod, cluster.pod_counts.namespaces()));
         Hard { query, counts, has_min_domains, excess_max: spread.max_skew - itself }
     });
     Some(Box::new(HardSpread(all.collect())))
@@ -54,7 +54,7 @@ impl Filter for HardSpread {
 
     fn moved(&mut self, view: View<'_>, slot: Slot, other: &PodInfo, there: bool) {
         for hard in &mut self.0 {
-            if hard.query.selects(other, view.cluster.census.namespaces()) {
+            if hard.query.selects(other, view.cluster.pod_counts.namespaces()) {
                 Arc::make_mut(&mut hard.counts).add(slot, if there { 1 } else { -1 });
             }
         }

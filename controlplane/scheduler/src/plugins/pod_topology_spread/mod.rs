@@ -9,10 +9,10 @@ pub mod score;
 use kube::core::{Expression, Selector, SelectorExt as _};
 
 use crate::affinity::{PodSelector, compile_selector};
-use crate::census::Query;
 use crate::cluster::Cluster;
 use crate::node::{HOSTNAME_LABEL, ZONE_LABEL};
 use crate::pod::{PodInfo, Spread};
+use crate::pod_counts::Query;
 use crate::profile::Defaulting;
 use crate::topology::Partition;
 

@@ -13,9 +13,9 @@ use crate::pod::PodInfo;
 use crate::topology::{DomainCounts, Partition, Topology};
 
 /// The sentinel score of an ignored node.
-const LEFT_OUT: i64 = -1;
+const IGNORED: i64 = -1;
 /// How many counts can be copied in the time of one lookup.
-const COPIES_A_SEARCH: usize = 6;
+const COPIES_PER_LOOKUP: usize = 6;
 
 struct Soft {
     max_skew: i64,
@@ -46,13 +46,13 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster, feasible: &[Slot]) -> Optio
             partition(spread, if needs_all_labels { &spreads } else { &[] }, pod)
         };
         let counts = cluster.selected(&query(spread, pod), partition);
-        let copied = (counts.topology.domains <= COPIES_A_SEARCH * feasible.len())
+        let copied = (counts.topology.domains <= COPIES_PER_LOOKUP * feasible.len())
             .then(|| counts.by_domain());
         Soft { max_skew: spread.max_skew, counts, copied, weight: 0.0 }
     });
     let mut score = SoftSpread { constraints: constraints.collect(), needs_all_labels };
     let kept: Vec<Slot> =
-        feasible.iter().copied().filter(|slot| !score.leaves_out(*slot)).collect();
+        feasible.iter().copied().filter(|slot| !score.is_ignored(*slot)).collect();
     for soft in &mut score.constraints {
         soft.weight = (domains_spanned(&soft.counts.topology, &kept) as f64 + 2.0).ln();
     }
@@ -71,7 +71,7 @@ fn domains_spanned(topology: &Topology, nodes: &[Slot]) -> usize {
 // === impl SoftSpread ===
 
 impl SoftSpread {
-    fn leaves_out(&self, slot: Slot) -> bool {
+    fn is_ignored(&self, slot: Slot) -> bool {
         self.needs_all_labels
             && self.constraints.iter().any(|soft| soft.counts.topology.domain(slot).is_none())
     }
@@ -80,8 +80,8 @@ impl SoftSpread {
 impl Score for SoftSpread {
     /// Lower is better until normalized.
     fn score(&self, _: View<'_>, slot: Slot) -> i64 {
-        if self.leaves_out(slot) {
-            return LEFT_OUT;
+        if self.is_ignored(slot) {
+            return IGNORED;
         }
         let mut sum = 0.0;
         for soft in &self.constraints {
@@ -96,12 +96,12 @@ impl Score for SoftSpread {
     }
 
     fn normalize(&self, scores: &mut [i64]) {
-        let counted = || scores.iter().copied().filter(|score| *score != LEFT_OUT);
+        let counted = || scores.iter().copied().filter(|score| *score != IGNORED);
         let lowest = counted().min().unwrap_or(0);
         let highest = counted().max().unwrap_or(0);
         for score in scores {
             *score = match *score {
-                LEFT_OUT => 0,
+                IGNORED => 0,
                 _ if highest == 0 => SCORE_MAX,
                 score => SCORE_MAX * (highest + lowest - score) / highest,
             };
@@ -142,7 +142,7 @@ mod tests {
             let labels = json!({"kubernetes.io/hostname": name, "few": (number < 3).to_string()});
             node(&name, json!({ "labels": labels }))
         };
-        let nodes: Vec<_> = (0..=3 * super::COPIES_A_SEARCH).map(named).collect();
+        let nodes: Vec<_> = (0..=3 * super::COPIES_PER_LOOKUP).map(named).collect();
         for seed in 0..20 {
             let mut world = World::of(&nodes).seeded(seed);
             world.own("web-1", json!({"app": "web"}));

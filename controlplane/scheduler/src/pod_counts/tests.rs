@@ -42,7 +42,7 @@ fn random_change(world: &mut World) {
         }
         3 => {
             let labels = (zone > 0).then(|| [("team".to_owned(), pool)].into());
-            world.cluster.census.set_namespace(&pod.key.namespace, labels);
+            world.cluster.pod_counts.set_namespace(&pod.key.namespace, labels);
         }
         4..=6 => drop(world.cluster.remove(&pod.uid)),
         _ => world.cluster.place(pod, &name),
@@ -69,7 +69,7 @@ fn counts_equal_a_recount_while_pods_nodes_and_namespaces_change() {
         let selected =
             cluster.selected(&query, Partition { required_labels, ..Partition::by_label("zone") });
         let selecting = cluster.selecting(&new, |_| Some(1));
-        let (slots, spaces) = (cluster.order().to_vec(), cluster.census.namespaces());
+        let (slots, spaces) = (cluster.order().to_vec(), cluster.pod_counts.namespaces());
         let in_pool = |node: &Node| node.labels["pool"] == "0";
         let mut eligible = Vec::new();
         for slot in slots {
@@ -88,9 +88,11 @@ fn counts_equal_a_recount_while_pods_nodes_and_namespaces_change() {
     for number in 0..40 {
         world.cluster.remove(&format!("uid-{number}"));
     }
-    let census = &world.cluster.census;
+    let pod_counts = &world.cluster.pod_counts;
     assert!(
-        census.carriers.is_empty() && census.terms_by_tag.is_empty() && census.tags.0.is_empty()
+        pod_counts.carriers.is_empty()
+            && pod_counts.terms_by_tag.is_empty()
+            && pod_counts.tags.0.is_empty()
     );
 }
 
@@ -131,10 +133,10 @@ fn among_30000_pods_on_5000_nodes_only_the_neighbours_of_a_group_are_scanned_onc
         world.cluster.place(next(number / 30), &(number % 5_000).to_string());
     }
     let mut scanned_for = |app: usize| {
-        world.cluster.census.scanned = 0;
+        world.cluster.pod_counts.scanned = 0;
         world.cluster.upsert_node(&host(app, true));
         world.place(&next(app)).unwrap();
-        world.cluster.census.scanned
+        world.cluster.pod_counts.scanned
     };
     let building_topologies: usize = (0..5).map(&mut scanned_for).sum();
     assert!(building_topologies > 5_000);

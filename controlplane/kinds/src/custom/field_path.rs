@@ -21,9 +21,9 @@ pub(crate) enum PathSegment<'a> {
 
 /// A path that grows and shrinks with the walk through an object.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Trail(String);
+pub(crate) struct FieldPath(String);
 
-impl Trail {
+impl FieldPath {
     pub(crate) fn at(path: impl Into<String>) -> Self {
         Self(path.into())
     }
@@ -32,8 +32,8 @@ impl Trail {
         &self.0
     }
 
-    /// Appends a segment. Pass the result to [`Trail::back_to`] to remove it.
-    pub(crate) fn down(&mut self, step: PathSegment<'_>) -> usize {
+    /// Appends a segment. Pass the result to [`FieldPath::truncate`] to remove it.
+    pub(crate) fn push(&mut self, step: PathSegment<'_>) -> usize {
         let before = self.0.len();
         match step {
             PathSegment::Field(name) => {
@@ -54,7 +54,7 @@ impl Trail {
         before
     }
 
-    pub(crate) fn back_to(&mut self, before: usize) {
+    pub(crate) fn truncate(&mut self, before: usize) {
         self.0.truncate(before);
     }
 

@@ -11,7 +11,7 @@ use crate::schema::{self, Element, Field, ListKind, Shape, Type};
 
 /// A position in a schema.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place<'a> {
+pub(super) enum SchemaRef<'a> {
     /// A structure of the table.
     Structure(&'static Type),
     /// A field of the table.
@@ -32,8 +32,8 @@ pub(super) enum Place<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Atom<'a> {
     Scalar,
-    List(List, Place<'a>),
-    Map { atomic: bool, place: Place<'a> },
+    List(List, SchemaRef<'a>),
+    Map { atomic: bool, place: SchemaRef<'a> },
 }
 
 /// How a list is merged.
@@ -53,7 +53,7 @@ pub(super) enum Keys {
     Schema,
 }
 
-impl<'a> Place<'a> {
+impl<'a> SchemaRef<'a> {
     /// Resolves the atom. For an untyped node, it is deduced from `value`.
     pub(super) fn atom(self, value: Option<&Value>) -> Atom<'a> {
         match self {
@@ -62,12 +62,12 @@ impl<'a> Place<'a> {
             Self::Item(element) => element_atom(element, None, value),
             Self::CustomObject(_) => Atom::Map { atomic: false, place: self },
             Self::Custom(schema) => custom_atom(schema, value),
-            Self::Anything | Self::Unit => anything(value),
+            Self::Anything | Self::Unit => deduced_atom(value),
         }
     }
 
     /// The schema of a map's field, and whether the field is declared.
-    pub(super) fn field(self, name: &str) -> (Option<Place<'a>>, bool) {
+    pub(super) fn field(self, name: &str) -> (Option<SchemaRef<'a>>, bool) {
         match self {
             Self::Structure(target) => match target.field(name) {
                 Some(field) => (Some(Self::Field(field)), true),
@@ -105,7 +105,7 @@ impl<'a> Place<'a> {
     }
 
     /// Whether a path element is a declared field, and the schema below it.
-    pub(super) fn step(self, step: &str) -> (bool, Place<'a>) {
+    pub(super) fn step(self, step: &str) -> (bool, SchemaRef<'a>) {
         if let Some(name) = step.strip_prefix("f:") {
             let Atom::Map { place, .. } = self.atom(None) else { return (false, Self::Unit) };
             let (found, named) = place.field(name);
@@ -131,19 +131,21 @@ fn element_atom<'a>(
     match element.shape {
         Shape::Struct(target) => Atom::Map {
             atomic: atomic.unwrap_or(target.get().atomic),
-            place: Place::Structure(target.get()),
+            place: SchemaRef::Structure(target.get()),
         },
-        Shape::Map(_) => Atom::Map { atomic: atomic.unwrap_or(false), place: Place::Item(element) },
-        Shape::List(item) => {
-            Atom::List(field.map_or(List::Atomic, list_of_field), Place::Item(item))
+        Shape::Map(_) => {
+            Atom::Map { atomic: atomic.unwrap_or(false), place: SchemaRef::Item(element) }
         }
-        Shape::Raw => Atom::Map { atomic: true, place: Place::Anything },
-        Shape::FieldsV1 => Atom::Map { atomic: false, place: Place::Anything },
+        Shape::List(item) => {
+            Atom::List(field.map_or(List::Atomic, list_of_field), SchemaRef::Item(item))
+        }
+        Shape::Raw => Atom::Map { atomic: true, place: SchemaRef::Anything },
+        Shape::FieldsV1 => Atom::Map { atomic: false, place: SchemaRef::Anything },
         Shape::Any
         | Shape::Json
         | Shape::SchemaOrArray
         | Shape::SchemaOrBool
-        | Shape::SchemaOrStrings => anything(value),
+        | Shape::SchemaOrStrings => deduced_atom(value),
         _ => Atom::Scalar,
     }
 }
@@ -161,11 +163,11 @@ fn list_of_field(field: &'static Field) -> List {
     }
 }
 
-fn anything<'a>(value: Option<&Value>) -> Atom<'a> {
+fn deduced_atom<'a>(value: Option<&Value>) -> Atom<'a> {
     match value {
-        Some(Value::Array(_)) => Atom::List(List::Atomic, Place::Unit),
+        Some(Value::Array(_)) => Atom::List(List::Atomic, SchemaRef::Unit),
         Some(Value::Bool(_) | Value::Number(_) | Value::String(_)) => Atom::Scalar,
-        _ => Atom::Map { atomic: false, place: Place::Anything },
+        _ => Atom::Map { atomic: false, place: SchemaRef::Anything },
     }
 }
 
@@ -174,10 +176,10 @@ fn custom_atom<'a>(schema: &'a Value, value: Option<&Value>) -> Atom<'a> {
     match schema["type"].as_str() {
         Some("object") => Atom::Map {
             atomic: schema["x-kubernetes-map-type"] == "atomic",
-            place: Place::Custom(schema),
+            place: SchemaRef::Custom(schema),
         },
         Some("array") => {
-            let item = schema.get("items").map_or(Place::Anything, Place::Custom);
+            let item = schema.get("items").map_or(SchemaRef::Anything, SchemaRef::Custom);
             let list = match schema["x-kubernetes-list-type"].as_str() {
                 Some("set") => List::Set,
                 Some("map") => List::Keyed(Keys::Schema),
@@ -186,37 +188,37 @@ fn custom_atom<'a>(schema: &'a Value, value: Option<&Value>) -> Atom<'a> {
             Atom::List(list, item)
         }
         Some(_) if !preserves => Atom::Scalar,
-        _ => anything(value),
+        _ => deduced_atom(value),
     }
 }
 
 /// The fields that every resource has, whatever its schema.
-fn metadata_field<'a>(name: &str) -> Option<(Option<Place<'a>>, bool)> {
+fn metadata_field<'a>(name: &str) -> Option<(Option<SchemaRef<'a>>, bool)> {
     let known = schema::custom_object().field(name)?;
-    Some((Some(Place::Field(known)), true))
+    Some((Some(SchemaRef::Field(known)), true))
 }
 
-fn custom_field<'a>(schema: &'a Value, name: &str) -> (Option<Place<'a>>, bool) {
+fn custom_field<'a>(schema: &'a Value, name: &str) -> (Option<SchemaRef<'a>>, bool) {
     if let Some(found) = schema["properties"].get(name) {
-        return (Some(Place::Custom(found)), true);
+        return (Some(SchemaRef::Custom(found)), true);
     }
     match schema.get("additionalProperties") {
-        Some(found) if found.is_object() => (Some(Place::Custom(found)), false),
-        Some(Value::Bool(true)) => (Some(Place::Anything), false),
+        Some(found) if found.is_object() => (Some(SchemaRef::Custom(found)), false),
+        Some(Value::Bool(true)) => (Some(SchemaRef::Anything), false),
         _ => {
             let preserves = schema["x-kubernetes-preserve-unknown-fields"] == true;
             let free = schema.get("properties").is_none();
-            ((preserves || free).then_some(Place::Anything), false)
+            ((preserves || free).then_some(SchemaRef::Anything), false)
         }
     }
 }
 
 impl Keys {
-    fn names(self, holder: Place<'_>) -> Vec<&str> {
+    fn names(self, holder: SchemaRef<'_>) -> Vec<&str> {
         match (self, holder) {
             (Self::One(key), _) => vec![key],
             (Self::Table(keys), _) => keys.to_vec(),
-            (Self::Schema, Place::Custom(schema)) => {
+            (Self::Schema, SchemaRef::Custom(schema)) => {
                 let keys = schema["x-kubernetes-list-map-keys"].as_array();
                 keys.into_iter().flatten().filter_map(Value::as_str).collect()
             }
@@ -228,8 +230,8 @@ impl Keys {
 /// The path element of an item of an associative list. `holder` is the list's schema.
 pub(super) fn item_step(
     list: List,
-    holder: Place<'_>,
-    item: Place<'_>,
+    holder: SchemaRef<'_>,
+    item: SchemaRef<'_>,
     value: &Value,
 ) -> Result<PathElement, String> {
     let keys = match list {

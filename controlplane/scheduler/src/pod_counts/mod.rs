@@ -28,15 +28,15 @@ pub(crate) struct Query {
 }
 
 #[derive(Default)]
-pub(crate) struct Census {
+pub(crate) struct PodCounts {
     namespaces: Namespaces,
     tags: TagIndex,
     /// The most recently used last.
     topologies: Vec<Arc<Topology>>,
     /// The most recently used last.
-    queries: Vec<(Query, Tally)>,
+    queries: Vec<(Query, NodeCounts)>,
     /// The pods that carry a term, and the term's keys in `terms_by_tag`.
-    carriers: BTreeMap<Arc<Term>, (Tally, Vec<Tag>)>,
+    carriers: BTreeMap<Arc<Term>, (NodeCounts, Vec<Tag>)>,
     /// The terms that may select a pod with a tag.
     terms_by_tag: BTreeMap<Tag, BTreeSet<Arc<Term>>>,
     /// Pods and nodes examined to build counts and topologies from scratch.
@@ -46,14 +46,14 @@ pub(crate) struct Census {
 
 /// The counts of one set of pods, by node and by domain.
 #[derive(Default)]
-struct Tally {
+struct NodeCounts {
     by_slot: BTreeMap<Slot, i64>,
     by_domain: Vec<Arc<DomainCounts>>,
 }
 
-// === impl Census ===
+// === impl PodCounts ===
 
-impl Census {
+impl PodCounts {
     /// Records that a pod was added to a node (`by` is 1) or removed (-1).
     pub(crate) fn record(&mut self, pod: &PodInfo, slot: Slot, by: i64) {
         for (query, tally) in &mut self.queries {
@@ -154,7 +154,7 @@ impl Census {
             for tag in &tags {
                 self.terms_by_tag.entry(*tag).or_default().insert(term.clone());
             }
-            (Tally::default(), tags)
+            (NodeCounts::default(), tags)
         });
         tally.add(slot, by);
         if !tally.by_slot.is_empty() {
@@ -171,8 +171,8 @@ impl Census {
     }
 
     /// Counts from scratch, on the nodes that may have a selected pod.
-    fn scan(&mut self, query: &Query, nodes: &[Option<Node>]) -> Tally {
-        let mut tally = Tally::default();
+    fn scan(&mut self, query: &Query, nodes: &[Option<Node>]) -> NodeCounts {
+        let mut tally = NodeCounts::default();
         let slots: BTreeSet<Slot> = self.tags.slots(&self.tags.rarest(&query.all_of)).collect();
         for slot in slots {
             let Some(Node { pods, .. }) = &nodes[slot] else { continue };
@@ -222,9 +222,9 @@ impl Query {
     }
 }
 
-// === impl Tally ===
+// === impl NodeCounts ===
 
-impl Tally {
+impl NodeCounts {
     fn add(&mut self, slot: Slot, by: i64) {
         add_count(&mut self.by_slot, slot, by);
         for counts in &mut self.by_domain {
