@@ -29,8 +29,6 @@ pub struct Dual<T> {
     second: Option<T>,
 }
 
-// === impl Family ===
-
 impl Family {
     /// Both.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
@@ -108,8 +106,6 @@ impl OfFamily for IpNet {
         self.addr().family()
     }
 }
-
-// === impl Dual ===
 
 impl<T: OfFamily> Dual<T> {
     /// Ignores `second` unless it is of the other family.

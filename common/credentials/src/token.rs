@@ -61,8 +61,6 @@ pub enum Expiry {
     Unreadable,
 }
 
-// === impl BootstrapToken ===
-
 impl BootstrapToken {
     /// The public part.
     pub fn id(&self) -> &str {
@@ -110,8 +108,6 @@ impl BootstrapToken {
             .then(|| Self { id: id.to_owned(), secret: secret.to_owned() })
     }
 }
-
-// === impl TokenSecret ===
 
 impl TokenSecret {
     /// Parses a Secret. `field` returns one decoded entry of its data, if present.

@@ -49,8 +49,6 @@ struct Turn {
     connection: AtomicWaker,
 }
 
-// === impl Streams ===
-
 impl Streams {
     /// Counts a stream as open until the guard is dropped.
     pub fn open(&self) -> OpenStream {
@@ -75,8 +73,6 @@ impl Wake for Turn {
         self.connection.wake();
     }
 }
-
-// === impl Gather ===
 
 impl<S> Gather<S> {
     /// Defers writes only while several of `streams` are open.

@@ -37,8 +37,6 @@ pub enum KeyKind {
     Ed25519,
 }
 
-// === impl KeyKind ===
-
 impl KeyKind {
     fn scheme(self) -> SignatureScheme {
         match self {
@@ -73,8 +71,6 @@ impl std::fmt::Debug for PrivateKey {
         f.debug_struct("PrivateKey").field("public", &self.public).finish_non_exhaustive()
     }
 }
-
-// === impl PublicKey ===
 
 impl PublicKey {
     fn from_info(der: &[u8]) -> Result<Self, String> {
@@ -122,8 +118,6 @@ impl PublicKey {
         if found.is_empty() { Err("no key found".into()) } else { Ok(found) }
     }
 }
-
-// === impl PrivateKey ===
 
 impl PrivateKey {
     /// The first private key in a text.

@@ -127,8 +127,6 @@ impl std::fmt::Debug for Election {
     }
 }
 
-// === impl Election ===
-
 impl Election {
     /// Runs `lead` during each term of leadership, until `shutdown`. `lead` must return when its
     /// own shutdown signal reports the loss of the Lease; it is dropped at the latest when another

@@ -42,8 +42,6 @@ pub struct NodeSelector {
     terms: Vec<Term>,
 }
 
-// === impl Requirement ===
-
 impl Requirement {
     fn compile(requirement: &NodeSelectorRequirement) -> Self {
         let values = requirement.values.clone().unwrap_or_default();
@@ -76,8 +74,6 @@ impl Requirement {
     }
 }
 
-// === impl Term ===
-
 impl Term {
     /// Compiles one term.
     pub fn compile(term: &NodeSelectorTerm) -> Self {
@@ -106,8 +102,6 @@ impl Term {
         })
     }
 }
-
-// === impl NodeSelector ===
 
 impl NodeSelector {
     /// Compiles a selector.

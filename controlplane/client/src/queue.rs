@@ -56,8 +56,6 @@ impl<K: Ord + Clone> Default for WorkQueue<K> {
     }
 }
 
-// === impl WorkQueue ===
-
 impl<K: Ord + Clone> WorkQueue<K> {
     /// An empty queue.
     pub fn new() -> Self {

@@ -81,8 +81,6 @@ pub(crate) fn compile_selector(selector: Option<LabelSelector>) -> Selector {
     selector.and_then(|selector| Selector::try_from(selector).ok()).unwrap_or_else(nothing)
 }
 
-// === impl PodSelector ===
-
 impl PodSelector {
     pub(crate) fn in_namespace(namespace: &str, labels: Selector) -> Self {
         let namespaces = [namespace.to_owned()].into();

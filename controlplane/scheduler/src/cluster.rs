@@ -63,8 +63,6 @@ impl std::fmt::Debug for Cluster {
     }
 }
 
-// === impl Cluster ===
-
 impl Cluster {
     /// Adds or updates a node. Returns whether the change can affect scheduling.
     pub fn upsert_node(&mut self, node: &ApiNode) -> bool {

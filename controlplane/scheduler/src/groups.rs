@@ -16,8 +16,6 @@ pub struct Services(BTreeMap<Key, Labels>);
 #[derive(Debug, Default)]
 pub struct Owners(BTreeMap<(String, Key), Selector>);
 
-// === impl Services ===
-
 impl Services {
     /// Records a Service's selector.
     pub fn insert(&mut self, key: Key, selector: Labels) {
@@ -37,8 +35,6 @@ impl Services {
             .map(|(_, selector)| selector)
     }
 }
-
-// === impl Owners ===
 
 impl Owners {
     /// Records an owner's selector.

@@ -45,8 +45,6 @@ pub struct Node {
     pub pods: BTreeMap<String, Arc<PodInfo>>,
 }
 
-// === impl Node ===
-
 impl Node {
     /// A node known only by name.
     pub fn named(name: &str) -> Self {

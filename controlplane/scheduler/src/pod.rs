@@ -141,8 +141,6 @@ pub struct PodInfo {
     pub(crate) affinity_terms: Vec<Arc<affinity::Term>>,
 }
 
-// === impl PodInfo ===
-
 impl PodInfo {
     /// Compiles `pod` for the default profile.
     pub fn compile(pod: &Pod) -> Arc<Self> {
@@ -276,8 +274,6 @@ fn claims(pod: &Pod, spec: &PodSpec) -> Vec<ClaimUse> {
     });
     all.collect()
 }
-
-// === impl Spread ===
 
 impl Spread {
     pub(crate) fn compile(constraint: &TopologySpreadConstraint, labels: &Labels) -> Self {

@@ -149,8 +149,6 @@ impl std::fmt::Debug for Queue {
     }
 }
 
-// === impl Queue ===
-
 impl Queue {
     /// Adds or updates a pending pod. `changed` says whether the update can affect scheduling.
     pub fn upsert(&mut self, pod: Arc<PodInfo>, changed: bool) {

@@ -60,8 +60,6 @@ impl Resource {
     }
 }
 
-// === impl Resources ===
-
 impl Resources {
     /// The sum of a resource map.
     pub fn from_amounts(amounts: Option<&Amounts>) -> Self {

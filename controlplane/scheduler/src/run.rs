@@ -180,8 +180,6 @@ fn decide(
     Some(decision)
 }
 
-// === impl Term ===
-
 impl Term {
     /// The API object of a pending pod, if its UID still matches.
     fn object(&self, pod: &PodInfo) -> Option<Arc<Pod>> {

@@ -54,8 +54,6 @@ pub(crate) fn add_count<K: Ord + Clone>(counts: &mut BTreeMap<K, i64>, key: K, b
     count
 }
 
-// === impl Partition ===
-
 impl Partition {
     /// By the values of a label, with all nodes eligible.
     pub(crate) fn by_label(key: &str) -> Self {
@@ -86,8 +84,6 @@ impl Partition {
     }
 }
 
-// === impl Topology ===
-
 impl Topology {
     pub(crate) fn of(partition: Partition, nodes: &[Option<Node>]) -> Self {
         let mut domains = BTreeMap::new();
@@ -110,8 +106,6 @@ impl Topology {
         self.by_slot.get(slot)?.map(|(domain, _)| domain as usize)
     }
 }
-
-// === impl DomainCounts ===
 
 impl DomainCounts {
     pub(crate) fn new(topology: Arc<Topology>) -> Self {

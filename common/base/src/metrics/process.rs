@@ -20,8 +20,6 @@ pub struct ProcessMetrics {
     sent_bytes: IntCounter,
 }
 
-// === impl ProcessMetrics ===
-
 impl ProcessMetrics {
     /// Registers the collectors.
     pub fn new(registry: &Registry) -> Self {

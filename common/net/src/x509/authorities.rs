@@ -45,8 +45,6 @@ pub struct Authorities {
     subjects: Vec<DistinguishedName>,
 }
 
-// === impl Authorities ===
-
 impl Authorities {
     /// Adds a certificate to the pool.
     pub fn trust(&mut self, certificate: &CertificateDer<'_>) -> Result<(), Unusable> {

@@ -21,8 +21,6 @@ pub(super) struct Issuer {
     pub(super) extensions: Extensions,
 }
 
-// === impl Issuer ===
-
 impl Issuer {
     /// `None` if the certificate is not a CA. X.509 version 1 has no basic constraints, so such a
     /// certificate may sign only if it is a trusted root.

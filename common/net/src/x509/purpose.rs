@@ -30,8 +30,6 @@ const SERVER: KeyPurposeId<'static> =
 const CLIENT: KeyPurposeId<'static> =
     KeyPurposeId::new(&[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02]);
 
-// === impl Purpose ===
-
 impl Purpose {
     fn refused(self, present: Vec<Vec<usize>>) -> PkiError {
         let required = match self {
@@ -68,8 +66,6 @@ pub(super) struct Validity {
     /// Whether server and client authentication are allowed; `None` if unrestricted.
     usages: Option<(bool, bool)>,
 }
-
-// === impl Validity ===
 
 impl Validity {
     pub(super) fn of(certificate: &X509Certificate<'_>) -> Result<Self, PkiError> {

@@ -109,8 +109,6 @@ impl<K> fmt::Debug for Cache<K> {
     }
 }
 
-// === impl Cache ===
-
 impl<K: Resource + Send + Sync + 'static> Cache<K> {
     /// An empty cache with these indexes.
     pub fn new(indexes: &[(&'static str, IndexFn<K>)]) -> Arc<Self> {

@@ -82,8 +82,6 @@ pub(super) struct Correlator {
     names: u64,
 }
 
-// === impl Correlator ===
-
 impl Correlator {
     pub(super) fn new(api: EventApi) -> Self {
         Self {

@@ -120,8 +120,6 @@ pub struct Recorder {
     dropped: Arc<AtomicU64>,
 }
 
-// === impl Recorder ===
-
 impl Recorder {
     /// Starts the sending task; `component` is what users see under "From".
     pub fn spawn(
@@ -255,8 +253,6 @@ async fn send_all(sender: Arc<Sender>, queue: mpsc::Receiver<Queued>) {
         })
         .await;
 }
-
-// === impl Sender ===
 
 impl Sender {
     async fn write_event(&self, action: &Action) -> Result<(), String> {

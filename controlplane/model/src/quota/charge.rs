@@ -61,8 +61,6 @@ pub(super) struct PodFacts {
     unspecified: BTreeMap<&'static str, BTreeSet<String>>,
 }
 
-// === impl Sort ===
-
 impl Sort {
     /// How the objects of a resource are counted.
     pub fn of(group: &str, plural: &str) -> Self {
@@ -116,8 +114,6 @@ fn is_extended(name: &str) -> bool {
         && (!name.contains("kubernetes.io/") || name.contains(OF_ANY_CLASS))
         && !name.contains(OF_STORAGE_CLASS)
 }
-
-// === impl Charge ===
 
 fn one() -> Quantity {
     Quantity::from_units(1, Format::Decimal)
@@ -260,8 +256,6 @@ fn of_claim(claim: &Value) -> Amounts {
     }
     usage
 }
-
-// === impl PodFacts ===
 
 impl PodFacts {
     fn of(spec: &Value) -> Self {

@@ -49,8 +49,6 @@ pub fn to_map(amounts: &Amounts) -> Value {
     Value::Object(each.collect::<Map<_, _>>())
 }
 
-// === impl Quota ===
-
 impl Quota {
     /// Reads a ResourceQuota object.
     pub fn of(object: &Value) -> Self {

@@ -51,8 +51,6 @@ struct NodeCounts {
     by_domain: Vec<Arc<DomainCounts>>,
 }
 
-// === impl PodCounts ===
-
 impl PodCounts {
     /// Records that a pod was added to a node (`by` is 1) or removed (-1).
     pub(crate) fn record(&mut self, pod: &PodInfo, slot: Slot, by: i64) {
@@ -213,16 +211,12 @@ impl PodCounts {
     }
 }
 
-// === impl Query ===
-
 impl Query {
     pub(crate) fn selects(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         (self.counts_terminating || !pod.terminating)
             && self.all_of.iter().all(|selector| pod.is_selected_by(selector, namespaces))
     }
 }
-
-// === impl NodeCounts ===
 
 impl NodeCounts {
     fn add(&mut self, slot: Slot, by: i64) {

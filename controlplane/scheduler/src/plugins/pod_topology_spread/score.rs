@@ -68,8 +68,6 @@ fn domains_spanned(topology: &Topology, nodes: &[Slot]) -> usize {
     domains.filter(|domain| !std::mem::replace(&mut seen[*domain], true)).count()
 }
 
-// === impl SoftSpread ===
-
 impl SoftSpread {
     fn is_ignored(&self, slot: Slot) -> bool {
         self.needs_all_labels
