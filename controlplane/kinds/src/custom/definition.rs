@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::conversion::Conversion;
 use super::schema::Schema;
-use super::{Column, Custom, Scale, Version, names, path};
+use super::{Column, Custom, Scale, VersionSchema, names, path};
 use crate::kind::{Kind, by_priority};
 use crate::kinds::binding::Binding;
 use crate::kinds::customresourcedefinition::status;
@@ -36,7 +36,7 @@ pub fn kinds(definition: &Value) -> Result<Vec<Arc<Kind>>, String> {
     let versions = spec.list("versions");
     let read = |source: &Value| {
         let schema = source.get_or_null("schema").get_or_null("openAPIV3Schema");
-        Arc::new(Version {
+        Arc::new(VersionSchema {
             api_version: format!("{group}/{}", source.text("name")),
             schema: Schema::of(schema),
             source: schema.clone(),
@@ -73,8 +73,8 @@ fn is_terminating(definition: &Value) -> bool {
 fn kind(
     definition: &Value,
     source: &Value,
-    version: &Arc<Version>,
-    stored: &Arc<Version>,
+    version: &Arc<VersionSchema>,
+    stored: &Arc<VersionSchema>,
 ) -> Result<Arc<Kind>, names::TooManyNames> {
     let spec = definition.get_or_null("spec");
     let accepted = definition.get_or_null("status").get_or_null("acceptedNames");

@@ -35,9 +35,9 @@ use schema::Schema;
 /// One served version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {
-    version: Arc<Version>,
+    version: Arc<VersionSchema>,
     /// The storage version.
-    stored: Arc<Version>,
+    stored: Arc<VersionSchema>,
     list_kind: String,
     has_status: bool,
     scale: Option<Scale>,
@@ -53,7 +53,7 @@ pub struct Custom {
 
 /// One version of a CRD.
 #[derive(Debug)]
-struct Version {
+struct VersionSchema {
     api_version: String,
     source: Value,
     schema: Schema,
