@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::Future;
 use std::pin::pin;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -21,14 +21,14 @@ pub use self::owner::Owner;
 use crate::backoff::Backoff;
 use crate::clock;
 use crate::panics::{self, Panic};
-use crate::tasks::Shutdown;
+use crate::tasks::{GROUP, Group, Shutdown};
 
 const RESTART: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// How long a failed role has to stop by itself before it is dropped.
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// How long a restarted role must run to count as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(3);
-/// How long it must run for the backoff to begin again.
+/// How long it must run for the backoff to reset.
 const STABLE_AFTER: Duration = Duration::from_secs(120);
 
 static FAILURES: Mutex<BTreeMap<Unit, String>> = Mutex::new(BTreeMap::new());
@@ -47,45 +47,13 @@ static RESTARTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
         .expect("the name is well-formed and registered once")
 });
 
-tokio::task_local! {
-    pub(crate) static GROUP: Option<Arc<Group>>;
-}
-
 /// What is restarted as a whole: a role, or one task of an [`Owner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Unit {
     role: &'static str,
     task: &'static str,
-    /// The numbers of the owner and of its task; none for a whole role.
+    /// The IDs of the owner and of its task; `None` for a whole role.
     numbers: Option<(u64, u64)>,
-}
-
-type Reaction = Box<dyn Fn(&Panic) + Send + Sync>;
-
-/// The tasks of one run of a [`Unit`].
-pub(crate) struct Group {
-    term: Shutdown,
-    panic: OnceLock<Panic>,
-    on_panic: Option<Reaction>,
-}
-
-impl Group {
-    fn new(term: Shutdown, on_panic: Option<Reaction>) -> Arc<Self> {
-        Arc::new(Self { term, panic: OnceLock::new(), on_panic })
-    }
-
-    pub(crate) fn current() -> Option<Arc<Self>> {
-        GROUP.try_with(Clone::clone).ok().flatten()
-    }
-
-    pub(crate) fn fail(&self, panic: Panic) {
-        if let Some(on_panic) = &self.on_panic {
-            on_panic(&panic);
-        }
-        // The first panic is the cause.
-        let _ = self.panic.set(panic);
-        self.term.trigger();
-    }
 }
 
 /// What happens when a role returns an error. After a panic it is always restarted.
@@ -107,8 +75,8 @@ pub fn failures() -> BTreeMap<&'static str, String> {
     FAILURES.lock().iter().map(|(unit, cause)| (unit.role, cause.clone())).collect()
 }
 
-/// Calls `start`. If a task that it starts panics, or a task of such a task, `on_panic` is called.
-/// For what cannot be restarted in a running process.
+/// Calls `start`, and `on_panic` if any task spawned from it panics, directly or indirectly. For
+/// components that cannot be restarted in a running process.
 pub fn adopt<T>(on_panic: impl Fn(&Panic) + Send + Sync + 'static, start: impl FnOnce() -> T) -> T {
     GROUP.sync_scope(Some(Group::new(Shutdown::new(), Some(Box::new(on_panic)))), start)
 }
@@ -125,10 +93,10 @@ where
     F: Future<Output = Result<(), E>>,
     E: Display,
 {
-    keep(Unit { role, task: role, numbers: None }, on_error, shutdown, start).await
+    restart_loop(Unit { role, task: role, numbers: None }, on_error, shutdown, start).await
 }
 
-async fn keep<F, E>(
+async fn restart_loop<F, E>(
     unit: Unit,
     on_error: OnError,
     shutdown: &Shutdown,
@@ -205,6 +173,7 @@ fn report(unit: Unit, failure: Option<String>) {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
+    use std::sync::{Arc, OnceLock};
 
     use super::*;
     use crate::tasks;

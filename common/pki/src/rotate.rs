@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::issue::{self, Authority};
 use crate::key::pem_block;
-use crate::sign::{self, Signer, certificates};
+use crate::sign::{self, Signer, bundle, certificates};
 use crate::{KeyCert, PkiError, files};
 
-/// How many CAs back a client's trust may be.
+/// How many earlier CAs stay linked by cross-signed certificates.
 const CROSS_MAX: usize = 3;
 
 /// How far a rotation is.
@@ -65,7 +65,7 @@ impl Replacement {
         let wrong = |why: String| PkiError::Content { path: path.clone(), why };
         let signer = Signer::from_pem(&new.cert_pem, &new.key_pem).map_err(wrong)?;
         let chain = certificates(&new.cert_pem).map_err(wrong)?;
-        if let Some(why) = objection(&signer, &chain, &old.signer) {
+        if let Some(why) = validate_new_ca(&signer, &chain, &old.signer) {
             return Err(wrong(why.into()));
         }
         let mut params = issue::ca_params(id, signer.not_after()).map_err(wrong)?;
@@ -125,7 +125,7 @@ impl Replacement {
     }
 }
 
-fn objection(new: &Signer, chain: &[Vec<u8>], old: &Signer) -> Option<&'static str> {
+fn validate_new_ca(new: &Signer, chain: &[Vec<u8>], old: &Signer) -> Option<&'static str> {
     let cert = sign::parse(&new.der)?;
     let usage = cert.key_usage().ok().flatten();
     let now = issue::now_seconds();
@@ -147,8 +147,4 @@ fn objection(new: &Signer, chain: &[Vec<u8>], old: &Signer) -> Option<&'static s
 fn read(dir: &Path, stem: &str) -> Result<KeyCert, PkiError> {
     let text = |ending: &str| files::require(&dir.join(format!("{stem}.{ending}")));
     Ok(KeyCert { cert_pem: text("crt")?, key_pem: text("key")? })
-}
-
-pub(crate) fn bundle(all: &[Vec<u8>]) -> String {
-    all.iter().map(|der| pem_block("CERTIFICATE", der)).collect()
 }

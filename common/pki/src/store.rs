@@ -1,12 +1,12 @@
-//! The certificates of a store member, in kubeadm's folder `etcd/`.
+//! The certificates of a store member, in kubeadm's `etcd/` directory.
 //!
-//! Owns: an authority of their own, because whoever the store lets in may read every Secret; the
-//! cluster's own authority signs many who may not.
+//! They have their own CA: any client of the store can read every Secret, and the cluster's CA
+//! signs for many users who must not.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use super::issue::{Authority, Usage, Wanted};
+use super::issue::{Authority, CertSpec, Usage};
 use super::{PkiError, files};
 
 const FOLDER: &str = "etcd";
@@ -22,17 +22,17 @@ pub struct StorePki {
 }
 
 impl StorePki {
-    /// Opens the folder below `pki_dir`; what is missing or about to expire is made.
+    /// Opens the directory below `pki_dir` and generates whatever is missing or about to expire.
     pub fn ensure(pki_dir: &Path, member: &str, address: IpAddr) -> Result<Self, PkiError> {
         let dir = pki_dir.join(FOLDER);
-        files::create_folder(&dir)?;
+        files::create_directory(&dir)?;
         let _lock = files::lock(&dir)?;
         let authority = Authority::ensure(&dir, CA, "etcd-ca")?;
         let mut names = vec![member.to_owned(), "localhost".into(), "127.0.0.1".into()];
         if !address.is_loopback() {
             names.push(address.to_string());
         }
-        let both = |names| Wanted {
+        let both = |names| CertSpec {
             common_name: member.into(),
             organization: None,
             names,
@@ -40,7 +40,7 @@ impl StorePki {
         };
         authority.ensure_pair(&dir, SERVER, &both(names.clone()))?;
         authority.ensure_pair(&dir, PEER, &both(names))?;
-        let client = Wanted {
+        let client = CertSpec {
             common_name: "kube-etcd-healthcheck-client".into(),
             organization: None,
             names: Vec::new(),
@@ -55,22 +55,22 @@ impl StorePki {
         Self { dir: pki_dir.join(FOLDER) }
     }
 
-    /// Certificate and key shown to clients.
+    /// The serving certificate and key.
     pub fn server(&self) -> (PathBuf, PathBuf) {
         self.pair(SERVER)
     }
 
-    /// Certificate and key shown to other members.
+    /// The peer certificate and key.
     pub fn peer(&self) -> (PathBuf, PathBuf) {
         self.pair(PEER)
     }
 
-    /// Certificate and key of a client that asks the store itself.
+    /// The certificate and key for direct clients of the store.
     pub fn client(&self) -> (PathBuf, PathBuf) {
         self.pair(CLIENT)
     }
 
-    /// The authority's certificate.
+    /// The CA certificate.
     pub fn ca(&self) -> PathBuf {
         self.dir.join(format!("{CA}.crt"))
     }

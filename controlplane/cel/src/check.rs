@@ -1,37 +1,37 @@
-//! Whether the types of an expression fit.
-//!
-//! Owns: the meaning of names, which overloads a call may mean, and the errors of both. What it finds out
-//! is written into the tree.
+//! The type checker. It resolves identifiers and overloads, and annotates the syntax tree in place.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::functions::{self, Function, Overload};
+use super::functions::{Function, Overload};
 use super::issues::Issues;
+use super::library;
 use super::macros::qualified;
 use super::shape::Object;
-use super::syntax::{Call, Entry, Expr, Field, Fold, How, Item, Name, Node, Select};
+use super::syntax::{
+    Call, Comprehension, Entry, Expr, Field, Item, Name, Node, Select, SelectKind,
+};
 use super::types::{Bindings, Type, more_general};
 use super::value::{Text, Value};
 
-/// What an expression may name.
+/// The declarations that an expression may refer to.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<Name, Type>,
-    /// Whether it may make patches, and objects with any fields.
+    /// Whether `JSONPatch` and untyped `Object` literals are allowed.
     has_patches: bool,
 }
 
 impl Environment {
-    /// With one more variable. Its name may have dots.
+    /// Declares a variable. Its name may be qualified with dots.
     #[must_use]
     pub fn with(mut self, name: &str, ty: Type) -> Self {
         self.variables.insert(name.into(), ty);
         self
     }
 
-    /// Gives the object `owner` one more field, which has a variable of its own, too: both `owner.field`
-    /// and `has(owner.field)` can be said.
+    /// Adds a field to the object `owner` and declares it as a variable too, so that both
+    /// `owner.field` and `has(owner.field)` compile.
     pub fn add_field(&mut self, owner: &str, field: &str, ty: Type) {
         let whole = self.variables.entry(owner.into());
         let whole = whole.or_insert_with(|| Object::known(&format!("kubernetes.{owner}"), &[]));
@@ -41,7 +41,7 @@ impl Environment {
         self.variables.insert(format!("{owner}.{field}").into(), ty);
     }
 
-    /// Without a variable and its fields.
+    /// Removes a variable and its fields.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
         let is_field = |one: &str| one.strip_prefix(name).is_some_and(|rest| rest.starts_with('.'));
@@ -49,14 +49,14 @@ impl Environment {
         self
     }
 
-    /// With patches, and objects with any fields: `Object{spec: Object.spec{…}}`.
+    /// Allows `JSONPatch` and untyped object literals: `Object{spec: Object.spec{…}}`.
     #[must_use]
     pub fn with_patches(mut self) -> Self {
         self.has_patches = true;
         self
     }
 
-    /// The type of objects that are made under a name.
+    /// The type of an object literal with this name.
     fn object(&self, name: &str) -> Option<Type> {
         match name {
             _ if !self.has_patches => None,
@@ -71,7 +71,7 @@ impl Environment {
     }
 }
 
-/// Types that have a name of their own.
+/// Resolves a type identifier.
 fn type_named(name: &str) -> Option<(&'static str, Type)> {
     let dyn_ = || Type::Dyn;
     Some(match name {
@@ -94,7 +94,7 @@ fn type_named(name: &str) -> Option<(&'static str, Type)> {
     })
 }
 
-/// Checks a tree and says what type its value has.
+/// Type-checks an expression and returns its type.
 pub(super) fn check(expr: &mut Expr, environment: &Environment) -> Result<Type, Issues> {
     let mut checker = Checker {
         environment,
@@ -103,17 +103,17 @@ pub(super) fn check(expr: &mut Expr, environment: &Environment) -> Result<Type, 
         issues: Issues::default(),
     };
     checker.expr(expr);
-    settle(expr, &checker.bindings, &mut 0);
+    finalize_types(expr, &checker.bindings, &mut 0);
     if checker.issues.is_empty() { Ok(expr.ty.clone()) } else { Err(checker.issues) }
 }
 
-/// Replaces type variables by what they turned out to be, and numbers the nodes.
-fn settle(expr: &mut Expr, bindings: &Bindings, id: &mut usize) {
-    expr.ty = bindings.settled(&expr.ty);
+/// Substitutes the inferred types for type variables, and numbers the nodes.
+fn finalize_types(expr: &mut Expr, bindings: &Bindings, id: &mut usize) {
+    expr.ty = bindings.finalized(&expr.ty);
     expr.id = *id;
     *id += 1;
-    for part in expr.node.parts_mut() {
-        settle(part, bindings, id);
+    for part in expr.node.children_mut() {
+        finalize_types(part, bindings, id);
     }
 }
 
@@ -126,7 +126,7 @@ struct Checker<'e> {
 
 impl Checker<'_> {
     fn expr(&mut self, expr: &mut Expr) {
-        if let Some((node, ty)) = self.named(&expr.node) {
+        if let Some((node, ty)) = self.resolve_name(&expr.node) {
             (expr.node, expr.ty) = (node, ty);
             return;
         }
@@ -143,9 +143,9 @@ impl Checker<'_> {
             Node::List(items) => self.list(items),
             Node::Map(entries) => self.map(entries),
             Node::Object(name, fields) => self.object(at, name, fields),
-            Node::Fold(fold) => self.fold(fold),
+            Node::Comprehension(fold) => self.fold(fold),
         };
-        // Types can double with each step, and whoever walks them does so by recursion.
+        // A type can double in size at each step, and types are traversed recursively.
         let mut parts = 500;
         expr.ty = if ty.is_within(&mut parts) {
             ty
@@ -155,8 +155,8 @@ impl Checker<'_> {
         };
     }
 
-    /// What a name, which may have dots, stands for.
-    fn named(&self, node: &Node) -> Option<(Node, Type)> {
+    /// Resolves a possibly qualified identifier.
+    fn resolve_name(&self, node: &Node) -> Option<(Node, Type)> {
         let name = qualified(node)?;
         let (name, is_global) = match name.strip_prefix('.') {
             Some(name) => (name, true),
@@ -206,11 +206,11 @@ impl Checker<'_> {
                 Type::Dyn
             }
         };
-        match select.how {
-            How::Presence => Type::Bool,
-            How::Optional => Type::optional(field),
-            How::Value if was_optional => Type::optional(field),
-            How::Value => field,
+        match select.kind {
+            SelectKind::Presence => Type::Bool,
+            SelectKind::Optional => Type::optional(field),
+            SelectKind::Value if was_optional => Type::optional(field),
+            SelectKind::Value => field,
         }
     }
 
@@ -223,7 +223,7 @@ impl Checker<'_> {
         if call.is_member
             && let Some(prefix) = qualified(&call.args[0].node)
         {
-            found = functions::find(&format!("{prefix}.{}", call.function));
+            found = library::find(&format!("{prefix}.{}", call.function));
             if let Some((name, _)) = found {
                 call.function = name.into();
                 call.is_member = false;
@@ -234,7 +234,7 @@ impl Checker<'_> {
             self.expr(&mut call.args[0]);
         }
         let name = call.function.trim_start_matches('.').to_owned();
-        let Some((name, function)) = found.or_else(|| functions::find(&name)) else {
+        let Some((name, function)) = found.or_else(|| library::find(&name)) else {
             let text = format!("undeclared reference to '{}' (in container '')", call.function);
             self.issues.add(at, text);
             return Type::Error;
@@ -268,7 +268,7 @@ impl Checker<'_> {
             if overload.is_member != call.is_member || overload.params.len() != given.len() {
                 continue;
             }
-            let Some(found) = self.fits(&given, overload) else { continue };
+            let Some(found) = self.match_overload(&given, overload) else { continue };
             call.overloads.push(overload);
             result = Some(match result {
                 Some(known) if known != Type::Dyn && known != found => Type::Dyn,
@@ -278,7 +278,7 @@ impl Checker<'_> {
         }
         result.unwrap_or_else(|| {
             let given: Vec<String> =
-                given.iter().map(|ty| self.bindings.settled(ty).to_string()).collect();
+                given.iter().map(|ty| self.bindings.finalized(ty).to_string()).collect();
             let signature = match given.split_first() {
                 Some((target, rest)) if call.is_member => format!("{target}.({})", rest.join(", ")),
                 _ => format!("({})", given.join(", ")),
@@ -292,8 +292,8 @@ impl Checker<'_> {
         })
     }
 
-    /// The result of an overload, if the arguments fit it.
-    fn fits(&mut self, given: &[Type], overload: &Overload) -> Option<Type> {
+    /// The result type of an overload, if the arguments are assignable to it.
+    fn match_overload(&mut self, given: &[Type], overload: &Overload) -> Option<Type> {
         let first = self.bindings.fresh(overload.variables);
         let own = |ty: &Type| ty.with_params(&mut |at| Type::Param(first + at));
         let wanted: Vec<Type> = overload.params.iter().map(own).collect();
@@ -313,7 +313,7 @@ impl Checker<'_> {
         }
     }
 
-    /// The type of an item, which for an optional one is what it may hold.
+    /// The type of a literal's element, unwrapped if the element is optional.
     fn item(&mut self, value: &mut Expr, is_optional: bool) -> Type {
         self.expr(value);
         if !is_optional {
@@ -379,7 +379,7 @@ impl Checker<'_> {
         Type::Object(object)
     }
 
-    fn fold(&mut self, fold: &mut Fold) -> Type {
+    fn fold(&mut self, fold: &mut Comprehension) -> Type {
         self.expr(&mut fold.range);
         self.expr(&mut fold.start);
         let range = self.bindings.resolved(&fold.range.ty);
@@ -417,7 +417,8 @@ impl Checker<'_> {
 
     fn expect(&mut self, expr: &Expr, wanted: &Type) {
         if !self.bindings.fits(std::slice::from_ref(wanted), std::slice::from_ref(&expr.ty)) {
-            let (wanted, found) = (self.bindings.settled(wanted), self.bindings.settled(&expr.ty));
+            let (wanted, found) =
+                (self.bindings.finalized(wanted), self.bindings.finalized(&expr.ty));
             self.mismatch(expr.at, &wanted, &found);
         }
     }

@@ -1,10 +1,8 @@
-//! How a property whose name is no name in an expression is named there: `a-b` is `a__dash__b`.
-//!
-//! Owns: both ways between the names.
+//! Escapes property names that are not CEL identifiers: `a-b` becomes `a__dash__b`.
 
-use super::parser::RESERVED;
+use super::lexer::RESERVED;
 
-const MARKS: [(&str, &str); 4] =
+const ESCAPES: [(&str, &str); 4] =
     [("__", "underscores"), (".", "dot"), ("-", "dash"), ("/", "slash")];
 
 fn is_reserved(name: &str) -> bool {
@@ -15,14 +13,14 @@ fn is_reserved(name: &str) -> bool {
 pub fn is_identifier(name: &str) -> bool {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     name.bytes().all(is_part)
-        && !name.starts_with(|letter: char| letter.is_ascii_digit())
+        && !name.starts_with(|ch: char| ch.is_ascii_digit())
         && !name.is_empty()
         && !is_reserved(name)
 }
 
-/// The name in expressions, or `None` if there is none.
+/// The CEL identifier of a property, or `None` if it cannot be escaped.
 pub fn escape(property: &str) -> Option<String> {
-    if property.is_empty() || property.starts_with(|letter: char| letter.is_ascii_digit()) {
+    if property.is_empty() || property.starts_with(|ch: char| ch.is_ascii_digit()) {
         return None;
     }
     if is_reserved(property) {
@@ -30,12 +28,12 @@ pub fn escape(property: &str) -> Option<String> {
     }
     let mut out = String::with_capacity(property.len());
     let mut rest = property;
-    while let Some(letter) = rest.chars().next() {
-        if let Some((plain, word)) = MARKS.iter().find(|(plain, _)| rest.starts_with(plain)) {
+    while let Some(ch) = rest.chars().next() {
+        if let Some((plain, word)) = ESCAPES.iter().find(|(plain, _)| rest.starts_with(plain)) {
             out.extend(["__", word, "__"]);
             rest = &rest[plain.len()..];
-        } else if letter.is_ascii_alphanumeric() || letter == '_' {
-            out.push(letter);
+        } else if ch.is_ascii_alphanumeric() || ch == '_' {
+            out.push(ch);
             rest = &rest[1..];
         } else {
             return None;
@@ -44,12 +42,12 @@ pub fn escape(property: &str) -> Option<String> {
     Some(out)
 }
 
-/// The property that a name in an expression means, or `None` if none can have it.
+/// The property that an identifier refers to, or `None` if the escaping is invalid.
 pub(super) fn unescape(name: &str) -> Option<String> {
     let mut out = String::with_capacity(name.len());
     let mut rest = name;
     while let Some((before, after)) = rest.split_once("__") {
-        // What stands between two such signs is a word, if it has no sign itself.
+        // An escape sequence is `__word__`, with no underscore inside the word.
         let Some(end) = after.find('_').filter(|end| *end > 0 && after[*end..].starts_with("__"))
         else {
             let at = before.len() + 1;
@@ -59,7 +57,7 @@ pub(super) fn unescape(name: &str) -> Option<String> {
         };
         let word = &after[..end];
         out.push_str(before);
-        match MARKS.iter().find(|(_, one)| *one == word) {
+        match ESCAPES.iter().find(|(_, one)| *one == word) {
             Some((plain, _)) => out.push_str(plain),
             None if is_reserved(word) && name.len() == word.len() + 4 => out.push_str(word),
             None => return None,

@@ -1,23 +1,21 @@
-//! Evaluates expressions.
+//! The interpreter, which tracks cost as it evaluates.
 //!
-//! Owns: the order in which parts are evaluated, which of them are not needed, and what each costs. An
-//! error in a part that another one makes irrelevant is none: `true || 1 / 0 > 0` is true.
+//! Logical operators absorb errors in irrelevant operands: `true || 1 / 0 > 0` is true.
 
 use std::collections::BTreeMap;
 
-use super::collection::{Key, List, Map};
 use super::cost::{Cost, NEW_LIST, NEW_MAP, NEW_OBJECT};
 use super::functions::Context;
-use super::library::append;
-use super::macros::INSERT;
+use super::library::{INSERT, append};
 use super::meter::{Fault, Meter};
-use super::syntax::{Call, Entry, Expr, Fold, How, Item, Name, Node, Select};
+use super::syntax::{Call, Comprehension, Entry, Expr, Item, Name, Node, Select, SelectKind};
 use super::types::Type;
+use super::value::collection::{Key, List, Map};
 use super::value::{Outcome, Value};
 
-/// Gives expressions their variables.
+/// Resolves the variables of an evaluation (cel-go's `Activation`).
 pub trait Scope<'a> {
-    /// The value of a variable, or `None` if there is none. What it costs to find it goes to the meter.
+    /// The value of a variable, if it exists. The cost of computing it is charged to `meter`.
     fn variable(&self, name: &str, meter: &mut Meter) -> Option<Outcome<'a>>;
 }
 
@@ -29,7 +27,7 @@ impl<'a, const N: usize> Scope<'a> for [(&str, Value<'a>); N] {
 
 pub(super) struct Evaluator<'a, 's> {
     pub(super) scope: &'s dyn Scope<'a>,
-    /// The variables of folds, innermost last.
+    /// Comprehension variables, innermost last.
     pub(super) locals: Vec<(Name, Outcome<'a>)>,
     pub(super) meter: &'s mut Meter,
 }
@@ -55,7 +53,7 @@ impl<'a> Evaluator<'a, '_> {
                 self.meter.charge(NEW_OBJECT)?;
                 Ok(Value::Map(map))
             }
-            Node::Fold(fold) => self.fold(fold),
+            Node::Comprehension(fold) => self.fold(fold),
         }
     }
 
@@ -71,9 +69,9 @@ impl<'a> Evaluator<'a, '_> {
                 let of = self.attribute(&call.args[0], root)?;
                 let index = self.operand(&call.args[1])?;
                 let is_optional = call.function.as_ref() == "_[?_]";
-                self.step_down(optional(of, is_optional, |of| index_of(&of, &index)))
+                self.charge_access(optional(of, is_optional, |of| index_of(&of, &index)))
             }
-            Node::Call(call) if call.function.as_ref() == "_?_:_" => self.choice(call),
+            Node::Call(call) if call.function.as_ref() == "_?_:_" => self.conditional(call),
             _ => {
                 let value = self.eval(expr)?;
                 self.meter.charge(root)?;
@@ -82,7 +80,7 @@ impl<'a> Evaluator<'a, '_> {
         }
     }
 
-    /// A value whose name alone costs nothing, because something else is charged for it.
+    /// Evaluates an operand without charging for its identifier, which the caller's cost covers.
     fn operand(&mut self, expr: &Expr) -> Outcome<'a> {
         match &expr.node {
             Node::Ident(_) | Node::Select(_) => self.attribute(expr, 0),
@@ -99,10 +97,10 @@ impl<'a> Evaluator<'a, '_> {
         found.unwrap_or_else(|| Err(Fault::new(format!("no such attribute(s): {name}"))))
     }
 
-    /// `variables.?x`: what has a variable of its own is no field of a value.
+    /// `variables.?x`, where `variables.x` is declared as a variable and is not a real field.
     fn optional_variable(&mut self, select: &Select) -> Option<Outcome<'a>> {
         let Node::Ident(owner) = &select.of.node else { return None };
-        if select.how != How::Optional || self.locals.iter().any(|(one, _)| one == owner) {
+        if select.kind != SelectKind::Optional || self.locals.iter().any(|(one, _)| one == owner) {
             return None;
         }
         self.scope.variable(&format!("{owner}.{}", select.field), self.meter)
@@ -111,16 +109,20 @@ impl<'a> Evaluator<'a, '_> {
     fn select(&mut self, select: &Select, root: u64) -> Outcome<'a> {
         if let Some(found) = self.optional_variable(select) {
             self.meter.charge(root)?;
-            return optional(Value::Null, true, |_| found);
+            return match found {
+                // A scope gives this for a variable that refers to itself.
+                Err(fault) if fault == no_such_key(&select.field) => Ok(Value::Optional(None)),
+                found => found.map(|value| Value::optional(Some(value))),
+            };
         }
         let of = self.attribute(&select.of, root)?;
         let field = |of: Value<'a>| match of {
             Value::Map(map) => map.field(&select.field).transpose(),
-            // What has no fields lacks this one, too: `oldObject` is null on a create.
+            // A value without fields lacks this one too: `oldObject` is null on create.
             Value::List(_) => Err(Fault::no_overload()),
             _ => Ok(None),
         };
-        if select.how == How::Presence {
+        if select.kind == SelectKind::Presence {
             let of = match of {
                 Value::Optional(None) => return Ok(Value::Bool(false)),
                 Value::Optional(Some(of)) => (*of).clone(),
@@ -128,13 +130,14 @@ impl<'a> Evaluator<'a, '_> {
             };
             return Ok(Value::Bool(field(of)?.is_some()));
         }
-        self.step_down(optional(of, select.how == How::Optional, |of| {
-            field(of)?.ok_or_else(|| missing(&format!("no such key: {}", select.field)))
+        self.charge_access(optional(of, select.kind == SelectKind::Optional, |of| {
+            let found = field(of).map_err(AccessError::Other)?;
+            found.ok_or_else(|| AccessError::Absent(no_such_key(&select.field)))
         }))
     }
 
-    /// Charges for a step to a field or item, unless it may be missing and is.
-    fn step_down(&mut self, found: Outcome<'a>) -> Outcome<'a> {
+    /// Charges for a field or index access, unless it is optional and absent.
+    fn charge_access(&mut self, found: Outcome<'a>) -> Outcome<'a> {
         if !matches!(found, Ok(Value::Optional(None))) {
             self.meter.charge(1)?;
         }
@@ -172,7 +175,7 @@ impl<'a> Evaluator<'a, '_> {
         match (call.function.as_ref(), call.args.as_slice()) {
             ("_&&_", args) => self.logic(args, false),
             ("_||_", args) => self.logic(args, true),
-            ("_?_:_", _) => self.choice(call),
+            ("_?_:_", _) => self.conditional(call),
             ("@not_strictly_false", [arg]) => {
                 let value = self.eval(arg);
                 self.meter.charge(1)?;
@@ -195,7 +198,7 @@ impl<'a> Evaluator<'a, '_> {
                 match args {
                     Ok(args) => self.apply(call, &args),
                     Err(why) => {
-                        // The call costs something although it is not made.
+                        // The call is charged although it is not made.
                         self.meter.charge(1)?;
                         Err(why)
                     }
@@ -225,7 +228,7 @@ impl<'a> Evaluator<'a, '_> {
         };
         let cost = match call.overloads.as_slice() {
             [one] => one.cost,
-            // Several were possible, so the values tell which it was.
+            // Dynamic dispatch: the arguments' types select the overload.
             several => match args {
                 [Value::Text(_) | Value::Bytes(_), Value::Text(_) | Value::Bytes(_)]
                     if call.function.as_ref() == "_+_" =>
@@ -243,7 +246,7 @@ impl<'a> Evaluator<'a, '_> {
         Ok(result)
     }
 
-    /// `&&` and `||`: one value decides, whatever the others are.
+    /// `&&` and `||`: one operand equal to `deciding` wins, even over errors.
     fn logic(&mut self, args: &[Expr], deciding: bool) -> Outcome<'a> {
         let mut fault = None;
         for arg in args {
@@ -258,7 +261,7 @@ impl<'a> Evaluator<'a, '_> {
         fault.map_or(Ok(Value::Bool(!deciding)), Err)
     }
 
-    fn choice(&mut self, call: &Call) -> Outcome<'a> {
+    fn conditional(&mut self, call: &Call) -> Outcome<'a> {
         match self.eval(&call.args[0])? {
             Value::Bool(true) => self.operand(&call.args[1]),
             Value::Bool(false) => self.operand(&call.args[2]),
@@ -266,19 +269,24 @@ impl<'a> Evaluator<'a, '_> {
         }
     }
 
-    fn fold(&mut self, fold: &Fold) -> Outcome<'a> {
+    fn fold(&mut self, fold: &Comprehension) -> Outcome<'a> {
         let range = if fold.is_binding() { None } else { Some(self.eval(&fold.range)?) };
         let start = self.eval(&fold.start);
         let slot = self.locals.len();
         self.locals.push((fold.result.clone(), start));
-        let ended = range.map_or(Ok(()), |range| self.rounds(fold, &range, slot));
+        let ended = range.map_or(Ok(()), |range| self.iterate(fold, &range, slot));
         self.locals.truncate(slot + 1);
         let result = ended.and_then(|()| self.eval(&fold.end));
         self.locals.truncate(slot);
         result
     }
 
-    fn rounds(&mut self, fold: &Fold, range: &Value<'a>, slot: usize) -> Result<(), Fault> {
+    fn iterate(
+        &mut self,
+        fold: &Comprehension,
+        range: &Value<'a>,
+        slot: usize,
+    ) -> Result<(), Fault> {
         match range {
             Value::List(list) => {
                 for (at, item) in (0..).zip(list.iter()) {
@@ -286,7 +294,7 @@ impl<'a> Evaluator<'a, '_> {
                         Some(_) => (Ok(Value::Int(at)), Some(item)),
                         None => (item, None),
                     };
-                    if !self.round(fold, slot, key, value)? {
+                    if !self.iteration(fold, slot, key, value)? {
                         break;
                     }
                 }
@@ -298,7 +306,7 @@ impl<'a> Evaluator<'a, '_> {
                         Some(_) => map.find(&key),
                         None => None,
                     };
-                    if !self.round(fold, slot, Ok(key), value)? {
+                    if !self.iteration(fold, slot, Ok(key), value)? {
                         break;
                     }
                 }
@@ -308,10 +316,10 @@ impl<'a> Evaluator<'a, '_> {
         Ok(())
     }
 
-    /// One round; says whether there may be another.
-    fn round(
+    /// Runs one iteration and returns whether to continue.
+    fn iteration(
         &mut self,
-        fold: &Fold,
+        fold: &Comprehension,
         slot: usize,
         key: Outcome<'a>,
         value: Option<Outcome<'a>>,
@@ -330,17 +338,21 @@ impl<'a> Evaluator<'a, '_> {
         if matches!(result, Err(Fault::TooCostly)) {
             return Err(Fault::TooCostly);
         }
-        // What only gathers keeps its first error.
+        // A comprehension that cannot short-circuit keeps its first error.
         let goes_on = !is_endless || result.is_ok();
         self.locals[slot].1 = result;
         Ok(goes_on)
     }
 
-    /// The result after one more round. A list or map that is only gathered grows in its place.
+    /// The accumulator after one more iteration. Appends and inserts happen in place.
     fn step(&mut self, step: &Expr, slot: usize) -> Outcome<'a> {
         let is_result = |expr: &Expr, this: &Self| matches!(&expr.node, Node::Ident(name) if *name == this.locals[slot].0);
         let Node::Call(call) = &step.node else {
-            return if is_result(step, self) { self.taken(slot) } else { self.eval(step) };
+            return if is_result(step, self) {
+                self.take_accumulator(slot)
+            } else {
+                self.eval(step)
+            };
         };
         match (call.function.as_ref(), call.args.as_slice()) {
             ("_?_:_", [test, then, otherwise]) => match self.eval(test)? {
@@ -353,7 +365,7 @@ impl<'a> Evaluator<'a, '_> {
             {
                 let more = self.eval(more)?;
                 self.meter.charge(2)?;
-                match self.taken(slot)? {
+                match self.take_accumulator(slot)? {
                     Value::List(list) => append(list, &more, self.meter),
                     _ => Err(Fault::no_overload()),
                 }
@@ -361,7 +373,7 @@ impl<'a> Evaluator<'a, '_> {
             (INSERT, [result, key, value]) if is_result(result, self) => {
                 let (key, value) = (self.eval(key)?, self.eval(value)?);
                 self.meter.charge(2)?;
-                match self.taken(slot)? {
+                match self.take_accumulator(slot)? {
                     Value::Map(map) => map.with(&key, value, self.meter).map(Value::Map),
                     _ => Err(Fault::no_overload()),
                 }
@@ -370,8 +382,8 @@ impl<'a> Evaluator<'a, '_> {
         }
     }
 
-    /// The result so far, which is put back after the round.
-    fn taken(&mut self, slot: usize) -> Outcome<'a> {
+    /// Takes the accumulator, which is put back after the iteration.
+    fn take_accumulator(&mut self, slot: usize) -> Outcome<'a> {
         std::mem::replace(&mut self.locals[slot].1, Ok(Value::Null))
     }
 }
@@ -380,7 +392,7 @@ fn is_index(call: &Call) -> bool {
     matches!(call.function.as_ref(), "_[_]" | "_[?_]")
 }
 
-/// The value of an item that may be left out.
+/// The value of a literal's element; `None` for an empty optional one.
 fn present(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>, Fault> {
     match value {
         value if !is_optional => Ok(Some(value)),
@@ -389,35 +401,37 @@ fn present(value: Value<'_>, is_optional: bool) -> Result<Option<Value<'_>>, Fau
     }
 }
 
-/// What [`optional`] takes for a value that is not there.
-const MISSING: [&str; 2] = ["no such key: ", "index out of bounds: "];
-
-fn missing(text: &str) -> Fault {
-    Fault::new(text)
+/// Why a field or index access has no value.
+enum AccessError {
+    /// The key or index does not exist, which an optional access turns into `optional.none()`.
+    Absent(Fault),
+    Other(Fault),
 }
 
-/// Looks something up in a value that may itself be missing. Once one step is optional, so is the rest.
+fn no_such_key(key: &str) -> Fault {
+    Fault::new(format!("no such key: {key}"))
+}
+
+/// Optional chaining: once one access is optional, so are all that follow.
 fn optional<'a>(
     of: Value<'a>,
     is_optional: bool,
-    find: impl FnOnce(Value<'a>) -> Outcome<'a>,
+    find: impl FnOnce(Value<'a>) -> Result<Value<'a>, AccessError>,
 ) -> Outcome<'a> {
-    let of = match of {
+    let (of, is_optional) = match of {
         Value::Optional(None) => return Ok(Value::Optional(None)),
-        Value::Optional(Some(of)) => (*of).clone(),
-        of if !is_optional => return find(of),
-        of => of,
+        Value::Optional(Some(of)) => ((*of).clone(), true),
+        of => (of, is_optional),
     };
     match find(of) {
-        Ok(value) => Ok(Value::optional(Some(value))),
-        Err(Fault::Failed(why)) if MISSING.iter().any(|start| why.starts_with(start)) => {
-            Ok(Value::Optional(None))
-        }
-        Err(why) => Err(why),
+        Ok(value) if is_optional => Ok(Value::optional(Some(value))),
+        Ok(value) => Ok(value),
+        Err(AccessError::Absent(_)) if is_optional => Ok(Value::Optional(None)),
+        Err(AccessError::Absent(fault) | AccessError::Other(fault)) => Err(fault),
     }
 }
 
-fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Outcome<'a> {
+fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Result<Value<'a>, AccessError> {
     let shown = || match index {
         Value::Text(text) => text.to_string(),
         Value::Int(number) => number.to_string(),
@@ -426,7 +440,7 @@ fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Outcome<'a> {
         Value::Bool(value) => value.to_string(),
         other => other.type_name().to_owned(),
     };
-    match of {
+    let found = match of {
         Value::List(list) => {
             let at = match index {
                 Value::Int(at) => *at,
@@ -434,16 +448,14 @@ fn index_of<'a>(of: &Value<'a>, index: &Value<'a>) -> Outcome<'a> {
                 Value::Double(at) if at.fract() == 0.0 => *at as i64,
                 _ => {
                     let text = format!("unsupported index type '{}' in list", index.type_name());
-                    return Err(Fault::new(text));
+                    return Err(AccessError::Other(Fault::new(text)));
                 }
             };
             let found = usize::try_from(at).ok().and_then(|at| list.get(at));
-            found.unwrap_or_else(|| Err(missing(&format!("index out of bounds: {at}"))))
+            found.ok_or_else(|| Fault::new(format!("index out of bounds: {at}")))
         }
-        Value::Map(map) => {
-            let found = map.find(index);
-            found.unwrap_or_else(|| Err(missing(&format!("no such key: {}", shown()))))
-        }
-        _ => Err(missing(&format!("no such key: {}", shown()))),
-    }
+        Value::Map(map) => map.find(index).ok_or_else(|| no_such_key(&shown())),
+        _ => Err(no_such_key(&shown())),
+    };
+    found.map_err(AccessError::Absent)?.map_err(AccessError::Other)
 }

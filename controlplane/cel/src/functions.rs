@@ -1,69 +1,49 @@
-//! All functions and operators.
-//!
-//! Owns: the table of them, by name, and the little language in which their types are written.
-
-use std::collections::HashMap;
-use std::sync::LazyLock;
+//! Declarations of functions and operators, and the parser of their signatures.
 
 use regex::Regex;
 
 use super::cost::Cost;
-use super::library;
 use super::meter::Meter;
 use super::types::Type;
 use super::value::{Outcome, Value};
 
-/// What a function gets beside its arguments.
+/// The context of a call.
 pub(super) struct Context<'c> {
     pub(super) meter: &'c mut Meter,
-    /// The name by which it was called: some do the work of several.
+    /// The called name; one implementation may serve several functions.
     pub(super) function: &'c str,
-    /// The pattern among the arguments, if it was known beforehand.
+    /// The precompiled regular expression, if that argument is constant.
     pub(super) pattern: Option<&'c Regex>,
-    /// The type of the result as far as it is known beforehand.
+    /// The statically known result type.
     pub(super) result: &'c Type,
 }
 
-/// Evaluates a call. The target of a member's call is the first argument.
-pub(super) type Run = for<'a> fn(&mut Context<'_>, &[Value<'a>]) -> Outcome<'a>;
+/// A function's implementation. The receiver of a member call is the first argument.
+pub(super) type Implementation = for<'a> fn(&mut Context<'_>, &[Value<'a>]) -> Outcome<'a>;
 
-/// A function: its name, what evaluates it, and its overloads, written `target.(arguments) result`.
-pub(super) type Definition = (&'static str, Run, &'static [(&'static str, Cost)]);
+/// A function's name, implementation and overloads, written `receiver.(arguments) result`.
+pub(super) type Definition = (&'static str, Implementation, &'static [(&'static str, Cost)]);
 
-/// One way to call a function.
+/// One signature of a function.
 #[derive(Debug)]
 pub(super) struct Overload {
     pub(super) is_member: bool,
     pub(super) params: Vec<Type>,
     pub(super) result: Type,
     pub(super) cost: Cost,
-    /// Type variables, which are numbered from 0.
+    /// The number of type variables, which are numbered from 0.
     pub(super) variables: usize,
 }
 
-/// A function as the table has it.
+/// A registered function.
 #[derive(Debug)]
 pub(super) struct Function {
-    pub(super) run: Run,
+    pub(super) run: Implementation,
     pub(super) overloads: Vec<Overload>,
 }
 
-static TABLE: LazyLock<HashMap<&'static str, Function>> = LazyLock::new(|| {
-    let all = library::TABLES.iter().flat_map(|table| table.iter());
-    all.map(|(name, run, overloads)| {
-        let overloads = overloads.iter().map(|(text, cost)| overload(text, *cost)).collect();
-        (*name, Function { run: *run, overloads })
-    })
-    .collect()
-});
-
-/// The function of that name.
-pub(super) fn find(name: &str) -> Option<(&'static str, &'static Function)> {
-    TABLE.get_key_value(name).map(|(name, function)| (*name, function))
-}
-
-fn overload(text: &'static str, cost: Cost) -> Overload {
-    let mut reader = Reader { rest: text, letters: Vec::new() };
+pub(super) fn overload(text: &'static str, cost: Cost) -> Overload {
+    let mut reader = SignatureParser { rest: text, letters: Vec::new() };
     let mut params = Vec::new();
     let is_member = !text.starts_with('(');
     if is_member {
@@ -77,13 +57,13 @@ fn overload(text: &'static str, cost: Cost) -> Overload {
     Overload { is_member, params, result, cost, variables: reader.letters.len() }
 }
 
-/// Reads types. Single capital letters are type variables.
-struct Reader {
+/// Parses signatures. Single capital letters are type variables.
+struct SignatureParser {
     rest: &'static str,
     letters: Vec<&'static str>,
 }
 
-impl Reader {
+impl SignatureParser {
     fn skip(&mut self, text: &str) -> bool {
         let is_there = self.rest.starts_with(text);
         if is_there {

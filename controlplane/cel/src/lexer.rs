@@ -1,10 +1,29 @@
-//! The words of an expression.
-//!
-//! Owns: where each begins and ends, and what quoted texts mean.
+//! The lexer, and the unescaping of string literals.
 
 use super::issues::Issues;
 
-/// What a word is, in the order in which errors list them.
+/// Reserved words, which cannot be identifiers.
+pub(super) const RESERVED: [&str; 17] = [
+    "as",
+    "break",
+    "const",
+    "continue",
+    "else",
+    "for",
+    "function",
+    "if",
+    "import",
+    "let",
+    "loop",
+    "package",
+    "namespace",
+    "return",
+    "var",
+    "void",
+    "while",
+];
+
+/// Token types, in the order in which syntax errors list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TokenKind {
     Equal,
@@ -45,7 +64,7 @@ pub(super) enum TokenKind {
     End,
 }
 
-/// What an expression may begin with.
+/// The tokens that can begin an expression.
 pub(super) const FIRST: [TokenKind; 15] = [
     TokenKind::LeftBracket,
     TokenKind::LeftBrace,
@@ -65,7 +84,7 @@ pub(super) const FIRST: [TokenKind; 15] = [
 ];
 
 impl TokenKind {
-    /// How tightly it binds as an operator between two values, and the function that it is.
+    /// The precedence and function name of a binary operator.
     pub(super) fn operator(self) -> Option<(u8, &'static str)> {
         Some(match self {
             Self::Or => (1, "_||_"),
@@ -86,7 +105,7 @@ impl TokenKind {
         })
     }
 
-    /// As errors name it.
+    /// Its name in syntax errors.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Equal => "'=='",
@@ -129,7 +148,7 @@ impl TokenKind {
     }
 }
 
-/// A word, by its letters' places.
+/// A token, located by character offsets.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Token {
     pub(super) kind: TokenKind,
@@ -137,18 +156,18 @@ pub(super) struct Token {
     pub(super) end: usize,
 }
 
-/// The words of `source` with [`TokenKind::End`] behind them. What is no word is told and passed over.
+/// Tokenizes `source` and appends [`TokenKind::End`]. Invalid input is reported and skipped.
 pub(super) fn tokens(source: &[char], issues: &mut Issues) -> Vec<Token> {
     let mut lexer = Lexer { source, at: 0 };
     let mut found = Vec::new();
-    while let Some(letter) = lexer.letter(0) {
+    while let Some(ch) = lexer.peek(0) {
         let start = lexer.at;
-        if matches!(letter, '\t' | ' ' | '\r' | '\n' | '\u{c}') {
+        if matches!(ch, '\t' | ' ' | '\r' | '\n' | '\u{c}') {
             lexer.at += 1;
-        } else if letter == '/' && lexer.letter(1) == Some('/') {
+        } else if ch == '/' && lexer.peek(1) == Some('/') {
             lexer.at = lexer.end_of(start, |one| one != '\n');
         } else {
-            match lexer.token(letter) {
+            match lexer.token(ch) {
                 Ok(kind) => found.push(Token { kind, start, end: lexer.at }),
                 Err(bad) => {
                     lexer.at = (bad + 1).min(source.len());
@@ -169,20 +188,20 @@ struct Lexer<'s> {
 }
 
 impl Lexer<'_> {
-    fn letter(&self, ahead: usize) -> Option<char> {
+    fn peek(&self, ahead: usize) -> Option<char> {
         self.source.get(self.at + ahead).copied()
     }
 
-    /// Where the letters from `start` on that fit end.
+    /// The end of the run of matching characters that begins at `start`.
     fn end_of(&self, start: usize, fits: impl Fn(char) -> bool) -> usize {
         let rest = self.source.get(start..).unwrap_or_default();
         start + rest.iter().take_while(|one| fits(**one)).count()
     }
 
-    /// Reads a word, or says at which letter it went wrong.
-    fn token(&mut self, letter: char) -> Result<TokenKind, usize> {
-        let next = self.letter(1);
-        let (length, kind) = match (letter, next) {
+    /// Reads a token, or returns the offset of the offending character.
+    fn token(&mut self, ch: char) -> Result<TokenKind, usize> {
+        let next = self.peek(1);
+        let (length, kind) = match (ch, next) {
             ('=', Some('=')) => (2, TokenKind::Equal),
             ('!', Some('=')) => (2, TokenKind::NotEqual),
             ('<', Some('=')) => (2, TokenKind::LessEqual),
@@ -192,21 +211,21 @@ impl Lexer<'_> {
             ('=' | '&' | '|', _) => return Err(self.at + 1),
             ('.', Some('0'..='9')) | ('0'..='9', _) => return Ok(self.number()),
             ('"' | '\'', _) => {
-                self.at = self.text_end(self.at, false)?;
+                self.at = self.string_end(self.at, false)?;
                 return Ok(TokenKind::Text);
             }
             ('`', _) => return self.quoted(),
             ('a'..='z' | 'A'..='Z' | '_', _) => return Ok(self.word()),
-            _ => (1, single(letter).ok_or(self.at)?),
+            _ => (1, single(ch).ok_or(self.at)?),
         };
         self.at += length;
         Ok(kind)
     }
 
-    /// A name, or a text with letters before its quotes.
+    /// An identifier, or a string literal with a prefix.
     fn word(&mut self) -> TokenKind {
-        let is_quote = |letter: Option<char>| matches!(letter, Some('"' | '\''));
-        let prefix = (self.letter(0), self.letter(1), self.letter(2));
+        let is_quote = |ch: Option<char>| matches!(ch, Some('"' | '\''));
+        let prefix = (self.peek(0), self.peek(1), self.peek(2));
         let text = match prefix {
             (Some('r' | 'R'), quote, _) if is_quote(quote) => Some((1, true, TokenKind::Text)),
             (Some('b' | 'B'), quote, _) if is_quote(quote) => Some((1, false, TokenKind::Bytes)),
@@ -216,7 +235,7 @@ impl Lexer<'_> {
             _ => None,
         };
         if let Some((length, is_raw, kind)) = text
-            && let Ok(end) = self.text_end(self.at + length, is_raw)
+            && let Ok(end) = self.string_end(self.at + length, is_raw)
         {
             self.at = end;
             return kind;
@@ -244,8 +263,8 @@ impl Lexer<'_> {
 
     fn number(&mut self) -> TokenKind {
         let digits = |lexer: &Self, from: usize| lexer.end_of(from, |one| one.is_ascii_digit());
-        let is = |lexer: &Self, at: usize, letters: &str| {
-            lexer.source.get(at).is_some_and(|one| letters.contains(*one))
+        let is = |lexer: &Self, at: usize, chars: &str| {
+            lexer.source.get(at).is_some_and(|one| chars.contains(*one))
         };
         let start = self.at;
         let hex_end = self.end_of(start + 2, |one| one.is_ascii_hexdigit());
@@ -274,8 +293,8 @@ impl Lexer<'_> {
         kind
     }
 
-    /// Where the text ends whose quotes begin at `start`.
-    fn text_end(&self, start: usize, is_raw: bool) -> Result<usize, usize> {
+    /// The end of the string literal whose opening quote is at `start`.
+    fn string_end(&self, start: usize, is_raw: bool) -> Result<usize, usize> {
         let quote = self.source[start];
         let is_quote = |at: usize| self.source.get(at) == Some(&quote);
         if is_quote(start + 1) && is_quote(start + 2) {
@@ -286,30 +305,30 @@ impl Lexer<'_> {
                 }
                 at = self.after(at, is_raw)?;
             }
-            // An empty text, and then something else.
+            // An empty string, followed by another token.
             return Ok(start + 2);
         }
         let mut at = start + 1;
         loop {
             match self.source.get(at) {
                 None | Some('\n' | '\r') => return Err(at),
-                Some(letter) if *letter == quote => return Ok(at + 1),
+                Some(ch) if *ch == quote => return Ok(at + 1),
                 Some(_) => at = self.after(at, is_raw)?,
             }
         }
     }
 
-    /// The place after a letter of a text, which may be written with a backslash.
+    /// The offset after one character or escape sequence of a string literal.
     fn after(&self, at: usize, is_raw: bool) -> Result<usize, usize> {
         if is_raw || self.source[at] != '\\' {
             return Ok(at + 1);
         }
         let all = |from: usize, count: usize, fits: fn(char) -> bool| {
-            let bad = (from..from + count)
-                .find(|at| !self.source.get(*at).is_some_and(|letter| fits(*letter)));
+            let bad =
+                (from..from + count).find(|at| !self.source.get(*at).is_some_and(|ch| fits(*ch)));
             bad.map_or(Ok(from + count), Err)
         };
-        let is_hex = |letter: char| letter.is_ascii_hexdigit();
+        let is_hex = |ch: char| ch.is_ascii_hexdigit();
         match self.source.get(at + 1) {
             Some('a' | 'b' | 'f' | 'n' | 'r' | 't' | 'v' | '"' | '\'' | '\\' | '?' | '`') => {
                 Ok(at + 2)
@@ -317,14 +336,14 @@ impl Lexer<'_> {
             Some('x' | 'X') => all(at + 2, 2, is_hex),
             Some('u') => all(at + 2, 4, is_hex),
             Some('U') => all(at + 2, 8, is_hex),
-            Some('0'..='3') => all(at + 2, 2, |letter| matches!(letter, '0'..='7')),
+            Some('0'..='3') => all(at + 2, 2, |ch| matches!(ch, '0'..='7')),
             _ => Err(at + 1),
         }
     }
 }
 
-fn single(letter: char) -> Option<TokenKind> {
-    Some(match letter {
+fn single(ch: char) -> Option<TokenKind> {
+    Some(match ch {
         '<' => TokenKind::Less,
         '>' => TokenKind::Greater,
         '[' => TokenKind::LeftBracket,
@@ -347,25 +366,25 @@ fn single(letter: char) -> Option<TokenKind> {
     })
 }
 
-/// The bytes that a quoted text means, its quotes included in `token` but not a `b` before them.
+/// Decodes a string or bytes literal. `token` includes the quotes but not a `b` prefix.
 pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'static str> {
     let is_raw = matches!(token.first(), Some('r' | 'R'));
     let quoted = &token[usize::from(is_raw)..];
     let is_long = quoted.len() >= 6 && quoted[1] == quoted[0] && quoted[2] == quoted[0];
     let quotes = if is_long { 3 } else { 1 };
-    let mut letters = quoted[quotes..quoted.len() - quotes].iter().copied().peekable();
+    let mut chars = quoted[quotes..quoted.len() - quotes].iter().copied().peekable();
     let mut out = Vec::with_capacity(quoted.len());
-    let push = |out: &mut Vec<u8>, letter: char| {
-        out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+    let push = |out: &mut Vec<u8>, ch: char| {
+        out.extend_from_slice(ch.encode_utf8(&mut [0; 4]).as_bytes());
     };
-    while let Some(letter) = letters.next() {
-        match letter {
+    while let Some(ch) = chars.next() {
+        match ch {
             '\r' => {
-                letters.next_if_eq(&'\n');
+                chars.next_if_eq(&'\n');
                 out.push(b'\n');
             }
             '\\' if !is_raw => {
-                let kind = letters.next().ok_or("unable to unescape string")?;
+                let kind = chars.next().ok_or("unable to unescape string")?;
                 let (digits, radix) = match kind {
                     'x' | 'X' => (2, 16),
                     'u' if !is_bytes => (4, 16),
@@ -378,7 +397,7 @@ pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'stat
                     }
                 };
                 let first = if radix == 8 { kind.to_digit(8).unwrap_or_default() } else { 0 };
-                let rest = letters.by_ref().take(digits).filter_map(|one| one.to_digit(radix));
+                let rest = chars.by_ref().take(digits).filter_map(|one| one.to_digit(radix));
                 let code = rest.fold(first, |code, digit| code.wrapping_mul(radix) + digit);
                 if is_bytes {
                     out.push(code as u8);
@@ -392,9 +411,9 @@ pub(super) fn unquoted(token: &[char], is_bytes: bool) -> Result<Vec<u8>, &'stat
     Ok(out)
 }
 
-/// What a letter means after a backslash.
-fn escaped(letter: char) -> char {
-    match letter {
+/// The character that a backslash escape denotes.
+fn escaped(ch: char) -> char {
+    match ch {
         'a' => '\u{7}',
         'b' => '\u{8}',
         'f' => '\u{c}',

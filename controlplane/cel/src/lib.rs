@@ -1,15 +1,11 @@
-//! The Common Expression Language as Kubernetes has it: rules of custom resources, admission policies and
-//! match conditions are written in it.
+//! The Common Expression Language with Kubernetes' libraries, for CRD validation rules, admission
+//! policies and match conditions.
 //!
-//! Owns: the language with Kubernetes' libraries, from a text to a program and its values. Must not know:
-//! where expressions stand and what their results mean. A newcomer's trap: the same expression has two
-//! costs, the most that it may come to, by which it is accepted, and what it came to, by which it is
-//! stopped; both are Kubernetes' own measure.
+//! An expression has two costs, both in Kubernetes' units. The estimated worst case decides whether
+//! it is accepted, and the runtime cost decides when it is aborted.
 
 mod check;
-mod collection;
 mod cost;
-mod data;
 mod device;
 mod escape;
 mod estimate;
@@ -32,26 +28,25 @@ mod types;
 mod value;
 
 pub use check::Environment;
-pub use collection::{Key, List, Map};
 pub use device::{DeviceInput, DeviceSelector};
 pub use escape::escape;
 pub use escape::is_identifier;
 pub use eval::Scope;
-pub use library::access::{Access, Authorizer, Decision, Question};
-pub use library::formats::Format;
-pub use library::semver::Version;
-pub use library::url::Url;
 pub use meter::{CALL_MAX, Fault, Meter};
 pub use shape::{Object, Shape};
 pub use time::Moment;
 pub use types::Type;
-pub use value::{Outcome, Text, Value};
+pub use value::authz::{Access, Authorizer, Decision, Question};
+pub use value::collection::{Key, List, Map};
+pub use value::semver::Version;
+pub use value::url::Url;
+pub use value::{Format, Outcome, Text, Value};
 
 use kijabi_model::structural::compile as compile_pattern;
 use library::is_conversion;
 use syntax::{Expr, Node};
 
-/// An expression that can be evaluated.
+/// A compiled expression.
 #[derive(Clone, Debug)]
 pub struct Program {
     expr: Expr,
@@ -60,68 +55,68 @@ pub struct Program {
     variables: Vec<syntax::Name>,
 }
 
-/// Why a text is no program.
+/// Why an expression does not compile.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The text is wrong; the errors show where.
+    /// Syntax or type errors, with their locations.
     Wrong(String),
-    /// It would fail each time, such as `int('x')`.
+    /// A constant subexpression always fails, such as `int('x')`.
     Hopeless(String),
 }
 
 impl Program {
-    /// How deep an evaluation goes down.
+    /// The recursion depth of an evaluation.
     pub fn depth(&self) -> usize {
         self.expr.depth
     }
 
-    /// Compiles an expression. `root` is what `self` looks like, from which the cost is estimated.
+    /// Compiles an expression. `root` is the shape of `self`, for the cost estimate.
     pub fn new(
         source: &str,
         environment: &Environment,
         root: Option<&Shape>,
     ) -> Result<Self, Refusal> {
-        let letters: Vec<char> = source.chars().collect();
-        let wrong = |issues: issues::Issues| Refusal::Wrong(issues.shown(&letters));
-        let mut expr = parser::parse(&letters).map_err(wrong)?;
+        let chars: Vec<char> = source.chars().collect();
+        let wrong = |issues: issues::Issues| Refusal::Wrong(issues.shown(&chars));
+        let mut expr = parser::parse(&chars).map_err(wrong)?;
         let result = check::check(&mut expr, environment).map_err(wrong)?;
         let issues = lint::lint(&expr);
         if !issues.is_empty() {
             return Err(wrong(issues));
         }
-        let cost_max = root.map_or(0, |root| estimate::most(&expr, root));
+        let cost_max = root.map_or(0, |root| estimate::max_cost(&expr, root));
         let mut variables = Vec::new();
         names(&expr, &mut variables);
         prepare(&mut expr).map_err(|why| Refusal::Hopeless(why.to_string()))?;
         Ok(Self { expr, result, cost_max, variables })
     }
 
-    /// Keeps no more of the result's type than `ty`.
+    /// Replaces the recorded result type by `ty`.
     pub fn forget_result(&mut self, ty: Type) {
         self.result = ty;
     }
 
-    /// The type of its values.
+    /// The result type.
     pub fn result(&self) -> &Type {
         &self.result
     }
 
-    /// The most that an evaluation may cost.
+    /// The estimated worst-case cost.
     pub fn cost_max(&self) -> u64 {
         self.cost_max
     }
 
-    /// Whether it names a variable.
+    /// Whether the expression refers to `variable`.
     pub fn uses(&self, variable: &str) -> bool {
         self.variables.iter().any(|one| **one == *variable)
     }
 
-    /// Which of the objects that it makes have the name of another place than theirs.
+    /// Reports object literals whose type name does not match their field path.
     pub fn misnamed(&self) -> Option<String> {
         lint::misnamed(&self.expr)
     }
 
-    /// Evaluates it.
+    /// Evaluates the expression.
     pub fn run<'a>(&self, scope: &dyn Scope<'a>, meter: &mut Meter) -> Outcome<'a> {
         eval::Evaluator { scope, locals: Vec::new(), meter }.eval(&self.expr)
     }
@@ -133,14 +128,14 @@ fn names(expr: &Expr, found: &mut Vec<syntax::Name>) {
     {
         found.push(name.clone());
     }
-    expr.node.parts().into_iter().for_each(|part| names(part, found));
+    expr.node.children().into_iter().for_each(|part| names(part, found));
 }
 
-/// Does beforehand what needs no variables: constant lists, conversions of constants, patterns.
+/// Folds constant lists and conversions, and precompiles constant regular expressions.
 fn prepare(expr: &mut Expr) -> Result<(), Fault> {
-    // Types are for the checks, and may hold on to much.
+    // Types are needed only for checking, and can retain much memory.
     expr.ty = Type::Dyn;
-    for part in expr.node.parts_mut() {
+    for part in expr.node.children_mut() {
         prepare(part)?;
     }
     let is_constant = |expr: &Expr| matches!(expr.node, Node::Literal(_));
@@ -155,7 +150,7 @@ fn prepare(expr: &mut Expr) -> Result<(), Fault> {
             if let Some(Node::Literal(Value::Text(pattern))) = call.args.get(1).map(|one| &one.node)
             {
                 let compiled = compile_pattern(pattern);
-                // Differs from Kubernetes: what is wrong with a pattern is not said.
+                // Differs from Kubernetes: the message omits why the pattern is invalid.
                 let text = || format!("error parsing regexp: `{}`", &**pattern);
                 call.pattern = Some(compiled.map_err(|_| Fault::Failed(text().into()))?);
             }

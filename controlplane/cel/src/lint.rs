@@ -1,7 +1,5 @@
-//! What is wrong with an expression although its types fit.
-//!
-//! Owns: constants that can never be what they stand for, and lists of many types, which are mostly
-//! mistakes.
+//! Checks that follow type checking (cel-go's AST validators): invalid constant arguments, and
+//! literals with mixed element types, which are usually mistakes.
 
 use super::functions::Context;
 use super::issues::Issues;
@@ -12,14 +10,14 @@ use super::types::Type;
 use super::value::Value;
 use kijabi_model::structural::compile;
 
-/// Looks at a checked tree.
+/// Validates a type-checked expression.
 pub(super) fn lint(expr: &Expr) -> Issues {
     let mut issues = Issues::default();
-    look(expr, false, &mut issues);
+    visit(expr, false, &mut issues);
     issues
 }
 
-/// What is wrong with the names of objects that are made: each says its place in the whole.
+/// Reports object literals whose type name does not match their field path.
 pub(super) fn misnamed(expr: &Expr) -> Option<String> {
     let mut wrong = Vec::new();
     names(expr, None, &mut wrong);
@@ -28,7 +26,7 @@ pub(super) fn misnamed(expr: &Expr) -> Option<String> {
 
 fn names(expr: &Expr, place: Option<&str>, wrong: &mut Vec<String>) {
     let Node::Object(name, fields) = &expr.node else {
-        return expr.node.parts().into_iter().for_each(|part| names(part, place, wrong));
+        return expr.node.children().into_iter().for_each(|part| names(part, place, wrong));
     };
     let place = place.unwrap_or(name);
     if *place != **name {
@@ -39,33 +37,36 @@ fn names(expr: &Expr, place: Option<&str>, wrong: &mut Vec<String>) {
     }
     for field in fields {
         let inner = format!("{place}.{}", field.name);
-        // What a patch sets begins anew.
+        // The value of a JSON patch starts a new path.
         names(&field.value, (&**name != "JSONPatch").then_some(&*inner), wrong);
     }
 }
 
 /// `in_format` says that the expression is an argument of `format()`, which takes any types.
-fn look(expr: &Expr, in_format: bool, issues: &mut Issues) {
+fn visit(expr: &Expr, in_format: bool, issues: &mut Issues) {
     match &expr.node {
-        Node::Call(call) => calls(expr, call, issues),
+        Node::Call(call) => check_call(expr, call, issues),
         Node::List(items) if !in_format => {
             let mut types = items.iter().map(|item| (&item.value, item.is_optional));
-            same(&mut types, issues);
+            check_homogeneous(&mut types, issues);
         }
         Node::Map(entries) if !in_format => {
-            same(&mut entries.iter().map(|entry| (&entry.key, false)), issues);
-            same(&mut entries.iter().map(|entry| (&entry.value, entry.is_optional)), issues);
+            check_homogeneous(&mut entries.iter().map(|entry| (&entry.key, false)), issues);
+            check_homogeneous(
+                &mut entries.iter().map(|entry| (&entry.value, entry.is_optional)),
+                issues,
+            );
         }
         _ => {}
     }
     let is_format = matches!(&expr.node, Node::Call(call) if call.function.as_ref() == "format");
-    for part in expr.node.parts() {
-        look(part, in_format || is_format, issues);
+    for part in expr.node.children() {
+        visit(part, in_format || is_format, issues);
     }
 }
 
-/// Tells the first whose type is not that of the one before all.
-fn same(values: &mut dyn Iterator<Item = (&Expr, bool)>, issues: &mut Issues) {
+/// Reports the first element whose type differs from that of the first.
+fn check_homogeneous(values: &mut dyn Iterator<Item = (&Expr, bool)>, issues: &mut Issues) {
     let mut first: Option<&Type> = None;
     for (value, is_optional) in values {
         let ty = if is_optional { value.ty.unwrapped().0 } else { &value.ty };
@@ -80,7 +81,7 @@ fn same(values: &mut dyn Iterator<Item = (&Expr, bool)>, issues: &mut Issues) {
     }
 }
 
-fn calls(expr: &Expr, call: &Call, issues: &mut Issues) {
+fn check_call(expr: &Expr, call: &Call, issues: &mut Issues) {
     let function = call.function.as_ref();
     let target = usize::from(call.is_member);
     if let Some(arg) = call.args.get(target)
@@ -105,25 +106,25 @@ fn calls(expr: &Expr, call: &Call, issues: &mut Issues) {
         && let Node::List(items) = &args.node
     {
         let items: Vec<&Expr> = items.iter().map(|item| &item.value).collect();
-        formats(expr.at, format, &items, issues);
+        check_format(expr.at, format, &items, issues);
     }
 }
 
 /// Whether the arguments of a format fit its clauses.
-fn formats(at: usize, format: &str, items: &[&Expr], issues: &mut Issues) {
+fn check_format(at: usize, format: &str, items: &[&Expr], issues: &mut Issues) {
     let mut used = 0;
     for clause in clauses(format) {
         match clause {
             Err(text) => return issues.add(at, text),
             Ok(Clause::Plain(_)) => {}
-            Ok(Clause::Value(letter, _)) => {
+            Ok(Clause::Value(ch, _)) => {
                 let Some(item) = items.get(used) else {
                     return issues.add(at, format!("index {used} out of range"));
                 };
                 used += 1;
                 let kind = item.ty.to_string();
                 let kind = kind.split('(').next().unwrap_or_default();
-                if let Some(text) = Clause::objection(letter, kind) {
+                if let Some(text) = Clause::type_error(ch, kind) {
                     return issues.add(item.at, text);
                 }
             }

@@ -1,22 +1,20 @@
-//! The tree of an expression.
-//!
-//! Owns: its nodes, and how deep and how large a tree is: whoever walks one does so by recursion.
+//! The abstract syntax tree. Nodes track depth and size, because trees are traversed recursively.
 
 use std::sync::Arc;
 
 use regex::Regex;
 
-use super::functions::{Overload, Run};
+use super::functions::{Implementation, Overload};
 use super::types::Type;
 use super::value::Value;
 
-/// A name in an expression.
+/// An identifier.
 pub(super) type Name = Arc<str>;
 
-/// A node, with what the checker finds out about it.
+/// A node with the type checker's annotations.
 #[derive(Clone, Debug)]
 pub(super) struct Expr {
-    /// The letter that errors point at.
+    /// The character offset that errors point at.
     pub(super) at: usize,
     /// Unique in a checked tree.
     pub(super) id: usize,
@@ -35,36 +33,36 @@ pub(super) enum Node {
     List(Vec<Item>),
     Map(Vec<Entry>),
     Object(Name, Vec<Field>),
-    Fold(Box<Fold>),
+    Comprehension(Box<Comprehension>),
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Select {
     pub(super) of: Expr,
     pub(super) field: Name,
-    pub(super) how: How,
+    pub(super) kind: SelectKind,
 }
 
-/// What is wanted of a field.
+/// The form of a field selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum How {
+pub(super) enum SelectKind {
     Value,
-    /// Whether it is there: `has()`.
+    /// A presence test: `has()`.
     Presence,
-    /// The value if it is there: `.?`.
+    /// An optional selection: `.?`.
     Optional,
 }
 
-/// A call of a function or operator; the first argument of a member's call is its target.
+/// A function or operator call. The receiver of a member call is the first argument.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) function: Name,
     pub(super) is_member: bool,
     pub(super) args: Vec<Expr>,
-    /// The overloads that may be meant; several if a type is only known later.
+    /// The candidate overloads; several if dispatch is dynamic.
     pub(super) overloads: Vec<&'static Overload>,
-    pub(super) run: Option<Run>,
-    /// A pattern that is known beforehand.
+    pub(super) run: Option<Implementation>,
+    /// The precompiled regular expression, if that argument is constant.
     pub(super) pattern: Option<Regex>,
 }
 
@@ -81,7 +79,7 @@ pub(super) struct Entry {
     pub(super) is_optional: bool,
 }
 
-/// A field of an object that is made.
+/// A field of an object literal.
 #[derive(Clone, Debug)]
 pub(super) struct Field {
     pub(super) at: usize,
@@ -90,9 +88,9 @@ pub(super) struct Field {
     pub(super) is_optional: bool,
 }
 
-/// What all macros over lists and maps become.
+/// The loop that macros over lists and maps expand to.
 #[derive(Clone, Debug)]
-pub(super) struct Fold {
+pub(super) struct Comprehension {
     pub(super) range: Expr,
     pub(super) key: Name,
     /// The second variable, if there are two.
@@ -104,8 +102,8 @@ pub(super) struct Fold {
     pub(super) end: Expr,
 }
 
-impl Fold {
-    /// Whether this only gives a value a name.
+impl Comprehension {
+    /// Whether this only binds a variable.
     pub(super) fn is_binding(&self) -> bool {
         matches!(&self.condition.node, Node::Literal(Value::Bool(false)))
     }
@@ -114,7 +112,7 @@ impl Fold {
 impl Expr {
     pub(super) fn new(at: usize, node: Node) -> Self {
         let (mut depth, mut size) = (0, 1_usize);
-        for part in node.parts() {
+        for part in node.children() {
             depth = part.depth.max(depth);
             size = size.saturating_add(part.size);
         }
@@ -138,8 +136,7 @@ impl Node {
         }))
     }
 
-    /// The nodes directly below.
-    pub(super) fn parts(&self) -> Vec<&Expr> {
+    pub(super) fn children(&self) -> Vec<&Expr> {
         match self {
             Self::Literal(_) | Self::Ident(_) => Vec::new(),
             Self::Select(select) => vec![&select.of],
@@ -147,14 +144,13 @@ impl Node {
             Self::List(items) => items.iter().map(|item| &item.value).collect(),
             Self::Map(entries) => entries.iter().flat_map(|one| [&one.key, &one.value]).collect(),
             Self::Object(_, fields) => fields.iter().map(|field| &field.value).collect(),
-            Self::Fold(fold) => {
+            Self::Comprehension(fold) => {
                 vec![&fold.range, &fold.start, &fold.condition, &fold.step, &fold.end]
             }
         }
     }
 
-    /// The same to change them.
-    pub(super) fn parts_mut(&mut self) -> Vec<&mut Expr> {
+    pub(super) fn children_mut(&mut self) -> Vec<&mut Expr> {
         match self {
             Self::Literal(_) | Self::Ident(_) => Vec::new(),
             Self::Select(select) => vec![&mut select.of],
@@ -164,7 +160,7 @@ impl Node {
                 entries.iter_mut().flat_map(|one| [&mut one.key, &mut one.value]).collect()
             }
             Self::Object(_, fields) => fields.iter_mut().map(|field| &mut field.value).collect(),
-            Self::Fold(fold) => {
+            Self::Comprehension(fold) => {
                 let fold = fold.as_mut();
                 vec![
                     &mut fold.range,

@@ -1,19 +1,17 @@
-//! The types of expressions, and which of them fit each other.
-//!
-//! Owns: their names in errors, and type variables: what `list(A)` was found to be a list of.
+//! CEL types, assignability, and the inference of type variables such as the `A` of `list(A)`.
 
 use std::fmt;
 use std::sync::Arc;
 
 use super::shape::Object;
 
-/// What is known of a value before there is one.
+/// A static type.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Type {
-    /// Anything: only the value tells.
+    /// `dyn`: known only at run time.
     #[default]
     Dyn,
-    /// Of something that is wrong already, which is told once.
+    /// The type of an expression whose error has already been reported.
     Error,
     /// `null`
     Null,
@@ -39,7 +37,7 @@ pub enum Type {
     Map(Arc<Type>, Arc<Type>),
     /// A value that may be missing.
     Optional(Arc<Type>),
-    /// A type itself.
+    /// The type of a type.
     Meta(Arc<Type>),
     /// An object with known fields.
     Object(Arc<Object>),
@@ -50,7 +48,7 @@ pub enum Type {
 }
 
 impl Type {
-    /// Whether it has at most `left` parts, which are counted down.
+    /// Whether the type has at most `left` nodes. Decrements `left` for each.
     pub(super) fn is_within(&self, left: &mut usize) -> bool {
         if *left == 0 {
             return false;
@@ -73,7 +71,7 @@ impl Type {
         Self::Map(Arc::new(keys), Arc::new(values))
     }
 
-    /// The same, but maybe missing.
+    /// An optional `inner`.
     pub fn optional(inner: Self) -> Self {
         Self::Optional(Arc::new(inner))
     }
@@ -90,7 +88,7 @@ impl Type {
         }
     }
 
-    fn takes_null(&self) -> bool {
+    fn is_nullable(&self) -> bool {
         matches!(
             self,
             Self::Null
@@ -141,27 +139,28 @@ impl fmt::Display for Type {
     }
 }
 
-/// What type variables stand for, as far as it is known.
+/// The types inferred for type variables so far.
 #[derive(Debug, Default)]
 pub(super) struct Bindings {
     bound: Vec<Option<Type>>,
-    /// What was there before each change, to take changes back.
+    /// An undo log of previous bindings.
     changes: Vec<(usize, Option<Type>)>,
 }
 
 impl Bindings {
-    /// So many new variables; returns the first.
+    /// Allocates `count` type variables and returns the first.
     pub(super) fn fresh(&mut self, count: usize) -> usize {
         let first = self.bound.len();
         self.bound.resize(first + count, None);
         first
     }
 
-    /// Whether each type of `given` fits the one in `wanted`. Only if all do, variables are bound.
+    /// Whether each of `given` is assignable to its counterpart in `wanted`. Variables are bound
+    /// only if all are.
     pub(super) fn fits(&mut self, given: &[Type], wanted: &[Type]) -> bool {
         self.changes.clear();
         let fits = given.len() == wanted.len()
-            && given.iter().zip(wanted).all(|(one, other)| self.fits_one(one, other));
+            && given.iter().zip(wanted).all(|(one, other)| self.unify(one, other));
         if !fits {
             while let Some((at, before)) = self.changes.pop() {
                 self.bound[at] = before;
@@ -175,37 +174,37 @@ impl Bindings {
         self.changes.push((at, before));
     }
 
-    fn fits_one(&mut self, one: &Type, other: &Type) -> bool {
+    fn unify(&mut self, one: &Type, other: &Type) -> bool {
         if let Type::Param(at) = other {
-            let (is_fine, was_bound) = self.stands_for(*at, one);
+            let (is_fine, was_bound) = self.try_bind(*at, one);
             if is_fine || was_bound {
                 return is_fine;
             }
         }
         if let Type::Param(at) = one {
-            return self.stands_for(*at, other).0;
+            return self.try_bind(*at, other).0;
         }
         match (one, other) {
             (one, other) if one.is_open() || other.is_open() => true,
-            (Type::Null, other) | (other, Type::Null) => other.takes_null(),
+            (Type::Null, other) | (other, Type::Null) => other.is_nullable(),
             (Type::List(one), Type::List(other)) | (Type::Optional(one), Type::Optional(other)) => {
-                self.fits_one(one, other)
+                self.unify(one, other)
             }
             (Type::Map(key, value), Type::Map(other_key, other_value)) => {
-                self.fits_one(key, other_key) && self.fits_one(value, other_value)
+                self.unify(key, other_key) && self.unify(value, other_value)
             }
             (Type::Meta(_), Type::Meta(_)) => true,
             (one, other) => one == other,
         }
     }
 
-    /// Whether a variable may stand for `ty`, and whether it stood for something before.
-    fn stands_for(&mut self, at: usize, ty: &Type) -> (bool, bool) {
+    /// Whether a variable can be bound to `ty`, and whether it was already bound.
+    fn try_bind(&mut self, at: usize, ty: &Type) -> (bool, bool) {
         if *ty == Type::Param(at) {
             return (true, true);
         }
         let Some(known) = self.bound[at].clone() else {
-            let is_fine = !self.mentions(ty, at);
+            let is_fine = !self.occurs_in(ty, at);
             if is_fine {
                 self.bind(at, ty.clone());
             }
@@ -214,28 +213,28 @@ impl Bindings {
         if *ty == known {
             return (true, true);
         }
-        if !self.fits_one(ty, &known) {
+        if !self.unify(ty, &known) {
             return (false, true);
         }
         let general = more_general(ty, &known).clone();
-        if !self.mentions(&general, at) {
+        if !self.occurs_in(&general, at) {
             self.bind(at, general);
         }
         (true, true)
     }
 
-    /// Whether a variable occurs in what a type stands for.
-    fn mentions(&self, ty: &Type, at: usize) -> bool {
+    /// The occurs check: whether a variable appears in a type, following bindings.
+    fn occurs_in(&self, ty: &Type, at: usize) -> bool {
         match ty {
             Type::Param(one) if *one == at => true,
-            Type::Param(one) => self.bound[*one].as_ref().is_some_and(|ty| self.mentions(ty, at)),
-            Type::List(one) | Type::Optional(one) | Type::Meta(one) => self.mentions(one, at),
-            Type::Map(key, value) => self.mentions(key, at) || self.mentions(value, at),
+            Type::Param(one) => self.bound[*one].as_ref().is_some_and(|ty| self.occurs_in(ty, at)),
+            Type::List(one) | Type::Optional(one) | Type::Meta(one) => self.occurs_in(one, at),
+            Type::Map(key, value) => self.occurs_in(key, at) || self.occurs_in(value, at),
             _ => false,
         }
     }
 
-    /// The type with its variables replaced by what they stand for.
+    /// Substitutes the bound variables in a type.
     pub(super) fn resolved(&self, ty: &Type) -> Type {
         ty.with_params(&mut |at| match &self.bound[at] {
             Some(known) => self.resolved(known),
@@ -243,13 +242,13 @@ impl Bindings {
         })
     }
 
-    /// The same with [`Type::Dyn`] for variables that stand for nothing.
-    pub(super) fn settled(&self, ty: &Type) -> Type {
+    /// Substitutes all variables, with [`Type::Dyn`] for unbound ones.
+    pub(super) fn finalized(&self, ty: &Type) -> Type {
         self.resolved(ty).with_params(&mut |_| Type::Dyn)
     }
 }
 
-/// The more general of two types that fit each other.
+/// The more general of two compatible types.
 pub(super) fn more_general<'t>(one: &'t Type, other: &'t Type) -> &'t Type {
     if is_as_general(one, other) { one } else { other }
 }

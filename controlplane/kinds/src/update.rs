@@ -3,12 +3,11 @@
 //! An earlier release may have stored an object that today's rules refuse. Its finalizers must remain
 //! removable and its status writable, so an update is refused only for errors that it introduces.
 
-use std::collections::HashSet;
-
 use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::kind::{Kind, Strategy};
+use crate::kinds::check::only_new;
 use crate::{name, objectmeta};
 
 /// The kinds whose updates check `generateName` as a creation does.
@@ -20,7 +19,7 @@ const CHECKS_GENERATE_NAME: &str = "CSINode CSIStorageCapacity ConfigMap Control
     MutatingAdmissionPolicyBinding MutatingWebhookConfiguration VolumeAttachment VolumeAttributesClass";
 
 impl Kind {
-    /// What is wrong with the metadata of an update; `is_main` is false for a subresource.
+    /// Validates the metadata of an update; `is_main` is false for a subresource.
     pub fn metadata_update_errors(
         &self,
         object: &Value,
@@ -55,12 +54,12 @@ impl Kind {
         errors
     }
 
-    /// What is wrong with an update of the main resource, `metadata` apart.
+    /// Validates an update of the main resource, except for `metadata`.
     pub fn update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         self.update_errors_by(self.rules(), object, old)
     }
 
-    /// The same by rules that depend on the cluster.
+    /// Like `update_errors`, with a strategy that depends on the cluster's configuration.
     pub fn update_errors_by(
         &self,
         rules: &dyn Strategy,
@@ -70,7 +69,7 @@ impl Kind {
         self.ratcheted(object, old, |object, old| rules.validate_update(object, old))
     }
 
-    /// What is wrong with an update through `/status`.
+    /// Validates a `/status` update.
     pub fn status_update_errors(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         self.ratcheted(object, old, |object, old| self.rules().validate_status_update(object, old))
     }
@@ -95,18 +94,6 @@ impl Kind {
         let introduced = only_new(validate(&object, &old), || validate(&old, &old));
         if introduced.is_empty() { introduced } else { only_new(errors, || validate(&old, &old)) }
     }
-}
-
-/// The errors that the stored object did not have.
-pub(crate) fn only_new(
-    mut errors: Vec<FieldError>,
-    before: impl FnOnce() -> Vec<FieldError>,
-) -> Vec<FieldError> {
-    if !errors.is_empty() {
-        let known: HashSet<String> = before().iter().map(ToString::to_string).collect();
-        errors.retain(|error| !known.contains(&error.to_string()));
-    }
-    errors
 }
 
 #[cfg(test)]

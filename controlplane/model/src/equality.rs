@@ -1,12 +1,13 @@
-//! Semantic equality of objects, as `equality.Semantic.DeepEqual` has it for Go's types.
+//! Semantic equality of objects, like Kubernetes' `equality.Semantic.DeepEqual`.
 //!
-//! JSON alone cannot decide it: `selector: {}` selects every pod and no selector selects none, because
-//! the field is a pointer, while `nodeSelector: {}` is an empty map and so the same as none.
+//! JSON alone cannot decide it: `selector: {}` selects every pod and no selector selects none,
+//! because the field is a pointer, while `nodeSelector: {}` is an empty map and so the same as
+//! none.
 
 use serde_json::Value;
 
 use crate::look::{Look, same};
-use crate::pod_resources::amount;
+use crate::quantity::Quantity;
 use crate::schema::{self, Element, Shape, Type};
 
 /// Whether an update changes the field at a dotted `path`, such as `spec.template`.
@@ -56,7 +57,10 @@ fn same_element(element: &Element, left: &Value, right: &Value) -> bool {
             size(left) == size(right)
                 && entries.all(|(key, a)| right.get(key).is_some_and(|b| same_element(item, a, b)))
         }
-        Shape::Quantity => left == right || amount(left).is_some_and(|a| Some(a) == amount(right)),
+        Shape::Quantity => {
+            left == right
+                || Quantity::from_json(left).is_some_and(|a| Some(a) == Quantity::from_json(right))
+        }
         Shape::String | Shape::Bytes => left.as_str().unwrap_or("") == right.as_str().unwrap_or(""),
         Shape::Int32 | Shape::Int64 => left.as_i64().unwrap_or(0) == right.as_i64().unwrap_or(0),
         Shape::Bool => left.as_bool().unwrap_or(false) == right.as_bool().unwrap_or(false),
@@ -69,6 +73,21 @@ fn same_structure(target: &Type, left: &Value, right: &Value) -> bool {
         let (left, right) = (left.get_or_null(field.name), right.get_or_null(field.name));
         left == right || same_element(&field.element, left, right)
     })
+}
+
+/// Equal as JSON: `1` and `1.0` are the same number.
+pub(crate) fn json_equal(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| json_equal(a, b))
+        }
+        (Value::Object(a), Value::Object(b)) => {
+            a.len() == b.len()
+                && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| json_equal(a, b)))
+        }
+        _ => a == b,
+    }
 }
 
 #[cfg(test)]

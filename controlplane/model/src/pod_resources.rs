@@ -1,8 +1,6 @@
-//! CPU, memory and the like: rounding, pod-level defaults, the QoS class.
+//! Computations on a pod's `resources`: rounding, totals, pod-level defaults and the QoS class.
 //!
-//! Owns: what is worked out from `resources`. Must not know: whether the figures are allowed
-//! (`container_check.rs`). A newcomer's trap: one amount has several canonical texts
-//! (`1k`, `1E3`), so amounts are compared as amounts, never as texts.
+//! One quantity has several canonical strings (`1k`, `1E3`), so always compare parsed values.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +9,9 @@ use serde_json::Value;
 use crate::look::{EditFields, Look};
 use crate::quantity::Quantity;
 
-/// The amount of a quantity field; the schema has refused what is none.
+/// Parses a quantity field. Decoding has already rejected invalid ones.
 pub fn amount(value: &Value) -> Option<Quantity> {
-    match value {
-        Value::String(text) => Quantity::parse(text).ok(),
-        Value::Number(number) => Quantity::parse(&number.to_string()).ok(),
-        _ => None,
-    }
+    Quantity::from_json(value)
 }
 
 /// Rounds limits and requests up to a thousandth.
@@ -41,8 +35,8 @@ fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
 }
 
-/// Fills in what a pod with resources of its own leaves out: limits of huge pages from its containers,
-/// and, if it has limits, requests from its containers or from those limits.
+/// Defaults pod-level resources: huge page limits from the containers and, if the pod has limits,
+/// requests from the containers or from those limits.
 pub fn default_pod_level(spec: &mut Value) {
     let given = spec.get_or_null("resources");
     if given.size("limits") + given.size("requests") == 0 {
@@ -95,8 +89,8 @@ fn raise(to: &mut Amounts, from: &Amounts) {
     }
 }
 
-/// What a pod has in `list` (`requests` or `limits`) as a whole: what it says itself of CPU, memory and
-/// huge pages, else its containers together. Its runtime's overhead is not in it.
+/// A pod's total `requests` or `limits`, without overhead. Pod-level values for CPU, memory and
+/// huge pages override the containers' total.
 pub fn whole_pod(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     let mut sum = of_containers(spec, list);
     let own = amounts(spec, list);
@@ -104,7 +98,7 @@ pub fn whole_pod(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     sum
 }
 
-/// What the containers have in `list` together: all that run at once, or the largest init step.
+/// The containers' total for `list`: the sum of those that run together, or the largest init step.
 pub fn of_containers(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
     let mut sum = Amounts::new();
     for container in spec.list("containers") {
@@ -129,7 +123,8 @@ pub fn of_containers(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
 /// The QoS class of a pod that is being created.
 pub fn qos_class(spec: &Value) -> &'static str {
     let level = spec.get_or_null("resources");
-    let pod_level = computes(level, "limits").len() + computes(level, "requests").len() > 0;
+    let pod_level =
+        compute_resources(level, "limits").len() + compute_resources(level, "requests").len() > 0;
     let all: Vec<&Value> = if pod_level {
         vec![level]
     } else {
@@ -141,7 +136,8 @@ pub fn qos_class(spec: &Value) -> &'static str {
     };
     let (mut any, mut guaranteed) = (false, !all.is_empty());
     for resources in all {
-        let (limits, requests) = (computes(resources, "limits"), computes(resources, "requests"));
+        let (limits, requests) =
+            (compute_resources(resources, "limits"), compute_resources(resources, "requests"));
         any |= !limits.is_empty() || !requests.is_empty();
         guaranteed &= limits.len() == 2 && limits == requests;
     }
@@ -153,7 +149,7 @@ pub fn qos_class(spec: &Value) -> &'static str {
 }
 
 /// CPU and memory that are not zero.
-fn computes<'a>(resources: &'a Value, list: &str) -> BTreeMap<&'a str, Quantity> {
+fn compute_resources<'a>(resources: &'a Value, list: &str) -> BTreeMap<&'a str, Quantity> {
     resources
         .entries(list)
         .into_iter()

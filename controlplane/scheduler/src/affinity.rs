@@ -1,4 +1,4 @@
-//! Selectors of pods, and inter-pod affinity terms, compiled.
+//! Compiled pod selectors and inter-pod affinity terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(crate) enum Rule {
 pub(crate) struct Term {
     pub(crate) pods: PodSelector,
     pub(crate) rule: Rule,
-    /// The node label whose equal values mean near.
+    /// The node label that defines the topology domains.
     pub(crate) topology_key: String,
 }
 
@@ -80,8 +80,6 @@ pub(crate) fn compile_selector(selector: Option<LabelSelector>) -> Selector {
     let nothing = || Expression::In(String::new(), BTreeSet::new()).into();
     selector.and_then(|selector| Selector::try_from(selector).ok()).unwrap_or_else(nothing)
 }
-
-// === impl PodSelector ===
 
 impl PodSelector {
     pub(crate) fn in_namespace(namespace: &str, labels: Selector) -> Self {

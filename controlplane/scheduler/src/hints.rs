@@ -24,7 +24,7 @@ pub(crate) fn node_changed(
     cluster: &mut Cluster,
     node: &str,
 ) -> bool {
-    // For these, any node's labels decide about other nodes, too.
+    // For these plugins, one node's labels also affect other nodes.
     by.contains(Plugin::PodTopologySpread)
         || by.contains(Plugin::InterPodAffinity)
         || may_fit(pod, cluster, node)
@@ -46,7 +46,7 @@ pub(crate) fn pod_removed(
 pub(crate) fn pod_placed(pod: &PodInfo, by: PluginSet, cluster: &Cluster, other: &PodInfo) -> bool {
     (by.contains(Plugin::PodTopologySpread) && pod_topology_spread::counts(pod, other, cluster))
         || (by.contains(Plugin::InterPodAffinity)
-            && inter_pod_affinity::are_related(pod, other, cluster.census.namespaces()))
+            && inter_pod_affinity::are_related(pod, other, cluster.pod_counts.namespaces()))
 }
 
 /// Whether the node might take the pod, as it is or after preemption.

@@ -1,8 +1,7 @@
-//! Preemption: which pods of lower priority go so that a pod finds room.
+//! Preemption: chooses a node and the lower-priority victims to evict from it.
 //!
-//! Owns: the choice of node and victims. Must not know: how pods are deleted. A newcomer's trap: all of
-//! lower priority are thought away first, then each comes back that can, the most important first;
-//! whoever does not fit any more is a victim.
+//! On each node, all lower-priority pods are removed in simulation and then reprieved one by one,
+//! most important first. Those that no longer fit are the victims.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,36 +17,36 @@ use crate::pod::PodInfo;
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
-/// What is done so that a pod finds room.
+/// A preemption plan.
 #[derive(Clone, Debug)]
 pub struct Preemption {
-    /// The node that is promised to the pod.
+    /// The nominated node.
     pub node: String,
-    /// The pods that go.
+    /// The pods to evict.
     pub victims: Vec<Arc<PodInfo>>,
-    /// Pods of lower priority to which the node was promised before.
+    /// Lower-priority pods that lose their nomination to this node.
     pub displaced: Vec<Arc<PodInfo>>,
 }
 
-/// Why nobody goes.
+/// Why preemption is not possible.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoRoom {
-    /// In kube-scheduler's words.
+    /// kube-scheduler's message.
     pub message: String,
-    /// Whether what was promised to the pod is void.
+    /// Whether the pod's nomination is cleared.
     pub is_final: bool,
 }
 
-/// What one node would cost.
+/// A node and the victims that preempting there would need.
 struct Candidate {
     slot: Slot,
     /// The most important first.
     victims: Vec<Arc<PodInfo>>,
-    /// How many of them break a PodDisruptionBudget.
-    breaches: usize,
+    /// How many of them violate a PodDisruptionBudget.
+    pdb_violations: usize,
 }
 
-/// Looks for room where the refusals leave hope. `random(n)` draws a number below n.
+/// Tries preemption on the nodes whose rejection is resolvable. `random(n)` draws a number below n.
 pub fn make_room(
     check: &mut Check<'_>,
     cluster: &Cluster,
@@ -60,18 +59,18 @@ pub fn make_room(
     if !check.pod.preempts {
         return Err(not_eligible("preemptionPolicy=Never"));
     }
-    if is_being_cleared(check.pod, cluster, refusals) {
+    if has_terminating_victims(check.pod, cluster, refusals) {
         return Err(not_eligible("a terminating pod on the nominated node"));
     }
-    let hopeful = hopeful(refusals);
+    let hopeful = resolvable_nodes(refusals);
     let (mut found, mut reasons) = candidates(check, cluster, &hopeful, random);
     if let Some(advice) = advice {
         if !found.is_empty() {
             reasons.insert(Reason::Extender.to_string(), found.len());
         }
-        found = advised(advice, check.pod, cluster);
+        found = extender_candidates(advice, check.pod, cluster);
     }
-    let best = found.into_iter().min_by_key(|one| (one.breaches, cost(&one.victims)));
+    let best = found.into_iter().min_by_key(|one| (one.pdb_violations, cost(&one.victims)));
     let best = best.ok_or_else(|| {
         let all = refusals.len();
         if all > hopeful.len() {
@@ -86,7 +85,7 @@ pub fn make_room(
     Ok(Preemption { node, victims: best.victims, displaced })
 }
 
-fn hopeful(refusals: &[(Slot, Refusal)]) -> Vec<Slot> {
+fn resolvable_nodes(refusals: &[(Slot, Refusal)]) -> Vec<Slot> {
     refusals.iter().filter(|(_, refusal)| refusal.resolvable).map(|(slot, _)| *slot).collect()
 }
 
@@ -98,32 +97,36 @@ pub(crate) fn propose(
     random: &mut dyn FnMut(u64) -> u64,
 ) -> BTreeMap<String, Victims> {
     let pod = check.pod;
-    if !pod.preempts || !pod.profile.preempts || is_being_cleared(pod, cluster, refusals) {
+    if !pod.preempts || !pod.profile.preempts || has_terminating_victims(pod, cluster, refusals) {
         return BTreeMap::new();
     }
-    let (found, _) = candidates(check, cluster, &hopeful(refusals), random);
-    let named = found.into_iter().map(|Candidate { slot, victims, breaches }| {
+    let (found, _) = candidates(check, cluster, &resolvable_nodes(refusals), random);
+    let named = found.into_iter().map(|Candidate { slot, victims, pdb_violations }| {
         let uids = victims.iter().map(|one| one.uid.clone()).collect();
-        (cluster.node(slot).name.clone(), Victims { uids, breaches })
+        (cluster.node(slot).name.clone(), Victims { uids, pdb_violations })
     });
     named.collect()
 }
 
 /// The candidates that extenders left. Only pods of lower priority on that node can be victims.
-fn advised(advice: &Advice, pod: &PodInfo, cluster: &Cluster) -> Vec<Candidate> {
-    let found = advice.victims.iter().filter_map(|(node, Victims { uids, breaches })| {
+fn extender_candidates(advice: &Advice, pod: &PodInfo, cluster: &Cluster) -> Vec<Candidate> {
+    let found = advice.victims.iter().filter_map(|(node, Victims { uids, pdb_violations })| {
         let slot = cluster.find(node)?;
         let there = uids.iter().filter_map(|uid| cluster.node(slot).pods.get(uid));
         let mut victims: Vec<_> =
             there.filter(|one| one.priority < pod.priority).cloned().collect();
         victims.sort_by_key(|one| Reverse(one.priority));
-        (!victims.is_empty()).then_some(Candidate { slot, victims, breaches: *breaches })
+        (!victims.is_empty()).then_some(Candidate {
+            slot,
+            victims,
+            pdb_violations: *pdb_violations,
+        })
     });
     found.collect()
 }
 
-/// Whether pods have to go already on the node that was promised to the pod.
-fn is_being_cleared(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal)]) -> bool {
+/// Whether victims are still terminating on the pod's nominated node.
+fn has_terminating_victims(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal)]) -> bool {
     let Some(slot) = cluster.promised(&pod.uid).and_then(|node| cluster.find(node)) else {
         return false;
     };
@@ -132,7 +135,7 @@ fn is_being_cleared(pod: &PodInfo, cluster: &Cluster, refusals: &[(Slot, Refusal
     !hopeless && cluster.node(slot).pods.values().any(|one| goes(one))
 }
 
-/// Enough candidate nodes, and how often others were of no use for which reason.
+/// Finds enough candidate nodes, and counts the reasons why others failed.
 fn candidates(
     check: &mut Check<'_>,
     cluster: &Cluster,
@@ -146,30 +149,30 @@ fn candidates(
         .max(args.min_candidate_nodes_absolute);
     let start = if hopeful.is_empty() { 0 } else { random(hopeful.len() as u64) as usize };
     for slot in hopeful.iter().cycle().skip(start).take(hopeful.len()) {
-        match victims_on(check, cluster, *slot) {
+        match select_victims_on_node(check, cluster, *slot) {
             Ok(candidate) => found.push(candidate),
             Err(texts) => texts.into_iter().for_each(|text| *reasons.entry(text).or_default() += 1),
         }
-        if found.len() >= enough && found.iter().any(|one| one.breaches == 0) {
+        if found.len() >= enough && found.iter().any(|one| one.pdb_violations == 0) {
             break;
         }
     }
     (found, reasons)
 }
 
-/// By Kubernetes' criteria, after the breaches of budgets: the most important victim, the sum of priorities, their number, and that
-/// the most important ones are young.
+/// Kubernetes' tie-breakers after PDB violations: the highest victim priority, the sum of
+/// priorities, the number of victims, and the latest start of the highest-priority victims.
 fn cost(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<k8s_openapi::jiff::Timestamp>) {
     let highest = victims.first().map_or(i32::MIN, |one| one.priority);
-    // So that many of a low negative priority are not cheaper than few.
+    // The offset keeps many victims of negative priority from being cheaper than few.
     let sum = victims.iter().map(|one| i64::from(one.priority) + i64::from(i32::MAX) + 1).sum();
     let top = victims.iter().filter(|one| one.priority == highest);
     let oldest = top.map(|one| one.started).min().unwrap_or_default();
     (highest, sum, victims.len(), Reverse(oldest))
 }
 
-/// The pods that would have to go from a node, or in which words it is of no use.
-fn victims_on(
+/// Selects the victims on a node, or returns why preemption cannot help there.
+fn select_victims_on_node(
     check: &mut Check<'_>,
     cluster: &Cluster,
     slot: Slot,
@@ -190,7 +193,7 @@ fn victims_on(
     let importance = |one: &Arc<PodInfo>| (Reverse(one.priority), one.started);
     lower.sort_by_key(importance);
     let (breaking, others) = cluster.budgets.split(lower);
-    let (breakers, mut breaches) = (breaking.len(), 0);
+    let (breakers, mut pdb_violations) = (breaking.len(), 0);
     for (at, one) in breaking.into_iter().chain(others).enumerate() {
         check.moved(cluster, slot, &one, true);
         if outcome.is_err() {
@@ -201,14 +204,14 @@ fn victims_on(
             node.remove_pod(&one.uid);
             check.moved(cluster, slot, &one, false);
             victims.push(one);
-            breaches += usize::from(at < breakers);
+            pdb_violations += usize::from(at < breakers);
         }
     }
     for one in &victims {
         check.moved(cluster, slot, one, true);
     }
     victims.sort_by_key(importance);
-    let candidate = Candidate { slot, victims, breaches };
+    let candidate = Candidate { slot, victims, pdb_violations };
     outcome.map(|()| candidate).map_err(|refusal| texts_of(refusal.reason, check.pod))
 }
 
@@ -223,7 +226,7 @@ mod tests {
         pod(name, json!({"cpu": cpu, "priority": priority}))
     }
 
-    /// Where a pod of priority 100 goes that asks for 3 of 4 cpus, and who goes for it.
+    /// The node and victims for a pod of priority 100 that requests 3 of 4 CPUs.
     fn preempts(world: &mut World, fields: Value) -> Result<(String, Vec<String>), String> {
         let mut spec = json!({"cpu": "3", "priority": 100});
         spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());

@@ -1,8 +1,8 @@
-//! The pods to place: those due, those that wait out a backoff, and those that wait for an event.
+//! The scheduling queue: active pods, pods in backoff, and unschedulable pods that wait for an
+//! event.
 //!
-//! Owns: which pod is next and when a refused one is tried again. Must not know: how pods are placed.
-//! A newcomer's trap: an event that comes while a pod is being looked at would be lost to it; the
-//! queue remembers when each kind of event last came, and a refused pod is held against that.
+//! A pod could miss an event that arrives during its scheduling attempt. The queue therefore
+//! records when each kind of event last occurred, and checks that when the pod is rejected.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,18 +15,18 @@ use crate::framework::{Plugin, PluginSet};
 use crate::limits;
 use crate::pod::PodInfo;
 
-/// Something happened that may make a refused pod schedulable.
+/// A cluster event that may make a pod schedulable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A node came, or one changed in a way that matters to pods.
+    /// A node was added, or changed in a way that affects scheduling.
     NodeChanged,
-    /// A pod left a node.
+    /// A pod was removed from a node.
     PodRemoved,
-    /// A pod came to a node.
+    /// A pod was assigned to a node.
     PodPlaced,
     /// Namespaces' labels changed.
     NamespaceChanged,
-    /// A claim, volume or storage class came or changed.
+    /// A claim, volume or storage class was added or changed.
     StorageChanged,
     /// A ResourceClaim, ResourceSlice or DeviceClass changed.
     DevicesChanged,
@@ -96,18 +96,18 @@ impl Backoff {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum SubQueue {
     Active(u64),
     Backoff(Instant),
-    /// Waits for an event; it was refused at this time.
+    /// Unschedulable since this time, and waiting for an event.
     Waiting(Instant),
     /// Held back by its scheduling gates.
     Gated,
-    /// Being looked at, since the event of this number.
+    /// In a scheduling attempt that began at this event number.
     InFlight(u64),
 }
 
-/// One try to place a pod.
+/// One scheduling attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Attempt {
     /// From 1.
@@ -121,17 +121,17 @@ struct Entry {
     attempts: u32,
     first_tried: Option<Instant>,
     refused_by: PluginSet,
-    place: Place,
+    place: SubQueue,
     changed_in_flight: bool,
 }
 
-/// The queue. Bounded by the pods there are, as each is in it once.
+/// The scheduling queue. Each pod is in it once, which bounds its size.
 #[derive(Default)]
 pub struct Queue {
     entries: BTreeMap<String, Entry>,
     active: BTreeSet<(Reverse<i32>, u64, String)>,
     backoff: BTreeSet<(Instant, String)>,
-    /// Grouped by who refused them, so that an event skips the groups it cannot help.
+    /// Grouped by the plugins that rejected them, so that an event skips the groups it cannot help.
     waiting: BTreeMap<PluginSet, BTreeSet<(Instant, String)>>,
     pub(crate) delays: Backoff,
     sequence: u64,
@@ -149,10 +149,8 @@ impl std::fmt::Debug for Queue {
     }
 }
 
-// === impl Queue ===
-
 impl Queue {
-    /// A pod to place came, or one in the queue changed. `changed` if the change may matter.
+    /// Adds or updates a pending pod. `changed` says whether the update can affect scheduling.
     pub fn upsert(&mut self, pod: Arc<PodInfo>, changed: bool) {
         let uid = pod.uid.clone();
         let gated = pod.gated;
@@ -163,7 +161,7 @@ impl Queue {
                 first_tried: None,
                 changed_in_flight: false,
                 refused_by: PluginSet::default(),
-                place: if gated { Place::Gated } else { Place::InFlight(0) },
+                place: if gated { SubQueue::Gated } else { SubQueue::InFlight(0) },
             };
             self.entries.insert(uid.clone(), entry);
             if !gated {
@@ -174,18 +172,18 @@ impl Queue {
         let reorder = known.pod.priority != pod.priority;
         known.pod = pod;
         match known.place {
-            Place::Gated if !gated => self.make_active(&uid),
-            Place::Waiting(_) | Place::Backoff(_) if changed => self.make_active(&uid),
-            Place::Active(_) if reorder => self.make_active(&uid),
+            SubQueue::Gated if !gated => self.make_active(&uid),
+            SubQueue::Waiting(_) | SubQueue::Backoff(_) if changed => self.make_active(&uid),
+            SubQueue::Active(_) if reorder => self.make_active(&uid),
             // The running attempt has not seen the change.
-            Place::InFlight(_) if changed => known.changed_in_flight = true,
+            SubQueue::InFlight(_) if changed => known.changed_in_flight = true,
             _ => {}
         }
     }
 
-    /// A pod is gone or was placed.
+    /// Removes a deleted or bound pod.
     pub fn remove(&mut self, uid: &str) {
-        self.leave(uid);
+        self.dequeue(uid);
         self.entries.remove(uid);
     }
 
@@ -194,13 +192,13 @@ impl Queue {
         self.attempt(now).map(|(pod, _)| pod)
     }
 
-    /// Like [`Self::pop`].
+    /// Like [`Self::pop`], but also returns the attempt.
     pub(crate) fn attempt(&mut self, now: Instant) -> Option<(Arc<PodInfo>, Attempt)> {
         self.promote(now);
         let (_, _, uid) = self.active.pop_first()?;
         let entry = self.entries.get_mut(&uid)?;
         entry.attempts += 1;
-        entry.place = Place::InFlight(self.happened);
+        entry.place = SubQueue::InFlight(self.happened);
         let first_began = *entry.first_tried.get_or_insert(now);
         Some((entry.pod.clone(), Attempt { number: entry.attempts, began: now, first_began }))
     }
@@ -210,10 +208,11 @@ impl Queue {
         self.entries.contains_key(uid)
     }
 
-    /// No node took the pod: it waits for an event, or its backoff if one came meanwhile.
+    /// Requeues an unschedulable pod. It waits for an event, or only for its backoff if one arrived
+    /// during the attempt.
     pub fn refused(&mut self, uid: &str, by: PluginSet, now: Instant) {
         let Some(entry) = self.entries.get_mut(uid) else { return };
-        let Place::InFlight(since) = entry.place else { return };
+        let SubQueue::InFlight(since) = entry.place else { return };
         entry.refused_by = by;
         let missed = EVENTS
             .iter()
@@ -221,24 +220,25 @@ impl Queue {
         if std::mem::take(&mut entry.changed_in_flight) || missed {
             self.back_off(uid, now);
         } else {
-            entry.place = Place::Waiting(now);
+            entry.place = SubQueue::Waiting(now);
             self.waiting.entry(by).or_default().insert((now, uid.to_owned()));
         }
     }
 
-    /// Something failed that has nothing to do with the pod: it is tried again after its backoff.
+    /// Requeues a pod with backoff after an error.
     pub fn failed(&mut self, uid: &str, now: Instant) {
         if self.entries.contains_key(uid) {
             self.back_off(uid, now);
         }
     }
 
-    /// Something happened: pods that may fit now are due after their backoff.
+    /// Requeues the pods that `event` may help, subject to their backoff.
     pub fn notice(&mut self, event: Event, now: Instant) {
         self.notice_if(event, now, |_, _| true);
     }
 
-    /// The same for those pods only that `hint` approves, given the plugins that refused them.
+    /// Like `notice`, but only for pods that the queueing `hint` accepts, given their rejecting
+    /// plugins.
     pub fn notice_if(
         &mut self,
         event: Event,
@@ -304,49 +304,40 @@ impl Queue {
         if due <= now {
             return self.make_active(uid);
         }
-        self.leave(uid);
+        self.dequeue(uid);
         if let Some(entry) = self.entries.get_mut(uid) {
-            entry.place = Place::Backoff(due);
+            entry.place = SubQueue::Backoff(due);
             self.backoff.insert((due, uid.to_owned()));
         }
     }
 
     fn make_active(&mut self, uid: &str) {
-        self.leave(uid);
+        self.dequeue(uid);
         let Some(entry) = self.entries.get_mut(uid) else { return };
         self.sequence += 1;
-        entry.place = Place::Active(self.sequence);
+        entry.place = SubQueue::Active(self.sequence);
         self.active.insert((Reverse(entry.pod.priority), self.sequence, uid.to_owned()));
     }
 
-    /// Takes the pod out of wherever it stands; its entry stays.
-    fn leave(&mut self, uid: &str) {
+    /// Removes the pod from its sub-queue, but keeps its entry.
+    fn dequeue(&mut self, uid: &str) {
         let Some(entry) = self.entries.get(uid) else { return };
         match entry.place {
-            Place::Active(_) => self.active.retain_not(uid, entry),
-            Place::Backoff(due) => {
+            SubQueue::Active(sequence) => {
+                // The pod's priority may have changed since it was queued.
+                if !self.active.remove(&(Reverse(entry.pod.priority), sequence, uid.to_owned())) {
+                    self.active.retain(|(_, _, other)| other != uid);
+                }
+            }
+            SubQueue::Backoff(due) => {
                 self.backoff.remove(&(due, uid.to_owned()));
             }
-            Place::Waiting(since) => {
+            SubQueue::Waiting(since) => {
                 if let Some(group) = self.waiting.get_mut(&entry.refused_by) {
                     group.remove(&(since, uid.to_owned()));
                 }
             }
-            Place::Gated | Place::InFlight(_) => {}
-        }
-    }
-}
-
-/// Removal of an active pod whose priority may have changed since it was put in.
-trait RetainNot {
-    fn retain_not(&mut self, uid: &str, entry: &Entry);
-}
-
-impl RetainNot for BTreeSet<(Reverse<i32>, u64, String)> {
-    fn retain_not(&mut self, uid: &str, entry: &Entry) {
-        let Place::Active(sequence) = entry.place else { return };
-        if !self.remove(&(Reverse(entry.pod.priority), sequence, uid.to_owned())) {
-            self.retain(|(_, _, other)| other != uid);
+            SubQueue::Gated | SubQueue::InFlight(_) => {}
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Amounts of resources, and sums of them.
+//! Resource vectors and a pod's effective requests.
 //!
-//! Owns: adding. Must not know: pods and nodes beyond their resource maps. A newcomer's
-//! trap: cpu counts in thousandths, all else in whole units, and fractions round up.
+//! CPU is in millicores and everything else in whole units. Fractions round up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,19 +10,19 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kijabi_client::quantity::{millis, whole};
 
 /// The request assumed for scoring when a container names none (kube-scheduler's values).
-const CPU_MILLIS_ASSUMED: i64 = 100;
-const MEMORY_BYTES_ASSUMED: i64 = 200 * 1024 * 1024;
+const DEFAULT_CPU_MILLIS: i64 = 100;
+const DEFAULT_MEMORY_BYTES: i64 = 200 * 1024 * 1024;
 
 type Amounts = BTreeMap<String, Quantity>;
 
-/// Amounts of the resources a pod asks for or a node has.
+/// A pod's requests or a node's allocatable resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Thousandths of a processor.
+    /// CPU in millicores.
     pub cpu_millis: i64,
     /// Bytes of memory.
     pub memory_bytes: i64,
-    /// Bytes of local disk.
+    /// Bytes of ephemeral storage.
     pub ephemeral_bytes: i64,
     /// Pods (only nodes have this).
     pub pods: i64,
@@ -31,7 +30,7 @@ pub struct Resources {
     pub scalars: Vec<(Arc<str>, i64)>,
 }
 
-/// A resource whose name has been looked up, for asking many nodes.
+/// A resource name, resolved once for lookups on many nodes.
 #[derive(Debug)]
 pub(crate) enum Resource {
     Cpu,
@@ -60,8 +59,6 @@ impl Resource {
         }
     }
 }
-
-// === impl Resources ===
 
 impl Resources {
     /// The sum of a resource map.
@@ -102,7 +99,7 @@ impl Resources {
         self.merge(other, i64::saturating_add);
     }
 
-    /// Takes `other` away.
+    /// Subtracts `other`.
     pub fn subtract(&mut self, other: &Self) {
         self.merge(other, i64::saturating_sub);
     }
@@ -124,7 +121,7 @@ impl Resources {
         }
     }
 
-    /// Whether nothing is asked for.
+    /// Whether nothing is requested.
     pub fn is_nothing(&self) -> bool {
         self.cpu_millis == 0
             && self.memory_bytes == 0
@@ -133,7 +130,7 @@ impl Resources {
     }
 }
 
-/// What `pod` asks for, or what it still holds while a resize is pending (KEP-1287).
+/// A pod's effective requests, or what it still holds while a resize is pending (KEP-1287).
 pub fn requests_of(pod: &Pod) -> Resources {
     let mut requests =
         pod.spec.as_ref().map(|spec| effective(spec, requests_of_container)).unwrap_or_default();
@@ -150,7 +147,7 @@ fn actuated(pod: &Pod) -> impl Iterator<Item = &Amounts> {
     statuses.filter_map(|one| one.resources.as_ref()?.requests.as_ref())
 }
 
-/// What `pod` counts for in scores: as asked, and an assumed amount where nothing is asked.
+/// A pod's requests for scoring, with defaults for missing ones.
 pub fn scored_requests_of(pod: &Pod) -> Resources {
     pod.spec.as_ref().map(|spec| effective(spec, scored_of_container)).unwrap_or_default()
 }
@@ -161,13 +158,13 @@ pub(crate) struct ExtendedRequest {
     pub(crate) resource: String,
     pub(crate) count: i64,
     pub(crate) container: String,
-    /// Of the container, init containers first, and of the resource among its requests.
+    /// The index of the container, init containers first, and of the resource among its requests.
     pub(crate) position: (usize, usize),
     /// Whether the container ends before the next one starts.
     pub(crate) is_init: bool,
 }
 
-/// Those of a pod that waits for a node.
+/// The extended resource requests of an unscheduled pod.
 pub(crate) fn extended_requests(spec: &PodSpec) -> Box<[ExtendedRequest]> {
     let (init, mut all) = (spec.init_containers.as_deref().unwrap_or_default(), Vec::new());
     let waits = spec.node_name.as_deref().is_none_or(str::is_empty);
@@ -195,10 +192,10 @@ fn scored_of_container(container: &Container) -> Resources {
     let has = |name: &str| named.is_some_and(|named| named.contains_key(name));
     let mut requests = requests_of_container(container);
     if !has("cpu") {
-        requests.cpu_millis = CPU_MILLIS_ASSUMED;
+        requests.cpu_millis = DEFAULT_CPU_MILLIS;
     }
     if !has("memory") {
-        requests.memory_bytes = MEMORY_BYTES_ASSUMED;
+        requests.memory_bytes = DEFAULT_MEMORY_BYTES;
     }
     requests
 }
@@ -230,7 +227,7 @@ fn effective(spec: &PodSpec, of: fn(&Container) -> Resources) -> Resources {
     running
 }
 
-/// What is asked for the pod as a whole stands in place of what its containers ask for.
+/// Pod-level requests override the containers' total.
 fn override_with(running: &mut Resources, whole_pod: Option<&Amounts>) {
     let Some(amounts) = whole_pod else { return };
     let asked = Resources::from_amounts(Some(amounts));
@@ -283,7 +280,7 @@ mod tests {
         let pod = pod(json!({"containers": [{"name": "a"}, {"name": "b"}]}));
         assert!(requests_of(&pod).is_nothing());
         assert_eq!(scored_requests_of(&pod).cpu_millis, 200);
-        assert_eq!(scored_requests_of(&pod).memory_bytes, 2 * MEMORY_BYTES_ASSUMED);
+        assert_eq!(scored_requests_of(&pod).memory_bytes, 2 * DEFAULT_MEMORY_BYTES);
     }
 
     #[test]

@@ -1,13 +1,13 @@
-//! One term of leadership: take a pod, decide, write the decision to the API.
+//! The scheduling loop of one leadership term, with its binding cycles and status writes.
 //!
-//! Owns: the loop and its requests. Must not know: how a decision is made. A newcomer's trap: the
-//! decision counts before it is written (the pod is assumed); if writing fails it is taken back.
+//! A pod is assumed on its node before the binding is written, and forgotten if that fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{Binding, ObjectReference, Pod};
+use kijabi_client::errors::ignore_not_found;
 use kijabi_client::events::{EventApi, EventType, Recorder};
 use kijabi_client::message_of;
 use kijabi_client::time::now_time;
@@ -18,6 +18,7 @@ use kube::api::ObjectMeta;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::errors::{BindError, ExtenderError};
 use crate::extender::{self, Extender};
 use crate::pod::{DISRUPTION_TARGET, PREEMPTION_BY_SCHEDULER, PodInfo};
 use crate::pod_api::PodApi;
@@ -39,21 +40,21 @@ struct Term {
     binds: Arc<Semaphore>,
     status_writes: Arc<Semaphore>,
     preemptions: Semaphore,
-    /// Ends the writes that are under way.
+    /// Cancels the writes in flight.
     cut: Shutdown,
 }
 
 /// Type, reason and action of an event.
-type Happening = (EventType, &'static str, &'static str);
-const DEVICES_PENDING: Happening = (EventType::Normal, "BindingConditionsPending", "Scheduling");
-const SCHEDULED: Happening = (EventType::Normal, "Scheduled", "Binding");
-const FAILED: Happening = (EventType::Warning, "FailedScheduling", "Scheduling");
-const PREEMPTED: Happening = (EventType::Normal, "Preempted", "Preempting");
+type EventKind = (EventType, &'static str, &'static str);
+const DEVICES_PENDING: EventKind = (EventType::Normal, "BindingConditionsPending", "Scheduling");
+const SCHEDULED: EventKind = (EventType::Normal, "Scheduled", "Binding");
+const FAILED: EventKind = (EventType::Warning, "FailedScheduling", "Scheduling");
+const PREEMPTED: EventKind = (EventType::Normal, "Preempted", "Preempting");
 
-/// How long decisions may still be written when the term is over. The Lease leaves time for it.
-const LAST_WRITES: std::time::Duration = std::time::Duration::from_secs(2);
+/// The grace period for writes in flight when the term ends. The Lease leaves time for it.
+const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
-/// Places pods until `term` ends.
+/// Schedules pods until `term` ends.
 pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term: Shutdown) {
     let shared = Arc::new(Shared { config: options.config, ..Shared::default() });
     shared.state.lock().queue.delays = shared.config.backoff;
@@ -76,24 +77,24 @@ pub(crate) async fn run_term(options: Options, extenders: Arc<[Extender]>, term:
     });
     tokio::select! {
         () = term.wait() => {}
-        () = place_pods(&term_state) => {}
+        () = scheduling_loop(&term_state) => {}
     }
-    // What was decided is written before the term ends, or is lost and decided again.
+    // Let pending bindings finish. Any that do not are scheduled again in the next term.
     let all = limits::BINDS_IN_FLIGHT_MAX as u32;
-    let _ = tokio::time::timeout(LAST_WRITES, term_state.binds.acquire_many(all)).await;
-    // Whatever still hangs must not arrive beside the next leader's.
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, term_state.binds.acquire_many(all)).await;
+    // A write that still hangs must not race with the next leader's.
     term_state.cut.trigger();
     metrics::pending((0, 0, 0));
 }
 
-async fn place_pods(term: &Arc<Term>) {
+async fn scheduling_loop(term: &Arc<Term>) {
     loop {
         let permit = acquire(&term.binds).await;
         let (pod, attempt) = next_pod(&term.shared).await;
         let advice = match term.consult(&pod).await {
             Ok(advice) => advice,
-            Err(message) => {
-                term.fail(&pod, attempt, message).await;
+            Err(error) => {
+                term.fail(&pod, attempt, error.to_string()).await;
                 continue;
             }
         };
@@ -121,7 +122,7 @@ async fn place_pods(term: &Arc<Term>) {
                 let permit = acquire(&term.status_writes).await;
                 let (term, cut) = (term.clone(), term.cut.clone());
                 tasks::spawn_isolated("refuse", cut, async move {
-                    term.refuse(&pod, refused, permit).await;
+                    term.handle_unschedulable(&pod, refused, permit).await;
                 });
             }
         }
@@ -154,8 +155,8 @@ async fn next_pod(shared: &Shared) -> (Arc<PodInfo>, Attempt) {
     }
 }
 
-/// Decides and takes the decision into the picture, all under one lock. Nothing, if the pod was deleted
-/// since it was taken from the queue: nobody would take back what it is given.
+/// Schedules and assumes the pod under one lock. Returns `None` if it was deleted after it left the
+/// queue, since nothing would then release its resources.
 fn decide(
     shared: &Shared,
     pod: &Arc<PodInfo>,
@@ -170,7 +171,7 @@ fn decide(
     let decision = schedule::decide(pod, &mut state.cluster, advice, &mut rng::below);
     let node = decision.as_deref().ok().or(state.cluster.promised(&pod.uid));
     if nominated.is_some() && nominated.as_deref() != node {
-        // The room that was kept for it is free.
+        // The resources reserved by its nomination are free again.
         state.queue.notice(Event::PodRemoved, clock::now());
     }
     if let Err(refused) = &decision {
@@ -179,15 +180,13 @@ fn decide(
     Some(decision)
 }
 
-// === impl Term ===
-
 impl Term {
-    /// The API object of a pod that waits, if it is still that one.
+    /// The API object of a pending pod, if its UID still matches.
     fn object(&self, pod: &PodInfo) -> Option<Arc<Pod>> {
         self.watched(pod)?.whole.clone()
     }
 
-    /// What the watch has of `pod`, if it is still that one.
+    /// The watch's entry for `pod`, if its UID still matches.
     fn watched(&self, pod: &PodInfo) -> Option<Arc<WatchedPod>> {
         let object = self.objects.pods.get(&pod.key)?;
         (object.metadata.uid.as_deref() == Some(pod.uid.as_str())).then_some(object)
@@ -198,12 +197,12 @@ impl Term {
     }
 
     /// The advice of the extenders that are interested in the pod, if there are any.
-    async fn consult(&self, pod: &PodInfo) -> Result<Option<Advice>, String> {
+    async fn consult(&self, pod: &PodInfo) -> Result<Option<Advice>, ExtenderError> {
         let extenders = self.extenders_of(pod);
         if extenders.is_empty() {
             return Ok(None);
         }
-        let object = self.object(pod).ok_or("the pod was deleted")?;
+        let object = self.object(pod).ok_or(ExtenderError::PodDeleted)?;
         let proposal =
             schedule::propose(pod, &mut self.shared.state.lock().cluster, &mut rng::below);
         extender::consult(&extenders, &object, proposal, &self.objects, &self.shared)
@@ -216,7 +215,7 @@ impl Term {
         &self,
         pod: &PodInfo,
         object: &impl kube::Resource<DynamicType = ()>,
-        (kind, reason, action): Happening,
+        (kind, reason, action): EventKind,
         mut message: String,
     ) {
         if message.len() > limits::NOTE_MAX {
@@ -228,7 +227,7 @@ impl Term {
         }
     }
 
-    /// An attempt ended in an error: the pod says so and is tried again after its backoff.
+    /// Reports a scheduling error on the pod and requeues it with backoff.
     async fn fail(&self, pod: &PodInfo, attempt: Attempt, message: String) {
         tracing::warn!(pod = %pod.key, error = message, "scheduling failed");
         metrics::attempted(&pod.profile.name, "error", attempt);
@@ -253,7 +252,7 @@ impl Term {
         for _ in 0..limits::STATUS_WRITE_ATTEMPTS {
             let is_bound = current.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
             if is_bound
-                || (says_so_already(&current, reason, message)
+                || (has_condition(&current, reason, message)
                     && nominated == nominated_node(&current))
             {
                 return;
@@ -306,10 +305,10 @@ impl Term {
             };
             let binder = self.extenders_of(pod).into_iter().find(|one| one.binds());
             let bound = match binder {
-                Some(extender) => extender.bind(pod, node).await,
-                None => self.try_bind(pod, node).await.map_err(|error| message_of(&error)),
+                Some(extender) => extender.bind(pod, node).await.map_err(BindError::from),
+                None => self.try_bind(pod, node).await.map_err(BindError::from),
             };
-            outcome = bound.map_err(|why| format!("binding rejected: {why}"));
+            outcome = bound.map_err(|error| BindError::Rejected(Box::new(error)));
         }
         match outcome {
             Ok(()) => {
@@ -320,14 +319,14 @@ impl Term {
                     self.note(pod, &*object, SCHEDULED, message);
                 }
             }
-            Err(message) => {
+            Err(error) => {
                 {
                     let mut state = self.shared.state.lock();
                     state.cluster.forget(&pod.uid);
                     state.queue.notice(Event::PodRemoved, clock::now());
                 }
                 let _permit = acquire(&self.status_writes).await;
-                self.fail(pod, attempt, message).await;
+                self.fail(pod, attempt, error.to_string()).await;
                 if is_nominated {
                     prebind::nominate(&self.client, pod, None).await;
                 }
@@ -352,7 +351,12 @@ impl Term {
         PodApi::new(&self.client, &pod.key).bind(&binding).await
     }
 
-    async fn refuse(&self, pod: &PodInfo, refused: Unschedulable, permit: OwnedSemaphorePermit) {
+    async fn handle_unschedulable(
+        &self,
+        pod: &PodInfo,
+        refused: Unschedulable,
+        permit: OwnedSemaphorePermit,
+    ) {
         let Some(object) = self.object(pod) else { return };
         tracing::debug!(pod = %pod.key, message = refused.message, "no node for the pod");
         self.note(pod, &*object, FAILED, refused.message.clone());
@@ -366,9 +370,9 @@ impl Term {
         if let Next::Preempt(plan) = &refused.next
             && let Ok(_preempts) = self.preemptions.acquire().await
         {
-            // Other pods' status is written while victims end.
+            // Do not hold up other pods' status writes while victims are deleted.
             drop(permit);
-            self.make_room(pod, plan).await;
+            self.preempt(pod, plan).await;
         }
     }
 
@@ -379,17 +383,17 @@ impl Term {
         }
     }
 
-    /// Ends the victims of a preemption.
-    async fn make_room(&self, pod: &PodInfo, plan: &Preemption) {
+    /// Deletes the victims of a preemption.
+    async fn preempt(&self, pod: &PodInfo, plan: &Preemption) {
         for other in &plan.displaced {
             self.write_status(other, json!({"nominatedNodeName": null})).await;
         }
         let victims = stream::iter(&plan.victims);
         let together = limits::VICTIMS_ENDED_TOGETHER;
-        victims.for_each_concurrent(together, |victim| self.end_victim(pod, victim, plan)).await;
+        victims.for_each_concurrent(together, |victim| self.evict_victim(pod, victim, plan)).await;
     }
 
-    async fn end_victim(&self, pod: &PodInfo, victim: &Arc<PodInfo>, plan: &Preemption) {
+    async fn evict_victim(&self, pod: &PodInfo, victim: &Arc<PodInfo>, plan: &Preemption) {
         let Some(object) = self.watched(victim) else { return };
         match self.end(&pod.profile.name, victim, &object).await {
             Ok(()) => {
@@ -403,7 +407,7 @@ impl Term {
                 if state.cluster.holds(&victim.uid) {
                     state.cluster.place(victim.clone(), &plan.node);
                 }
-                // Whoever waits for the room looks for other victims.
+                // Let the preemptor look for other victims.
                 state.queue.notice(Event::PodRemoved, clock::now());
                 drop(state);
                 self.shared.wake.notify_one();
@@ -432,16 +436,9 @@ impl Term {
             });
             let patch =
                 json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
-            gone_is_fine(api.patch_status(patch).await)?;
+            ignore_not_found(api.patch_status(patch).await)?;
         }
-        gone_is_fine(api.delete(&victim.uid).await)
-    }
-}
-
-fn gone_is_fine(outcome: kube::Result<()>) -> kube::Result<()> {
-    match outcome {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        outcome => outcome,
+        ignore_not_found(api.delete(&victim.uid).await)
     }
 }
 
@@ -455,7 +452,7 @@ fn scheduled_condition(pod: &Pod) -> Option<&k8s_openapi::api::core::v1::PodCond
     conditions.iter().find(|condition| condition.type_ == "PodScheduled")
 }
 
-fn says_so_already(pod: &Pod, reason: &str, message: &str) -> bool {
+fn has_condition(pod: &Pod, reason: &str, message: &str) -> bool {
     scheduled_condition(pod).is_some_and(|condition| {
         condition.status == "False"
             && condition.reason.as_deref() == Some(reason)
@@ -464,7 +461,7 @@ fn says_so_already(pod: &Pod, reason: &str, message: &str) -> bool {
     })
 }
 
-/// The time the condition turned false: kept while it stays so.
+/// The `lastTransitionTime` of `PodScheduled`, which is kept while the condition stays false.
 fn transition_time(pod: &Pod) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::Time {
     scheduled_condition(pod)
         .filter(|condition| condition.status == "False")

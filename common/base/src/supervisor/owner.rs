@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-use super::{FAILURES, OnError, Unit, keep, report};
+use super::{FAILURES, OnError, Unit, report, restart_loop};
 use crate::tasks::{self, Shutdown};
 
 /// Owns long-lived tasks. One that panics is counted and started again with backoff, and the role is
@@ -25,7 +25,7 @@ pub struct Owner {
 /// Makes one run of a task. Boxed, so that supervision is compiled once and not for each task.
 type Start = Box<dyn FnMut(Shutdown) -> BoxFuture<'static, ()> + Send>;
 
-/// A task that has ended for good is not a failure any more.
+/// Clears a task's recorded failure when the task ends for good.
 struct Registered(Unit);
 
 impl Drop for Registered {
@@ -56,7 +56,7 @@ impl Owner {
         let unit = Unit { role: self.role, task, numbers: Some((self.number, next_number())) };
         let _registered = Registered(unit);
         let start = move |stop: Shutdown| start(stop).map(Ok::<(), Infallible>);
-        let Ok(()) = keep(unit, OnError::Return, shutdown, start).await;
+        let Ok(()) = restart_loop(unit, OnError::Return, shutdown, start).await;
     }
 
     /// Runs `start`'s future in the background, and another one after each panic. The future must end when
@@ -74,7 +74,7 @@ impl Owner {
         tasks::detach(task, async move { self.run(task, &shutdown, start).await })
     }
 
-    /// The same for a future that is simply dropped at the shutdown.
+    /// Like `spawn`, for a future that is dropped at shutdown.
     pub fn spawn_until<F: Future<Output = ()> + Send + 'static>(
         self,
         task: &'static str,

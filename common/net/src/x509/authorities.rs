@@ -1,7 +1,7 @@
-//! A set of CAs, and which certificates count because of it.
+//! A pool of trusted CAs, and chain verification against it.
 //!
-//! Chains are built by the rules of Go's `crypto/x509`. webpki only checks their signatures: it refuses
-//! many certificates that work with etcd and Kubernetes.
+//! Chains are built by the rules of Go's `crypto/x509`. webpki only checks their signatures: it
+//! refuses many certificates that work with etcd and Kubernetes.
 
 use std::cell::Cell;
 
@@ -15,14 +15,14 @@ use x509_parser::x509::X509Version;
 
 use super::extensions::Extensions;
 use super::issuer::Issuer;
-use super::purpose::{Purpose, Terms};
+use super::purpose::{Purpose, Validity};
 use super::{keys, names, policies};
 
-/// Signatures that are checked for one certificate, as in Go and webpki: whoever shows it chooses
-/// what stands between it and the authority.
+/// The limit on signature checks per verification, as in Go and webpki. The peer chooses the
+/// intermediates.
 const SIGNATURES_MAX: usize = 100;
-/// Certificates between the one at the end and the authority.
-const BETWEEN_MAX: usize = 6;
+/// The most intermediates in a chain.
+const INTERMEDIATES_MAX: usize = 6;
 
 /// Why a certificate cannot be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -35,20 +35,18 @@ pub enum Unusable {
     Unsupported(String),
 }
 
-/// Who is trusted.
+/// A pool of trusted certificates.
 #[derive(Debug, Default)]
 pub struct Authorities {
-    /// All of them. Whoever has the key of one is trusted, whether it may sign others or not.
+    /// Each is also accepted as a leaf, whether or not it is a CA.
     trusted: Vec<CertificateDer<'static>>,
     /// Those that may sign.
     issuers: Vec<Issuer>,
     subjects: Vec<DistinguishedName>,
 }
 
-// === impl Authorities ===
-
 impl Authorities {
-    /// Trusts one more certificate.
+    /// Adds a certificate to the pool.
     pub fn trust(&mut self, certificate: &CertificateDer<'_>) -> Result<(), Unusable> {
         let wrong = |error: PkiError| Unusable::Malformed(error.to_string());
         let (_, parsed) = X509Certificate::from_der(certificate)
@@ -68,18 +66,18 @@ impl Authorities {
         Ok(())
     }
 
-    /// Whether nobody is trusted.
+    /// Whether the pool is empty.
     pub fn is_empty(&self) -> bool {
         self.trusted.is_empty()
     }
 
-    /// What clients are told to choose their certificates by.
+    /// The CA names that a server advertises when it requests a client certificate.
     pub fn subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }
 
-    /// Whether a certificate is good for a purpose now, and somebody who is trusted says so. `others`
-    /// came with it.
+    /// Verifies a certificate's validity, key usage and chain to the pool. `others` are the
+    /// intermediates that the peer sent.
     pub fn check(
         &self,
         certificate: &CertificateDer<'_>,
@@ -89,7 +87,7 @@ impl Authorities {
     ) -> Result<(), PkiError> {
         let parsed = parse(certificate)?;
         let extensions = Extensions::of(&parsed)?;
-        Terms::of(&parsed)?.check(purpose, time)?;
+        Validity::of(&parsed)?.check(purpose, time)?;
         if self.trusted.iter().any(|trusted| **trusted == **certificate) {
             return Ok(());
         }
@@ -132,7 +130,7 @@ impl Search<'_> {
     /// Completes a chain that begins with the leaf and ends with `last`.
     fn extend(&self, last: &X509Certificate<'_>, chain: &[&Extensions]) -> Result<(), PkiError> {
         let roots = self.roots.iter().map(|it| (it, None));
-        let others = self.others.iter().filter(|_| chain.len() <= BETWEEN_MAX);
+        let others = self.others.iter().filter(|_| chain.len() <= INTERMEDIATES_MAX);
         let mut why = PkiError::UnknownIssuer;
         for (issuer, intermediate) in roots.chain(others.map(|it| (&it.0, Some(&it.1)))) {
             let is_used = chain.iter().any(|it| std::ptr::eq(*it, &raw const issuer.extensions));

@@ -1,16 +1,14 @@
-//! Conversions between types, and the fields of times.
-//!
-//! Owns: what each type can become, and numbers as Go writes them.
+//! Type conversions and timestamp accessors. Numbers are formatted as in Go.
 
-use super::super::cost::Cost::{One, Rewrite, ToBytes, ToText};
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::time::{Moment, duration, seconds};
-use super::super::value::{Outcome, Text, Value};
+use crate::cost::Cost::{One, Rewrite, ToBytes, ToText};
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::time::{Moment, duration, seconds};
+use crate::value::{Outcome, Text, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("type", type_of, &[("(A) type(A)", One)]),
-    ("dyn", same, &[("(A) dyn", One)]),
+    ("dyn", identity, &[("(A) dyn", One)]),
     ("bool", to_bool, &[("(bool) bool", One), ("(string) bool", One)]),
     ("bytes", to_bytes, &[("(bytes) bytes", One), ("(string) bytes", ToBytes)]),
     (
@@ -80,14 +78,14 @@ pub(super) const TABLE: &[Definition] = &[
     ("jsonpatch.escapeKey", escape_key, &[("(string) string", Rewrite)]),
 ];
 
-type Overloads = &'static [(&'static str, super::super::cost::Cost)];
+type Overloads = &'static [(&'static str, crate::cost::Cost)];
 
 const DATE: Overloads = &[("timestamp.() int", One), ("timestamp.(string) int", One)];
 const TIME: Overloads =
     &[("timestamp.() int", One), ("timestamp.(string) int", One), ("duration.() int", One)];
 
-/// Whether a function only changes a value's type, so that it can be done beforehand.
-pub(in super::super) fn is_conversion(function: &str) -> bool {
+/// Whether a function is a type conversion, which can be constant-folded.
+pub(crate) fn is_conversion(function: &str) -> bool {
     matches!(
         function,
         "type"
@@ -113,13 +111,13 @@ fn type_of<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(Value::Type(Text::Held(value.type_name())))
 }
 
-fn same<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn identity<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     args.first().cloned().ok_or_else(Fault::no_overload)
 }
 
 fn to_bool<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Bool(_)] => same(context, args),
+        [Value::Bool(_)] => identity(context, args),
         [value @ Value::Text(text)] => match &**text {
             "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
             "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
@@ -131,7 +129,7 @@ fn to_bool<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn to_bytes<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Bytes(_)] => same(context, args),
+        [Value::Bytes(_)] => identity(context, args),
         [Value::Text(text)] => {
             context.meter.work(text.len())?;
             Ok(Value::Bytes(text.as_bytes().into()))
@@ -142,7 +140,7 @@ fn to_bytes<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn to_double<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Double(_)] => same(context, args),
+        [Value::Double(_)] => identity(context, args),
         [Value::Int(value)] => Ok(Value::Double(*value as f64)),
         [Value::Uint(value)] => Ok(Value::Double(*value as f64)),
         [value @ Value::Text(text)] => match text.parse::<f64>() {
@@ -155,7 +153,7 @@ fn to_double<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn to_duration<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Duration(_)] => same(context, args),
+        [Value::Duration(_)] => identity(context, args),
         [value @ Value::Text(text)] => match duration(text) {
             Some(nanos) => Ok(Value::Duration(nanos)),
             None => failed(value, "google.protobuf.Duration"),
@@ -170,7 +168,7 @@ fn to_int<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         None => Err(Fault::new("integer overflow")),
     };
     match args {
-        [Value::Int(_)] => same(context, args),
+        [Value::Int(_)] => identity(context, args),
         [Value::Uint(value)] => fits(i64::try_from(*value).ok()),
         [Value::Double(value)] => {
             let is_in = *value > i64::MIN as f64 && *value < i64::MAX as f64;
@@ -192,7 +190,7 @@ fn to_uint<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         None => Err(Fault::new("unsigned integer overflow")),
     };
     match args {
-        [Value::Uint(_)] => same(context, args),
+        [Value::Uint(_)] => identity(context, args),
         [Value::Int(value)] => fits(u64::try_from(*value).ok()),
         [Value::Double(value)] => {
             let is_in = *value >= 0.0 && *value < u64::MAX as f64;
@@ -221,7 +219,7 @@ fn to_text<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     text_of(value).map(Value::from).ok_or_else(Fault::no_overload)
 }
 
-/// The text of a single value that is none itself.
+/// The string form of a non-string scalar.
 pub(super) fn text_of(value: &Value<'_>) -> Option<String> {
     Some(match value {
         Value::Null => "null".into(),
@@ -258,7 +256,7 @@ fn number(value: f64) -> String {
 
 fn to_timestamp<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Timestamp(_)] => same(context, args),
+        [Value::Timestamp(_)] => identity(context, args),
         [Value::Int(second)] => Moment::from_seconds(*second).map(Value::Timestamp),
         [value @ Value::Text(text)] => match Moment::parse(text) {
             Some(at) => Ok(Value::Timestamp(at)),
@@ -286,7 +284,7 @@ fn time_part<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     Ok(Value::Int(part))
 }
 
-/// A key as a part of a path in a JSON patch.
+/// `jsonpatch.escapeKey`: escapes a key for use in a JSON patch path.
 fn escape_key<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [Value::Text(key)] = args else { return Err(Fault::no_overload()) };
     context.meter.work(key.len() * 2)?;

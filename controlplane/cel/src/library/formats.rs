@@ -1,35 +1,15 @@
 //! Kubernetes' named formats, such as `format.dns1123Label()`.
-//!
-//! Owns: which there are, and what each says of a text.
 
-use super::super::cost::Cost::{One, Validate};
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Value};
-use super::operators::made;
-use super::url::Url;
+use super::operators::owned_string;
+use crate::cost::Cost::{One, Validate};
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::url::Url;
+use crate::value::{Format, Outcome, Value};
 use kijabi_model::name;
 use kijabi_model::structural::format::matches;
 
-/// A format.
-pub struct Format {
-    /// What the format calls itself.
-    pub(in super::super) name: &'static str,
-    /// By which it is asked for.
-    key: &'static str,
-    /// What is wrong with a text.
-    check: fn(&str) -> Vec<String>,
-    /// How long a pattern for it would be, from which the cost follows.
-    pub(in super::super) pattern_length: u64,
-}
-
-impl std::fmt::Debug for Format {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
-    }
-}
-
-fn wrong(is_fine: bool, text: &str) -> Vec<String> {
+fn error_unless(is_fine: bool, text: &str) -> Vec<String> {
     if is_fine { Vec::new() } else { vec![text.into()] }
 }
 
@@ -57,11 +37,13 @@ static FORMATS: [Format; 13] = [
     format("labelValue", "LabelValue", 40, name::label_value),
     format("uri", "URI", 1103, |text| Url::parse(text).err().into_iter().collect()),
     format("uuid", "uuid", 78, |text| {
-        wrong(matches("uuid", text), "does not match the UUID format")
+        error_unless(matches("uuid", text), "does not match the UUID format")
     }),
-    format("byte", "byte", 84, |text| wrong(matches("byte", text), "invalid base64")),
-    format("date", "date", 75, |text| wrong(matches("date", text), "invalid date")),
-    format("datetime", "datetime", 75, |text| wrong(matches("datetime", text), "invalid datetime")),
+    format("byte", "byte", 84, |text| error_unless(matches("byte", text), "invalid base64")),
+    format("date", "date", 75, |text| error_unless(matches("date", text), "invalid date")),
+    format("datetime", "datetime", 75, |text| {
+        error_unless(matches("datetime", text), "invalid datetime")
+    }),
 ];
 
 pub(super) const TABLE: &[Definition] = &[
@@ -82,7 +64,7 @@ pub(super) const TABLE: &[Definition] = &[
     ("format.datetime", constant, NAMED),
 ];
 
-const NAMED: &[(&str, super::super::cost::Cost)] = &[("() format", One)];
+const NAMED: &[(&str, crate::cost::Cost)] = &[("() format", One)];
 
 fn find(key: &str) -> Option<Value<'static>> {
     FORMATS.iter().find(|format| format.key == key).map(Value::Format)
@@ -105,6 +87,6 @@ fn validate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     if errors.is_empty() {
         return Ok(Value::Optional(None));
     }
-    let errors = errors.iter().map(|one| made(one)).collect::<Vec<_>>();
+    let errors = errors.iter().map(|one| owned_string(one)).collect::<Vec<_>>();
     Ok(Value::optional(Some(errors.into())))
 }

@@ -1,19 +1,19 @@
-//! Operators on numbers, texts, times and collections.
-//!
-//! Owns: their results, with the errors of numbers that become too large.
+//! Operators on numbers, strings, timestamps and collections. Integer overflow is an error.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::super::collection::List;
-use super::super::cost::Cost::{Choice, Compare, Index, JoinLists, JoinTexts, Logic, One, Search};
-use super::super::functions::{Context, Definition};
-use super::super::macros::INSERT;
-use super::super::meter::{Fault, Meter};
-use super::super::value::{Outcome, Text, Value};
+use crate::cost::Cost::{Choice, Compare, Index, JoinLists, JoinTexts, Logic, One, Search};
+use crate::functions::{Context, Definition};
+use crate::meter::{Fault, Meter};
+use crate::value::collection::List;
+use crate::value::{Outcome, Text, Value};
+
+/// The internal function that inserts an entry, or a whole map, into a map.
+pub(crate) const INSERT: &str = "cel.@mapInsert";
 
 pub(super) const TABLE: &[Definition] = &[
-    // These are evaluated in their own ways, since they do not need all of their arguments.
+    // These short-circuit, so the interpreter evaluates them itself.
     ("_?_:_", never, &[("(bool, A, A) A", Choice)]),
     ("_&&_", never, &[("(bool, bool) bool", Logic)]),
     ("_||_", never, &[("(bool, bool) bool", Logic)]),
@@ -68,9 +68,9 @@ pub(super) const TABLE: &[Definition] = &[
             ("(uint, uint) uint", One),
         ],
     ),
-    ("_*_", calculate, NUMBERS),
-    ("_/_", calculate, NUMBERS),
-    ("_%_", calculate, &[("(int, int) int", One), ("(uint, uint) uint", One)]),
+    ("_*_", arithmetic, NUMBERS),
+    ("_/_", arithmetic, NUMBERS),
+    ("_%_", arithmetic, &[("(int, int) int", One), ("(uint, uint) uint", One)]),
     ("-_", negate, &[("(double) double", One), ("(int) int", One)]),
     ("_<_", order, ORDERED),
     ("_<=_", order, ORDERED),
@@ -98,7 +98,7 @@ pub(super) const TABLE: &[Definition] = &[
     ),
 ];
 
-type Overloads = &'static [(&'static str, super::super::cost::Cost)];
+type Overloads = &'static [(&'static str, crate::cost::Cost)];
 
 const NUMBERS: Overloads =
     &[("(double, double) double", One), ("(int, int) int", One), ("(uint, uint) uint", One)];
@@ -147,24 +147,26 @@ fn order<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }))
 }
 
-fn fits<'a>(result: Option<Value<'a>>, what: &'static str) -> Outcome<'a> {
+fn or_overflow<'a>(result: Option<Value<'a>>, what: &'static str) -> Outcome<'a> {
     result.ok_or_else(|| Fault::new(what))
 }
 
 const INT: &str = "integer overflow";
 const UINT: &str = "unsigned integer overflow";
 
-/// `add` on what [`TABLE`] says of it, and on nothing else.
+/// `+`, for exactly the overloads in [`TABLE`].
 fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [one, other] = args else { return Err(Fault::no_overload()) };
     match (one, other) {
-        (Value::Int(one), Value::Int(other)) => fits(one.checked_add(*other).map(Value::Int), INT),
+        (Value::Int(one), Value::Int(other)) => {
+            or_overflow(one.checked_add(*other).map(Value::Int), INT)
+        }
         (Value::Uint(one), Value::Uint(other)) => {
-            fits(one.checked_add(*other).map(Value::Uint), UINT)
+            or_overflow(one.checked_add(*other).map(Value::Uint), UINT)
         }
         (Value::Double(one), Value::Double(other)) => Ok(Value::Double(one + other)),
         (Value::Duration(one), Value::Duration(other)) => {
-            fits(one.checked_add(*other).map(Value::Duration), INT)
+            or_overflow(one.checked_add(*other).map(Value::Duration), INT)
         }
         (Value::Timestamp(at), Value::Duration(nanos))
         | (Value::Duration(nanos), Value::Timestamp(at)) => {
@@ -183,12 +185,8 @@ fn add<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-/// A list with another behind it. One that nobody else holds grows in its place.
-pub(in super::super) fn append<'a>(
-    list: List<'a>,
-    other: &Value<'a>,
-    meter: &mut Meter,
-) -> Outcome<'a> {
+/// Concatenates two lists, in place if the first is not shared.
+pub(crate) fn append<'a>(list: List<'a>, other: &Value<'a>, meter: &mut Meter) -> Outcome<'a> {
     match other {
         Value::List(other) => list.joined(other, meter).map(Value::List),
         _ => Err(Fault::no_overload()),
@@ -198,13 +196,15 @@ pub(in super::super) fn append<'a>(
 fn subtract<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [one, other] = args else { return Err(Fault::no_overload()) };
     match (one, other) {
-        (Value::Int(one), Value::Int(other)) => fits(one.checked_sub(*other).map(Value::Int), INT),
+        (Value::Int(one), Value::Int(other)) => {
+            or_overflow(one.checked_sub(*other).map(Value::Int), INT)
+        }
         (Value::Uint(one), Value::Uint(other)) => {
-            fits(one.checked_sub(*other).map(Value::Uint), UINT)
+            or_overflow(one.checked_sub(*other).map(Value::Uint), UINT)
         }
         (Value::Double(one), Value::Double(other)) => Ok(Value::Double(one - other)),
         (Value::Duration(one), Value::Duration(other)) => {
-            fits(one.checked_sub(*other).map(Value::Duration), INT)
+            or_overflow(one.checked_sub(*other).map(Value::Duration), INT)
         }
         (Value::Timestamp(at), Value::Duration(nanos)) => {
             at.plus(-i128::from(*nanos)).map(Value::Timestamp)
@@ -214,7 +214,7 @@ fn subtract<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
+fn arithmetic<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     let [one, other] = args else { return Err(Fault::no_overload()) };
     let by_zero = match context.function {
         "_/_" => "division by zero",
@@ -236,7 +236,7 @@ fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
                 "_/_" => one.checked_div(*other),
                 _ => one.checked_rem(*other),
             };
-            fits(result.map(Value::Int), INT)
+            or_overflow(result.map(Value::Int), INT)
         }
         (Value::Uint(one), Value::Uint(other)) => {
             let result = match context.function {
@@ -244,7 +244,7 @@ fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
                 "_/_" => one.checked_div(*other),
                 _ => one.checked_rem(*other),
             };
-            fits(result.map(Value::Uint), UINT)
+            or_overflow(result.map(Value::Uint), UINT)
         }
         _ => Err(Fault::no_overload()),
     }
@@ -252,9 +252,9 @@ fn calculate<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
 
 fn negate<'a>(_: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     match args {
-        [Value::Int(value)] => fits(value.checked_neg().map(Value::Int), INT),
+        [Value::Int(value)] => or_overflow(value.checked_neg().map(Value::Int), INT),
         [Value::Double(value)] => Ok(Value::Double(-value)),
-        [Value::Duration(value)] => fits(value.checked_neg().map(Value::Duration), INT),
+        [Value::Duration(value)] => or_overflow(value.checked_neg().map(Value::Duration), INT),
         _ => Err(Fault::no_overload()),
     }
 }
@@ -293,12 +293,12 @@ fn insert<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
     }
 }
 
-/// A text that was made.
-pub(super) fn made<'a>(text: &str) -> Value<'a> {
+/// An owned string value.
+pub(super) fn owned_string<'a>(text: &str) -> Value<'a> {
     Value::Text(Text::Made(Arc::from(text)))
 }
 
-/// The least or the greatest first.
+/// Whether `order` favours the first value: less for a minimum, greater for a maximum.
 pub(super) fn is_before(order: Ordering, function: &str) -> bool {
     if function == "min" { order.is_lt() } else { order.is_gt() }
 }

@@ -1,12 +1,9 @@
-//! Values that may be missing.
-//!
-//! Owns: making them and taking them apart. `or` and `orValue` are evaluated elsewhere, since they look
-//! at their second argument only if they need it.
+//! Optional values. `or` and `orValue` short-circuit, so the interpreter evaluates them itself.
 
-use super::super::cost::Cost::One;
-use super::super::functions::{Context, Definition};
-use super::super::meter::Fault;
-use super::super::value::{Outcome, Value};
+use crate::cost::Cost::One;
+use crate::functions::{Context, Definition};
+use crate::meter::Fault;
+use crate::value::{Outcome, Value};
 
 pub(super) const TABLE: &[Definition] = &[
     ("optional.of", of, &[("(V) optional(V)", One)]),

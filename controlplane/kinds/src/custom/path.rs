@@ -1,24 +1,24 @@
-//! Paths into an object: those of printer columns, and the plain ones of scales and selectable fields.
+//! JSON paths of printer columns, the scale subresource and selectable fields.
 //!
-//! Owns: as much of kubectl's JSONPath as columns use: fields, indexes, slices, `[*]` and filters.
+//! Columns use a subset of kubectl's JSONPath: fields, indexes, slices, `[*]` and filters.
 
 use serde_json::Value;
 
-/// One part of a path.
+/// One segment of a path.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Part {
+pub(super) enum Segment {
     Field(String),
     /// Negative from the end.
     Index(i64),
     /// From the first index up to the second; negative from the end.
     Slice(i64, i64),
     All,
-    /// Items whose value at a path compares so with a constant, or is there at all.
-    Filter(Vec<Part>, Option<(Test, Value)>),
+    /// Selects items whose value at a path satisfies the comparison or, without one, exists.
+    Filter(Vec<Segment>, Option<(Comparison, Value)>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Test {
+pub(super) enum Comparison {
     Equal,
     Unequal,
     Less,
@@ -27,19 +27,19 @@ pub(super) enum Test {
     GreaterOrEqual,
 }
 
-const TESTS: [(&str, Test); 6] = [
-    ("==", Test::Equal),
-    ("!=", Test::Unequal),
-    ("<=", Test::LessOrEqual),
-    (">=", Test::GreaterOrEqual),
-    ("<", Test::Less),
-    (">", Test::Greater),
+const COMPARISONS: [(&str, Comparison); 6] = [
+    ("==", Comparison::Equal),
+    ("!=", Comparison::Unequal),
+    ("<=", Comparison::LessOrEqual),
+    (">=", Comparison::GreaterOrEqual),
+    ("<", Comparison::Less),
+    (">", Comparison::Greater),
 ];
 
-/// Reads a path; `None` for what is not understood.
-// Differs from Kubernetes: `..` and lists of indexes are not understood in the paths of
-// printer columns; such a column and those after it are not shown.
-pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
+/// Parses a path; `None` if it is invalid or unsupported.
+// Differs from Kubernetes: `..` and lists of indexes are not supported in the paths of printer
+// columns; such a column and those after it are not shown.
+pub(super) fn parse(path: &str) -> Option<Vec<Segment>> {
     let mut parts = Vec::new();
     let mut rest = path;
     while !rest.is_empty() {
@@ -53,8 +53,8 @@ pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
             match field.as_str() {
                 "" if name.starts_with('.') => return None,
                 "" => {}
-                "*" => parts.push(Part::All),
-                _ => parts.push(Part::Field(field)),
+                "*" => parts.push(Segment::All),
+                _ => parts.push(Segment::Field(field)),
             }
             rest = after;
         }
@@ -65,11 +65,11 @@ pub(super) fn parse(path: &str) -> Option<Vec<Part>> {
 /// A field's name up to the next dot or bracket, without backslashes; and what follows.
 fn field(text: &str) -> (String, &str) {
     let mut name = String::new();
-    let mut letters = text.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        match letter {
+    let mut chars = text.char_indices();
+    while let Some((at, ch)) = chars.next() {
+        match ch {
             '.' | '[' => return (name, &text[at..]),
-            '\\' => name.extend(letters.next().map(|(_, escaped)| escaped)),
+            '\\' => name.extend(chars.next().map(|(_, escaped)| escaped)),
             other => name.push(other),
         }
     }
@@ -79,11 +79,11 @@ fn field(text: &str) -> (String, &str) {
 /// Where the bracket that was opened before `text` is closed.
 fn closing(text: &str) -> Option<usize> {
     let (mut quote, mut depth) = (None, 0);
-    for (at, letter) in text.char_indices() {
-        match (quote, letter) {
-            (Some(open), letter) if open == letter => quote = None,
+    for (at, ch) in text.char_indices() {
+        match (quote, ch) {
+            (Some(open), ch) if open == ch => quote = None,
             (Some(_), _) => {}
-            (None, '\'' | '"') => quote = Some(letter),
+            (None, '\'' | '"') => quote = Some(ch),
             (None, '[') => depth += 1,
             (None, ']') if depth == 0 => return Some(at),
             (None, ']') => depth -= 1,
@@ -93,28 +93,29 @@ fn closing(text: &str) -> Option<usize> {
     None
 }
 
-fn bracket(text: &str) -> Option<Part> {
+fn bracket(text: &str) -> Option<Segment> {
     if text == "*" {
-        return Some(Part::All);
+        return Some(Segment::All);
     }
     if let Some(name) = quoted(text) {
-        return Some(Part::Field(name));
+        return Some(Segment::Field(name));
     }
     let filter = text.strip_prefix("?(").and_then(|text| text.strip_suffix(')'));
-    // None inside of another: a definition could exhaust the stack with them.
+    // Nested filters are rejected: a CRD could use them to overflow the stack.
     if let Some(filter) = filter.filter(|filter| !filter.contains("?(")) {
-        let found = TESTS.iter().find_map(|(word, test)| Some((filter.split_once(word)?, *test)));
+        let found =
+            COMPARISONS.iter().find_map(|(word, test)| Some((filter.split_once(word)?, *test)));
         let (left, test) = match found {
             Some(((left, right), test)) => (left, Some((test, constant(right.trim())?))),
             None => (filter, None),
         };
-        return Some(Part::Filter(parse(left.trim().strip_prefix('@')?)?, test));
+        return Some(Segment::Filter(parse(left.trim().strip_prefix('@')?)?, test));
     }
     if let Some((start, end)) = text.split_once(':') {
         let bound = |text: &str, open| if text.is_empty() { Some(open) } else { text.parse().ok() };
-        return Some(Part::Slice(bound(start, 0)?, bound(end, i64::MAX)?));
+        return Some(Segment::Slice(bound(start, 0)?, bound(end, i64::MAX)?));
     }
-    text.parse().ok().map(Part::Index)
+    text.parse().ok().map(Segment::Index)
 }
 
 fn quoted(text: &str) -> Option<String> {
@@ -127,16 +128,16 @@ fn constant(text: &str) -> Option<Value> {
 }
 
 /// The first value at a path.
-pub(super) fn first<'a>(value: &'a Value, parts: &[Part]) -> Option<&'a Value> {
+pub(super) fn first<'a>(value: &'a Value, parts: &[Segment]) -> Option<&'a Value> {
     let Some((part, rest)) = parts.split_first() else { return Some(value) };
     match part {
-        Part::Field(name) => first(value.get(name)?, rest),
-        Part::Index(index) => {
+        Segment::Field(name) => first(value.get(name)?, rest),
+        Segment::Index(index) => {
             let items = value.as_array()?;
             let at = if *index < 0 { index + items.len() as i64 } else { *index };
             first(items.get(usize::try_from(at).ok()?)?, rest)
         }
-        Part::Slice(start, end) => {
+        Segment::Slice(start, end) => {
             let items = value.as_array()?;
             let count = items.len() as i64;
             let at = |index: i64| {
@@ -144,12 +145,12 @@ pub(super) fn first<'a>(value: &'a Value, parts: &[Part]) -> Option<&'a Value> {
             };
             items.get(at(*start)..at(*end))?.iter().find_map(|item| first(item, rest))
         }
-        Part::All => match value {
+        Segment::All => match value {
             Value::Array(items) => items.iter().find_map(|item| first(item, rest)),
             Value::Object(fields) => fields.values().find_map(|value| first(value, rest)),
             _ => None,
         },
-        Part::Filter(path, test) => {
+        Segment::Filter(path, test) => {
             let holds = |item: &&Value| match (first(item, path), test) {
                 (Some(found), Some((test, wanted))) => test.holds(found, wanted),
                 (found, None) => found.is_some(),
@@ -160,7 +161,7 @@ pub(super) fn first<'a>(value: &'a Value, parts: &[Part]) -> Option<&'a Value> {
     }
 }
 
-impl Test {
+impl Comparison {
     fn holds(self, value: &Value, wanted: &Value) -> bool {
         let order = match (value, wanted) {
             (Value::String(value), Value::String(wanted)) => Some(value.cmp(wanted)),
@@ -182,14 +183,14 @@ impl Test {
 
 /// A path of names only, such as `.spec.replicas`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Plain(Vec<String>);
+pub(super) struct SimplePath(Vec<String>);
 
-impl Plain {
+impl SimplePath {
     pub(super) fn new(path: &str) -> Self {
         Self(path.strip_prefix('.').unwrap_or(path).split('.').map(str::to_owned).collect())
     }
 
-    /// The value, or why there can be none: something on the way is no object.
+    /// The value at this path. Fails if the path crosses a non-object.
     pub(super) fn get<'a>(&self, object: &'a Value) -> Result<Option<&'a Value>, String> {
         let mut at = object;
         for (depth, name) in self.0.iter().enumerate() {
@@ -235,7 +236,7 @@ impl Plain {
         format!(".{path} accessor error: {shown} is of the type {found}, expected {wanted}")
     }
 
-    /// Sets the value, with the objects on the way to it; `false` if one of them is something else.
+    /// Sets the value, creating parents as needed. Returns `false` if one is not an object.
     pub(super) fn set(&self, object: &mut Value, value: Value) -> bool {
         let Some((last, way)) = self.0.split_last() else { return false };
         let mut at = object;
@@ -282,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_value_on_the_way_is_in_the_way() {
-        let path = Plain::new(".spec.size");
+        let path = SimplePath::new(".spec.size");
         let mut object = json!({"spec": {"size": "x"}});
         assert_eq!(
             path.integer(&object).unwrap_err(),

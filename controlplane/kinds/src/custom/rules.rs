@@ -1,7 +1,7 @@
-//! The rules that a schema has for its values (`x-kubernetes-validations`).
+//! Compiles and evaluates CEL validation rules (`x-kubernetes-validations`).
 //!
-//! Owns: compiling them, and which old value a rule sees: an item of a list is known again by its keys. A
-//! rule that fails for a part that an update leaves as it was is no error, since the rule may be newer.
+//! For `oldSelf`, list items are correlated by their map keys. Rules ratchet: a failure on a value
+//! that the update leaves unchanged is ignored, since the rule may be newer than the value.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::field_path::{Errors, FieldPath, PathSegment};
 use super::schema::{Additional, List, Schema};
-use super::trail::{Errors, PathSegment, Trail};
 pub(crate) use kijabi_model::structural::Rule;
 
 use crate::cel::{
@@ -19,24 +19,24 @@ use crate::cel::{
 };
 use crate::field::{FieldError, Reason};
 
-/// What all rules for one object may cost.
+/// The runtime cost budget of all rules for one object.
 const BUDGET: u64 = 10_000_000;
-/// Bytes of a message that an expression makes.
+/// The longest result of a `messageExpression`, in bytes.
 const MESSAGE_MAX: usize = 5 * 1024;
 
-/// A rule that was compiled, or why it could not be.
+/// A compiled rule, or its compile error.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     rule: Rule,
     pub(crate) program: Result<Program, String>,
-    /// What makes the message, if there is something.
+    /// The `messageExpression`, if there is one.
     pub(crate) message: Option<Result<Program, String>>,
-    /// The field that errors name, below the value.
+    /// The `fieldPath` of errors, relative to the value.
     field: Option<String>,
 }
 
 impl Compiled {
-    /// Compiles a rule for values of a schema that look like `shape`.
+    /// Compiles a rule of `schema`, with `shape` as the type of `self`.
     pub(crate) fn new(rule: &Rule, schema: &Schema, shape: &Shape) -> Self {
         let ty = shape.type_of().unwrap_or_default();
         let old = match rule.optional_old_self {
@@ -72,9 +72,9 @@ impl Compiled {
     }
 }
 
-/// The path of a field as errors write it, if the schema has such a field.
+/// Normalises a rule's `fieldPath`; `None` if the schema has no such field.
 pub(crate) fn field_path(path: &str, schema: &Schema) -> Option<String> {
-    let mut trail = Trail::default();
+    let mut cursor = FieldPath::default();
     let mut schema = schema;
     let mut rest = path;
     while !rest.is_empty() {
@@ -98,22 +98,22 @@ pub(crate) fn field_path(path: &str, schema: &Schema) -> Option<String> {
         }
         if schema.properties.is_empty() {
             let Some(Additional::Of(values)) = &schema.additional else { return None };
-            trail.down(PathSegment::Key(&name));
+            cursor.push(PathSegment::Key(&name));
             schema = values;
         } else {
-            trail.down(PathSegment::Field(&name));
+            cursor.push(PathSegment::Field(&name));
             schema = schema.properties.get(&name)?;
         }
     }
-    Some(trail.path().to_owned())
+    Some(cursor.path().to_owned())
 }
 
 fn unquoted(text: &str) -> Option<String> {
     let mut out = String::new();
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        out.push(match letter {
-            '\\' => match letters.next()? {
+    let mut chars = text.chars();
+    while let Some(ch) = chars.next() {
+        out.push(match ch {
+            '\\' => match chars.next()? {
                 'a' => '\u{7}',
                 'b' => '\u{8}',
                 'f' => '\u{c}',
@@ -130,21 +130,21 @@ fn unquoted(text: &str) -> Option<String> {
     Some(out)
 }
 
-/// The rules of a schema and of its parts, as far as there are any.
+/// The compiled rules of a schema node and its descendants.
 #[derive(Debug)]
 pub(crate) struct Rules {
     shape: Arc<Shape>,
     kind: &'static str,
     own: Vec<Compiled>,
-    /// What tells the items of a list apart.
+    /// The list's `x-kubernetes-list-map-keys`.
     keys: Vec<String>,
     properties: BTreeMap<String, Self>,
-    /// Of the items of a list or the values of a map.
+    /// The rules of a list's items or a map's values.
     inner: Option<Box<Self>>,
 }
 
 impl Rules {
-    /// The rules of a whole kind, or none if there are none.
+    /// Compiles the rules of a resource's root schema; `None` if there are none.
     pub(crate) fn of(schema: &Schema) -> Option<Self> {
         if !schema.has_rules() {
             return None;
@@ -152,7 +152,7 @@ impl Rules {
         Self::part(schema, &Arc::new(Shape::of_schema(schema, true, "selfType")))
     }
 
-    /// The same for a schema below the root.
+    /// Compiles the rules of a nested schema.
     pub(crate) fn of_part(schema: &Schema) -> Option<Self> {
         let shape =
             schema.has_rules().then(|| Shape::of_schema(schema, schema.embedded, "selfType"))?;
@@ -160,7 +160,7 @@ impl Rules {
     }
 
     fn part(schema: &Schema, shape: &Arc<Shape>) -> Option<Self> {
-        // What expressions cannot see has no rules.
+        // Values hidden from CEL have no rules.
         shape.type_of()?;
         let own: Vec<_> =
             schema.rules.iter().map(|rule| Compiled::new(rule, schema, shape)).collect();
@@ -187,17 +187,18 @@ impl Rules {
         has_any.then(|| Self { shape: shape.clone(), kind, own, keys, properties, inner })
     }
 
-    /// What is wrong with an object by these rules.
+    /// Evaluates the rules against an object.
     pub(crate) fn check(&self, object: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut run = Run { trail: Trail::default(), errors: Errors::default(), budget: BUDGET };
-        let same = Same { here: old.map(|old| Pair::new(object, old)), above: None };
-        // Where it stopped is among the errors.
+        let mut run =
+            Evaluation { cursor: FieldPath::default(), errors: Errors::default(), budget: BUDGET };
+        let same = Ratchet { here: old.map(|old| Pair::new(object, old)), above: None };
+        // An abort has already recorded its error.
         let _ = run.value(self, object, old, &same);
         run.errors.into_vec()
     }
 }
 
-/// A value with the one that it was before.
+/// A value correlated with its old value.
 struct Pair<'a> {
     new: &'a Value,
     old: &'a Value,
@@ -210,16 +211,16 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// Whether an update leaves something as it was.
+/// Decides whether an update leaves a value unchanged.
 #[derive(Clone, Default)]
-struct Same<'a> {
+struct Ratchet<'a> {
     here: Option<Rc<Pair<'a>>>,
-    /// The next value above that is known again, if this one is not.
+    /// The nearest correlated ancestor, used if this value has no old counterpart.
     above: Option<Rc<Pair<'a>>>,
 }
 
-impl<'a> Same<'a> {
-    fn is_same(&self) -> bool {
+impl<'a> Ratchet<'a> {
+    fn is_unchanged(&self) -> bool {
         let pair = self.here.as_ref().or(self.above.as_ref());
         pair.is_some_and(|pair| *pair.is_same.get_or_init(|| pair.new == pair.old))
     }
@@ -234,18 +235,18 @@ impl<'a> Same<'a> {
     }
 }
 
-/// Ends the whole check.
-struct Stop;
+/// Aborts the validation.
+struct Abort;
 
-struct Run {
-    trail: Trail,
+struct Evaluation {
+    cursor: FieldPath,
     errors: Errors,
     budget: u64,
 }
 
-impl Run {
+impl Evaluation {
     fn field(&self) -> String {
-        match self.trail.path() {
+        match self.cursor.path() {
             "" => "<nil>".into(),
             path => path.into(),
         }
@@ -260,8 +261,8 @@ impl Run {
         rules: &Rules,
         value: &'a Value,
         old: Option<&'a Value>,
-        same: &Same<'a>,
-    ) -> Result<(), Stop> {
+        same: &Ratchet<'a>,
+    ) -> Result<(), Abort> {
         if value.is_null() {
             return Ok(());
         }
@@ -279,15 +280,15 @@ impl Run {
                         _ => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
-                    // Both versions are shown in the same version, so these two say nothing.
+                    // The old object was converted to this version, so these two never ratchet.
                     let is_root = same.above.is_none() && same.here.is_some();
                     let same = match name.as_str() {
-                        "apiVersion" | "kind" if is_root => Same::default(),
+                        "apiVersion" | "kind" if is_root => Ratchet::default(),
                         _ => same.below(value, old),
                     };
-                    let up = self.trail.down(step);
+                    let up = self.cursor.push(step);
                     self.value(inner, value, old, &same)?;
-                    self.trail.back_to(up);
+                    self.cursor.truncate(up);
                 }
                 Ok(())
             }
@@ -300,8 +301,8 @@ impl Run {
         rules: &Rules,
         items: &'a [Value],
         old: Option<&'a Value>,
-        same: &Same<'a>,
-    ) -> Result<(), Stop> {
+        same: &Ratchet<'a>,
+    ) -> Result<(), Abort> {
         let Some(inner) = &rules.inner else { return Ok(()) };
         let mark = |item: &Value| {
             let parts = rules.keys.iter().map(|key| item.get(key).map(Value::to_string));
@@ -315,9 +316,9 @@ impl Run {
         }
         for (at, item) in items.iter().enumerate() {
             let old = mark(item).and_then(|mark| known.get(&mark).copied());
-            let up = self.trail.down(PathSegment::Index(at));
+            let up = self.cursor.push(PathSegment::Index(at));
             self.value(inner, item, old, &same.below(item, old))?;
-            self.trail.back_to(up);
+            self.cursor.truncate(up);
         }
         Ok(())
     }
@@ -328,8 +329,8 @@ impl Run {
         compiled: &Compiled,
         value: &Value,
         old: Option<&Value>,
-        same: &Same<'_>,
-    ) -> Result<(), Stop> {
+        same: &Ratchet<'_>,
+    ) -> Result<(), Abort> {
         let rule = &compiled.rule;
         let program = match &compiled.program {
             Ok(program) => program,
@@ -353,16 +354,16 @@ impl Run {
             let text = "validation failed due to running out of cost budget, no further validation \
                         rules will be run";
             self.refuse(rules, text);
-            return Err(Stop);
+            return Err(Abort);
         }
         self.budget -= meter.cost();
         match result {
             Ok(Cel::Bool(true)) => return Ok(()),
             Ok(_) => {}
-            Err(why) => return self.not_evaluated(rules, &why, rule.shown()),
+            Err(why) => return self.evaluation_failed(rules, &why, rule.shown()),
         }
-        // Differs from Kubernetes: what an update leaves as it was gives no warning either.
-        let is_left = !uses_old && same.is_same();
+        // Differs from Kubernetes: a ratcheted failure does not produce a warning.
+        let is_left = !uses_old && same.is_unchanged();
         if is_left {
             return Ok(());
         }
@@ -374,18 +375,18 @@ impl Run {
             }
             Err(text) => {
                 self.refuse(rules, &text);
-                Err(Stop)
+                Err(Abort)
             }
         }
     }
 
-    /// Refuses the value because a rule has no result; nothing is looked at after one that costs too much.
-    fn not_evaluated(&mut self, rules: &Rules, why: &Fault, shown: &str) -> Result<(), Stop> {
+    /// Reports an evaluation error. Exceeding the cost limit aborts the validation.
+    fn evaluation_failed(&mut self, rules: &Rules, why: &Fault, shown: &str) -> Result<(), Abort> {
         if matches!(why, Fault::TooCostly) {
             let text = "no further validation rules will be run due to call cost exceeds limit \
                         for rule";
             self.refuse(rules, &format!("'{why}': {text}: {shown}"));
-            return Err(Stop);
+            return Err(Abort);
         }
         if why.to_string().starts_with("no such overload") {
             let text = "call arguments did not match a supported operator, function or macro \
@@ -405,7 +406,7 @@ impl Run {
         detail: &str,
     ) -> FieldError {
         let field = match &compiled.field {
-            Some(field) => self.trail.field(field),
+            Some(field) => self.cursor.field(field),
             None => self.field(),
         };
         // Lists and objects are not shown.
@@ -422,7 +423,7 @@ impl Run {
         }
     }
 
-    /// What a failed rule says, or why that ends the check.
+    /// The message of a failed rule. An error aborts the validation.
     fn message(
         &mut self,
         rules: &Rules,

@@ -1,18 +1,16 @@
-//! Expressions of admission policies and webhooks: whether they compile, and the checks of match conditions.
-//!
-//! Owns: the words of these errors. Must not know: whose expressions they are.
+//! Validation of CEL expressions and `matchConditions` in admission policies and webhooks.
 
 use serde_json::Value;
 
 use super::check;
 use super::look::{Look, Repeats};
+use crate::admission_env::{CompileError, OptionalVars, compile};
 use crate::cel::{Environment, Program, Type};
 use crate::field::{FieldError, Reason};
-use crate::policy::{Sight, Wrong, compile};
 
 const CONDITIONS_MAX: usize = 64;
 
-/// Compiles an expression, whose values must be of one of the types if any are named.
+/// Compiles an expression and checks its result type against the allowed types, if any.
 pub(crate) fn expression(
     path: &str,
     source: &str,
@@ -20,8 +18,10 @@ pub(crate) fn expression(
     wanted: &[Type],
 ) -> Result<Program, FieldError> {
     compile(source, environment, wanted).map_err(|wrong| match wrong {
-        Wrong::Invalid(why) => check::invalid(path, source, &why),
-        Wrong::Internal(why) => FieldError::with(Reason::Internal, path, "Internal error", &why),
+        CompileError::Invalid(why) => check::invalid(path, source, &why),
+        CompileError::Internal(why) => {
+            FieldError::with(Reason::Internal, path, "Internal error", &why)
+        }
     })
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn match_conditions(path: &str, owner: &Value, has_params: bool) -> V
     if all.len() > CONDITIONS_MAX {
         errors.push(check::too_many(path, all.len(), CONDITIONS_MAX));
     }
-    let environment = Sight { params: has_params, authorizer: true }.environment();
+    let environment = OptionalVars { params: has_params, authorizer: true }.environment();
     let names = Repeats::by(all, "name");
     for (index, condition) in all.iter().enumerate() {
         let at = |field: &str| format!("{path}[{index}].{field}");

@@ -1,7 +1,6 @@
-//! How a webhook is reached: the checks of a `clientConfig`, which all webhooks share.
+//! Validation of a webhook's `clientConfig`: its URL or Service reference.
 //!
-//! Owns: URLs and references to Services, in Kubernetes' order and words. Must not know: what is asked
-//! there. A URL is split as Go splits it, so that the same ones are refused.
+//! URLs are split as in Go, so that the same ones are rejected.
 
 use serde_json::Value;
 
@@ -10,27 +9,26 @@ use super::look::{Look, Repeats};
 use crate::field::{FieldError, go_quoted};
 use crate::name;
 
-/// The versions of AdmissionReview and ConversionReview that are spoken.
+/// The supported versions of AdmissionReview and ConversionReview.
 pub const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const FORM: &str = "; desired format: https://host[/path]";
 
 /// Checks a `clientConfig`: it has either a URL or a Service.
 pub(crate) fn errors(path: &str, config: &Value) -> Vec<FieldError> {
     match (config.get_or_null("url").as_str(), config.get_or_null("service")) {
-        (Some(text), Value::Null) => url(&format!("{path}.url"), text),
+        (Some(text), Value::Null) => validate_url(&format!("{path}.url"), text),
         (None, reference) if reference.is_object() => {
-            service(&format!("{path}.service"), reference)
+            validate_service(&format!("{path}.service"), reference)
         }
         _ => vec![FieldError::required(path, "exactly one of url or service is required")],
     }
 }
 
-/// Whether a version of reviews is spoken here.
 pub(crate) fn is_known_version(version: &Value) -> bool {
     version.as_str().is_some_and(|version| REVIEW_VERSIONS.contains(&version))
 }
 
-/// Checks the versions of reviews that a webhook speaks; `missing` says that there must be some.
+/// Validates a webhook's review versions. `missing` is the message for an empty list.
 pub(crate) fn review_versions(
     path: &str,
     versions: &Value,
@@ -59,7 +57,7 @@ pub(crate) fn review_versions(
     errors
 }
 
-fn url(path: &str, text: &str) -> Vec<FieldError> {
+fn validate_url(path: &str, text: &str) -> Vec<FieldError> {
     let url = match Url::parse(text) {
         Ok(url) => url,
         Err(why) => {
@@ -101,7 +99,7 @@ struct Url<'a> {
 
 impl<'a> Url<'a> {
     fn parse(text: &'a str) -> Result<Self, String> {
-        if text.chars().any(|letter| letter.is_ascii_control()) {
+        if text.chars().any(|ch| ch.is_ascii_control()) {
             return Err("net/url: invalid control character in URL".into());
         }
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -131,8 +129,8 @@ impl<'a> Url<'a> {
 }
 
 fn split_scheme(text: &str) -> Result<(&str, &str), String> {
-    for (at, letter) in text.char_indices() {
-        match letter {
+    for (at, ch) in text.char_indices() {
+        match ch {
             'a'..='z' | 'A'..='Z' => {}
             '0'..='9' | '+' | '-' | '.' if at > 0 => {}
             ':' if at == 0 => return Err("missing protocol scheme".into()),
@@ -153,7 +151,7 @@ fn check_host(host: &str) -> Result<(), String> {
     if !after_address.is_empty() && !is_port {
         return Err(format!("invalid port {} after host", go_quoted(after_address)));
     }
-    match host.chars().find(|letter| " <>\"\\^`{|}".contains(*letter)) {
+    match host.chars().find(|ch| " <>\"\\^`{|}".contains(*ch)) {
         Some(odd) => Err(format!("invalid character {} in host name", go_quoted(&odd.to_string()))),
         None => check_escapes(host),
     }
@@ -170,9 +168,9 @@ fn check_escapes(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn service(path: &str, service: &Value) -> Vec<FieldError> {
+fn validate_service(path: &str, service: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    // Kubernetes names the one where the other is missing.
+    // Kubernetes swaps these two paths.
     for (field, other) in [("name", "namespace"), ("namespace", "name")] {
         if service.text(other).is_empty() {
             errors.push(FieldError::required(format!("{path}.{field}"), ""));
@@ -184,11 +182,11 @@ fn service(path: &str, service: &Value) -> Vec<FieldError> {
         let text = format!("port is not valid: {}", wrong.join(", "));
         errors.push(FieldError::invalid(format!("{path}.port"), &port.into(), &text));
     }
-    errors.extend(service_path(&format!("{path}.path"), service.text("path")));
+    errors.extend(validate_service_path(&format!("{path}.path"), service.text("path")));
     errors
 }
 
-fn service_path(path: &str, given: &str) -> Vec<FieldError> {
+fn validate_service_path(path: &str, given: &str) -> Vec<FieldError> {
     let refuse = |text: &str| FieldError::invalid(path, &given.into(), text);
     if matches!(given, "" | "/") {
         return Vec::new();
@@ -200,7 +198,7 @@ fn service_path(path: &str, given: &str) -> Vec<FieldError> {
     if !given.starts_with('/') {
         errors.push(refuse("must start with a '/'"));
     }
-    // Kubernetes leaves out the first letter, whatever it is.
+    // Kubernetes skips the first character, whatever it is.
     let rest = given.char_indices().nth(1).map_or("", |(at, _)| &given[at..]);
     for (at, segment) in rest.strip_suffix('/').unwrap_or(rest).split('/').enumerate() {
         if segment.is_empty() {

@@ -1,7 +1,6 @@
-//! CronJobs.
+//! Defaults, validation and table rows for batch/v1 CronJob.
 //!
-//! Owns: the rules of batch/v1 CronJob. Must not know: when a schedule comes round. A newcomer's
-//! trap: the job template is not defaulted as a job would be, only its pod template is.
+//! The job template does not get a Job's defaults; only its pod template is defaulted.
 
 use jiff::Timestamp;
 use kijabi_model::cron;
@@ -18,7 +17,7 @@ use crate::kind::Strategy;
 /// Longest name: the jobs' names add eleven characters to it.
 const NAME_MAX: usize = 52;
 
-/// The rules of CronJobs.
+/// The strategy for CronJobs.
 #[derive(Debug)]
 pub struct CronJob;
 
@@ -53,12 +52,12 @@ impl Strategy for CronJob {
             let detail = format!("must be no more than {NAME_MAX} characters");
             errors.push(check::invalid("metadata.name", name, &detail));
         }
-        errors.extend(rules(object));
+        errors.extend(validate_cron_job(object));
         errors
     }
 
     fn validate_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
-        rules(object)
+        validate_cron_job(object)
     }
 
     fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
@@ -92,16 +91,16 @@ impl Strategy for CronJob {
     }
 }
 
-/// Whether the machine knows the zone, in just this spelling. One without a database takes any.
+/// Whether the time zone database has exactly this name. Without a database, any name passes.
 fn is_known_zone(name: &str) -> bool {
     let zones = jiff::tz::db();
     zones.is_definitively_empty()
         || zones.get(name).is_ok_and(|zone| zone.iana_name() == Some(name))
 }
 
-fn time_zone(path: &str, name: &str) -> Option<FieldError> {
+fn validate_time_zone(path: &str, name: &str) -> Option<FieldError> {
     let is_part = |part: &str| {
-        let is_letter = |letter: u8| letter.is_ascii_alphanumeric() || b".-_+".contains(&letter);
+        let is_letter = |ch: u8| ch.is_ascii_alphanumeric() || b".-_+".contains(&ch);
         (1..=14).contains(&part.len())
             && !matches!(part, "." | "..")
             && !part.starts_with('-')
@@ -122,7 +121,7 @@ fn time_zone(path: &str, name: &str) -> Option<FieldError> {
     Some(check::invalid(path, name, &detail))
 }
 
-fn rules(object: &Value) -> Vec<FieldError> {
+fn validate_cron_job(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let schedule = spec.text("schedule");
     let mut errors = Vec::new();
@@ -138,13 +137,13 @@ fn rules(object: &Value) -> Vec<FieldError> {
         }
     }
     if spec.has("timeZone") {
-        errors.extend(time_zone("spec.timeZone", spec.text("timeZone")));
+        errors.extend(validate_time_zone("spec.timeZone", spec.text("timeZone")));
     }
     let seconds = spec.get_or_null("startingDeadlineSeconds");
     errors.extend(check::not_negative("spec.startingDeadlineSeconds", seconds));
     let policies = ["Allow", "Forbid", "Replace"];
     let policy = spec.text("concurrencyPolicy");
-    errors.extend(super::pod::check::required_word("spec.concurrencyPolicy", policy, &policies));
+    errors.extend(super::pod::check::required_enum("spec.concurrencyPolicy", policy, &policies));
     let jobs = spec.get_or_null("jobTemplate").get_or_null("spec");
     errors.extend(job::job_spec(jobs, "spec.jobTemplate.spec"));
     if jobs.has("selector") {
@@ -172,10 +171,10 @@ mod tests {
     #[test]
     fn names_of_time_zones() {
         for good in ["UTC", "Europe/Berlin", "America/Argentina/Buenos_Aires", "Etc/GMT+5"] {
-            assert!(time_zone("t", good).is_none(), "{good}");
+            assert!(validate_time_zone("t", good).is_none(), "{good}");
         }
         for bad in ["", "Local", "../etc/passwd", "Europe//Berlin", "Europe/Berlin "] {
-            assert!(time_zone("t", bad).is_some(), "{bad}");
+            assert!(validate_time_zone("t", bad).is_some(), "{bad}");
         }
     }
 }

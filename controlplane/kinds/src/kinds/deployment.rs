@@ -1,7 +1,6 @@
-//! Deployments.
+//! Defaults, validation and table rows for apps/v1 Deployment.
 //!
-//! Owns: the rules of apps/v1 Deployment. Must not know: how a rollout goes. A newcomer's trap:
-//! the generation grows with annotations too, not only with the spec.
+//! The generation is also incremented when annotations change.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -16,7 +15,7 @@ use super::template::{self, Owner};
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Deployments.
+/// The strategy for Deployments.
 #[derive(Debug)]
 pub struct Deployment;
 
@@ -57,7 +56,7 @@ impl Strategy for Deployment {
         let spec = object.get_or_null("spec");
         let mut errors = check::not_negative("spec.replicas", spec.get_or_null("replicas"));
         errors.extend(template::selector_and_template(spec, Owner::Replica));
-        errors.extend(strategy(spec.get_or_null("strategy")));
+        errors.extend(validate_strategy(spec.get_or_null("strategy")));
         for field in ["minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"] {
             errors.extend(check::not_negative(&format!("spec.{field}"), spec.get_or_null(field)));
         }
@@ -129,7 +128,7 @@ impl Strategy for Deployment {
     }
 }
 
-fn strategy(strategy: &Value) -> Vec<FieldError> {
+fn validate_strategy(strategy: &Value) -> Vec<FieldError> {
     match strategy.text("type") {
         "Recreate" if strategy.has("rollingUpdate") => vec![FieldError::forbidden(
             "spec.strategy.rollingUpdate",
@@ -140,7 +139,7 @@ fn strategy(strategy: &Value) -> Vec<FieldError> {
             "spec.strategy.rollingUpdate",
             "this should be defaulted and never be nil",
         )],
-        "RollingUpdate" => rolling_update(strategy.get_or_null("rollingUpdate")),
+        "RollingUpdate" => validate_rolling_update(strategy.get_or_null("rollingUpdate")),
         _ => {
             let shown = golang::compact("DeploymentStrategy", strategy);
             vec![FieldError::not_supported_text(
@@ -152,7 +151,7 @@ fn strategy(strategy: &Value) -> Vec<FieldError> {
     }
 }
 
-fn rolling_update(rolling: &Value) -> Vec<FieldError> {
+fn validate_rolling_update(rolling: &Value) -> Vec<FieldError> {
     let path = "spec.strategy.rollingUpdate";
     let unavailable = rolling.get_or_null("maxUnavailable");
     let surge = rolling.get_or_null("maxSurge");
@@ -169,12 +168,12 @@ fn rolling_update(rolling: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// The figure of a percent text, if it is one.
+/// Parses a percentage such as `25%`.
 pub(super) fn percent(value: &Value) -> Option<i64> {
     value.as_str().and_then(|text| text.strip_suffix('%')).and_then(|text| text.parse().ok())
 }
 
-/// The number in a count or percent text, 0 for what is none.
+/// The number in an integer or percentage; 0 if it is neither.
 pub(super) fn amount(value: &Value) -> i64 {
     let number = value.as_str().and_then(|text| text.parse().ok());
     percent(value).or(number).or(value.as_i64()).unwrap_or(0)
@@ -185,7 +184,7 @@ mod tests {
     use super::*;
 
     fn shown(strategy_of: Value) -> Vec<String> {
-        strategy(&strategy_of).iter().map(ToString::to_string).collect()
+        validate_strategy(&strategy_of).iter().map(ToString::to_string).collect()
     }
 
     #[test]

@@ -1,7 +1,5 @@
-//! Endpoints.
-//!
-//! Owns: the rules of core/v1 Endpoints. Must not know: who writes them. A newcomer's trap: the
-//! kind is deprecated, and every answer about it carries a warning.
+//! Defaults, validation and table rows for core/v1 Endpoints. The kind is deprecated, so every
+//! response carries a warning.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -12,12 +10,12 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Endpoints.
+/// The strategy for Endpoints.
 #[derive(Debug)]
 pub struct Endpoints;
 
-// Differs from Kubernetes: subsets are kept as they are written; there they are regrouped so that
-// each set of ports stands once, in an order that follows from a hash.
+// Differs from Kubernetes: subsets are stored as written. Kubernetes repacks them so that each set
+// of ports appears once, in hash order.
 impl Strategy for Endpoints {
     fn default(&self, object: &mut Value) {
         for subset in object.items_mut("subsets") {
@@ -38,12 +36,16 @@ impl Strategy for Endpoints {
             }
             for list in lists {
                 for (index, one) in subset.list(list).iter().enumerate() {
-                    errors.extend(address(&format!("{path}.{list}[{index}]"), one));
+                    errors.extend(validate_address(&format!("{path}.{list}[{index}]"), one));
                 }
             }
             let ports = subset.list("ports");
             for (index, one) in ports.iter().enumerate() {
-                errors.extend(port(&format!("{path}.ports[{index}]"), one, ports.len() > 1));
+                errors.extend(validate_port(
+                    &format!("{path}.ports[{index}]"),
+                    one,
+                    ports.len() > 1,
+                ));
             }
         }
         errors
@@ -93,7 +95,7 @@ fn addresses(object: &Value) -> String {
     show::first_three(&all)
 }
 
-fn address(path: &str, one: &Value) -> Vec<FieldError> {
+fn validate_address(path: &str, one: &Value) -> Vec<FieldError> {
     let ip = one.text("ip");
     let mut errors = check::ip(&format!("{path}.ip"), ip);
     if !one.text("hostname").is_empty() {
@@ -108,7 +110,7 @@ fn address(path: &str, one: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn port(path: &str, one: &Value, needs_name: bool) -> Vec<FieldError> {
+fn validate_port(path: &str, one: &Value, needs_name: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let name = one.text("name");
     if !name.is_empty() {

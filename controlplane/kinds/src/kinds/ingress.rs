@@ -1,7 +1,4 @@
-//! Ingresses.
-//!
-//! Owns: the rules of networking.k8s.io/v1 Ingress. Must not know: ingress controllers. A
-//! newcomer's trap: a path must start with a slash unless its type leaves it to the controller.
+//! Validation and table rows for networking.k8s.io/v1 Ingress.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -12,7 +9,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Ingresses.
+/// The strategy for Ingresses.
 #[derive(Debug)]
 pub struct Ingress;
 
@@ -42,7 +39,7 @@ impl Strategy for Ingress {
         for (index, tls) in spec.list("tls").iter().enumerate() {
             for (at, host) in tls.list("hosts").iter().enumerate() {
                 let path = format!("spec.tls[{index}].hosts[{at}]");
-                errors.extend(host_name(&path, host.as_str().unwrap_or("")));
+                errors.extend(validate_host_name(&path, host.as_str().unwrap_or("")));
             }
             let secret = tls.text("secretName");
             if !secret.is_empty() {
@@ -51,10 +48,13 @@ impl Strategy for Ingress {
             }
         }
         for (index, rule) in spec.list("rules").iter().enumerate() {
-            errors.extend(one_rule(rule, &format!("spec.rules[{index}]")));
+            errors.extend(validate_rule(rule, &format!("spec.rules[{index}]")));
         }
         if spec.has("defaultBackend") {
-            errors.extend(backend(spec.get_or_null("defaultBackend"), "spec.defaultBackend"));
+            errors.extend(validate_backend(
+                spec.get_or_null("defaultBackend"),
+                "spec.defaultBackend",
+            ));
         }
         if spec.has("ingressClassName") {
             let class = spec.text("ingressClassName");
@@ -130,19 +130,19 @@ pub(super) fn typed_reference(reference: &Value, path: &str) -> Vec<FieldError> 
     errors
 }
 
-fn host_name(path: &str, host: &str) -> Vec<FieldError> {
+fn validate_host_name(path: &str, host: &str) -> Vec<FieldError> {
     if host.contains('*') {
         return check::texts(path, host, crate::name::wildcard_dns1123_subdomain(host));
     }
     check::dns_subdomain(path, host)
 }
 
-fn one_rule(rule: &Value, path: &str) -> Vec<FieldError> {
+fn validate_rule(rule: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if !rule.text("host").is_empty() {
         let (path, host) = (format!("{path}.host"), rule.text("host"));
         errors.extend(not_an_ip(&path, host));
-        errors.extend(host_name(&path, host));
+        errors.extend(validate_host_name(&path, host));
     }
     if !rule.has("http") {
         return errors;
@@ -153,12 +153,12 @@ fn one_rule(rule: &Value, path: &str) -> Vec<FieldError> {
         errors.push(FieldError::required(path.clone(), ""));
     }
     for (index, one) in paths.iter().enumerate() {
-        errors.extend(http_path(one, &format!("{path}[{index}]")));
+        errors.extend(validate_http_path(one, &format!("{path}[{index}]")));
     }
     errors
 }
 
-fn http_path(one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_http_path(one: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let at = format!("{path}.path");
     let place = one.text("path");
@@ -196,11 +196,11 @@ fn http_path(one: &Value, path: &str) -> Vec<FieldError> {
             errors.extend(check::one_of(&format!("{path}.pathType"), other, &types));
         }
     }
-    errors.extend(backend(one.get_or_null("backend"), &format!("{path}.backend")));
+    errors.extend(validate_backend(one.get_or_null("backend"), &format!("{path}.backend")));
     errors
 }
 
-fn backend(one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_backend(one: &Value, path: &str) -> Vec<FieldError> {
     let (service, resource) = (one.has("service"), one.has("resource"));
     if service && resource {
         let detail = "cannot set both resource and service backends";

@@ -1,7 +1,5 @@
-//! IngressClasses.
-//!
-//! Owns: the rules of networking.k8s.io/v1 IngressClass. Must not know: ingress controllers. A
-//! newcomer's trap: the controller never changes.
+//! Defaults, validation and table rows for networking.k8s.io/v1 IngressClass. `spec.controller` is
+//! immutable.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -14,7 +12,7 @@ use crate::kind::Strategy;
 
 const CONTROLLER_BYTES_MAX: usize = 250;
 
-/// The rules of IngressClasses.
+/// The strategy for IngressClasses.
 #[derive(Debug)]
 pub struct IngressClass;
 
@@ -50,7 +48,7 @@ impl Strategy for IngressClass {
                 errors.push(check::invalid(path, controller, detail));
             }
         }
-        errors.extend(object["spec"].get("parameters").into_iter().flat_map(parameters));
+        errors.extend(object["spec"].get("parameters").into_iter().flat_map(validate_parameters));
         errors
     }
 
@@ -83,7 +81,7 @@ impl Strategy for IngressClass {
     }
 }
 
-fn parameters(parameters: &Value) -> Vec<FieldError> {
+fn validate_parameters(parameters: &Value) -> Vec<FieldError> {
     let mut errors = super::ingress::typed_reference(parameters, "spec.parameters");
     let (scope, at) = (parameters.text("scope"), "spec.parameters.namespace");
     errors.extend(check::one_of("spec.parameters.scope", scope, &["Cluster", "Namespace"]));

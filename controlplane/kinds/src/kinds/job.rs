@@ -1,7 +1,6 @@
-//! Jobs.
+//! Defaults, validation and table rows for batch/v1 Job.
 //!
-//! Owns: the rules of batch/v1 Job. Must not know: how pods are run. A newcomer's trap: the
-//! selector and its labels are made from the job's uid, which the server sets before this runs.
+//! The selector and its labels are generated from the UID, which the server must set first.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -10,7 +9,7 @@ use super::check;
 use super::equality::same_at;
 use super::golang;
 use super::jobpolicy;
-use super::jobstatus::{self, holds};
+use super::jobstatus::{self, has_condition};
 use super::look::{EditFields, Look, bump_generation_for};
 use super::pod::{self, defaults};
 use super::show;
@@ -18,7 +17,7 @@ use crate::field::FieldError;
 use crate::kind::Strategy;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
-/// The labels by which a Job knows its pods, each with the field of metadata that is its value.
+/// The generated pod labels, each with the metadata field that supplies its value.
 const GENERATED_LABELS: [(&str, &str); 4] = [
     ("controller-uid", "uid"),
     (UID_LABEL, "uid"),
@@ -26,7 +25,7 @@ const GENERATED_LABELS: [(&str, &str); 4] = [
     ("batch.kubernetes.io/job-name", "name"),
 ];
 
-/// The rules of Jobs.
+/// The strategy for Jobs.
 #[derive(Debug)]
 pub struct Job;
 
@@ -83,8 +82,8 @@ impl Strategy for Job {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = generated_selector(object);
-        errors.extend(whole_job(object));
+        let mut errors = validate_generated_selector(object);
+        errors.extend(validate_job(object));
         errors
     }
 
@@ -93,8 +92,8 @@ impl Strategy for Job {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = generated_selector(object);
-        errors.extend(whole_job(object));
+        let mut errors = validate_generated_selector(object);
+        errors.extend(validate_job(object));
         let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
         for field in [
             "selector",
@@ -117,9 +116,9 @@ impl Strategy for Job {
             errors.push(FieldError::invalid("spec.completions", both.0, detail));
         }
         let (new, was) = (spec.get_or_null("template"), before.get_or_null("template"));
-        let is_stopped = !old["status"].has("startTime") || holds(old, "Suspended");
+        let is_stopped = !old["status"].has("startTime") || has_condition(old, "Suspended");
         let is_open = before.flag("suspend") && is_stopped && old["status"].int("active") == 0;
-        let was = if is_open { &with_open_fields_of(was, new) } else { was };
+        let was = if is_open { &with_mutable_fields_of(was, new) } else { was };
         if !same_at(old, "spec.template", new, was) {
             let mut inside = new.get_or_null("metadata").clone();
             let shown = golang::internal_pod_spec(new.get_or_null("spec"));
@@ -178,8 +177,8 @@ impl Strategy for Job {
     }
 }
 
-/// A template with the other's placement and resources, which may change while the Job is suspended.
-fn with_open_fields_of(template: &Value, other: &Value) -> Value {
+/// Copies the scheduling directives and resources of `other`, which are mutable while suspended.
+fn with_mutable_fields_of(template: &Value, other: &Value) -> Value {
     let mut template = template.clone();
     for field in ["labels", "annotations"] {
         template.child("metadata").copy_field(field, other.get_or_null("metadata"));
@@ -197,8 +196,8 @@ fn with_open_fields_of(template: &Value, other: &Value) -> Value {
     template
 }
 
-/// The spec with its selector, and the name.
-fn whole_job(object: &Value) -> Vec<FieldError> {
+/// Validates the spec, its selector and the name.
+fn validate_job(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let mut errors = job_spec(spec, "spec");
     let selector = spec.get_or_null("selector");
@@ -224,7 +223,7 @@ fn whole_job(object: &Value) -> Vec<FieldError> {
 }
 
 /// Without `manualSelector`, the labels and the selector must be the generated ones.
-fn generated_selector(object: &Value) -> Vec<FieldError> {
+fn validate_generated_selector(object: &Value) -> Vec<FieldError> {
     let spec = &object["spec"];
     if spec.flag("manualSelector") || !object["metadata"].has("uid") {
         return Vec::new();
@@ -256,7 +255,7 @@ fn generated_selector(object: &Value) -> Vec<FieldError> {
 }
 
 fn state(object: &Value) -> &'static str {
-    let holds = |condition: &str| holds(object, condition);
+    let holds = |condition: &str| has_condition(object, condition);
     let states = [
         ("Complete", "Complete"),
         ("Failed", "Failed"),
@@ -273,7 +272,7 @@ fn state(object: &Value) -> &'static str {
     states.iter().find(|(kind, _)| holds(kind)).map_or("Running", |(_, shown)| *shown)
 }
 
-/// The labels by which a job knows its pods, and the selector for them.
+/// Generates the pod labels and their selector.
 fn generate_selector(object: &mut Value) {
     // Only a Job whose labels are those of its template gets them too.
     let shares_labels = object["metadata"]["labels"]
@@ -292,7 +291,7 @@ fn generate_selector(object: &mut Value) {
     }
 }
 
-/// The spec of a job, or of a job template, but for its selector.
+/// Validates the spec of a Job or job template, except for its selector.
 pub(crate) fn job_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in [

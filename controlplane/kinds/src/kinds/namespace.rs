@@ -1,8 +1,6 @@
-//! Namespaces.
+//! Defaults, validation and table rows for core/v1 Namespace.
 //!
-//! Owns: the rules of core/v1 Namespace. Must not know: how a namespace is emptied. A newcomer's
-//! trap: `spec.finalizers` changes through `/finalize` only, and deletion sets the phase, so the
-//! handlers of those two use [`prepare_finalize`] and [`prepare_deletion`].
+//! `spec.finalizers` changes only through `/finalize`: see [`prepare_finalize`].
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -10,13 +8,15 @@ use serde_json::{Value, json};
 use super::check;
 use super::look::{EditFields, Look};
 use super::show;
+#[doc(hidden)]
+pub use crate::compat::prepare_deletion;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
 /// The finalizer that keeps a namespace until it is empty.
 pub const FINALIZER: &str = "kubernetes";
 
-/// The rules of Namespaces.
+/// The strategy for Namespaces.
 #[derive(Debug)]
 pub struct Namespace;
 
@@ -49,7 +49,7 @@ impl Strategy for Namespace {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        finalizers(object, false)
+        validate_finalizers(object, false)
     }
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
@@ -92,7 +92,7 @@ fn label_with_name(object: &mut Value) {
     }
 }
 
-fn finalizers(object: &Value, by_index: bool) -> Vec<FieldError> {
+fn validate_finalizers(object: &Value, by_index: bool) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, one) in object.get_or_null("spec").list("finalizers").iter().enumerate() {
         let path =
@@ -102,7 +102,7 @@ fn finalizers(object: &Value, by_index: bool) -> Vec<FieldError> {
     errors
 }
 
-/// Prepares an update through `/finalize`: of all but the metadata only the finalizers change.
+/// Prepares a `/finalize` update, which changes only the finalizers and the metadata.
 pub fn prepare_finalize(object: &mut Value, old: &Value) {
     let finalizers = object.get_or_null("spec").list("finalizers").to_vec();
     object.copy_field("spec", old);
@@ -115,14 +115,9 @@ pub fn prepare_finalize(object: &mut Value, old: &Value) {
     }
 }
 
-/// What is wrong with an update through `/finalize`, `metadata` apart.
+/// Validates a `/finalize` update, except for `metadata`.
 pub fn validate_finalize(object: &Value) -> Vec<FieldError> {
-    finalizers(object, true)
-}
-
-/// Makes a namespace whose deletion was asked for `Terminating`.
-pub fn prepare_deletion(object: &mut Value) {
-    object.child("status").put("phase", "Terminating");
+    validate_finalizers(object, true)
 }
 
 #[cfg(test)]

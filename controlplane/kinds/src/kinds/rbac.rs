@@ -1,7 +1,6 @@
-//! Roles and their bindings.
+//! Strategies for the roles and bindings of rbac.authorization.k8s.io/v1.
 //!
-//! Owns: the rules of the four kinds of rbac.authorization.k8s.io/v1. Must not know: who may do
-//! what. A newcomer's trap: a binding's `roleRef` never changes; it is made anew instead.
+//! `roleRef` is immutable, so a binding must be recreated to change it.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -15,17 +14,17 @@ use crate::kind::Strategy;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// The rules of Roles, and with `cluster` of ClusterRoles.
+/// The strategy for Roles and ClusterRoles.
 #[derive(Debug)]
 pub struct Role {
-    /// Whether the role holds in the whole cluster.
+    /// Whether this is ClusterRole.
     pub cluster: bool,
 }
 
-/// The rules of RoleBindings, and with `cluster` of ClusterRoleBindings.
+/// The strategy for RoleBindings and ClusterRoleBindings.
 #[derive(Debug)]
 pub struct Binding {
-    /// Whether the binding holds in the whole cluster.
+    /// Whether this is ClusterRoleBinding.
     pub cluster: bool,
 }
 
@@ -37,7 +36,7 @@ impl Strategy for Role {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for (index, rule) in object.list("rules").iter().enumerate() {
-            errors.extend(policy_rule(rule, !self.cluster, &format!("rules[{index}]")));
+            errors.extend(validate_policy_rule(rule, !self.cluster, &format!("rules[{index}]")));
         }
         if self.cluster && object.has("aggregationRule") {
             let path = "aggregationRule.clusterRoleSelectors";
@@ -72,7 +71,7 @@ impl Strategy for Role {
     }
 }
 
-fn policy_rule(rule: &Value, in_namespace: bool, path: &str) -> Vec<FieldError> {
+fn validate_policy_rule(rule: &Value, in_namespace: bool, path: &str) -> Vec<FieldError> {
     let none = |field: &str| rule.list(field).is_empty();
     let mut errors = Vec::new();
     if none("verbs") {
@@ -130,7 +129,7 @@ impl Strategy for Binding {
             }
         }
         for (index, one) in object.list("subjects").iter().enumerate() {
-            errors.extend(subject(one, self.cluster, &format!("subjects[{index}]")));
+            errors.extend(validate_subject(one, self.cluster, &format!("subjects[{index}]")));
         }
         errors
     }
@@ -176,7 +175,7 @@ impl Strategy for Binding {
     }
 }
 
-fn subject(one: &Value, cluster: bool, path: &str) -> Vec<FieldError> {
+fn validate_subject(one: &Value, cluster: bool, path: &str) -> Vec<FieldError> {
     let name = one.text("name");
     let group = |wanted: &'static str| {
         check::one_of(&format!("{path}.apiGroup"), one.text("apiGroup"), &[wanted])

@@ -1,7 +1,5 @@
-//! ResourceQuotas.
-//!
-//! Owns: the rules of core/v1 ResourceQuota. Must not know: what is used. A newcomer's trap: the
-//! table shows the status, since that is what is enforced.
+//! Validation and table rows for core/v1 ResourceQuota. The table shows the status, since that is
+//! what is enforced.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +14,7 @@ use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of ResourceQuotas.
+/// The strategy for ResourceQuotas.
 #[derive(Debug)]
 pub struct ResourceQuota;
 
@@ -40,9 +38,9 @@ impl Strategy for ResourceQuota {
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = object.get_or_null("spec");
-        let mut errors = amounts(spec, "hard", "spec.hard");
-        errors.extend(scopes(spec));
-        errors.extend(selector(spec));
+        let mut errors = validate_amounts(spec, "hard", "spec.hard");
+        errors.extend(validate_scopes(spec));
+        errors.extend(validate_selector(spec));
         errors
     }
 
@@ -63,8 +61,8 @@ impl Strategy for ResourceQuota {
 
     fn validate_status_update(&self, object: &Value, _old: &Value) -> Vec<FieldError> {
         let status = object.get_or_null("status");
-        let mut errors = amounts(status, "hard", "status.hard");
-        errors.extend(amounts(status, "used", "status.used"));
+        let mut errors = validate_amounts(status, "hard", "status.hard");
+        errors.extend(validate_amounts(status, "used", "status.used"));
         errors
     }
 
@@ -98,8 +96,7 @@ const SCOPES: &[&str] = &[
 const CONFLICTS: [[&str; 2]; 2] =
     [["BestEffort", "NotBestEffort"], ["NotTerminating", "Terminating"]];
 
-/// Whether a quota with this scope may limit the resource; of others than Kubernetes' own nothing is
-/// known.
+/// Whether a scope applies to the resource. Non-standard resources are not checked.
 fn may_limit(scope: &str, name: &str) -> bool {
     if !resource_check::is_standard_quota(name) {
         return true;
@@ -117,14 +114,14 @@ fn conflicts(scopes: &[&str]) -> usize {
     CONFLICTS.iter().filter(|pair| pair.iter().all(|one| scopes.contains(one))).count()
 }
 
-// Differs from Kubernetes: it tells all of them. Each shows all scopes, and there may be one for each scope
-// and each resource.
-/// Errors about scopes that are told of one quota.
+// Differs from Kubernetes: it reports every error. Each quotes all scopes, and there can be one per
+// scope and resource.
+/// The most scope errors reported for one quota.
 const ERRORS_MAX: usize = 100;
-/// The same in bytes.
+/// The limit on their total size.
 const ERROR_BYTES_MAX: usize = 256 << 10;
 
-/// Errors up to these bounds.
+/// An error list bounded by those limits.
 #[derive(Default)]
 struct Errors {
     all: Vec<FieldError>,
@@ -144,14 +141,14 @@ impl Errors {
     }
 }
 
-/// For each known scope, how many of the limited resources it does not fit.
+/// For each known scope, the number of limited resources that it does not apply to.
 fn unfit(spec: &Value) -> BTreeMap<&'static str, usize> {
     let hard = spec.entries("hard");
     let count = |scope: &str| hard.iter().filter(|(name, _)| !may_limit(scope, name)).count();
     SCOPES.iter().map(|scope| (*scope, count(scope))).collect()
 }
 
-fn scopes(spec: &Value) -> Vec<FieldError> {
+fn validate_scopes(spec: &Value) -> Vec<FieldError> {
     let shown = spec.get_or_null("scopes");
     let refuse = |detail: &str| FieldError::invalid("spec.scopes", shown, detail);
     let scopes: Vec<&str> = spec.list("scopes").iter().filter_map(Value::as_str).collect();
@@ -167,10 +164,10 @@ fn scopes(spec: &Value) -> Vec<FieldError> {
     errors.all
 }
 
-fn selector(spec: &Value) -> Vec<FieldError> {
+fn validate_selector(spec: &Value) -> Vec<FieldError> {
     let path = "spec.scopeSelector.matchExpressions";
     let selector = spec.get_or_null("scopeSelector");
-    let (unfit, as_shown) = (unfit(spec), as_go_shows(selector));
+    let (unfit, as_shown) = (unfit(spec), format_selector(selector));
     let mut errors = Errors::default();
     let mut scopes = Vec::new();
     for one in selector.list("matchExpressions") {
@@ -216,8 +213,8 @@ fn selector(spec: &Value) -> Vec<FieldError> {
     errors.all
 }
 
-/// The selector under the names that Kubernetes' own types have.
-fn as_go_shows(selector: &Value) -> String {
+/// Formats the selector with the field names of Kubernetes' internal type.
+fn format_selector(selector: &Value) -> String {
     let each = selector.list("matchExpressions").iter().map(|one| {
         let text = |field: &str| Value::from(one.text(field));
         let (scope, operator, values) =
@@ -227,7 +224,7 @@ fn as_go_shows(selector: &Value) -> String {
     format!(r#"{{"MatchExpressions":[{}]}}"#, each.collect::<Vec<_>>().join(","))
 }
 
-fn amounts(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
+fn validate_amounts(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (name, value) in owner.entries(field) {
         let path = format!("{path}[{name}]");

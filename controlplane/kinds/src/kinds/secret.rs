@@ -1,7 +1,6 @@
-//! Secrets.
+//! Defaults, validation and table rows for core/v1 Secret.
 //!
-//! Owns: the rules of core/v1 Secret. Must not know: how secrets are sealed at rest. A newcomer's
-//! trap: `stringData` is write-only; it is folded into `data` when the object is read.
+//! `stringData` is write-only: defaulting merges it into `data`.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,13 +8,13 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::check;
-use super::configmap::{DATA_BYTES_MAX, decoded_length, frozen};
+use super::configmap::{DATA_BYTES_MAX, decoded_length, validate_immutable};
 use super::look::{EditFields, Look};
 use super::show;
 use crate::field::FieldError;
 use crate::kind::Strategy;
 
-/// The rules of Secrets.
+/// The strategy for Secrets.
 #[derive(Debug)]
 pub struct Secret;
 
@@ -53,14 +52,14 @@ impl Strategy for Secret {
         if bytes > DATA_BYTES_MAX {
             errors.push(check::too_long("data", DATA_BYTES_MAX));
         }
-        errors.extend(of_type(object));
+        errors.extend(validate_by_type(object));
         errors
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors =
             check::immutable("type", object.get_or_null("type"), old.get_or_null("type"));
-        errors.extend(frozen(object, old, &["data"]));
+        errors.extend(validate_immutable(object, old, &["data"]));
         errors.extend(self.validate_create(object));
         errors
     }
@@ -87,8 +86,8 @@ impl Strategy for Secret {
     }
 }
 
-/// What the secret's type asks of its data.
-fn of_type(object: &Value) -> Vec<FieldError> {
+/// Validates the keys that the Secret's type requires.
+fn validate_by_type(object: &Value) -> Vec<FieldError> {
     let data = object.get_or_null("data");
     let missing = |key: &str| FieldError::required(format!("data[{key}]"), "");
     match object.text("type") {
@@ -100,8 +99,8 @@ fn of_type(object: &Value) -> Vec<FieldError> {
             }
             Vec::new()
         }
-        "kubernetes.io/dockercfg" => json_data(data, ".dockercfg"),
-        "kubernetes.io/dockerconfigjson" => json_data(data, ".dockerconfigjson"),
+        "kubernetes.io/dockercfg" => validate_json_data(data, ".dockercfg"),
+        "kubernetes.io/dockerconfigjson" => validate_json_data(data, ".dockerconfigjson"),
         "kubernetes.io/basic-auth" if !data.has("username") && !data.has("password") => {
             vec![missing("username"), missing("password")]
         }
@@ -115,7 +114,7 @@ fn of_type(object: &Value) -> Vec<FieldError> {
     }
 }
 
-fn json_data(data: &Value, key: &str) -> Vec<FieldError> {
+fn validate_json_data(data: &Value, key: &str) -> Vec<FieldError> {
     let path = format!("data[{key}]");
     if !data.has(key) {
         return vec![FieldError::required(path, "")];
@@ -131,7 +130,7 @@ fn json_data(data: &Value, key: &str) -> Vec<FieldError> {
     }
 }
 
-/// What Go's TLS library says of a certificate and key that are not PEM.
+/// The message of Go's TLS library for a certificate or key that is not PEM.
 fn key_pair(data: &Value) -> Option<String> {
     let is_key = |kind: &String| kind == "PRIVATE KEY" || kind.ends_with(" PRIVATE KEY");
     let certificate = pem_kinds(data.text("tls.crt"));

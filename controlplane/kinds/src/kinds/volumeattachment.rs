@@ -1,7 +1,6 @@
-//! VolumeAttachments: that a volume is to be attached to a node, and whether it is.
+//! Validation and table rows for storage.k8s.io/v1 VolumeAttachment.
 //!
-//! Owns: the rules of storage.k8s.io/v1 VolumeAttachment. Must not know: who attaches. The spec never
-//! changes; a volume that moves gets another object.
+//! The spec is immutable: a volume that moves gets a new attachment.
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -17,7 +16,7 @@ use crate::kind::Strategy;
 const METADATA_BYTES_MAX: usize = 256 * 1024;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// The rules of VolumeAttachments.
+/// The strategy for VolumeAttachments.
 #[derive(Debug)]
 pub struct VolumeAttachment;
 
@@ -40,7 +39,7 @@ impl Strategy for VolumeAttachment {
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let spec = object.get_or_null("spec");
         let mut errors = driver_name(spec.text("attacher"), "spec.attacher");
-        errors.extend(at_any_time(object));
+        errors.extend(validate_common(object));
         let name = spec.get_or_null("source").get_or_null("persistentVolumeName");
         if let Some(name) = name.as_str() {
             errors.extend(check::dns_subdomain("spec.source.persistentVolumeName", name));
@@ -50,7 +49,7 @@ impl Strategy for VolumeAttachment {
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = check::required("spec", &object["spec"], &["attacher"]);
-        errors.extend(at_any_time(object));
+        errors.extend(validate_common(object));
         errors.extend(check::unchanged("spec", object, old));
         errors
     }
@@ -76,16 +75,16 @@ impl Strategy for VolumeAttachment {
     }
 }
 
-/// The checks of both a new and a changed object.
-fn at_any_time(object: &Value) -> Vec<FieldError> {
+/// The validation common to create and update.
+fn validate_common(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
-    let mut errors = source(spec.get_or_null("source"));
+    let mut errors = validate_source(spec.get_or_null("source"));
     errors.extend(check::dns_subdomain("spec.nodeName", spec.text("nodeName")));
-    errors.extend(status(object.get_or_null("status")));
+    errors.extend(validate_status(object.get_or_null("status")));
     errors
 }
 
-fn source(source: &Value) -> Vec<FieldError> {
+fn validate_source(source: &Value) -> Vec<FieldError> {
     let one = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     let path = "spec.source";
     match (source.has("inlineVolumeSpec"), source.has("persistentVolumeName")) {
@@ -102,7 +101,7 @@ fn source(source: &Value) -> Vec<FieldError> {
     }
 }
 
-fn status(status: &Value) -> Vec<FieldError> {
+fn validate_status(status: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let metadata = status.entries("attachmentMetadata");
     let bytes: usize =
@@ -113,7 +112,7 @@ fn status(status: &Value) -> Vec<FieldError> {
     for field in ["attachError", "detachError"] {
         let error = status.get_or_null(field);
         if error.text("message").len() > MESSAGE_BYTES_MAX {
-            // The bound in the text is the one that Kubernetes names there.
+            // Kubernetes' message names this limit, not the one that it enforces.
             let path = format!("status.{field}.message");
             errors.push(check::too_long(&path, METADATA_BYTES_MAX));
         }

@@ -1,17 +1,15 @@
-//! Match conditions: whether a policy or webhook is asked about a request at all.
-//!
-//! Owns: what follows from several conditions, some of which may fail.
+//! Evaluates `matchConditions`, which decide whether a policy or webhook applies to a request.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject};
-use super::sight::Sight;
+use super::evaluation::{BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject};
+use crate::admission_env::OptionalVars;
 use crate::cel::{Type, Value};
 use crate::kinds::look::Look as _;
 
-/// What the conditions of one policy or webhook may cost.
+/// The cost budget of one policy's or webhook's conditions.
 const BUDGET: u64 = 2_500_000;
 
 /// The conditions of a policy or webhook, compiled.
@@ -19,9 +17,9 @@ const BUDGET: u64 = 2_500_000;
 pub struct Conditions(Vec<Expression>);
 
 impl Conditions {
-    /// Those in the field `matchConditions`. Only a policy with parameters has the variable `params`.
+    /// Compiles `matchConditions`. Only a policy with parameters has the variable `params`.
     pub fn new(source: &Json, has_params: bool) -> Self {
-        let environment = Sight { params: has_params, authorizer: true }.environment();
+        let environment = OptionalVars { params: has_params, authorizer: true }.environment();
         let all = source.list("matchConditions").iter();
         let all =
             all.map(|one| Expression::new(one.text("expression"), &environment, &[Type::Bool]));
@@ -33,27 +31,27 @@ impl Conditions {
         self.0.is_empty()
     }
 
-    /// Whether all of them hold. One that does not is enough, whatever is wrong with the others; if only
-    /// errors are left, the failure policy decides.
+    /// Whether all conditions are true. Any false condition wins over errors; otherwise the failure
+    /// policy decides what an error means.
     pub fn hold(&self, subject: &Subject<'_>, fails_open: bool) -> Result<bool, String> {
         // As in Kubernetes, they do not see the namespace.
         let subject = Subject { namespace: &Json::Null, ..subject.clone() };
         let failed = |why: String| if fails_open { Ok(false) } else { Err(why) };
-        let mut run = Run::new(&subject, None, BUDGET);
+        let mut run = Evaluation::new(&subject, None, BUDGET);
         let (mut errors, mut holds) = (Vec::new(), true);
         for condition in &self.0 {
             match run.evaluate(condition) {
                 Ok(Ok(Value::Bool(value))) => holds &= value,
                 Ok(Ok(_)) => {}
                 Ok(Err(why)) => errors.push(why),
-                Err(Spent) => return failed(SPENT.into()),
+                Err(BudgetExceeded) => return failed(BUDGET_EXCEEDED.into()),
             }
         }
         if holds && !errors.is_empty() { failed(joined(&errors)) } else { Ok(holds) }
     }
 }
 
-/// Several errors in one text, each once.
+/// Joins distinct errors into one message.
 fn joined(errors: &[String]) -> String {
     let mut seen = BTreeSet::new();
     let all: Vec<&str> =

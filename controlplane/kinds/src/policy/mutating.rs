@@ -1,17 +1,17 @@
-//! MutatingAdmissionPolicies, compiled.
-//!
-//! Owns: what changes a policy wants. Must not know: how they are made, or which policies are asked again.
+//! Compiles a MutatingAdmissionPolicy and computes its patches. The caller applies them and handles
+//! reinvocation.
 
 use serde_json::Value as Json;
 
 use super::conditions::Conditions;
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
-use super::sight::Sight;
+use super::evaluation::{
+    BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject, Variables,
+};
 use super::validating::{BUDGET, variables};
-use crate::cel::{Object, Type};
+use crate::admission_env::{OptionalVars, mutation_type};
 use crate::kinds::look::Look as _;
 
-/// A policy.
+/// A compiled MutatingAdmissionPolicy.
 #[derive(Debug)]
 pub struct MutatingPolicy {
     fails_open: bool,
@@ -26,36 +26,31 @@ struct Mutation {
     expression: Expression,
 }
 
-/// A change that a policy wants.
+/// The result of one mutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PolicyPatch {
     /// A JSON patch.
     Patch(Json),
-    /// Fields to be merged into the object.
+    /// An apply configuration to merge into the object.
     Apply(Json),
 }
 
-/// What the expression of a mutation must make.
-pub(crate) fn wanted(is_patch: bool) -> Type {
-    if is_patch { Type::list(Object::patch()) } else { Object::any("Object") }
-}
-
 impl MutatingPolicy {
-    /// Compiles the `spec` of a policy. What cannot be compiled fails when it is needed.
+    /// Compiles a policy's `spec`. Compile errors surface at evaluation.
     pub fn new(spec: &Json) -> Self {
-        let sight = Sight { params: spec.has("paramKind"), authorizer: true };
-        let (variables, environment) = variables(spec, sight);
+        let declared = OptionalVars { params: spec.has("paramKind"), authorizer: true };
+        let (variables, environment) = variables(spec, declared);
         let environment = environment.with_patches();
         let mutation = |one: &Json| {
             let is_patch = one.text("patchType") == "JSONPatch";
             let field = if is_patch { "jsonPatch" } else { "applyConfiguration" };
             let source = one.get_or_null(field).text("expression");
-            let expression = Expression::new(source, &environment, &[wanted(is_patch)]);
+            let expression = Expression::new(source, &environment, &[mutation_type(is_patch)]);
             Mutation { is_patch, expression }
         };
         Self {
             fails_open: spec.text("failurePolicy") == "Ignore",
-            conditions: Conditions::new(spec, sight.params),
+            conditions: Conditions::new(spec, declared.params),
             mutations: spec.list("mutations").iter().map(mutation).collect(),
             variables,
         }
@@ -71,16 +66,16 @@ impl MutatingPolicy {
         self.mutations.len()
     }
 
-    /// The change that one of the mutations wants, by its place.
+    /// Evaluates the mutation at `index`.
     pub fn change(&self, index: usize, subject: &Subject<'_>) -> Result<PolicyPatch, String> {
         let Some(Mutation { is_patch, expression }) = self.mutations.get(index) else {
             return Err("there is no such mutation".into());
         };
         let program = expression.program.as_ref().map_err(Clone::clone)?;
-        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
+        let mut run = Evaluation::new(subject, Some(&self.variables), BUDGET);
         let value = match run.evaluate(expression) {
             Ok(value) => value?,
-            Err(Spent) => return Err(SPENT.into()),
+            Err(BudgetExceeded) => return Err(BUDGET_EXCEEDED.into()),
         };
         if let Some(why) = program.misnamed() {
             return Err(format!("type mismatch: {why}"));

@@ -1,33 +1,31 @@
-//! Checks the expressions of a policy against the types of the kinds that it is for.
+//! Type-checks a policy against the kinds that it matches, for `status.typeChecking`.
 //!
-//! Owns: the warnings in the policy's status. A policy is taken whatever they say, since a kind may change
-//! after it.
+//! The results are only warnings, since a kind's schema may change after the policy is written.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-use super::sight::{self, Sight, add_variable, simple};
+use crate::admission_env::{self, OptionalVars, add_variable, variable_type};
 use crate::catalogue;
 use crate::cel::{Environment, Shape, Type};
 use crate::custom::schema::Schema;
 use crate::kinds::look::Look as _;
 use crate::schema::type_of_kind;
 
-/// Kinds that one rule may name.
+/// The most kinds that are checked for one rule.
 const KINDS_MAX: usize = 10;
 
-/// A warning: the field of the policy, and what is wrong there.
+/// A field of the policy and the warning about it.
 pub type Warning = (String, String);
 
-/// Group, version and kind, in the order in which warnings tell them.
-type Place = (String, String, String);
+/// Group, version and kind. Warnings are sorted by it.
+type Gvk = (String, String, String);
 
-/// What is wrong with the validations of a ValidatingAdmissionPolicy. `definitions` are the
-/// CustomResourceDefinitions that there are.
+/// Type-checks a ValidatingAdmissionPolicy. `definitions` are the cluster's CRDs.
 pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
     let spec = policy.get_or_null("spec");
-    let places = places(spec, definitions).into_iter();
+    let places = matched_kinds(spec, definitions).into_iter();
     let kinds: Vec<(String, Type)> = places
         .filter_map(|place| {
             let (group, version, kind) = &place;
@@ -49,7 +47,7 @@ pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
         for field in ["expression", "messageExpression"] {
             let source = validation.text(field);
             let wrong = kinds.iter().filter(|_| !source.is_empty()).filter_map(|(name, known)| {
-                let why = sight::type_of(source, known).err()?;
+                let why = admission_env::type_of(source, known).err()?;
                 Some(format!("{name}: {why}\n"))
             });
             let wrong: Vec<String> = wrong.collect();
@@ -62,24 +60,24 @@ pub fn type_warnings(policy: &Json, definitions: &[Json]) -> Vec<Warning> {
     warnings
 }
 
-/// What expressions may name if objects are of this type.
+/// The environment in which `object` and `params` have these types.
 fn environment(spec: &Json, object: &Type, params: Option<&Type>) -> Environment {
-    let sight = Sight { params: params.is_some(), authorizer: true };
-    let known = sight.environment();
+    let declared = OptionalVars { params: params.is_some(), authorizer: true };
+    let known = declared.environment();
     let mut known = known.with("object", object.clone()).with("oldObject", object.clone());
     if let Some(params) = params {
         known = known.with("params", params.clone());
     }
     for one in spec.list("variables") {
-        let found = sight::type_of(one.text("expression"), &known);
-        let ty = found.map_or(Type::Dyn, |ty| simple(&ty));
+        let found = admission_env::type_of(one.text("expression"), &known);
+        let ty = found.map_or(Type::Dyn, |ty| variable_type(&ty));
         add_variable(&mut known, one.text("name"), ty);
     }
     known
 }
 
-/// The kinds that the rules of a policy name, those with wildcards apart.
-fn places(spec: &Json, definitions: &[Json]) -> BTreeSet<Place> {
+/// The kinds that a policy's rules match, ignoring wildcards.
+fn matched_kinds(spec: &Json, definitions: &[Json]) -> BTreeSet<Gvk> {
     let mut found = BTreeSet::new();
     for rule in spec.get_or_null("matchConstraints").list("resourceRules") {
         let texts = |field: &str| {
@@ -119,7 +117,7 @@ fn kind_of(group: &str, version: &str, plural: &str, definitions: &[Json]) -> Op
 }
 
 /// The type of a kind's objects, if it has a schema.
-fn type_of((group, version, kind): &Place, definitions: &[Json]) -> Option<Type> {
+fn type_of((group, version, kind): &Gvk, definitions: &[Json]) -> Option<Type> {
     if let Some(known) = type_of_kind(group, version, kind) {
         return Shape::of_known(known).type_of();
     }
@@ -172,7 +170,7 @@ mod tests {
         );
         let things = warnings(json!(["example.com"]), json!(["things"]), "object.spec.sise == 1");
         assert!(things[0].1.contains("Kind=Thing: ERROR: <input>:1:12: undefined field 'sise'"));
-        // What is for everything cannot be checked.
+        // Wildcard rules are not checked.
         assert_eq!(warnings(json!(["*"]), json!(["*"]), "object.nothing"), []);
         let both = warnings(json!(["", "apps"]), json!(["pods", "deployments"]), "object.nothing");
         assert_eq!(both[0].1.matches("undefined field").count(), 2);

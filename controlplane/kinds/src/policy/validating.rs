@@ -1,22 +1,22 @@
-//! ValidatingAdmissionPolicies, compiled.
-//!
-//! Owns: what a policy says to a request: refusals in its own words, and annotations for the audit log.
-//! Must not know: bindings, which decide what follows from a refusal.
+//! Compiles and evaluates a ValidatingAdmissionPolicy, giving denials and audit annotations. The
+//! caller applies the binding's `validationActions`.
 
 use serde_json::Value as Json;
 
 use super::conditions::Conditions;
-use super::evaluation::{Expression, Run, SPENT, Spent, Subject, Variables};
-use super::sight::{Sight, add_variable};
+use super::evaluation::{
+    BUDGET_EXCEEDED, BudgetExceeded, Evaluation, Expression, Subject, Variables,
+};
+use crate::admission_env::{OptionalVars, add_variable};
 use crate::cel::{Environment, Type, Value};
 use crate::kinds::look::Look as _;
 
-/// What the expressions of a policy may cost for each binding and parameter.
+/// The cost budget of a policy for each binding and parameter.
 pub(super) const BUDGET: u64 = 10_000_000;
-/// Bytes of a message that an expression makes.
+/// The longest result of a `messageExpression`, in bytes.
 const MESSAGE_MAX: usize = 5 * 1024;
 
-/// A policy.
+/// A compiled ValidatingAdmissionPolicy.
 #[derive(Debug)]
 pub struct ValidatingPolicy {
     fails_open: bool,
@@ -34,32 +34,32 @@ struct Validation {
     reason: String,
 }
 
-/// What a policy says to a request.
+/// The result of evaluating a policy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Why the request is refused; if there is nothing, it is not.
+    /// The failed validations; empty if the request is admitted.
     pub refusals: Vec<Refusal>,
-    /// Keys and values for the audit log.
+    /// Audit annotations.
     pub annotations: Vec<(String, String)>,
-    /// Annotations that could not be made, which refuses the request, whatever the binding says.
+    /// Errors in audit annotations, which deny the request whatever the binding says.
     pub broken: Vec<String>,
 }
 
-/// One refusal.
+/// A failed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The place of the validation in the policy.
+    /// Its index in `validations`.
     pub index: usize,
-    /// Why.
+    /// The message for the client.
     pub message: String,
     /// The reason of the Status, empty for `Invalid`.
     pub reason: String,
 }
 
-/// The variables of a policy, and what expressions may name that know them. Each may name those before
-/// it.
-pub(super) fn variables(spec: &Json, sight: Sight) -> (Variables, Environment) {
-    let (mut all, mut environment) = (Vec::new(), sight.environment());
+/// Compiles a policy's variables and returns an environment that declares them. Each may refer to
+/// earlier ones.
+pub(super) fn variables(spec: &Json, declared: OptionalVars) -> (Variables, Environment) {
+    let (mut all, mut environment) = (Vec::new(), declared.environment());
     for one in spec.list("variables") {
         let expression = Expression::new(one.text("expression"), &environment, &[]);
         add_variable(&mut environment, one.text("name"), expression.result());
@@ -69,10 +69,10 @@ pub(super) fn variables(spec: &Json, sight: Sight) -> (Variables, Environment) {
 }
 
 impl ValidatingPolicy {
-    /// Compiles the `spec` of a policy. What cannot be compiled fails when it is needed.
+    /// Compiles a policy's `spec`. Compile errors surface at evaluation.
     pub fn new(spec: &Json) -> Self {
-        let sight = Sight { params: spec.has("paramKind"), authorizer: true };
-        let (variables, environment) = variables(spec, sight);
+        let declared = OptionalVars { params: spec.has("paramKind"), authorizer: true };
+        let (variables, environment) = variables(spec, declared);
         let for_messages = environment.clone().without("authorizer");
         let validation = |one: &Json| Validation {
             expression: Expression::new(one.text("expression"), &environment, &[Type::Bool]),
@@ -89,37 +89,37 @@ impl ValidatingPolicy {
         };
         Self {
             fails_open: spec.text("failurePolicy") == "Ignore",
-            conditions: Conditions::new(spec, sight.params),
+            conditions: Conditions::new(spec, declared.params),
             validations: spec.list("validations").iter().map(validation).collect(),
             annotations: spec.list("auditAnnotations").iter().map(annotation).collect(),
             variables,
         }
     }
 
-    /// What the policy says.
+    /// Evaluates the policy.
     pub fn judge(&self, subject: &Subject<'_>) -> Verdict {
         match self.conditions.hold(subject, self.fails_open) {
             Ok(true) => {}
             Ok(false) => return Verdict::default(),
             Err(why) => return self.failed(&why),
         }
-        let Ok(refusals) = self.refusals(subject) else { return self.failed(SPENT) };
+        let Ok(refusals) = self.refusals(subject) else { return self.failed(BUDGET_EXCEEDED) };
         let mut verdict = Verdict { refusals, ..Verdict::default() };
         match self.annotate(subject, &mut verdict) {
             Ok(()) => verdict,
-            Err(Spent) => self.failed(SPENT),
+            Err(BudgetExceeded) => self.failed(BUDGET_EXCEEDED),
         }
     }
 
-    /// What follows when the policy as a whole cannot be evaluated.
+    /// Applies the failure policy when the policy as a whole cannot be evaluated.
     fn failed(&self, why: &str) -> Verdict {
         let refusal = Refusal { index: 0, message: why.to_owned(), reason: String::new() };
         let refusals = if self.fails_open { Vec::new() } else { vec![refusal] };
         Verdict { refusals, ..Verdict::default() }
     }
 
-    fn refusals(&self, subject: &Subject<'_>) -> Result<Vec<Refusal>, Spent> {
-        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
+    fn refusals(&self, subject: &Subject<'_>) -> Result<Vec<Refusal>, BudgetExceeded> {
+        let mut run = Evaluation::new(subject, Some(&self.variables), BUDGET);
         let mut failed = Vec::new();
         for (index, validation) in self.validations.iter().enumerate() {
             match run.evaluate(&validation.expression)? {
@@ -128,8 +128,8 @@ impl ValidatingPolicy {
                 outcome => failed.push((index, validation, outcome.err())),
             }
         }
-        // Messages have variables of their own and what the validations have left.
-        let mut run = Run::new(subject, Some(&self.variables), run.left());
+        // Message expressions re-evaluate variables, within the remaining budget.
+        let mut run = Evaluation::new(subject, Some(&self.variables), run.left());
         let mut refusals = Vec::new();
         for (index, validation, error) in failed {
             let (message, reason) = match error {
@@ -141,8 +141,8 @@ impl ValidatingPolicy {
         Ok(refusals)
     }
 
-    fn annotate(&self, subject: &Subject<'_>, verdict: &mut Verdict) -> Result<(), Spent> {
-        let mut run = Run::new(subject, Some(&self.variables), BUDGET);
+    fn annotate(&self, subject: &Subject<'_>, verdict: &mut Verdict) -> Result<(), BudgetExceeded> {
+        let mut run = Evaluation::new(subject, Some(&self.variables), BUDGET);
         for (key, expression) in &self.annotations {
             match run.evaluate(expression)? {
                 Ok(Value::Text(text)) if !text.trim().is_empty() => {
@@ -157,13 +157,15 @@ impl ValidatingPolicy {
 }
 
 impl Validation {
-    /// What is said when it fails: its own expression's words, its message, or its text.
-    fn message(&self, run: &mut Run<'_, '_>) -> String {
+    /// The failure message: from `messageExpression`, else `message`, else the expression's source.
+    fn message(&self, run: &mut Evaluation<'_, '_>) -> String {
         let made = match &self.message_expression {
             None => None,
             Some(expression) => match run.evaluate(expression) {
                 Ok(value) => value.ok().and_then(|value| value.as_text().map(str::to_owned)),
-                Err(Spent) => return format!("failed messageExpression: {SPENT}"),
+                Err(BudgetExceeded) => {
+                    return format!("failed messageExpression: {BUDGET_EXCEEDED}");
+                }
             },
         };
         let made = made.as_deref().unwrap_or_default().trim();

@@ -1,9 +1,7 @@
-//! Bodies to objects and back: JSON, YAML and protobuf.
+//! Decodes and encodes request bodies in JSON, YAML and protobuf, with Kubernetes' error messages.
 //!
-//! Owns: how a request's body becomes an object of the expected kind, with the error texts that
-//! Kubernetes gives. Must not know: HTTP. A newcomer's trap: the result always has `kind` and
-//! `apiVersion`, and the fields that Go would write even if the client left them out, so rules may
-//! rely on the normal form.
+//! A decoded object is in *normal form*, as after a round trip through its Go type: it has `kind`,
+//! `apiVersion` and every field that Go always writes. Strategies rely on this.
 
 mod in_place;
 pub mod json;
@@ -50,15 +48,15 @@ pub struct Expected<'a> {
 #[error("{0}")]
 pub struct DecodeError(pub String);
 
-/// The group, version and kind that a body names.
+/// The type that a body declares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Named {
+struct TypeMeta {
     group: String,
     version: String,
     kind: String,
 }
 
-impl Named {
+impl TypeMeta {
     fn from_parts(api_version: &str, kind: String) -> Result<Self, String> {
         let (group, version) = match api_version.split('/').collect::<Vec<_>>().as_slice() {
             [version] => (String::new(), (*version).to_owned()),
@@ -90,7 +88,7 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
     };
     if media == Media::Json
         && let Some(mut object) = plain::read(body)
-        && let Some(named) = plainly_named(&object)
+        && let Some(named) = type_meta_of_value(&object)
     {
         return decode_with(named, expected, |target| {
             if in_place::normalize(&mut object, target) {
@@ -111,12 +109,13 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
             (document.node, document.duplicates)
         }
         Media::Protobuf => {
-            let (named, message) = protobuf::opened(body).map_err(|why| unrecognized(&why))?;
+            let (named, message) =
+                protobuf::decode_envelope(body).map_err(|why| unrecognized(&why))?;
             let read = |target| protobuf::message(message, target);
             return decode_as(named, expected, read);
         }
     };
-    let named = named(&node).map_err(|why| unrecognized(&interpreted(&why)))?;
+    let named = type_meta(&node).map_err(|why| unrecognized(&interpreted(&why)))?;
     let mut decoded = decode_as(named, expected, |_| Ok(node))?;
     if let Some(duplicates) = duplicates {
         decoded.strict.insert(0, duplicates);
@@ -126,7 +125,7 @@ pub fn decode(body: &[u8], media: Media, expected: Expected<'_>) -> Result<Decod
 
 /// Whether a beta version has the same protobuf encoding as `v1`. kube-apiserver goes on storing a
 /// kind as beta for one release after it is stable, and never rewrites old objects.
-fn is_encoded_as_v1(named: &Named) -> bool {
+fn is_encoded_as_v1(named: &TypeMeta) -> bool {
     matches!(
         (named.group.as_str(), named.version.as_str(), named.kind.as_str()),
         (
@@ -153,14 +152,14 @@ fn is_encoded_as_v1(named: &Named) -> bool {
 }
 
 // Differs from Kubernetes: other versions that are no longer served cannot be read.
-/// Reads an object as kube-apiserver stores it: protobuf, which says itself what it is.
+/// Decodes an object as kube-apiserver stores it: protobuf, with its type in the envelope.
 pub fn decode_stored(value: &[u8]) -> Result<Value, DecodeError> {
     decode_stored_strict(value).map(|it| it.object)
 }
 
 /// [`decode_stored`], with reports of the fields that a newer version has set.
 pub fn decode_stored_strict(value: &[u8]) -> Result<Decoded, DecodeError> {
-    let (mut named, message) = protobuf::opened(value).map_err(DecodeError)?;
+    let (mut named, message) = protobuf::decode_envelope(value).map_err(DecodeError)?;
     if is_encoded_as_v1(&named) {
         named.version = "v1".into();
     }
@@ -214,8 +213,8 @@ fn summary(body: &[u8]) -> String {
     }
 }
 
-/// What the body says it is.
-fn named(node: &Node) -> Result<Named, String> {
+/// Reads the body's `apiVersion` and `kind`.
+fn type_meta(node: &Node) -> Result<TypeMeta, String> {
     const HEAD: &str = "struct { APIVersion string \"json:\\\"apiVersion,omitempty\\\"\"; Kind string \"json:\\\"kind,omitempty\\\"\" }";
     match node {
         Node::Object(_) | Node::Null => {}
@@ -235,27 +234,27 @@ fn named(node: &Node) -> Result<Named, String> {
         }
     };
     let (api_version, kind) = (text("apiVersion")?, text("kind")?);
-    Named::from_parts(&api_version, kind)
+    TypeMeta::from_parts(&api_version, kind)
 }
 
-/// The same of a value, unless that is an error.
-fn plainly_named(object: &Value) -> Option<Named> {
+/// Reads `apiVersion` and `kind` from a parsed value; `None` if they are malformed.
+fn type_meta_of_value(object: &Value) -> Option<TypeMeta> {
     let fields = object.as_object()?;
     let text = |name: &str| fields.get(name).map_or(Some(""), Value::as_str);
-    Named::from_parts(text("apiVersion")?, text("kind")?.into()).ok()
+    TypeMeta::from_parts(text("apiVersion")?, text("kind")?.into()).ok()
 }
 
 fn decode_as(
-    named: Named,
+    named: TypeMeta,
     expected: Expected<'_>,
     read: impl FnOnce(&'static Type) -> Result<Node, String>,
 ) -> Result<Decoded, DecodeError> {
     decode_with(named, expected, |target| typed::decode(read(target)?, target))
 }
 
-/// Decodes a body as what it says it is, and checks that this is what is expected.
+/// Decodes a body as its declared type, and checks that this is the expected one.
 fn decode_with(
-    mut named: Named,
+    mut named: TypeMeta,
     expected: Expected<'_>,
     decode: impl FnOnce(&'static Type) -> Result<Decoded, String>,
 ) -> Result<Decoded, DecodeError> {
@@ -268,7 +267,7 @@ fn decode_with(
     if named.version.is_empty() && named.group == expected.group {
         named.version = expected.version.into();
     }
-    // kubectl before 1.22 says so; both versions have the same fields.
+    // kubectl before 1.22 sends v1beta1; both versions have the same fields.
     let is_eviction = expected.kind == "Eviction" && named.group == expected.group;
     if is_eviction && named.version == "v1beta1" {
         named.version = expected.version.into();
@@ -288,7 +287,7 @@ fn decode_with(
         return Err(refuse(&format!("converting ({from}) to ({into}): unknown conversion")));
     }
     if named.version != expected.version && !is_options(expected) {
-        let wanted = Named {
+        let wanted = TypeMeta {
             group: expected.group.into(),
             version: expected.version.into(),
             kind: String::new(),
@@ -311,12 +310,12 @@ fn is_options(expected: Expected<'_>) -> bool {
     expected.group == "meta.k8s.io"
 }
 
-fn target(named: &Named, expected: Expected<'_>) -> Option<&'static Type> {
+fn target(named: &TypeMeta, expected: Expected<'_>) -> Option<&'static Type> {
     let known = schema::type_of_kind(expected.group, expected.version, expected.kind);
     if is_options(expected) && named.kind == expected.kind {
         return known;
     }
-    let Named { group, version, kind } = named;
+    let TypeMeta { group, version, kind } = named;
     if (Expected { group, version, kind }) == expected {
         return known.or_else(|| Some(schema::custom_object()));
     }
@@ -332,8 +331,7 @@ fn internal_package(group: &str) -> &str {
     }
 }
 
-/// Brings an object that the server itself built or changed to the normal form of its type; what is
-/// not of the right type becomes null.
+/// Normalises an object that the server built or changed. Values of the wrong type become null.
 pub fn normalized(object: Value, target: &'static Type) -> Value {
     typed::normal(object, target).map(|decoded| decoded.object).unwrap_or_default()
 }

@@ -1,16 +1,16 @@
-//! What differs between two objects, as sets of paths.
+//! Compares two objects into sets of field paths, and computes an object's field set.
 //!
-//! Owns: the comparison and the paths that an object mentions. Must not know: managers. A newcomer's
-//! trap: a field that appears counts with all its parents that appeared with it, while the field set of
-//! an applied configuration counts only leaves and items.
+//! An added field counts together with any parents added with it, whereas the field set of an
+//! applied configuration has only leaves and list items.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::place::{Atom, List, Place, item_step};
+use super::schema_ref::{Atom, List, SchemaRef, item_step};
 use super::set::{Entry, PathElement, Set};
+use crate::equality::json_equal;
 
 /// The difference between two objects.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -20,8 +20,7 @@ pub(super) struct Comparison {
     pub(super) added: Set,
 }
 
-/// Compares two objects at a place.
-pub(super) fn compare(place: Place<'_>, old: &Value, new: &Value) -> Comparison {
+pub(super) fn compare(place: SchemaRef<'_>, old: &Value, new: &Value) -> Comparison {
     let mut found = Difference::default();
     found.compare(place, Some(old), Some(new));
     let Difference { removed, modified, added } = found;
@@ -29,7 +28,7 @@ pub(super) fn compare(place: Place<'_>, old: &Value, new: &Value) -> Comparison 
 }
 
 impl Comparison {
-    /// Without fields that do not count for the request.
+    /// Removes the fields that the request ignores.
     pub(super) fn without(mut self, ignored: &Set) -> Self {
         for set in [&mut self.removed, &mut self.modified, &mut self.added] {
             set.remove_trees(ignored);
@@ -46,8 +45,8 @@ struct Difference {
     added: Entry,
 }
 
-/// A list or map that holds nothing, or is not there.
-fn is_void(value: Option<&Value>) -> bool {
+/// Whether a list or map is empty or absent.
+pub(super) fn is_empty(value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,
         Some(Value::Object(fields)) => fields.is_empty(),
@@ -61,7 +60,7 @@ fn same_kind(a: &Atom<'_>, b: &Atom<'_>) -> bool {
 }
 
 impl Difference {
-    fn compare(&mut self, place: Place<'_>, old: Option<&Value>, new: Option<&Value>) {
+    fn compare(&mut self, place: SchemaRef<'_>, old: Option<&Value>, new: Option<&Value>) {
         let is_leaf = match (old, new) {
             (Some(old_value), Some(new_value)) => {
                 let (was, is) = (place.atom(Some(old_value)), place.atom(Some(new_value)));
@@ -82,18 +81,18 @@ impl Difference {
         }
     }
 
-    /// Compares by what the place holds; whether that was a leaf.
+    /// Compares by the schema's atom, and returns whether it was a leaf.
     fn atom(
         &mut self,
         atom: Atom<'_>,
-        place: Place<'_>,
+        place: SchemaRef<'_>,
         old: Option<&Value>,
         new: Option<&Value>,
     ) -> bool {
         match atom {
             Atom::Scalar => self.leaf(old, new),
             Atom::List(list, item) => {
-                let void = is_void(old) && is_void(new);
+                let void = is_empty(old) && is_empty(new);
                 if matches!(list, List::Atomic) || void {
                     return self.leaf(old, new);
                 }
@@ -101,7 +100,7 @@ impl Difference {
                 false
             }
             Atom::Map { atomic, place } => {
-                if atomic || (is_void(old) && is_void(new)) {
+                if atomic || (is_empty(old) && is_empty(new)) {
                     return self.leaf(old, new);
                 }
                 self.fields(place, old, new);
@@ -114,7 +113,7 @@ impl Difference {
         match (old, new) {
             (None, _) => self.added.member = true,
             (_, None) => self.removed.member = true,
-            (Some(old), Some(new)) if !equal(old, new) => self.modified.member = true,
+            (Some(old), Some(new)) if !json_equal(old, new) => self.modified.member = true,
             _ => {}
         }
         true
@@ -135,7 +134,7 @@ impl Difference {
         }
     }
 
-    fn fields(&mut self, place: Place<'_>, old: Option<&Value>, new: Option<&Value>) {
+    fn fields(&mut self, place: SchemaRef<'_>, old: Option<&Value>, new: Option<&Value>) {
         let [mut olds, mut news] =
             [old, new].map(|one| one.and_then(Value::as_object).into_iter().flatten().peekable());
         loop {
@@ -154,7 +153,7 @@ impl Difference {
             if old == new {
                 continue;
             }
-            let inner = place.field(name).0.unwrap_or(Place::Anything);
+            let inner = place.field(name).0.unwrap_or(SchemaRef::Anything);
             self.at(["f:", name].concat(), |found| found.compare(inner, old, new));
         }
     }
@@ -162,8 +161,8 @@ impl Difference {
     fn items(
         &mut self,
         list: List,
-        holder: Place<'_>,
-        item: Place<'_>,
+        holder: SchemaRef<'_>,
+        item: SchemaRef<'_>,
         old: Option<&Value>,
         new: Option<&Value>,
     ) {
@@ -180,8 +179,8 @@ impl Difference {
         }
     }
 
-    /// Compares what stands under one step. Duplicates are a unit: they come and go as one.
-    fn item(&mut self, item: Place<'_>, was: &[&Value], is: &[&Value]) {
+    /// Compares the items under one path element. Duplicates are treated as one atomic value.
+    fn item(&mut self, item: SchemaRef<'_>, was: &[&Value], is: &[&Value]) {
         match (was, is) {
             ([] | [_], [] | [_]) => {
                 self.compare(item, was.first().copied(), is.first().copied());
@@ -203,11 +202,11 @@ impl Difference {
     }
 }
 
-/// Items by their steps; items without a step are left out.
+/// Groups items by path element, omitting those that have none.
 fn grouped<'v>(
     list: List,
-    holder: Place<'_>,
-    item: Place<'_>,
+    holder: SchemaRef<'_>,
+    item: SchemaRef<'_>,
     value: Option<&'v Value>,
 ) -> BTreeMap<PathElement, Vec<&'v Value>> {
     let mut out: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
@@ -219,28 +218,14 @@ fn grouped<'v>(
     out
 }
 
-/// Equal as JSON: `1` and `1.0` are the same number.
-pub(super) fn equal(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
-        (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| equal(a, b))
-        }
-        (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| equal(a, b)))
-        }
-        _ => a == b,
-    }
-}
-
-/// The paths that an object mentions: leaves and items of lists.
-pub(super) fn field_set(place: Place<'_>, value: &Value) -> Set {
+/// The paths of an object's leaves and list items.
+pub(super) fn field_set(place: SchemaRef<'_>, value: &Value) -> Set {
     let mut out = Set::default();
-    mentioned(place, value, &mut Vec::new(), &mut out);
+    collect_paths(place, value, &mut Vec::new(), &mut out);
     out
 }
 
-fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, out: &mut Set) {
+fn collect_paths(place: SchemaRef<'_>, value: &Value, path: &mut Vec<PathElement>, out: &mut Set) {
     match place.atom(Some(value)) {
         Atom::Scalar | Atom::List(List::Atomic, _) | Atom::Map { atomic: true, .. } => {
             out.insert(path);
@@ -249,7 +234,7 @@ fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, out: 
             for (step, values) in grouped(list, place, item, Some(value)) {
                 path.push(step);
                 if let [one] = values.as_slice() {
-                    mentioned(item, one, path, out);
+                    collect_paths(item, one, path, out);
                 }
                 out.insert(path);
                 path.pop();
@@ -259,7 +244,7 @@ fn mentioned(place: Place<'_>, value: &Value, path: &mut Vec<PathElement>, out: 
             for (name, one) in value.as_object().into_iter().flatten() {
                 let (inner, named) = place.field(name);
                 path.push(format!("f:{name}"));
-                mentioned(inner.unwrap_or(Place::Anything), one, path, out);
+                collect_paths(inner.unwrap_or(SchemaRef::Anything), one, path, out);
                 let empty_map = one.as_object().is_some_and(serde_json::Map::is_empty);
                 if one.is_null() || empty_map || !named {
                     out.insert(path);

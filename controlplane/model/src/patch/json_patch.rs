@@ -1,12 +1,12 @@
-//! JSON patch (RFC 6902), with Kubernetes' bounds.
+//! JSON patch (RFC 6902), with Kubernetes' limits.
 //!
-//! Owns: the operations. Must not know: types. A newcomer's trap: negative array indexes count from
-//! the end, and clients never learn why an operation failed.
+//! Negative array indexes count from the end, and clients are not told why an operation failed.
 
 use serde_json::Value;
 
 use super::{COPIED_BYTES_MAX, OPERATIONS_MAX, PatchError, Patched};
 use crate::codec::json::{self, NESTING_MAX, Node};
+use crate::equality::json_equal;
 
 const ABSENT: PatchError = PatchError::Unprocessable;
 
@@ -70,7 +70,7 @@ fn operation(
     let mut seen: Vec<String> = Vec::new();
     for (name, node) in fields {
         let mut report = |what: &str| {
-            // Kubernetes tells at most a hundred of these.
+            // Kubernetes reports at most a hundred of these.
             if strict.len() < 100 {
                 strict.push(format!("json patch {what} field {:?}", format!("[{at}].{name}")));
             }
@@ -139,26 +139,12 @@ fn run(object: &mut Value, operation: Operation, copied: &mut usize) -> Result<(
         "test" => {
             let found = find(object, &path);
             let equal = match found {
-                Some(found) => same(found, &value),
+                Some(found) => json_equal(found, &value),
                 None => value.is_null() && parent(object, &path).is_some(),
             };
             if equal { Ok(()) } else { Err(PatchError::Untrue) }
         }
         _ => Err(PatchError::Unprocessable),
-    }
-}
-
-/// Equal as JSON: `1` and `1.0` are the same number.
-fn same(a: &Value, b: &Value) -> bool {
-    match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
-        (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
-        }
-        (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(key, a)| b.get(key).is_some_and(|b| same(a, b)))
-        }
-        _ => a == b,
     }
 }
 
@@ -204,8 +190,8 @@ fn find<'a>(object: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     child(at, &last)
 }
 
-/// How deep a value is nested. Never deeper than [`NESTING_MAX`] by much, as all ways to make a value
-/// deeper are checked.
+/// The nesting depth. Recursion is safe: every operation that deepens a value is checked against
+/// about [`NESTING_MAX`].
 fn depth(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or_default(),
@@ -214,7 +200,7 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Thousands of moves could nest a value without end, and whoever walks it would run out of stack.
+/// Thousands of moves could otherwise nest a value deeply enough to overflow the stack.
 fn check_depth(path: &str, value: &Value) -> Result<(), PatchError> {
     // Objects that are stored are a little deeper than bodies: they have managed fields.
     let most = NESTING_MAX + 20;
@@ -235,7 +221,7 @@ fn add(object: &mut Value, path: &str, value: Value) -> Result<(), PatchError> {
         Value::Array(items) if last == "-" => items.push(value),
         Value::Array(items) => {
             let length = items.len();
-            // A negative index counts from behind the new item.
+            // A negative index counts from the end of the list including the new item.
             let index = index(&last, length + 1).filter(|at| *at <= length).ok_or(ABSENT)?;
             items.insert(index, value);
         }

@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 pub(crate) use self::client::Extender;
 use crate::advice::{Advice, Victims};
+use crate::errors::ExtenderError;
 use crate::framework::SCORE_MAX;
 use crate::pod::PodInfo;
 use crate::state::Shared;
@@ -44,7 +45,7 @@ pub(crate) async fn consult(
     mut advice: Advice,
     objects: &Objects,
     shared: &Shared,
-) -> Result<Advice, String> {
+) -> Result<Advice, ExtenderError> {
     for extender in extenders {
         let outcome = if advice.victims.is_empty() {
             extender.filter(pod, &mut advice, &objects.nodes).await
@@ -53,14 +54,14 @@ pub(crate) async fn consult(
         };
         match outcome {
             Err(error) if extender.spec.ignorable => {
-                tracing::info!(error, "skipping an ignorable extender");
+                tracing::info!(error = error.to_string(), "skipping an ignorable extender");
             }
             outcome => outcome?,
         }
     }
     for extender in extenders {
         if let Err(error) = extender.prioritize(pod, &mut advice, &objects.nodes).await {
-            tracing::info!(error, "scoring without an extender");
+            tracing::info!(error = error.to_string(), "scoring without an extender");
         }
     }
     Ok(advice)
@@ -81,7 +82,7 @@ impl Extender {
         pod: &Pod,
         advice: &mut Advice,
         nodes: &Cache<Node>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExtenderError> {
         if self.spec.filter_verb.is_empty() || advice.feasible.is_empty() {
             return Ok(());
         }
@@ -108,7 +109,7 @@ impl Extender {
         pod: &Pod,
         advice: &mut Advice,
         nodes: &Cache<Node>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExtenderError> {
         if self.spec.prioritize_verb.is_empty() || advice.feasible.len() < 2 {
             return Ok(());
         }
@@ -132,7 +133,7 @@ impl Extender {
         advice: &mut Advice,
         pods: &Cache<WatchedPod>,
         shared: &Shared,
-    ) -> Result<(), String> {
+    ) -> Result<(), ExtenderError> {
         if self.spec.preempt_verb.is_empty() {
             return Ok(());
         }
@@ -150,8 +151,10 @@ impl Extender {
         let mut proposed = Map::new();
         for (node, victims) in &advice.victims {
             let all: Vec<_> = victims.uids.iter().filter_map(|uid| describe(node, uid)).collect();
-            proposed
-                .insert(node.clone(), json!({"Pods": all, "NumPDBViolations": victims.breaches}));
+            proposed.insert(
+                node.clone(),
+                json!({"Pods": all, "NumPDBViolations": victims.pdb_violations}),
+            );
         }
         let name = if by_uid { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
         let result =
@@ -159,10 +162,10 @@ impl Extender {
         let mut kept = BTreeMap::new();
         for (node, victims) in entries(field(&result, "NodeNameToMetaVictims")) {
             let uids = items(field(victims, "Pods")).filter_map(|one| field(one, "UID").as_str());
-            let breaches = field(victims, "NumPDBViolations").as_u64().unwrap_or(0) as usize;
+            let pdb_violations = field(victims, "NumPDBViolations").as_u64().unwrap_or(0) as usize;
             kept.insert(
                 node.clone(),
-                Victims { uids: uids.map(str::to_owned).collect(), breaches },
+                Victims { uids: uids.map(str::to_owned).collect(), pdb_violations },
             );
         }
         advice.victims = kept;
@@ -174,7 +177,7 @@ impl Extender {
         !self.spec.bind_verb.is_empty()
     }
 
-    pub(crate) async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), String> {
+    pub(crate) async fn bind(&self, pod: &PodInfo, node: &str) -> Result<(), ExtenderError> {
         let Key { namespace, name } = &pod.key;
         let arguments =
             json!({"PodName": name, "PodNamespace": namespace, "PodUID": pod.uid, "Node": node});

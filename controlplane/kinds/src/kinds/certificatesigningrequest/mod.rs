@@ -1,8 +1,7 @@
-//! CertificateSigningRequests.
+//! The strategy for certificates.k8s.io/v1 CertificateSigningRequest.
 //!
-//! Owns: the rules of certificates.k8s.io/v1 CertificateSigningRequest. Must not know: who approves or
-//! signs. A newcomer's trap: three ways lead to the status, each to its own part: `/approval` to the
-//! conditions, `/status` to the certificate and other conditions, the object itself to neither.
+//! `/approval` writes the conditions, `/status` writes the certificate and the conditions other
+//! than approval, and the main resource writes neither.
 
 mod check;
 
@@ -13,14 +12,14 @@ use super::look::{EditFields, Look};
 use super::{check as common, show};
 use crate::field::FieldError;
 use crate::kind::Strategy;
-use check::Way;
+use check::Endpoint;
 pub(crate) use check::signer_name;
 
 const APPROVED: &str = "Approved";
 const DENIED: &str = "Denied";
 const FAILED: &str = "Failed";
 
-/// The rules of CertificateSigningRequests.
+/// The strategy for CertificateSigningRequests.
 #[derive(Debug)]
 pub struct CertificateSigningRequest;
 
@@ -69,11 +68,11 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn validate_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        check::update(object, old, Way::Object)
+        check::update(object, old, Endpoint::Object)
     }
 
     fn validate_status_update(&self, object: &Value, old: &Value) -> Vec<FieldError> {
-        check::update(object, old, Way::Status)
+        check::update(object, old, Endpoint::Status)
     }
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
@@ -111,9 +110,9 @@ pub fn prepare_approval(object: &mut Value, old: &Value) {
     object.child("status").copy_field("conditions", &wished);
 }
 
-/// What is wrong with an update through `/approval`.
+/// Validates an `/approval` update.
 pub fn validate_approval(object: &Value, old: &Value) -> Vec<FieldError> {
-    check::update(object, old, Way::Approval)
+    check::update(object, old, Endpoint::Approval)
 }
 
 fn conditions(object: &Value) -> &[Value] {
@@ -137,7 +136,7 @@ fn keep_conditions(object: &mut Value, old: &Value, wanted: &str) {
     }
 }
 
-/// How far the request is, in the one word or three of a table.
+/// The `Condition` column, such as `Approved,Issued`.
 fn condition(object: &Value) -> String {
     let has = |wanted| of_type(object, wanted).next().is_some();
     let mut text = match () {

@@ -1,6 +1,4 @@
-//! The column `Targets` of an autoscaler: what is measured, and what is aimed at.
-//!
-//! Owns: that text. Must not know: the other columns.
+//! The `Targets` column of a HorizontalPodAutoscaler.
 
 use serde_json::Value;
 
@@ -10,12 +8,14 @@ use super::super::show::{NONE, UNKNOWN};
 /// How many metrics are shown.
 const SHOWN: usize = 2;
 
-/// The first metrics, each with its present value and its target.
+/// Formats the first metrics, each with its current and target value.
 pub(super) fn text(metrics: &[Value], current: &[Value]) -> String {
     if metrics.is_empty() {
         return NONE.into();
     }
-    let one = |(at, metric): (usize, &Value)| one(metric, current.get(at).unwrap_or(&Value::Null));
+    let one = |(at, metric): (usize, &Value)| {
+        format_metric(metric, current.get(at).unwrap_or(&Value::Null))
+    };
     let shown: Vec<String> = metrics.iter().enumerate().take(SHOWN).map(one).collect();
     let shown = shown.join(", ");
     match metrics.len().checked_sub(SHOWN) {
@@ -24,7 +24,7 @@ pub(super) fn text(metrics: &[Value], current: &[Value]) -> String {
     }
 }
 
-fn one(metric: &Value, status: &Value) -> String {
+fn format_metric(metric: &Value, status: &Value) -> String {
     let field = match metric.text("type") {
         "External" => "external",
         "Pods" => "pods",

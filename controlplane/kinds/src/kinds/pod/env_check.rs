@@ -1,8 +1,6 @@
-//! What is wrong with environment variables and with references to an object's own fields.
+//! Validation of `env`, `envFrom`, and the downward API's `fieldRef` and `resourceFieldRef`.
 //!
-//! Owns: the checks on `env`, `envFrom`, `fieldRef` and `resourceFieldRef`. Must not know: the
-//! values behind them. A newcomer's trap: which fields may be named differs between the
-//! environment and files.
+//! Environment variables and volume files may expose different sets of fields.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +13,7 @@ use crate::field::FieldError;
 use crate::kinds::check;
 use crate::kinds::look::Look;
 
-/// Fields that an environment variable may show.
+/// The fields available to environment variables.
 const ENV_FIELDS: &[&str] = &[
     "metadata.name",
     "metadata.namespace",
@@ -27,7 +25,7 @@ const ENV_FIELDS: &[&str] = &[
     "status.podIP",
     "status.podIPs",
 ];
-/// Fields that a file may show.
+/// The fields available to downward API volumes.
 pub(super) const FILE_FIELDS: &[&str] = &[
     "metadata.annotations",
     "metadata.labels",
@@ -35,7 +33,7 @@ pub(super) const FILE_FIELDS: &[&str] = &[
     "metadata.namespace",
     "metadata.uid",
 ];
-/// Fields that exist, but may not be shown everywhere.
+/// Fields that are recognised but not available everywhere.
 const OTHER_FIELDS: &[&str] =
     &["spec.restartPolicy", "spec.schedulerName", "status.phase", "spec.host"];
 const RESOURCES: &[&str] = &[
@@ -62,13 +60,13 @@ pub(super) fn env(container: &Value, path: &str) -> Vec<FieldError> {
             errors.extend(check::texts(&format!("{path}.name"), name, texts));
         }
         if variable.has("valueFrom") {
-            errors.extend(value_from(variable, &format!("{path}.valueFrom")));
+            errors.extend(validate_value_from(variable, &format!("{path}.valueFrom")));
         }
     }
     errors
 }
 
-fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
+fn validate_value_from(variable: &Value, path: &str) -> Vec<FieldError> {
     let from = variable.get_or_null("valueFrom");
     let mut errors = Vec::new();
     let mut sources = 0;
@@ -85,12 +83,15 @@ fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
     for kind in ["configMapKeyRef", "secretKeyRef"] {
         if from.has(kind) {
             sources += 1;
-            errors.extend(key_ref(from.get_or_null(kind), &format!("{path}.{kind}")));
+            errors.extend(validate_key_ref(from.get_or_null(kind), &format!("{path}.{kind}")));
         }
     }
     if from.has("fileKeyRef") {
         sources += 1;
-        errors.extend(file_ref(from.get_or_null("fileKeyRef"), &format!("{path}.fileKeyRef")));
+        errors.extend(validate_file_ref(
+            from.get_or_null("fileKeyRef"),
+            &format!("{path}.fileKeyRef"),
+        ));
     }
     if sources == 0 {
         errors.push(check::invalid(path, "", ONE_OF));
@@ -103,7 +104,7 @@ fn value_from(variable: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn key_ref(of: &Value, path: &str) -> Vec<FieldError> {
+fn validate_key_ref(of: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = check::dns_subdomain(&format!("{path}.name"), of.text("name"));
     match of.text("key") {
         "" => errors.push(FieldError::required(format!("{path}.key"), "")),
@@ -112,7 +113,7 @@ fn key_ref(of: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn file_ref(of: &Value, path: &str) -> Vec<FieldError> {
+fn validate_file_ref(of: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = check::required(path, of, &["key", "volumeName", "path"]);
     let (key, volume) = (of.text("key"), of.text("volumeName"));
     if !key.is_empty() {
@@ -125,7 +126,7 @@ fn file_ref(of: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Files of variables must lie in an `emptyDir` of the pod.
+/// A `fileKeyRef` must refer to an `emptyDir` volume of the pod.
 pub(super) fn file_volumes(spec: &Value, path: &str) -> Vec<FieldError> {
     let volumes: BTreeMap<_, _> =
         spec.list("volumes").iter().map(|one| (one.text("name"), one)).collect();
@@ -181,7 +182,7 @@ pub(super) fn env_from(container: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// `metadata.labels['a']` in its parts.
+/// Splits `metadata.labels['a']` into field and subscript.
 fn subscripted(path: &str) -> Option<(&str, &str)> {
     let (head, rest) = path.split_once("['")?;
     Some((head, rest.strip_suffix("']")?)).filter(|(head, _)| !head.is_empty())
@@ -231,11 +232,11 @@ pub(super) fn resource_ref(of: &Value, in_file: bool, path: &str) -> Vec<FieldEr
     } else if !huge.iter().any(|prefix| resource.starts_with(prefix)) {
         errors.extend(check::one_of(&format!("{path}.resource"), resource, RESOURCES));
     }
-    errors.extend(divisor(resource, of.get_or_null("divisor"), path));
+    errors.extend(validate_divisor(resource, of.get_or_null("divisor"), path));
     errors
 }
 
-fn divisor(resource: &str, divisor: &Value, path: &str) -> Vec<FieldError> {
+fn validate_divisor(resource: &str, divisor: &Value, path: &str) -> Vec<FieldError> {
     const SIZES: &[&str] =
         &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
     let Some(given) = amount(divisor).filter(|given| !given.is_zero()) else { return Vec::new() };

@@ -1,7 +1,5 @@
-//! What is wrong with probes and lifecycle hooks.
-//!
-//! Owns: the checks on handlers and thresholds. Must not know: how a probe is run. A newcomer's
-//! trap: only readiness probes may ask for more than one success.
+//! Validation of probes and lifecycle hooks. Only a readiness probe may have a `successThreshold`
+//! above 1.
 
 use serde_json::Value;
 
@@ -17,7 +15,7 @@ pub(super) fn probes(container: &Value, grace: Option<i64>, path: &str) -> Vec<F
             continue;
         }
         let (probe, path) = (container.get_or_null(name), format!("{path}.{name}"));
-        errors.extend(one_probe(probe, grace, &path));
+        errors.extend(validate_probe(probe, grace, &path));
         if name == "readinessProbe" {
             if let Some(seconds) = probe.int_opt("terminationGracePeriodSeconds") {
                 let path = format!("{path}.terminationGracePeriodSeconds");
@@ -36,8 +34,8 @@ pub(super) fn probes(container: &Value, grace: Option<i64>, path: &str) -> Vec<F
     errors
 }
 
-fn one_probe(probe: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
-    let mut errors = handler(probe, grace, path);
+fn validate_probe(probe: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
+    let mut errors = validate_handler(probe, grace, path);
     for field in [
         "initialDelaySeconds",
         "timeoutSeconds",
@@ -61,13 +59,13 @@ pub(super) fn lifecycle(container: &Value, grace: Option<i64>, path: &str) -> Ve
     for name in ["postStart", "preStop"] {
         if lifecycle.has(name) {
             let path = format!("{path}.lifecycle.{name}");
-            errors.extend(handler(lifecycle.get_or_null(name), grace, &path));
+            errors.extend(validate_handler(lifecycle.get_or_null(name), grace, &path));
         }
     }
     errors
 }
 
-fn handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
+fn validate_handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut found = false;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {
@@ -86,7 +84,7 @@ fn handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::required(format!("{path}.command"), ""));
             }
             "exec" => {}
-            "httpGet" => errors.extend(http_get(action, &path)),
+            "httpGet" => errors.extend(validate_http_get(action, &path)),
             "sleep" => {
                 let seconds = action.int("seconds");
                 if let Some(grace) = grace.filter(|grace| seconds < 0 || seconds > *grace) {
@@ -108,7 +106,7 @@ fn handler(handler: &Value, grace: Option<i64>, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn http_get(action: &Value, path: &str) -> Vec<FieldError> {
+fn validate_http_get(action: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if action.text("path").is_empty() {
         errors.push(FieldError::required(format!("{path}.path"), ""));

@@ -1,8 +1,7 @@
-//! What is wrong with limits and requests.
+//! Validation of resource names, requests and limits.
 //!
-//! Owns: which resource names and amounts are allowed. Must not know: how much a node has. A
-//! newcomer's trap: extended resources (`example.com/gpu`) and huge pages cannot be overcommitted,
-//! so their request must equal their limit.
+//! Extended resources (`example.com/gpu`) and huge pages cannot be overcommitted, so their request
+//! must equal their limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +35,7 @@ const STANDARD: &[&str] = &[
     "services.nodeports",
     "services.loadbalancers",
 ];
-const WHOLE: &[&str] = &[
+const INTEGER_RESOURCES: &[&str] = &[
     "pods",
     "resourcequotas",
     "services",
@@ -88,7 +87,7 @@ pub(crate) fn container_resource(path: &str, name: &str) -> Vec<FieldError> {
     errors
 }
 
-/// Whether a quota may limit a resource of Kubernetes' own by this name.
+/// Whether this is a standard resource name for quotas.
 pub(crate) fn is_standard_quota(name: &str) -> bool {
     STANDARD.contains(&name) || is_huge_page(name.strip_prefix("requests.").unwrap_or(name))
 }
@@ -107,14 +106,14 @@ pub(crate) fn quota_resource(path: &str, name: &str) -> Vec<FieldError> {
     errors
 }
 
-/// An amount of a resource: not negative, and whole where parts make no sense.
+/// A quantity must be non-negative, and an integer for countable resources.
 pub(crate) fn quantity_of(path: &str, name: &str, value: &Value) -> Vec<FieldError> {
     let Some(amount) = amount(value) else { return Vec::new() };
     let mut errors = Vec::new();
     if amount.sign() < 0 {
         errors.push(FieldError::invalid(path, value, check::NOT_NEGATIVE));
     }
-    if (WHOLE.contains(&name) || is_extended(name)) && !amount.is_whole() {
+    if (INTEGER_RESOURCES.contains(&name) || is_extended(name)) && !amount.is_whole() {
         errors.push(FieldError::invalid(path, value, "must be an integer"));
     }
     errors
@@ -122,13 +121,13 @@ pub(crate) fn quantity_of(path: &str, name: &str, value: &Value) -> Vec<FieldErr
 
 /// The `resources` of a container.
 pub(crate) fn container(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
-    let mut errors = requirements(resources, container_resource, path);
-    errors.extend(claim_names(resources, claims, path));
+    let mut errors = validate_requirements(resources, container_resource, path);
+    errors.extend(validate_claim_names(resources, claims, path));
     errors
 }
 
 /// Limits and requests; `name_rule` checks the name of a resource.
-fn requirements(
+fn validate_requirements(
     resources: &Value,
     name_rule: fn(&str, &str) -> Vec<FieldError>,
     path: &str,
@@ -140,9 +139,9 @@ fn requirements(
             errors.extend(name_rule(&at, name));
             errors.extend(quantity_of(&at, name, value));
             if list == "requests" {
-                errors.extend(against_limit(resources, name, value, path));
+                errors.extend(validate_against_limit(resources, name, value, path));
             }
-            errors.extend(whole_pages(&at, name, value));
+            errors.extend(validate_whole_pages(&at, name, value));
             has_pages |= is_huge_page(name);
             has_compute |= matches!(name, "cpu" | "memory");
         }
@@ -153,7 +152,7 @@ fn requirements(
     errors
 }
 
-fn whole_pages(path: &str, name: &str, value: &Value) -> Option<FieldError> {
+fn validate_whole_pages(path: &str, name: &str, value: &Value) -> Option<FieldError> {
     let page = Quantity::parse(name.strip_prefix("hugepages-")?).ok();
     let page = page.and_then(Quantity::as_integer).filter(|bytes| *bytes > 0);
     let given = amount(value)?;
@@ -163,7 +162,7 @@ fn whole_pages(path: &str, name: &str, value: &Value) -> Option<FieldError> {
 }
 
 /// A container uses a claim of its pod once as a whole, or each of its requests once.
-fn claim_names(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
+fn validate_claim_names(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut seen: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (index, claim) in resources.list("claims").iter().enumerate() {
@@ -189,7 +188,12 @@ fn claim_names(resources: &Value, claims: &BTreeSet<&str>, path: &str) -> Vec<Fi
     errors
 }
 
-fn against_limit(resources: &Value, name: &str, value: &Value, path: &str) -> Vec<FieldError> {
+fn validate_against_limit(
+    resources: &Value,
+    name: &str,
+    value: &Value,
+    path: &str,
+) -> Vec<FieldError> {
     let limits = resources.get_or_null("limits");
     if !limits.has(name) {
         if may_overcommit(name) {
@@ -213,7 +217,7 @@ fn against_limit(resources: &Value, name: &str, value: &Value, path: &str) -> Ve
     Vec::new()
 }
 
-/// The `resources` of a whole pod.
+/// Validates pod-level `resources`.
 pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
     if !spec.has("resources") {
         return Vec::new();
@@ -222,7 +226,7 @@ pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
         return vec![FieldError::forbidden(path, "may not be set for a windows pod")];
     }
     let resources = spec.get_or_null("resources");
-    let mut errors = requirements(resources, pod_resource, path);
+    let mut errors = validate_requirements(resources, validate_pod_resource, path);
     for list in ["requests", "limits"] {
         for (name, sum) in of_containers(spec, list) {
             let own = &resources[list][&name];
@@ -256,7 +260,7 @@ pub(super) fn pod_level(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn pod_resource(path: &str, name: &str) -> Vec<FieldError> {
+fn validate_pod_resource(path: &str, name: &str) -> Vec<FieldError> {
     let errors = resource_name(path, name);
     if !errors.is_empty() || is_huge_page(name) {
         return errors;
@@ -264,7 +268,7 @@ fn pod_resource(path: &str, name: &str) -> Vec<FieldError> {
     check::one_of(path, name, &["cpu", "hugepages-", "memory"])
 }
 
-/// The name of any resource: one of Kubernetes' own, or one with a domain.
+/// A resource name must be standard or have a domain prefix.
 pub(crate) fn resource_name(path: &str, name: &str) -> Vec<FieldError> {
     let mut errors = check::qualified_name(path, name);
     if errors.is_empty() && !name.contains('/') && !is_standard_quota(name) {
@@ -279,7 +283,11 @@ pub(crate) fn resource_name(path: &str, name: &str) -> Vec<FieldError> {
 
 /// The `overhead` of a pod.
 pub(super) fn overhead(spec: &Value, path: &str) -> Vec<FieldError> {
-    requirements(&serde_json::json!({"limits": spec["overhead"]}), container_resource, path)
+    validate_requirements(
+        &serde_json::json!({"limits": spec["overhead"]}),
+        container_resource,
+        path,
+    )
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! What an update of a pod may not change.
+//! Validation of pod updates, which may change only a few fields of the spec.
 //!
-//! Owns: which fields of a pod are open to change and how. Must not know: resizing and ephemeral
-//! containers, which have paths of their own. A newcomer's trap: the refusal shows a diff of
-//! Kubernetes' internal form of the spec, so it is made from that form.
+//! As in Kubernetes, the error shows a diff of the internal type. Resizes and ephemeral containers
+//! have their own subresources.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +15,11 @@ use crate::kinds::equality::same_at;
 use crate::kinds::golang;
 use crate::kinds::look::{EditFields, Look};
 
-const OPEN_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 /// Longest spec whose change is shown as a diff.
 const DIFF_LINES_MAX: usize = 20_000;
 
-/// Checks an update of the pod itself, `metadata` apart.
+/// Validates an update of the main resource, except for `metadata`.
 pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, before) = (object.get_or_null("spec"), old.get_or_null("spec"));
     let mut errors = super::check::pod(object);
@@ -45,7 +44,7 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     if same_at(old, "spec", spec, before) {
         return errors;
     }
-    let mut munged = with_open_fields_of(spec, before);
+    let mut munged = with_mutable_fields_of(spec, before);
     if !before.list("schedulingGates").is_empty() {
         errors.extend(only_narrower(spec, before));
         munged.copy_field("nodeSelector", before);
@@ -55,7 +54,8 @@ pub(super) fn update(object: &Value, old: &Value) -> Vec<FieldError> {
     }
     if !same_at(old, "spec", &munged, before) {
         let diff = diff(before, &munged);
-        let detail = format!("pod updates may not change fields other than {OPEN_FIELDS}\n{diff}");
+        let detail =
+            format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{diff}");
         errors.push(FieldError::forbidden("spec", &detail));
     }
     errors
@@ -72,7 +72,7 @@ fn diff(before: &Value, after: &Value) -> String {
     golang::unified(&before, &after)
 }
 
-/// A deadline may be set, or come earlier. `Err` ends the checks.
+/// The deadline may be set or shortened. `Err` ends the validation.
 fn active_deadline(spec: &Value, before: &Value) -> Result<Option<FieldError>, FieldError> {
     let path = "spec.activeDeadlineSeconds";
     let (new, old) =
@@ -123,8 +123,8 @@ fn only_fewer_gates(spec: &Value, before: &Value) -> Vec<FieldError> {
         .collect()
 }
 
-/// The new spec with the old one's values of every field that may change.
-fn with_open_fields_of(spec: &Value, before: &Value) -> Value {
+/// The new spec with every mutable field reset to its old value.
+fn with_mutable_fields_of(spec: &Value, before: &Value) -> Value {
     let mut munged = spec.clone();
     for list in ["containers", "initContainers"] {
         for (one, old) in munged.items_mut(list).iter_mut().zip(before.list(list)) {
@@ -150,7 +150,7 @@ pub(crate) fn copy_node_affinity(spec: &mut Value, other: &Value) {
     }
 }
 
-/// A gated pod may be narrowed to fewer nodes.
+/// A gated pod's node selection may only be narrowed.
 fn only_narrower(spec: &Value, before: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let selector = &spec["nodeSelector"];

@@ -1,7 +1,6 @@
-//! What is wrong with the volumes of a pod.
+//! Validation of a pod's volumes.
 //!
-//! Owns: the checks on volume sources. Must not know: whether what they name exists. A newcomer's
-//! trap: a volume with an error does not count as one, so its mounts are "not found" as well.
+//! An invalid volume counts as undefined, so its mounts are also reported as "not found".
 
 use serde_json::Value;
 
@@ -16,7 +15,7 @@ use crate::kinds::look::Look;
 use crate::kinds::persistentvolumeclaim::claim_spec;
 use crate::objectmeta::annotation_errors;
 
-/// Every kind of volume in the order of Kubernetes' checks, with the text fields it must have.
+/// The volume sources in Kubernetes' validation order, each with its required string fields.
 const SOURCES: &[(&str, &[&str])] = &[
     ("emptyDir", &[]),
     ("hostPath", &[]),
@@ -62,14 +61,14 @@ const HOST_PATH_TYPES: &[&str] = &[
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 const ONE_TYPE: &str = "may not specify more than 1 volume type";
 
-/// The good volumes, and what is wrong with the others.
+/// Returns the valid volumes and the errors of the others.
 pub(super) fn volumes<'a>(spec: &'a Value, path: &str) -> (Volumes<'a>, Vec<FieldError>) {
     let mut good = Volumes::new();
     let mut errors = Vec::new();
     for (index, volume) in spec.list("volumes").iter().enumerate() {
         let path = format!("{path}[{index}]");
         let name = volume.text("name");
-        let mut wrong = source(volume, &path);
+        let mut wrong = validate_source(volume, &path);
         let at = format!("{path}.name");
         if name.is_empty() {
             wrong.push(FieldError::required(at.clone(), ""));
@@ -87,7 +86,7 @@ pub(super) fn volumes<'a>(spec: &'a Value, path: &str) -> (Volumes<'a>, Vec<Fiel
     (good, errors)
 }
 
-fn source(volume: &Value, path: &str) -> Vec<FieldError> {
+fn validate_source(volume: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut found = false;
     for (kind, needed) in SOURCES {
@@ -96,7 +95,7 @@ fn source(volume: &Value, path: &str) -> Vec<FieldError> {
         }
         let path = format!("{path}.{kind}");
         if found {
-            // Kubernetes spells these two so in this error.
+            // Kubernetes has these two spellings in this error.
             let path = path.replace(".cephfs", ".cephFS").replace(".downwardAPI", ".downwarAPI");
             errors.push(FieldError::forbidden(path, ONE_TYPE));
             continue;
@@ -108,7 +107,7 @@ fn source(volume: &Value, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::required(format!("{path}.{field}"), ""));
             }
         }
-        errors.extend(of_kind(kind, source, &path));
+        errors.extend(validate_source_fields(kind, source, &path));
     }
     if !found {
         errors.push(FieldError::required(path, "must specify a volume type"));
@@ -116,7 +115,7 @@ fn source(volume: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_source_fields(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
     match kind {
         "emptyDir" => match amount(source.get_or_null("sizeLimit")) {
             Some(limit) if limit.sign() < 0 => {
@@ -128,23 +127,25 @@ fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
         "hostPath" => host_path(source, path),
         "gitRepo" => descending_path(&format!("{path}.directory"), source.text("directory")),
         "secret" | "configMap" => {
-            let mut errors = mode(source, "defaultMode", path);
+            let mut errors = validate_mode(source, "defaultMode", path);
             for (index, item) in source.list("items").iter().enumerate() {
-                errors.extend(key_to_path(item, &format!("{path}.items[{index}]")));
+                errors.extend(validate_key_to_path(item, &format!("{path}.items[{index}]")));
             }
             errors
         }
         "nfs" => nfs(source, path),
         "downwardAPI" => {
-            let mut errors = mode(source, "defaultMode", path);
+            let mut errors = validate_mode(source, "defaultMode", path);
             // Kubernetes leaves the index out of these paths.
-            errors.extend(source.list("items").iter().flat_map(|item| downward_file(item, path)));
+            errors.extend(
+                source.list("items").iter().flat_map(|item| validate_downward_file(item, path)),
+            );
             errors
         }
-        "projected" => projected(source, path),
-        "csi" => csi(source, path),
-        "ephemeral" => ephemeral(source, path),
-        "image" => super::check::required_word(
+        "projected" => validate_projected(source, path),
+        "csi" => validate_csi(source, path),
+        "ephemeral" => validate_ephemeral(source, path),
+        "image" => super::check::required_enum(
             &format!("{path}.pullPolicy"),
             source.text("pullPolicy"),
             &["Always", "IfNotPresent", "Never"],
@@ -153,7 +154,6 @@ fn of_kind(kind: &str, source: &Value, path: &str) -> Vec<FieldError> {
     }
 }
 
-/// A volume from an NFS server.
 pub(crate) fn nfs(source: &Value, path: &str) -> Vec<FieldError> {
     let missing = ["server", "path"].into_iter().filter(|field| source.text(field).is_empty());
     let mut errors: Vec<_> =
@@ -165,7 +165,6 @@ pub(crate) fn nfs(source: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-/// A path of the node.
 pub(crate) fn host_path(source: &Value, path: &str) -> Vec<FieldError> {
     let place = source.text("path");
     if place.is_empty() {
@@ -179,7 +178,7 @@ pub(crate) fn host_path(source: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn mode(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
+fn validate_mode(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     match owner.int_opt(field) {
         Some(mode) if !(0..=0o777).contains(&mode) => {
             vec![FieldError::invalid(format!("{path}.{field}"), &mode.into(), MODE)]
@@ -188,7 +187,7 @@ fn mode(owner: &Value, field: &str, path: &str) -> Vec<FieldError> {
     }
 }
 
-fn key_to_path(item: &Value, path: &str) -> Vec<FieldError> {
+fn validate_key_to_path(item: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for field in ["key", "path"] {
         if item.text(field).is_empty() {
@@ -196,11 +195,11 @@ fn key_to_path(item: &Value, path: &str) -> Vec<FieldError> {
         }
     }
     errors.extend(local_path(&format!("{path}.path"), item.text("path")));
-    errors.extend(mode(item, "mode", path));
+    errors.extend(validate_mode(item, "mode", path));
     errors
 }
 
-fn downward_file(item: &Value, path: &str) -> Vec<FieldError> {
+fn validate_downward_file(item: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if item.text("path").is_empty() {
         errors.push(FieldError::required(format!("{path}.path"), ""));
@@ -224,11 +223,11 @@ fn downward_file(item: &Value, path: &str) -> Vec<FieldError> {
             errors.push(FieldError::required(path, detail));
         }
     }
-    errors.extend(mode(item, "mode", path));
+    errors.extend(validate_mode(item, "mode", path));
     errors
 }
 
-fn projected(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_projected(source: &Value, path: &str) -> Vec<FieldError> {
     const KINDS: &[&str] = &[
         "secret",
         "configMap",
@@ -237,21 +236,22 @@ fn projected(source: &Value, path: &str) -> Vec<FieldError> {
         "clusterTrustBundle",
         "podCertificate",
     ];
-    let mut errors = mode(source, "defaultMode", path);
+    let mut errors = validate_mode(source, "defaultMode", path);
     let mut taken = std::collections::BTreeSet::new();
     for (index, part) in source.list("sources").iter().enumerate() {
         let at = format!("{path}.sources[{index}]");
         let given: Vec<_> = KINDS.iter().copied().filter(|kind| part.has(kind)).collect();
         for kind in &given {
             let (one, at) = (part.get_or_null(kind), format!("{at}.{kind}"));
-            errors.extend(projection(kind, one, &at));
+            errors.extend(validate_projection(kind, one, &at));
             if *kind == "serviceAccountToken" {
                 errors.extend(check::required(path, one, &["path"]));
                 errors.extend(local_path(&format!("{path}.path"), one.text("path")));
             }
             let own = certificate_check::FILES.into_iter().chain(["path"]).map(|it| one.text(it));
             let items = one.list("items").iter().map(|item| item.text("path"));
-            // Differs from Kubernetes: where a token may take the path of another file, and hide it.
+            // Differs from Kubernetes: there a token may reuse the path of another file, and hide
+            // it.
             for place in items.chain(own).filter(|place| !place.is_empty()) {
                 if !taken.insert(place) {
                     let shown =
@@ -268,7 +268,7 @@ fn projected(source: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
+fn validate_projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
     const SECONDS_MIN: i64 = 600;
     const SECONDS_MAX: i64 = 1 << 32;
     let mut errors = Vec::new();
@@ -278,11 +278,13 @@ fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
                 errors.push(FieldError::required(format!("{path}.name"), ""));
             }
             for (index, item) in one.list("items").iter().enumerate() {
-                errors.extend(key_to_path(item, &format!("{path}.items[{index}]")));
+                errors.extend(validate_key_to_path(item, &format!("{path}.items[{index}]")));
             }
         }
         "downwardAPI" => {
-            errors.extend(one.list("items").iter().flat_map(|item| downward_file(item, path)));
+            errors.extend(
+                one.list("items").iter().flat_map(|item| validate_downward_file(item, path)),
+            );
         }
         "clusterTrustBundle" => return certificate_check::trust_bundle(one, path),
         "podCertificate" => return certificate_check::pod_certificate(one, path),
@@ -302,7 +304,7 @@ fn projection(kind: &str, one: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn csi(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_csi(source: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = driver_name(source.text("driver"), &format!("{path}.driver"));
     if source.has("nodePublishSecretRef") {
         match source.get_or_null("nodePublishSecretRef").text("name") {
@@ -329,7 +331,7 @@ pub(crate) fn driver_name(driver: &str, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn ephemeral(source: &Value, path: &str) -> Vec<FieldError> {
+fn validate_ephemeral(source: &Value, path: &str) -> Vec<FieldError> {
     let path = format!("{path}.volumeClaimTemplate");
     if !source.has("volumeClaimTemplate") {
         return vec![FieldError::required(path, "")];
@@ -400,7 +402,7 @@ pub(super) fn no_tokens(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// A path that does not step back.
+/// A path must not contain `..`.
 pub(crate) fn no_backsteps(path: &str, value: &str) -> Vec<FieldError> {
     if value.split('/').any(|part| part == "..") {
         return vec![check::invalid(path, value, "must not contain '..'")];
@@ -408,7 +410,7 @@ pub(crate) fn no_backsteps(path: &str, value: &str) -> Vec<FieldError> {
     Vec::new()
 }
 
-/// A relative path that stays below where it starts. An empty one is fine.
+/// A path must be relative and free of `..`. It may be empty.
 pub(super) fn descending_path(path: &str, value: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if value.starts_with('/') {
@@ -418,7 +420,7 @@ pub(super) fn descending_path(path: &str, value: &str) -> Vec<FieldError> {
     errors
 }
 
-/// The same for a file of a volume, whose name may not look like the volume's own.
+/// A descending path that also does not start with `..`, a prefix reserved by the volume.
 pub(super) fn local_path(path: &str, value: &str) -> Vec<FieldError> {
     let mut errors = descending_path(path, value);
     if value.starts_with("..") && !value.starts_with("../") {

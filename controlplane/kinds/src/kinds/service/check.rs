@@ -1,8 +1,4 @@
-//! What is wrong with a Service.
-//!
-//! Owns: the checks on a Service's fields and on what an update may change. Must not know: which
-//! addresses and ports are free. A newcomer's trap: errors come in Kubernetes' order, which is
-//! neither the order of the fields nor of the types.
+//! Validation of Services. Checks run in Kubernetes' order, which is not that of the fields.
 
 use std::collections::BTreeSet;
 
@@ -13,11 +9,12 @@ use crate::field::FieldError;
 use crate::kinds::look::Look;
 use crate::kinds::{check, golang};
 
-// Differs from Kubernetes: which no longer refuses this port. Load balancers here use the nodes' addresses.
+// Differs from Kubernetes: it no longer refuses this port. Load balancers here use the nodes'
+// addresses.
 const KUBELET_PORT: i64 = 10250;
 const CLIENT_IP_SECONDS_MAX: i64 = 86400;
 
-/// Checks a whole Service, `metadata` apart.
+/// Validates a Service, except for `metadata`.
 pub(super) fn service(object: &Value) -> Vec<FieldError> {
     let spec = object.get_or_null("spec");
     let kind = spec.text("type");
@@ -25,10 +22,10 @@ pub(super) fn service(object: &Value) -> Vec<FieldError> {
     if spec.list("ports").is_empty() && !is_headless(spec) && kind != "ExternalName" {
         errors.push(FieldError::required("spec.ports", ""));
     }
-    errors.extend(of_type(spec));
-    errors.extend(ports(spec));
+    errors.extend(validate_by_type(spec));
+    errors.extend(validate_ports(spec));
     errors.extend(check::labels("spec.selector", spec, "selector"));
-    errors.extend(session_affinity(spec));
+    errors.extend(validate_session_affinity(spec));
     for (index, ip) in spec.list("externalIPs").iter().enumerate() {
         let (path, ip) = (format!("spec.externalIPs[{index}]"), ip.as_str().unwrap_or(""));
         let wrong = check::ip(&path, ip);
@@ -40,14 +37,14 @@ pub(super) fn service(object: &Value) -> Vec<FieldError> {
     } else {
         check::one_of("spec.type", kind, &types)
     });
-    errors.extend(node_ports(spec));
-    errors.extend(same_ports(spec));
-    errors.extend(load_balancer(spec));
-    errors.extend(traffic(spec));
+    errors.extend(validate_node_ports(spec));
+    errors.extend(duplicate_ports(spec));
+    errors.extend(validate_load_balancer(spec));
+    errors.extend(validate_traffic(spec));
     errors
 }
 
-fn of_type(spec: &Value) -> Vec<FieldError> {
+fn validate_by_type(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let no_headless = |kind: &str| {
         let detail = format!("may not be set to 'None' for {kind} services");
@@ -89,7 +86,7 @@ fn of_type(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn ports(spec: &Value) -> Vec<FieldError> {
+fn validate_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut names = BTreeSet::new();
     let ports = spec.list("ports");
@@ -117,7 +114,7 @@ fn ports(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn session_affinity(spec: &Value) -> Vec<FieldError> {
+fn validate_session_affinity(spec: &Value) -> Vec<FieldError> {
     let affinity = spec.text("sessionAffinity");
     let mut errors = match affinity {
         "" => vec![FieldError::required("spec.sessionAffinity", "")],
@@ -154,7 +151,7 @@ fn session_affinity(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn node_ports(spec: &Value) -> Vec<FieldError> {
+fn validate_node_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut taken = BTreeSet::new();
     for (index, port) in spec.list("ports").iter().enumerate() {
@@ -174,7 +171,7 @@ fn node_ports(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn same_ports(spec: &Value) -> Vec<FieldError> {
+fn duplicate_ports(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut taken = BTreeSet::new();
     for (index, port) in spec.list("ports").iter().enumerate() {
@@ -187,7 +184,7 @@ fn same_ports(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn load_balancer(spec: &Value) -> Vec<FieldError> {
+fn validate_load_balancer(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let balanced = spec.text("type") == "LoadBalancer";
     let only = "may only be used when `type` is 'LoadBalancer'";
@@ -216,7 +213,7 @@ fn load_balancer(spec: &Value) -> Vec<FieldError> {
     errors
 }
 
-fn traffic(spec: &Value) -> Vec<FieldError> {
+fn validate_traffic(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let path = "spec.externalTrafficPolicy";
     let policy = spec.text("externalTrafficPolicy");

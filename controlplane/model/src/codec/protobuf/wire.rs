@@ -1,14 +1,13 @@
-//! The wire format of protobuf: tags, varints, lengths.
+//! The protobuf wire format: tags, varints and length-delimited fields.
 //!
-//! Owns: reading and writing single fields. Must not know: the schema. A newcomer's trap: all lengths
-//! come from the other side, so each is checked against what is left before it is used.
+//! Lengths are untrusted, so each is checked against the remaining input before use.
 
 /// A message being read.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
 }
 
-/// A field's value as it stands on the wire.
+/// A field's value by wire type.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Wire<'a> {
     Varint(u64),
@@ -62,7 +61,7 @@ impl<'a> Reader<'a> {
         }
         let value = match tag & 7 {
             0 => Wire::Varint(self.varint()?),
-            1 => Wire::Fixed64(u64::from_le_bytes(self.eight()?)),
+            1 => Wire::Fixed64(u64::from_le_bytes(self.take_fixed64()?)),
             2 => {
                 let length = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
                 Wire::Bytes(self.take(length)?)
@@ -76,14 +75,14 @@ impl<'a> Reader<'a> {
         Ok(Some((number, value)))
     }
 
-    fn eight(&mut self) -> Result<[u8; 8], String> {
+    fn take_fixed64(&mut self) -> Result<[u8; 8], String> {
         let bytes = self.take(8)?;
         Ok(bytes.try_into().expect("take gives as many bytes as asked"))
     }
 }
 
 impl<'a> Wire<'a> {
-    fn wrong(self, field: &str) -> String {
+    fn wrong_wire_type(self, field: &str) -> String {
         let found = match self {
             Self::Varint(_) => 0,
             Self::Fixed64(_) => 1,
@@ -96,7 +95,7 @@ impl<'a> Wire<'a> {
     pub(super) fn bytes(self, field: &str) -> Result<&'a [u8], String> {
         match self {
             Self::Bytes(bytes) => Ok(bytes),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_wire_type(field)),
         }
     }
 
@@ -107,14 +106,14 @@ impl<'a> Wire<'a> {
     pub(super) fn number(self, field: &str) -> Result<u64, String> {
         match self {
             Self::Varint(value) => Ok(value),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_wire_type(field)),
         }
     }
 
     pub(super) fn double(self, field: &str) -> Result<f64, String> {
         match self {
             Self::Fixed64(bits) => Ok(f64::from_bits(bits)),
-            other => Err(other.wrong(field)),
+            other => Err(other.wrong_wire_type(field)),
         }
     }
 }
@@ -148,7 +147,7 @@ pub(super) fn put_length(out: &mut Vec<u8>, number: u32, length: usize) {
     put_varint(out, length as u64);
 }
 
-/// How much [`put_bytes`] writes for so many bytes, if the field's number is below 16.
+/// The size that [`put_bytes`] writes for `length` bytes, if the field number is below 16.
 pub(super) fn bytes_len(length: usize) -> usize {
     let bits = usize::BITS - (length | 1).leading_zeros();
     1 + bits.div_ceil(7) as usize + length

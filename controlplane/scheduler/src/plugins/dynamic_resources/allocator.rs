@@ -1,4 +1,4 @@
-//! Chooses devices on one node for all pending claims of a pod, by backtracking. PURE.
+//! Chooses devices on one node for all pending claims of a pod, by backtracking.
 //!
 //! The search is exponential in the worst case, so it is bounded for each node and for the pod.
 
@@ -15,6 +15,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::capacity;
 use super::request::{Alternative, Request, spec_of};
 use crate::devices::{Availability, Device, Inventory};
+use crate::errors::ClaimError;
 use crate::limits;
 use crate::node::Node;
 
@@ -47,7 +48,7 @@ pub(super) fn allocate(
     inventory: &Inventory,
     node: &Node,
     budget: &mut u64,
-) -> Result<Option<Vec<AllocationResult>>, String> {
+) -> Result<Option<Vec<AllocationResult>>, ClaimError> {
     let devices = inventory.on(node);
     let mut choices = Vec::new();
     for Request(alternatives) in requests {
@@ -74,8 +75,8 @@ pub(super) fn allocate(
     Ok(is_found.then(|| results.collect()))
 }
 
-fn spend(budget: &mut u64, cost: u64) -> Result<(), String> {
-    *budget = budget.checked_sub(cost).ok_or("timed out trying to allocate devices")?;
+fn spend(budget: &mut u64, cost: u64) -> Result<(), ClaimError> {
+    *budget = budget.checked_sub(cost).ok_or(ClaimError::BudgetExhausted)?;
     Ok(())
 }
 
@@ -84,7 +85,7 @@ fn candidates<'a>(
     on_node: &[(&'a Device, Availability)],
     inventory: &Inventory,
     budget: &mut u64,
-) -> Result<Option<Candidates<'a>>, String> {
+) -> Result<Option<Candidates<'a>>, ClaimError> {
     let mut devices = Vec::new();
     for &(device, availability) in on_node {
         let is_usable = alternative.tolerates(device)
@@ -105,7 +106,7 @@ fn candidates<'a>(
     Ok(is_enough.then_some(Candidates { alternative, devices, count }))
 }
 
-/// Whether the device has enough left for all these requests. An administrator consumes nothing.
+/// Whether the device has enough left for all these requests. Admin access consumes nothing.
 fn has_capacity(inventory: &Inventory, device: &Device, requests: &[&Alternative]) -> bool {
     if !device.is_shareable() && requests.iter().all(|it| it.spec.capacity.is_none()) {
         return true;
@@ -175,7 +176,7 @@ impl<'a> Search<'a> {
                 !self.picks.iter().any(conflicts)
             }
             && (alternative.is_admin() || self.has_counters_for(device))
-            && constraints.all(|constraint| self.obeys(constraint, pick))
+            && constraints.all(|constraint| self.satisfies_constraint(constraint, pick))
     }
 
     fn has_share_for(&self, (alternative, device): Pick<'a>) -> bool {
@@ -206,7 +207,11 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn obeys(&self, constraint: &DeviceConstraint, (alternative, device): Pick<'_>) -> bool {
+    fn satisfies_constraint(
+        &self,
+        constraint: &DeviceConstraint,
+        (alternative, device): Pick<'_>,
+    ) -> bool {
         let applies = |to: &Alternative| {
             to.claim == alternative.claim && to.is_among(constraint.requests.as_deref())
         };

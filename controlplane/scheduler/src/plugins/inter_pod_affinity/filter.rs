@@ -1,16 +1,17 @@
-//! The required terms, of the pod and of the pods already placed.
+//! Filters by the required terms of the incoming pod and of existing pods.
 //!
-//! The first of a group that wants to be near itself may go anywhere, or no group could ever start.
+//! The first pod of a group with affinity to itself may go anywhere, or the group could never
+//! start.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{WeightedSum, query};
 use crate::affinity::{Rule, Term};
-use crate::census::Query;
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, View};
 use crate::pod::PodInfo;
+use crate::pod_counts::Query;
 use crate::topology::{DomainCounts, Partition, add_count};
 
 struct Required {
@@ -21,11 +22,12 @@ struct Required {
     /// For each anti-affinity term.
     away: Vec<Arc<DomainCounts>>,
     kept_away_by: WeightedSum,
-    /// What imagined moves add to `kept_away_by`, by topology key and value.
+    /// What simulated moves add to `kept_away_by`, by topology key and value.
     corrections: BTreeMap<(String, String), i64>,
 }
 
-/// Concerns pods with required terms, and pods that a placed or nominated pod may keep away.
+/// Applies to pods with required terms, and to those that an existing or nominated pod's
+/// anti-affinity may match.
 pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> {
     let wanted = query(pod.terms(Rule::Affinity));
     let mut count = |query: &Query, term: &Term| {
@@ -39,7 +41,7 @@ pub fn prepare(pod: &PodInfo, cluster: &mut Cluster) -> Option<Box<dyn Filter>> 
     if near.is_empty() && away.is_empty() && kept_away_by.is_empty() && !cluster.has_promises() {
         return None;
     }
-    let wants_itself = wanted.selects(pod, cluster.census.namespaces());
+    let wants_itself = wanted.selects(pod, cluster.pod_counts.namespaces());
     let corrections = BTreeMap::new();
     Some(Box::new(Required { wanted, near, wants_itself, away, kept_away_by, corrections }))
 }
@@ -64,7 +66,7 @@ impl Filter for Required {
     }
 
     fn moved(&mut self, view: View<'_>, slot: Slot, other: &PodInfo, there: bool) {
-        let (spaces, by) = (view.cluster.census.namespaces(), if there { 1 } else { -1 });
+        let (spaces, by) = (view.cluster.pod_counts.namespaces(), if there { 1 } else { -1 });
         if self.wanted.selects(other, spaces) {
             for counts in &mut self.near {
                 Arc::make_mut(counts).add(slot, by);

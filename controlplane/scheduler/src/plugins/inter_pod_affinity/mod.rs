@@ -1,6 +1,6 @@
-//! InterPodAffinity: pods that want to be near other pods, or away from them.
+//! InterPodAffinity: co-locates or separates pods by topology domain.
 //!
-//! Terms work both ways: a placed pod can attract or repel a new one that has no terms itself.
+//! Terms work both ways: an existing pod can attract or repel a new one that has no terms itself.
 
 pub mod filter;
 pub mod score;
@@ -9,9 +9,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use crate::affinity::{Namespaces, Rule, Term};
-use crate::census::Query;
 use crate::cluster::Slot;
 use crate::pod::PodInfo;
+use crate::pod_counts::Query;
 use crate::topology::{DomainCounts, Topology};
 
 /// Counts of a sum that are looked up for each node. Smaller ones are added up in advance, because

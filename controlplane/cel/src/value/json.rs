@@ -1,19 +1,17 @@
-//! Between JSON and values.
-//!
-//! Owns: what the parts of an object are by their shape, and the JSON of values that expressions made.
+//! Conversion between JSON and CEL values, guided by the object's shape.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 
 use super::collection::{List, Map};
-use super::meter::{Fault, Meter};
-use super::shape::{Form, Shape};
-use super::time::{Moment, duration_of_format, seconds};
-use super::value::{Outcome, Text, Value};
+use super::{Outcome, Text, Value};
+use crate::meter::{Fault, Meter};
+use crate::shape::{Form, Shape};
+use crate::time::{Moment, duration_of_format, seconds};
 
-/// A part of an object as a value.
-pub(super) fn view<'a>(json: &'a Json, shape: &'a Shape) -> Outcome<'a> {
+/// Wraps JSON as a CEL value without copying it.
+pub(crate) fn view<'a>(json: &'a Json, shape: &'a Shape) -> Outcome<'a> {
     let wrong = |wanted: &str| {
         Err(Fault::new(format!("invalid data, expected {wanted}, got {}", kind(json))))
     };
@@ -93,8 +91,8 @@ fn kind(json: &Json) -> &'static str {
     }
 }
 
-/// Writes a value down so that equal ones give equal texts.
-pub(super) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> Result<(), Fault> {
+/// Writes a canonical encoding: equal values give equal strings.
+pub(crate) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> Result<(), Fault> {
     let before = out.len();
     match value {
         Value::Text(text) => out.push_str(text),
@@ -108,8 +106,8 @@ pub(super) fn write(value: &Value<'_>, out: &mut String, meter: &mut Meter) -> R
     meter.work(out.len() - before + 1)
 }
 
-/// The JSON of a value, unless it has none.
-pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>, Fault> {
+/// Converts a value to JSON; `None` if it has no JSON form.
+pub(crate) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>, Fault> {
     meter.work(size_of::<Json>())?;
     Ok(Some(match value {
         Value::Null => Json::Null,
@@ -126,11 +124,11 @@ pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
         Value::Timestamp(moment) => moment.to_string().into(),
         Value::Quantity(quantity) => quantity.to_string().into(),
         Value::List(List::Held(items, _)) => {
-            items.iter().try_for_each(|item| weigh(item, meter))?;
+            items.iter().try_for_each(|item| meter_copy(item, meter))?;
             Json::from(items.to_vec())
         }
         Value::Map(Map::Held(fields, _)) => {
-            fields.iter().try_for_each(|field| weigh_field(field, meter))?;
+            fields.iter().try_for_each(|field| meter_field_copy(field, meter))?;
             Json::Object((*fields).clone())
         }
         Value::List(List::Made(items) | List::Joined(items, _)) => {
@@ -155,26 +153,26 @@ pub(super) fn json(value: &Value<'_>, meter: &mut Meter) -> Result<Option<Json>,
     }))
 }
 
-/// Counts a copy of all that is in a part of an object.
-fn weigh(json: &Json, meter: &mut Meter) -> Result<(), Fault> {
+/// Meters a deep copy of a JSON value.
+fn meter_copy(json: &Json, meter: &mut Meter) -> Result<(), Fault> {
     meter.work(size_of::<Json>())?;
     match json {
         Json::String(text) => meter.work(text.len()),
-        Json::Array(items) => items.iter().try_for_each(|item| weigh(item, meter)),
-        Json::Object(fields) => fields.iter().try_for_each(|field| weigh_field(field, meter)),
+        Json::Array(items) => items.iter().try_for_each(|item| meter_copy(item, meter)),
+        Json::Object(fields) => fields.iter().try_for_each(|field| meter_field_copy(field, meter)),
         _ => Ok(()),
     }
 }
 
-fn weigh_field((name, value): (&String, &Json), meter: &mut Meter) -> Result<(), Fault> {
+fn meter_field_copy((name, value): (&String, &Json), meter: &mut Meter) -> Result<(), Fault> {
     meter.work(name.len() + size_of::<String>())?;
-    weigh(value, meter)
+    meter_copy(value, meter)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::meter::CALL_MAX;
     use super::*;
+    use crate::meter::CALL_MAX;
 
     #[test]
     fn copies_count_with_all_that_is_in_them() {

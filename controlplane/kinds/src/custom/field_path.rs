@@ -1,19 +1,17 @@
-//! Where a check is in an object, and what it has found so far.
+//! The current field path and a bounded error list, for walks over an object or schema.
 //!
-//! Owns: the path as field errors write it, and the bound on errors: an object of three megabytes may
-//! have a million wrong items, each with a long path. Further errors are not told.
+//! A 3 MB object can have a million invalid items with long paths, so excess errors are dropped.
 
 use std::fmt::Write as _;
 
 use crate::field::FieldError;
 
-/// Errors that one check tells.
-// Differs from Kubernetes: further errors of the same object are not told.
+/// The most errors that one validation reports.
+// Differs from Kubernetes: further errors of the same object are not reported.
 const ERRORS_MAX: usize = 1_000;
-/// Bytes of their texts after which no other is taken.
+/// The limit on the total size of their messages.
 const ERRORS_BYTES_MAX: usize = 1 << 20;
 
-/// One step down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PathSegment<'a> {
     Field(&'a str),
@@ -23,9 +21,9 @@ pub(crate) enum PathSegment<'a> {
 
 /// A path that grows and shrinks with the walk through an object.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Trail(String);
+pub(crate) struct FieldPath(String);
 
-impl Trail {
+impl FieldPath {
     pub(crate) fn at(path: impl Into<String>) -> Self {
         Self(path.into())
     }
@@ -34,8 +32,8 @@ impl Trail {
         &self.0
     }
 
-    /// Goes one step down; [`Trail::back_to`] with what this returns goes up again.
-    pub(crate) fn down(&mut self, step: PathSegment<'_>) -> usize {
+    /// Appends a segment. Pass the result to [`FieldPath::truncate`] to remove it.
+    pub(crate) fn push(&mut self, step: PathSegment<'_>) -> usize {
         let before = self.0.len();
         match step {
             PathSegment::Field(name) => {
@@ -56,17 +54,17 @@ impl Trail {
         before
     }
 
-    pub(crate) fn back_to(&mut self, before: usize) {
+    pub(crate) fn truncate(&mut self, before: usize) {
         self.0.truncate(before);
     }
 
-    /// The path of a field here, which may have several parts.
+    /// The path of a child field; `name` may be dotted.
     pub(crate) fn field(&self, name: &str) -> String {
         if self.0.is_empty() { name.into() } else { format!("{}.{name}", self.0) }
     }
 }
 
-/// Errors in the order they were found, each once.
+/// Deduplicated errors, in the order found.
 #[derive(Debug, Default)]
 pub(crate) struct Errors {
     found: Vec<FieldError>,

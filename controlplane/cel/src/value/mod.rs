@@ -1,27 +1,29 @@
-//! What expressions work with.
-//!
-//! Owns: values, which of them are equal and which comes first, and how objects are read: a part of an
-//! object becomes a value when somebody asks for it, never all of it beforehand.
+//! Runtime values, with their equality and ordering. Objects are converted from JSON lazily, as
+//! their fields are accessed.
+
+pub(crate) mod authz;
+pub(crate) mod collection;
+mod json;
+pub(crate) mod semver;
+pub(crate) mod url;
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::collection::{List, Map};
-use super::data;
-use super::library::access::Access;
-use super::library::formats::Format;
-use super::library::semver::Version;
-use super::library::url::Url;
-use super::meter::{CALL_MAX, Fault, Meter};
-use super::shape::{ANY, Shape};
-use super::time::Moment;
+use self::authz::Access;
+use self::collection::{List, Map};
+use self::semver::Version;
+use self::url::Url;
+use crate::meter::{CALL_MAX, Fault, Meter};
+use crate::shape::{ANY, Shape};
+use crate::time::Moment;
 use kijabi_model::quantity::Quantity;
 
-/// What an evaluation comes to.
+/// The result of an evaluation.
 pub type Outcome<'a> = Result<Value<'a>, Fault>;
 
-/// A value. It may hold on to the object that it comes from.
+/// A value, which may borrow from the object it comes from.
 #[derive(Clone, Debug)]
 pub enum Value<'a> {
     /// `null`
@@ -44,7 +46,7 @@ pub enum Value<'a> {
     Timestamp(Moment),
     /// `list`
     List(List<'a>),
-    /// `map`, which objects are, too
+    /// `map`, or an object
     Map(Map<'a>),
     /// A value or none.
     Optional(Option<Arc<Value<'a>>>),
@@ -62,16 +64,16 @@ pub enum Value<'a> {
     Semver(Arc<Version>),
     /// `kubernetes.NamedFormat`
     Format(&'static Format),
-    /// A question of whether somebody may do something, from `authorizer` on.
+    /// `authorizer`, or a check or decision derived from it.
     Access(Arc<Access<'a>>),
 }
 
-/// A text of the object or one that was made.
+/// A borrowed or owned string.
 #[derive(Clone, Debug)]
 pub enum Text<'a> {
-    /// Of the object.
+    /// Borrowed from the object.
     Held(&'a str),
-    /// Made by the expression.
+    /// Built by the expression.
     Made(Arc<str>),
 }
 
@@ -99,17 +101,17 @@ impl<'a> From<Vec<Value<'a>>> for Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// A part of an object as its shape says.
+    /// Wraps JSON according to its shape.
     pub fn of(json: &'a serde_json::Value, shape: &'a Shape) -> Outcome<'a> {
-        data::view(json, shape)
+        json::view(json, shape)
     }
 
-    /// A part of an object that has no schema.
+    /// Wraps JSON that has no schema.
     pub fn plain(json: &'a serde_json::Value) -> Self {
-        data::view(json, &ANY).unwrap_or(Self::Null)
+        json::view(json, &ANY).unwrap_or(Self::Null)
     }
 
-    /// The text, if it is one.
+    /// The string, if this is one.
     pub fn as_text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text),
@@ -119,7 +121,7 @@ impl<'a> Value<'a> {
 
     /// The value as JSON, if it has such a form and is not too large.
     pub fn to_json(&self) -> Option<serde_json::Value> {
-        data::json(self, &mut Meter::new(CALL_MAX)).ok().flatten()
+        json::json(self, &mut Meter::new(CALL_MAX)).ok().flatten()
     }
 
     /// A value that may be missing.
@@ -127,8 +129,8 @@ impl<'a> Value<'a> {
         Self::Optional(value.map(Arc::new))
     }
 
-    /// Whether optional values of it are none: what is empty, zero or false.
-    pub(super) fn is_zero(&self) -> bool {
+    /// Whether this is the zero value of its type, for `optional.ofNonZeroValue`.
+    pub(crate) fn is_zero(&self) -> bool {
         match self {
             Self::Null => true,
             Self::Bool(value) => !value,
@@ -145,8 +147,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// What a pass over the value counts for: letters, bytes, items or entries.
-    pub(super) fn size(&self) -> u64 {
+    /// The size for cost purposes: characters, bytes, items or entries.
+    pub(crate) fn size(&self) -> u64 {
         let size = match self {
             Self::Text(text) => text.chars().count(),
             Self::Bytes(bytes) => bytes.len(),
@@ -161,8 +163,8 @@ impl<'a> Value<'a> {
         size as u64
     }
 
-    /// What `type()` of it is called.
-    pub(super) fn type_name(&self) -> &'static str {
+    /// The name that `type()` returns.
+    pub(crate) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
             Self::Bool(_) => "bool",
@@ -187,8 +189,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Whether both are the same; numbers of different types may be.
-    pub(super) fn equals(&self, other: &Value<'_>, meter: &mut Meter) -> Result<bool, Fault> {
+    /// CEL equality. Numbers of different types can be equal.
+    pub(crate) fn equals(&self, other: &Value<'_>, meter: &mut Meter) -> Result<bool, Fault> {
         meter.work(1)?;
         Ok(match (self, other) {
             (Self::Null, Value::Null) => true,
@@ -237,8 +239,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Which comes first.
-    pub(super) fn compare(&self, other: &Value<'_>) -> Result<Ordering, Fault> {
+    pub(crate) fn compare(&self, other: &Value<'_>) -> Result<Ordering, Fault> {
         Ok(match (self, other) {
             (Self::Bool(one), Value::Bool(other)) => one.cmp(other),
             (Self::Text(one), Value::Text(other)) => (**one).cmp(&**other),
@@ -253,5 +254,23 @@ impl<'a> Value<'a> {
                 order.ok_or_else(|| Fault::new("NaN values cannot be ordered"))?
             }
         })
+    }
+}
+
+/// A named format.
+pub struct Format {
+    /// The display name.
+    pub(crate) name: &'static str,
+    /// The name in expressions.
+    pub(crate) key: &'static str,
+    /// Returns the validation messages for a string.
+    pub(crate) check: fn(&str) -> Vec<String>,
+    /// The length of an equivalent regular expression, which determines the cost.
+    pub(crate) pattern_length: u64,
+}
+
+impl std::fmt::Debug for Format {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name)
     }
 }

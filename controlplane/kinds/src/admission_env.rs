@@ -1,32 +1,32 @@
-//! What expressions of policies may name, and compiling them.
+//! The CEL environment of admission expressions, and their compilation.
 //!
-//! Owns: the types of the variables. `object`, `oldObject` and `params` have none, since a policy may be
-//! for several kinds.
+//! `object`, `oldObject` and `params` are dynamically typed, since a policy may match several
+//! kinds.
 
 use std::sync::LazyLock;
 
 use crate::cel::{Environment, Object, Program, Refusal, Type};
 
-/// Which variables there are beside those that there always are.
+/// Which of the optional variables are declared.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sight {
+pub(crate) struct OptionalVars {
     pub(crate) params: bool,
     pub(crate) authorizer: bool,
 }
 
-/// Why an expression is not taken.
+/// Why an expression does not compile.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Wrong {
-    /// The text is at fault.
+pub(crate) enum CompileError {
+    /// The expression is invalid.
     Invalid(String),
-    /// It could never be evaluated.
+    /// It is well-typed but could never be evaluated.
     Internal(String),
 }
 
-impl From<Wrong> for String {
-    fn from(wrong: Wrong) -> Self {
+impl From<CompileError> for String {
+    fn from(wrong: CompileError) -> Self {
         match wrong {
-            Wrong::Invalid(text) | Wrong::Internal(text) => text,
+            CompileError::Invalid(text) | CompileError::Internal(text) => text,
         }
     }
 }
@@ -103,8 +103,8 @@ static NAMESPACE: LazyLock<Type> = LazyLock::new(|| {
     Object::known("kubernetes.Namespace", &parts)
 });
 
-impl Sight {
-    /// What expressions may name that know no variables of a policy.
+impl OptionalVars {
+    /// The base environment, without a policy's own variables.
     pub(crate) fn environment(self) -> Environment {
         let mut environment = Environment::default()
             .with("object", Type::Dyn)
@@ -124,16 +124,16 @@ impl Sight {
     }
 }
 
-/// Lets expressions name a variable of the policy.
+/// Declares one of the policy's `variables`.
 pub(crate) fn add_variable(environment: &mut Environment, name: &str, ty: Type) {
     environment.add_field("variables", name, ty);
 }
 
-/// The type of a variable whose expression has this one: what is special is taken for anything.
-pub(crate) fn simple(ty: &Type) -> Type {
+/// The declared type of a variable whose expression has type `ty`. Special types become `dyn`.
+pub(crate) fn variable_type(ty: &Type) -> Type {
     match ty {
-        Type::List(items) => Type::list(simple(items)),
-        Type::Map(keys, values) => Type::map(simple(keys), simple(values)),
+        Type::List(items) => Type::list(variable_type(items)),
+        Type::Map(keys, values) => Type::map(variable_type(keys), variable_type(values)),
         Type::Bool
         | Type::Int
         | Type::Uint
@@ -147,15 +147,17 @@ pub(crate) fn simple(ty: &Type) -> Type {
     }
 }
 
-/// Compiles an expression. Its values must be of one of the types, if any are named.
+/// Compiles an expression and checks its result type against the allowed types, if any.
 pub(crate) fn compile(
     source: &str,
     environment: &Environment,
     wanted: &[Type],
-) -> Result<Program, Wrong> {
+) -> Result<Program, CompileError> {
     let program = Program::new(source, environment, None).map_err(|why| match why {
-        Refusal::Wrong(text) => Wrong::Invalid(format!("compilation failed: {text}")),
-        Refusal::Hopeless(text) => Wrong::Internal(format!("program instantiation failed: {text}")),
+        Refusal::Wrong(text) => CompileError::Invalid(format!("compilation failed: {text}")),
+        Refusal::Hopeless(text) => {
+            CompileError::Internal(format!("program instantiation failed: {text}"))
+        }
     })?;
     if wanted.is_empty() || wanted.contains(program.result()) {
         return Ok(program);
@@ -170,14 +172,19 @@ pub(crate) fn compile(
         several => format!("one of [{}]", several.join(" ")),
     };
     let found = shown(program.result());
-    Err(Wrong::Invalid(format!("must evaluate to {wanted} but got {found}")))
+    Err(CompileError::Invalid(format!("must evaluate to {wanted} but got {found}")))
 }
 
-/// The type of an expression's values, whatever it is to be used for, or what is wrong with it.
-pub(super) fn type_of(source: &str, environment: &Environment) -> Result<Type, String> {
+/// Type-checks an expression and returns its result type.
+pub(crate) fn type_of(source: &str, environment: &Environment) -> Result<Type, String> {
     match Program::new(source, environment, None) {
         Ok(program) => Ok(program.result().clone()),
         Err(Refusal::Wrong(text)) => Err(text),
         Err(Refusal::Hopeless(_)) => Ok(Type::Dyn),
     }
+}
+
+/// The required result type of a mutation's expression.
+pub(crate) fn mutation_type(is_patch: bool) -> Type {
+    if is_patch { Type::list(Object::patch()) } else { Object::any("Object") }
 }

@@ -2,8 +2,8 @@
 //! inter-pod affinity look up a count instead of scanning the cluster for each pod.
 //!
 //! Two things are counted: the pods that a recent query selects, and the pods that carry each
-//! distinct affinity term. Counts by node are the record; counts by domain are derived from them on
-//! first use and dropped when a node moves to another domain.
+//! distinct affinity term. Counts by node are authoritative; counts by domain are derived from them
+//! on first use and dropped when a node moves to another domain.
 
 mod tags;
 #[cfg(test)]
@@ -28,15 +28,15 @@ pub(crate) struct Query {
 }
 
 #[derive(Default)]
-pub(crate) struct Census {
+pub(crate) struct PodCounts {
     namespaces: Namespaces,
     tags: TagIndex,
     /// The most recently used last.
     topologies: Vec<Arc<Topology>>,
     /// The most recently used last.
-    queries: Vec<(Query, Tally)>,
+    queries: Vec<(Query, NodeCounts)>,
     /// The pods that carry a term, and the term's keys in `terms_by_tag`.
-    carriers: BTreeMap<Arc<Term>, (Tally, Vec<Tag>)>,
+    carriers: BTreeMap<Arc<Term>, (NodeCounts, Vec<Tag>)>,
     /// The terms that may select a pod with a tag.
     terms_by_tag: BTreeMap<Tag, BTreeSet<Arc<Term>>>,
     /// Pods and nodes examined to build counts and topologies from scratch.
@@ -44,17 +44,15 @@ pub(crate) struct Census {
     scanned: usize,
 }
 
-/// Where the pods of one set are.
+/// The counts of one set of pods, by node and by domain.
 #[derive(Default)]
-struct Tally {
+struct NodeCounts {
     by_slot: BTreeMap<Slot, i64>,
     by_domain: Vec<Arc<DomainCounts>>,
 }
 
-// === impl Census ===
-
-impl Census {
-    /// A pod came to a node (`by` is 1) or left it (-1).
+impl PodCounts {
+    /// Records that a pod was added to a node (`by` is 1) or removed (-1).
     pub(crate) fn record(&mut self, pod: &PodInfo, slot: Slot, by: i64) {
         for (query, tally) in &mut self.queries {
             if query.selects(pod, &self.namespaces) {
@@ -87,7 +85,8 @@ impl Census {
         counts
     }
 
-    /// For each term of placed pods that selects `pod` and has a weight: that, and who carries it.
+    /// For each weighted term of existing pods that selects `pod`: the weight, and the counts of
+    /// the pods with that term.
     pub(crate) fn selecting(
         &mut self,
         pod: &PodInfo,
@@ -133,7 +132,7 @@ impl Census {
         &self.namespaces
     }
 
-    /// Sets the labels of a namespace; none if it is gone. True if they changed.
+    /// Sets a namespace's labels, or `None` on deletion. Returns whether they changed.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<Labels>) -> bool {
         if self.namespaces.get(name) == labels.as_ref() {
             return false;
@@ -153,7 +152,7 @@ impl Census {
             for tag in &tags {
                 self.terms_by_tag.entry(*tag).or_default().insert(term.clone());
             }
-            (Tally::default(), tags)
+            (NodeCounts::default(), tags)
         });
         tally.add(slot, by);
         if !tally.by_slot.is_empty() {
@@ -170,8 +169,8 @@ impl Census {
     }
 
     /// Counts from scratch, on the nodes that may have a selected pod.
-    fn scan(&mut self, query: &Query, nodes: &[Option<Node>]) -> Tally {
-        let mut tally = Tally::default();
+    fn scan(&mut self, query: &Query, nodes: &[Option<Node>]) -> NodeCounts {
+        let mut tally = NodeCounts::default();
         let slots: BTreeSet<Slot> = self.tags.slots(&self.tags.rarest(&query.all_of)).collect();
         for slot in slots {
             let Some(Node { pods, .. }) = &nodes[slot] else { continue };
@@ -212,8 +211,6 @@ impl Census {
     }
 }
 
-// === impl Query ===
-
 impl Query {
     pub(crate) fn selects(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         (self.counts_terminating || !pod.terminating)
@@ -221,9 +218,7 @@ impl Query {
     }
 }
 
-// === impl Tally ===
-
-impl Tally {
+impl NodeCounts {
     fn add(&mut self, slot: Slot, by: i64) {
         add_count(&mut self.by_slot, slot, by);
         for counts in &mut self.by_domain {

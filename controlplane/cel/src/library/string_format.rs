@@ -1,36 +1,34 @@
-//! `'%s of %d'.format([…])`.
-//!
-//! Owns: what each clause takes and writes. The checker asks the same of constant formats beforehand.
+//! String formatting: `'%s of %d'.format([…])`. Constant formats are also checked at compile time.
 
 use std::fmt::Write as _;
 
-use super::super::collection::{List, Map};
-use super::super::cost::Cost::Format;
-use super::super::functions::{Context, Definition};
-use super::super::meter::{Fault, Meter};
-use super::super::value::{Outcome, Value};
 use super::convert::text_of;
+use crate::cost::Cost::Format;
+use crate::functions::{Context, Definition};
+use crate::meter::{Fault, Meter};
+use crate::value::collection::{List, Map};
+use crate::value::{Outcome, Value};
 use kijabi_model::field::go_quoted;
 
 pub(super) const TABLE: &[Definition] =
     &[("format", format, &[("string.(list(dyn)) string", Format)])];
 
-/// Digits behind the point unless the clause says otherwise.
-const DIGITS: usize = 6;
+/// The default precision.
+const DEFAULT_PRECISION: usize = 6;
 
-/// A part of a format.
+/// A piece of a format string.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in super::super) enum Clause<'t> {
+pub(crate) enum Clause<'t> {
     Plain(&'t str),
-    /// The letter of a clause for the next argument, and its digits behind the point.
+    /// The verb and precision for the next argument.
     Value(char, usize),
 }
 
 impl Clause<'_> {
-    /// What is wrong with a type of argument here, if it is known to be wrong.
-    pub(in super::super) fn objection(letter: char, kind: &str) -> Option<String> {
+    /// The error for an argument type that the verb is known not to accept.
+    pub(crate) fn type_error(ch: char, kind: &str) -> Option<String> {
         let is_fine = |all: &[&str]| all.contains(&kind) || kind == "dyn";
-        let text = match letter {
+        let text = match ch {
             'd' if !is_fine(&["int", "uint"]) => "decimal clause can only be used on integers",
             'f' if !is_fine(&["double", "string"]) => {
                 "fixed-point clause can only be used on doubles"
@@ -51,10 +49,8 @@ impl Clause<'_> {
     }
 }
 
-/// The parts of a format, up to the first that is wrong.
-pub(in super::super) fn clauses(
-    format: &str,
-) -> impl Iterator<Item = Result<Clause<'_>, String>> + '_ {
+/// Parses a format string, stopping at the first error.
+pub(crate) fn clauses(format: &str) -> impl Iterator<Item = Result<Clause<'_>, String>> + '_ {
     let mut rest = format;
     std::iter::from_fn(move || {
         let end = rest.find('%').unwrap_or(rest.len());
@@ -66,7 +62,7 @@ pub(in super::super) fn clauses(
         let after = rest.strip_prefix('%')?;
         let wrong = |text: String| Some(Err(format!("could not parse formatting clause: {text}")));
         let (digits, after) = match after.strip_prefix('.') {
-            None => (DIGITS, after),
+            None => (DEFAULT_PRECISION, after),
             Some(after) => {
                 let end = after.bytes().take_while(u8::is_ascii_digit).count();
                 let (digits, after) = after.split_at(end);
@@ -80,17 +76,17 @@ pub(in super::super) fn clauses(
                 }
             }
         };
-        let letter = after.chars().next();
-        rest = letter.map_or("", |letter| &after[letter.len_utf8()..]);
-        match letter {
+        let ch = after.chars().next();
+        rest = ch.map_or("", |ch| &after[ch.len_utf8()..]);
+        match ch {
             None => Some(Err("unexpected end of string".into())),
             Some('%') => Some(Ok(Clause::Plain("%"))),
-            Some(letter @ ('s' | 'd' | 'f' | 'e' | 'b' | 'x' | 'X' | 'o')) => {
-                Some(Ok(Clause::Value(letter, digits)))
+            Some(ch @ ('s' | 'd' | 'f' | 'e' | 'b' | 'x' | 'X' | 'o')) => {
+                Some(Ok(Clause::Value(ch, digits)))
             }
-            Some(letter) => {
+            Some(ch) => {
                 rest = "";
-                wrong(format!("unrecognized formatting clause \"{letter}\""))
+                wrong(format!("unrecognized formatting clause \"{ch}\""))
             }
         }
     })
@@ -104,11 +100,11 @@ fn format<'a>(context: &mut Context<'_>, args: &[Value<'a>]) -> Outcome<'a> {
         let before = out.len();
         match clause.map_err(Fault::new)? {
             Clause::Plain(text) => out.push_str(text),
-            Clause::Value(letter, digits) => {
+            Clause::Value(ch, digits) => {
                 let value =
                     list.get(at).ok_or_else(|| Fault::new(format!("index {at} out of range")))?;
                 context.meter.work(digits)?;
-                one(&mut out, letter, digits, &value?, context.meter)?;
+                format_argument(&mut out, ch, digits, &value?, context.meter)?;
                 at += 1;
             }
         }
@@ -121,17 +117,17 @@ fn kind<'t>(value: &'t Value<'_>) -> &'t str {
     value.type_name()
 }
 
-fn one(
+fn format_argument(
     out: &mut String,
-    letter: char,
+    ch: char,
     digits: usize,
     value: &Value<'_>,
     meter: &mut Meter,
 ) -> Result<(), Fault> {
-    if let Some(text) = Clause::objection(letter, kind(value)) {
+    if let Some(text) = Clause::type_error(ch, kind(value)) {
         return Err(Fault::new(text));
     }
-    let text = match (letter, value) {
+    let text = match (ch, value) {
         ('f' | 'e', value) => {
             let number = match value {
                 Value::Double(number) => *number,
@@ -140,7 +136,7 @@ fn one(
                     "Infinity" => f64::INFINITY,
                     "-Infinity" => f64::NEG_INFINITY,
                     _ => {
-                        let what = if letter == 'f' { "fixed-point" } else { "scientific" };
+                        let what = if ch == 'f' { "fixed-point" } else { "scientific" };
                         let text =
                             format!("{what} clause can only be used on doubles, was given string");
                         return Err(Fault::new(format!("error during formatting: {text}")));
@@ -148,13 +144,13 @@ fn one(
                 },
                 _ => return Err(Fault::no_overload()),
             };
-            if letter == 'f' { fixed(number, digits) } else { scientific(number, digits) }
+            if ch == 'f' { fixed(number, digits) } else { scientific(number, digits) }
         }
         ('b', Value::Bool(value)) => u8::from(*value).to_string(),
         ('b', value) => radix(value, |one| format!("{one:b}")),
         ('o', value) => radix(value, |one| format!("{one:o}")),
-        ('x' | 'X', Value::Text(text)) => hex(text.as_bytes(), letter),
-        ('x' | 'X', Value::Bytes(bytes)) => hex(bytes, letter),
+        ('x' | 'X', Value::Text(text)) => hex(text.as_bytes(), ch),
+        ('x' | 'X', Value::Bytes(bytes)) => hex(bytes, ch),
         ('x', value) => radix(value, |one| format!("{one:x}")),
         ('X', value) => radix(value, |one| format!("{one:X}")),
         (_, value) => return plain(out, value, meter),
@@ -172,24 +168,24 @@ fn radix(value: &Value<'_>, write: fn(u64) -> String) -> String {
     }
 }
 
-fn hex(bytes: &[u8], letter: char) -> String {
+fn hex(bytes: &[u8], ch: char) -> String {
     let mut out = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
-        let _ = if letter == 'x' { write!(out, "{byte:02x}") } else { write!(out, "{byte:02X}") };
+        let _ = if ch == 'x' { write!(out, "{byte:02x}") } else { write!(out, "{byte:02X}") };
     }
     out
 }
 
-fn odd(number: f64) -> Option<String> {
+fn non_finite(number: f64) -> Option<String> {
     if number.is_nan() {
         return Some("NaN".into());
     }
     number.is_infinite().then(|| if number > 0.0 { "∞".into() } else { "-∞".into() })
 }
 
-/// A number with commas between thousands, as it is written in English.
+/// Fixed-point notation with commas as thousands separators.
 fn fixed(number: f64, digits: usize) -> String {
-    if let Some(odd) = odd(number) {
+    if let Some(odd) = non_finite(number) {
         return odd;
     }
     let plain = format!("{:.digits$}", number.abs());
@@ -204,9 +200,9 @@ fn fixed(number: f64, digits: usize) -> String {
     out + fraction
 }
 
-/// A number with its exponent raised.
+/// Scientific notation with a superscript exponent.
 fn scientific(number: f64, digits: usize) -> String {
-    if let Some(odd) = odd(number) {
+    if let Some(odd) = non_finite(number) {
         // cel-go passes the precision on as a width.
         return format!("{odd:>digits$}");
     }
@@ -247,7 +243,7 @@ fn plain(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), F
     Ok(())
 }
 
-/// What a value is written as inside of lists and maps.
+/// Formats a value nested in a list or map.
 fn inner(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), Fault> {
     let before = out.len();
     match value {
@@ -257,7 +253,7 @@ fn inner(out: &mut String, value: &Value<'_>, meter: &mut Meter) -> Result<(), F
             out.push_str(&go_quoted(&String::from_utf8_lossy(bytes)));
         }
         Value::Double(number) => {
-            let _ = write!(out, "{number:.DIGITS$}");
+            let _ = write!(out, "{number:.DEFAULT_PRECISION$}");
         }
         Value::Timestamp(at) => {
             let _ = write!(out, "timestamp(\"{at}\")");
