@@ -61,7 +61,12 @@ impl Findings {
     }
 
     pub(super) fn absent(&mut self, resource: &str, key: &str, old: &Value) {
-        if is_managed(resource, old) || old["metadata"]["deletionTimestamp"].is_string() {
+        // `init` withdraws the old cluster's upload of its keys.
+        let is_upload = (resource, key) == ("secrets", "kube-system/kubeadm-certs");
+        if is_upload
+            || is_managed(resource, old)
+            || old["metadata"]["deletionTimestamp"].is_string()
+        {
             self.managed += 1;
             return;
         }
