@@ -78,7 +78,9 @@ fn same_structure(target: &Type, left: &Value, right: &Value) -> bool {
 /// Equal as JSON: `1` and `1.0` are the same number.
 pub(crate) fn json_equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
-        (Value::Number(a), Value::Number(b)) => a == b || a.as_f64() == b.as_f64(),
+        (Value::Number(a), Value::Number(b)) if a.is_f64() || b.is_f64() => {
+            a.as_f64() == b.as_f64()
+        }
         (Value::Array(a), Value::Array(b)) => {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| json_equal(a, b))
         }
@@ -95,6 +97,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn integers_are_compared_exactly() {
+        assert!(json_equal(&json!(1), &json!(1.0)));
+        assert!(!json_equal(&json!(i64::MAX), &json!(i64::MAX - 1)));
+    }
 
     #[test]
     fn an_empty_structure_is_a_value_and_an_empty_map_is_none() {

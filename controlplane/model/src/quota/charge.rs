@@ -48,6 +48,8 @@ pub struct Charge {
     /// The usage by resource name.
     pub usage: Amounts,
     pub(super) pod: Option<PodFacts>,
+    /// The VolumeAttributesClasses that a claim has or asks for.
+    pub(super) attributes_classes: Vec<String>,
 }
 
 /// The properties of a pod that scopes and constraints depend on.
@@ -137,6 +139,15 @@ fn of_resource_claim(claim: &Value) -> Amounts {
     usage
 }
 
+fn attributes_classes(claim: &Value) -> Vec<String> {
+    let names = [
+        claim["spec"].text("volumeAttributesClassName"),
+        claim["status"].text("currentVolumeAttributesClassName"),
+        claim["status"]["modifyVolumeStatus"].text("targetVolumeAttributesClassName"),
+    ];
+    names.into_iter().filter(|it| !it.is_empty()).map(str::to_owned).collect()
+}
+
 impl Charge {
     /// The usage of an object at `now`.
     pub fn of(group: &str, plural: &str, object: &Value, now: Timestamp) -> Self {
@@ -151,7 +162,9 @@ impl Charge {
                 (names.map(|name| (name.clone(), one())).collect(), None)
             }
         };
-        Self { sort, usage, pod }
+        let attributes_classes =
+            if sort == Sort::Claim { attributes_classes(object) } else { Vec::new() };
+        Self { sort, usage, pod, attributes_classes }
     }
 
     /// The error for limited resources that some container does not specify.

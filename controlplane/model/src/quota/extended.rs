@@ -47,7 +47,7 @@ impl Charge {
         let pod = pod
             .filter(|pod| is_claim_of(pod, claim, claims))
             .map(|pod| Self::of("", "pods", pod, now));
-        let extended = Self { sort: charge.sort.clone(), usage: extended, pod: None };
+        let extended = Self { usage: extended, ..charge.clone() };
         charge.usage.extend(extended.increase_over(pod.as_ref()));
         charge
     }

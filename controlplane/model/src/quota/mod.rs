@@ -169,6 +169,22 @@ mod tests {
     }
 
     #[test]
+    fn a_claim_is_in_the_scope_of_each_attributes_class_that_it_names() {
+        let gold = json!({"volumeAttributesClassName": "gold"});
+        let moving = json!({"spec": gold, "status": {"currentVolumeAttributesClassName": "tin"}});
+        let claims = [json!({}), json!({"spec": gold}), moving]
+            .map(|it| Charge::of("", "persistentvolumeclaims", &it, jiff::Timestamp::UNIX_EPOCH));
+        for (operator, selected) in [("In", [false, true, true]), ("NotIn", [true, false, true])] {
+            let scope = json!({"scopeName": "VolumeAttributesClass", "operator": operator,
+                "values": ["gold"]});
+            let spec = json!({"scopeSelector": {"matchExpressions": [scope]}});
+            let quota = quota("q", json!({}), json!({}), spec);
+            assert_eq!(claims.each_ref().map(|it| quota.selects(it)), selected);
+            assert!(!quota.selects(&asking("1")));
+        }
+    }
+
+    #[test]
     fn a_pod_takes_what_it_asks_for_until_nothing_is_left() {
         let hard = json!({"pods": "3", "requests.cpu": "1", "count/secrets": "1"});
         let used = json!({"pods": "0", "requests.cpu": "0", "count/secrets": "1"});

@@ -1,9 +1,8 @@
-//! Matches pods against quota scopes. No other kind is in any scope, so a scoped quota counts only
-//! pods.
+//! Matches pods and claims against quota scopes. No other kind is in any scope.
 
 use serde_json::Value;
 
-use super::charge::{Charge, PodFacts};
+use super::charge::{Charge, Sort};
 use crate::look::Look;
 
 /// One scope requirement.
@@ -35,6 +34,9 @@ impl Scope {
     }
 
     pub(super) fn holds_for(&self, charge: &Charge) -> bool {
+        if self.name == "VolumeAttributesClass" {
+            return charge.sort == Sort::Claim && self.selects_any(&charge.attributes_classes);
+        }
         let Some(pod) = &charge.pod else { return false };
         match self.name.as_str() {
             "Terminating" => pod.has_deadline,
@@ -42,18 +44,18 @@ impl Scope {
             "BestEffort" => pod.is_best_effort,
             "NotBestEffort" => !pod.is_best_effort,
             "CrossNamespacePodAffinity" => pod.has_cross_namespace_affinity,
-            "PriorityClass" => self.has_class(pod),
+            "PriorityClass" => self.selects_any(pod.priority_class.as_slice()),
             _ => false,
         }
     }
 
-    fn has_class(&self, pod: &PodFacts) -> bool {
-        let named = pod.priority_class.as_ref().is_some_and(|class| self.values.contains(class));
+    fn selects_any(&self, classes: &[String]) -> bool {
+        let is_listed = |class| self.values.contains(class);
         match self.operator.as_str() {
-            "In" => named,
-            "NotIn" => !named,
-            "Exists" => pod.priority_class.is_some(),
-            "DoesNotExist" => pod.priority_class.is_none(),
+            "In" => classes.iter().any(is_listed),
+            "NotIn" => classes.is_empty() || !classes.iter().all(is_listed),
+            "Exists" => !classes.is_empty(),
+            "DoesNotExist" => classes.is_empty(),
             _ => false,
         }
     }
