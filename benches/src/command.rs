@@ -15,8 +15,8 @@ pub struct Line {
     command: Command,
 }
 
-/// The options of all loads, with etcdctl's flags in the place of those that [`Common`] has for the
-/// same. `Common` alone reads no variable, so the stores that a run starts are not affected by them.
+/// The options of all loads, with etcdctl's flags replacing their equivalents in [`Common`].
+/// `Common` reads no environment variables, so those do not affect the stores that a run starts.
 #[derive(Clone, Debug)]
 struct Shared {
     common: Common,

@@ -1,4 +1,4 @@
-//! Every load, for a moment, on a real member: nothing fails and what is reported adds up.
+//! Runs every load briefly against a real member, and checks that its report is consistent.
 
 use std::time::Duration;
 

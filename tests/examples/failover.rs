@@ -1,13 +1,12 @@
-//! How long nobody can write after the leader has gone: three members at etcd's default timings.
+//! Measures how long writes are unavailable after the leader of three members stops, at etcd's
+//! default timings.
 //!
-//! Usage: `failover [kijabi|etcd] [RUNS] [kill|term]`. Clients ask both members that are left, again
-//! and again; the time is from the signal to the first write that is acknowledged under another
-//! leader. With `term`, the leader is asked to stop and may hand its office over. The program is the
-//! one built beside this one, or the one that `KIJABI_BINARY` names.
+//! Usage: `failover [kijabi|etcd] [RUNS] [kill|term]`. Clients keep writing to both survivors; the
+//! time runs from the signal to the first write acknowledged under a new leader. With `term`, the
+//! leader may transfer leadership. `KIJABI_BINARY` overrides the binary of this build.
 //!
-//! A machine that is shared stands still at times, for all programs at once. How late a thread is
-//! that only sleeps for a millisecond, again and again, tells when; runs in which it was not late
-//! are told apart from the others.
+//! A shared machine sometimes stalls all processes. A thread that sleeps a millisecond at a time
+//! detects this, and runs without a stall are reported separately.
 #![allow(clippy::print_stdout, reason = "it is a program")]
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,9 +26,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// How long a cluster is left alone before its leader is ended.
 const CALM: Duration = Duration::from_millis(1500);
 
-/// A thread that is woken this much too late was waiting for the machine.
+/// A wakeup this late indicates a stall of the machine.
 const LATE: Duration = Duration::from_millis(10);
-/// How late the watchman was at most since somebody looked last, in microseconds.
+/// The longest wakeup delay since the last read, in microseconds.
 static LATENESS: AtomicU64 = AtomicU64::new(0);
 
 /// Sleeps for a millisecond, again and again, and notes how much longer it took.
@@ -43,7 +42,7 @@ fn watch_machine() {
     }
 }
 
-/// One time without a leader, and how late the machine was during it.
+/// One leaderless period, and the machine's longest stall during it.
 struct Run {
     time: Duration,
     lateness: Duration,
@@ -95,7 +94,7 @@ async fn fail_over(cluster: &mut Cluster, kill: bool) -> Run {
         cluster.kill(leader);
         before
     } else {
-        // By a program: its own start is nobody's time without a leader.
+        // This spawns a process, whose startup must not count as leaderless time.
         cluster.signal(leader, "TERM");
         clock::now()
     };

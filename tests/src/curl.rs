@@ -35,7 +35,7 @@ impl Reply {
     }
 }
 
-/// Who asks.
+/// The client's identity.
 #[derive(Clone, Copy, Debug)]
 pub enum Who {
     /// With the administrator's certificate.

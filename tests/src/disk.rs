@@ -1,14 +1,12 @@
-//! Disks that fill up or become slow: a folder of a machine gets a file system of its own.
-//!
-//! Owns: the image behind it, and what throttles it. Must not know: what is in the folder. A
-//! newcomer's trap: who writes is what is slowed down, so a process that starts anew is quick again.
+//! Mounts a loop device over a directory, so that tests can fill or throttle it. Throttling applies
+//! to a process, and does not survive its restart.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::process;
 
-/// Bytes of the image, which takes no more room than what is written to it.
+/// The size of the sparse image.
 const SIZE: &str = "1G";
 /// What each cgroup may do to a disk.
 const THROTTLES: &str = "/sys/fs/cgroup/blkio";
@@ -56,10 +54,11 @@ impl Disk {
         std::fs::remove_file(self.filler()).expect("the file that filled it");
     }
 
-    /// A process gets so many writes a second from now on.
+    /// Limits a process's write IOPS.
     ///
     /// # Panics
-    /// If this machine has no `blkio` controller of cgroup version 1.
+    ///
+    /// If this machine has no cgroup v1 `blkio` controller.
     pub fn slow_down(&self, pid: &str, writes_a_second: u32) {
         std::fs::create_dir_all(&self.cgroup).expect("cgroup version 1 with its blkio controller");
         let mut device = Command::new("findmnt");

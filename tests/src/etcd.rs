@@ -1,4 +1,4 @@
-//! Members that speak the etcd API, ours and Debian's, and plain gRPC clients for them.
+//! Starts single members of Kijabi's store or Debian's etcd, and connects gRPC clients to them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,7 +23,7 @@ pub struct Member {
     port: u16,
 }
 
-/// Whose etcd.
+/// The implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// The one under test.

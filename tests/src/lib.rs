@@ -1,7 +1,5 @@
-//! End-to-end, conformance and differential tests against real clients.
-//!
-//! Owns: what tests share: starting programs, clusters and registries, stock clients, polling.
-//! Must not know: how anything is implemented; everything goes through processes and sockets.
+//! The harness for end-to-end and differential tests: processes, clusters, registries, stock
+//! clients and polling. It reaches the product only through processes and sockets.
 
 pub mod cluster;
 pub mod curl;

@@ -1,8 +1,5 @@
-//! Clients that write and watch on a machine of a lab while others of its machines fail.
-//!
-//! Owns: the account of what was acknowledged to them and what their watches told. Must not know:
-//! what fails, and when. A newcomer's trap: the clients run in a thread whose sockets are in the
-//! machine's network; nothing else of this process is.
+//! Clients that write and watch from one lab machine while others fail, and record acknowledged
+//! writes and watch events. Only their thread enters the machine's network namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -26,8 +23,8 @@ use serde_json::json;
 use tokio::sync::watch;
 
 const WRITERS: usize = 4;
-/// Between two writes of one writer, and before a request is tried again. An API server that starts
-/// goes on with watches from some thousand versions ago, which must be more than a restart takes.
+/// The delay between writes and before a retry. A restarted API server resumes watches from a few
+/// thousand versions back, which must cover a restart.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Every so many writes make a new object; the others change one.
 const CREATE_EVERY: u64 = 16;
@@ -51,7 +48,7 @@ pub struct Load {
     thread: JoinHandle<()>,
 }
 
-/// What the clients have noticed.
+/// What the clients observed.
 #[derive(Clone, Debug, Default)]
 pub struct Noticed {
     /// Acknowledged writes.
@@ -64,7 +61,7 @@ pub struct Noticed {
     pub out_of_order: u64,
     /// Acknowledged writes that are not there.
     pub lost: Vec<String>,
-    /// Versions of acknowledged writes that the watch did not tell.
+    /// Versions of acknowledged writes that the watch missed.
     pub untold: Vec<u64>,
 }
 
@@ -77,7 +74,6 @@ struct Account {
     told: watch::Sender<BTreeSet<u64>>,
 }
 
-// === impl Load ===
 
 impl Load {
     /// Starts clients; `name` is part of their objects' names.
@@ -123,7 +119,6 @@ impl Load {
     }
 }
 
-// === impl Account ===
 
 impl Account {
     fn new() -> Self {

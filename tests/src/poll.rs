@@ -1,4 +1,4 @@
-//! Waiting for something to become true: a deadline, never a bare sleep.
+//! Polls a condition until a deadline.
 
 use std::time::Duration;
 

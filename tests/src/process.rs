@@ -1,4 +1,4 @@
-//! Programs that a test starts: found, started with their output in a file, ended by pid.
+//! Starts child processes for tests, logs their output to files, and kills them by PID.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

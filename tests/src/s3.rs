@@ -1,7 +1,5 @@
-//! An S3-compatible store with one bucket, in a thread on a machine of a lab.
-//!
-//! Owns: the requests that backups need, and that each is signed (AWS signature version 4) with the
-//! right key, over what has come. Must not know: what is kept in it.
+//! A minimal S3 server with one bucket, for backup tests in a lab. It verifies the AWS Signature
+//! Version 4 of each request.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -46,7 +44,6 @@ struct Objects {
     parts: BTreeMap<String, BTreeMap<u32, Bytes>>,
 }
 
-// === impl Store ===
 
 impl Store {
     /// Starts an empty store at `address`, which the machine has.

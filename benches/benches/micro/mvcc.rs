@@ -21,7 +21,7 @@ const KEYS: usize = 10_000;
 /// Bytes of a value, about those of a small object.
 const VALUE_BYTES: usize = 256;
 
-/// Rows of a step of a compaction.
+/// Rows per compaction step.
 const ROWS: usize = 1_000;
 
 struct Store {

@@ -132,7 +132,7 @@ impl<'a> Applications<'a> {
     }
 }
 
-/// Reads a watch. Kubernetes ends one that lags; it then begins anew, as its clients do.
+/// Reads a watch. Kubernetes closes one that lags; it is then reopened, as clients do.
 async fn follow(
     client: &Client,
     path: &'static str,

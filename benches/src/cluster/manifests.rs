@@ -35,7 +35,7 @@ pub(super) fn group(run: &str) -> String {
     format!("{run}.kijabi.test")
 }
 
-/// A custom resource with defaults, a keyed list and CEL rules, one of them about a change.
+/// A CRD with defaults, a keyed list and CEL rules, including a transition rule.
 pub(super) fn definition(run: &str) -> (String, Value) {
     let seconds = |default: u32| json!({"type": "integer", "minimum": 1, "default": default});
     let endpoint = json!({

@@ -274,7 +274,7 @@ async fn measure(
     })
 }
 
-/// Creates what is there before the rollout.
+/// Creates the objects that must exist before the rollout.
 async fn create_objects<'a>(
     client: &Client,
     options: &'a Options,

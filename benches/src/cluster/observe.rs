@@ -1,5 +1,5 @@
-//! What the benchmark reads from the API. It shares the machine with the cluster, so it decodes only
-//! the fields it needs.
+//! Observes a benchmark through the API. Only the needed fields are decoded, because the benchmark
+//! shares the machine with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

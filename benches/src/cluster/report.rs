@@ -96,7 +96,7 @@ pub(crate) struct Cost {
     role: String,
     pub(crate) idle_cores: f64,
     pub(crate) cpu_ms_per_pod: f64,
-    /// The same less the idle load (node heartbeats) for that time.
+    /// Excluding the idle load (node heartbeats) during that time.
     net_cpu_ms_per_pod: f64,
     pub(crate) idle_mib: u64,
     pub(crate) final_mib: u64,

@@ -111,7 +111,7 @@ impl Roles {
         Ok(admin)
     }
 
-    /// The same in one process. That has a node of its own, a hollow one that gets no pod.
+    /// Starts the control plane in one process, whose own hollow node gets no pods.
     pub(super) async fn start_together(&self) -> anyhow::Result<PathBuf> {
         let [port] = free_ports()?;
         self.start(

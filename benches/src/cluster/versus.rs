@@ -1,4 +1,4 @@
-//! Kijabi beside Kubernetes: the figures of rounds in which the two took turns, as a table and a chart.
+//! Compares Kijabi with Kubernetes over alternating rounds, as a table and a chart.
 
 use std::fmt;
 use std::path::Path;

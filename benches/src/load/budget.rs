@@ -25,7 +25,7 @@ const REFRESH_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Budget {
     sent: AtomicI64,
-    /// What `sent` may reach.
+    /// The limit for `sent`.
     limit: AtomicI64,
     size_max: i64,
     spent: Shutdown,
@@ -101,7 +101,7 @@ impl Budget {
     }
 }
 
-/// Of the members that answer: not every user may ask.
+/// The statuses of the members that answer; the user may lack the permission.
 async fn statuses(session: &Session) -> Vec<pb::StatusResponse> {
     let ask = |member| session.call(member, Method::Status, &pb::StatusRequest {});
     join_all((0..session.dialer.endpoints()).map(ask)).await.into_iter().flatten().collect()

@@ -62,7 +62,8 @@ impl WorkerPool {
         let (mut measured, mut watchers) = (0, 0);
         for (number, (role, client)) in clients.into_iter().enumerate() {
             let turn = if role == Role::Measured { &mut measured } else { &mut watchers };
-            // Watchers from the other end, so that a single client has a connection to itself.
+            // Watchers are assigned from the other end, so that a single client has a connection to
+            // itself.
             let worker = *turn % conns;
             let worker = if role == Role::Measured { worker } else { conns - 1 - worker };
             *turn += 1;
@@ -183,7 +184,7 @@ pub(super) async fn run(
     load.drain().await;
     pool.end().await;
     let first_error = counters.first_error.lock().clone();
-    // In the open loop what was due in time counts, also if its response came later.
+    // In an open loop, an operation that was due in time counts even if its response came later.
     let operations =
         if interval.is_some() { counters.done.load(Ordering::Relaxed) } else { operations };
     Ok(Outcome {

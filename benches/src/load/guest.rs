@@ -22,7 +22,7 @@ const REVOKE_MAX: Duration = Duration::from_secs(300);
 /// The ids of the leases that a load has granted.
 pub(super) type Leases = Arc<Mutex<Vec<i64>>>;
 
-/// What a run has in somebody else's store.
+/// A run's keys and leases in an external store.
 pub(crate) struct Guest {
     /// Ends with a slash.
     pub(crate) prefix: String,
@@ -46,7 +46,7 @@ impl Guest {
         store: &StoreFlags,
         result: anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        // The first token may have run out.
+        // The first token may have expired.
         if let Ok(session) = Session::logged_in(common, store).await {
             self.session = session;
         }

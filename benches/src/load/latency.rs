@@ -23,13 +23,13 @@ pub(crate) struct Latencies {
 pub struct Percentiles {
     /// Mean.
     pub mean: f64,
-    /// Half are faster.
+    /// The median.
     pub p50: u64,
-    /// 90 % are faster.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 % are faster.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 99.9 % are faster.
+    /// The 99.9th percentile.
     pub p999: u64,
     /// The slowest.
     pub max: u64,

@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const FILES_PER_CONNECTION: u64 = 2;
 const FILES_RESERVED: u64 = 128;
 
-/// Allows as many files as so many connections need.
+/// Raises the limit enough for `conns` connections.
 pub(crate) fn raise(conns: usize) -> anyhow::Result<()> {
     let wanted = conns as u64 * FILES_PER_CONNECTION + FILES_RESERVED;
     let limit = getrlimit(Resource::Nofile);

@@ -14,15 +14,15 @@ use super::wire::Method;
 /// A maintenance operation and its duration.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Chore {
-    /// What was done.
+    /// The operation's name.
     pub name: String,
     /// Seconds it took, on all endpoints.
     pub seconds: f64,
-    /// Bytes that came back.
+    /// Bytes received.
     pub bytes: u64,
 }
 
-/// All three, the first after a fifth of `duration`, the others a fifth after each other.
+/// Runs the three operations, a fifth of `duration` apart.
 pub(super) async fn all(session: Session, duration: Duration) -> anyhow::Result<Vec<Chore>> {
     let mut maintenance = Vec::new();
     for name in ["compact", "defragment", "snapshot"] {

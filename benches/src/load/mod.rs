@@ -41,7 +41,7 @@ pub async fn run(bench: Bench) -> anyhow::Result<()> {
     run_as(bench, &StoreFlags::default()).await
 }
 
-/// The same with the login and the timeouts of `store`.
+/// Runs a load with the credentials and timeouts of `store`, and prints its report.
 pub(crate) async fn run_as(bench: Bench, store: &StoreFlags) -> anyhow::Result<()> {
     unused_flags::warn(bench.workload.name(), |flag| unused_flags::applies(&bench.workload, flag));
     if let Workload::Compare(compare) = bench.workload {

@@ -10,10 +10,10 @@ pub use super::latency::Percentiles;
 pub use super::maintenance::Chore;
 pub use super::usage::Usage;
 
-/// The share of its threads' time from which on a load generator counts as the limit.
+/// The thread utilisation above which the load generator counts as the bottleneck.
 pub(crate) const GENERATOR_BUSY: f64 = 0.9;
 
-/// What was measured beside the operations: the events watchers got.
+/// A secondary measurement, such as the events that watchers received.
 #[derive(Clone, Debug, serde::Serialize)]
 pub struct Extra {
     /// What is counted.
@@ -33,7 +33,7 @@ pub struct Extra {
 pub struct Report {
     /// The load's name.
     pub workload: String,
-    /// Endpoints it was made on.
+    /// The endpoints under load.
     pub endpoints: Vec<String>,
     /// Connections.
     pub conns: usize,
@@ -51,23 +51,23 @@ pub struct Report {
     pub per_second: f64,
     /// Latency in microseconds.
     pub latency: Percentiles,
-    /// Microseconds of server CPU an operation.
+    /// Microseconds of server CPU per operation.
     pub server_cpu_us: f64,
-    /// Microseconds of this program's CPU an operation.
+    /// Microseconds of the load generator's CPU per operation.
     pub client_cpu_us: f64,
-    /// Syncs an operation.
+    /// Syncs per operation.
     pub fsyncs_per_operation: f64,
-    /// Bytes the server wrote to disk an operation.
+    /// Bytes the server wrote to disk per operation.
     pub written_per_operation: f64,
-    /// Share of its threads' time that this program used: near 1 it is what limits.
+    /// The load generator's thread utilisation; near 1 it is the bottleneck.
     pub client_busy: f64,
-    /// Cores that others on this machine used meanwhile.
+    /// Cores that other processes used during the run.
     pub others_cores: f64,
     /// Counters of the servers.
     pub usage: Usage,
-    /// What was done to the server meanwhile.
+    /// Maintenance operations during the run.
     pub maintenance: Vec<Chore>,
-    /// What was measured beside.
+    /// The secondary measurement, if any.
     pub extra: Option<Extra>,
 }
 
@@ -104,7 +104,7 @@ impl Report {
         self.client_busy >= GENERATOR_BUSY
     }
 
-    /// A table for people.
+    /// A human-readable table.
     pub fn table(&self) -> String {
         let mut text = String::new();
         let mut row = |name: &str, value: String| {

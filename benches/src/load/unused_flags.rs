@@ -1,4 +1,4 @@
-//! Warns of the flags that all commands of `bench` take but that one has no use for.
+//! Warns about shared `bench` flags that have no effect on the chosen subcommand.
 
 use clap::Args as _;
 

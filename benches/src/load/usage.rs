@@ -25,7 +25,7 @@ pub struct Usage {
     pub client_cpu_s: f64,
     /// Resident memory of the servers in bytes, at the end.
     pub rss_bytes: u64,
-    /// The most they had so far.
+    /// Their peak resident memory in bytes.
     pub rss_peak_bytes: u64,
     /// Anonymous memory: all of a Go or Rust heap, none of a mapped database.
     pub rss_own_bytes: u64,
@@ -65,7 +65,7 @@ impl Meters {
         Self { pids, endpoints, http: kijabi_net::http::client().build_http() }
     }
 
-    /// All counters now. What cannot be read counts as nothing.
+    /// Reads all counters. Unreadable ones count as zero.
     pub(super) async fn read(&self) -> Usage {
         let mut usage = Usage { client_cpu_s: cpu_s(std::process::id()), ..Usage::default() };
         for pid in &self.pids {
@@ -82,8 +82,8 @@ impl Meters {
         usage
     }
 
-    /// Waits until the servers have done what preparing a load has left them to do, but not for
-    /// ever: both programs collect and compact for a while after their key space was filled.
+    /// Waits a bounded time for the servers to become idle: both collect garbage and compact for a
+    /// while after their key space is filled.
     pub(super) async fn settle(&self) {
         let used = || self.pids.iter().map(|pid| cpu_s(*pid)).sum::<f64>();
         let mut before = used();
@@ -154,12 +154,12 @@ pub(crate) fn cpu_s(pid: u32) -> f64 {
     seconds(&stat(pid), 11)
 }
 
-/// The same of this process's children that have ended.
+/// CPU seconds of this process's exited children.
 pub(crate) fn ended_children_cpu_s() -> f64 {
     seconds(&stat(std::process::id()), 13)
 }
 
-/// The same of all processes of a process group.
+/// CPU seconds of a process group.
 pub(crate) fn group_cpu_s(group: u32) -> f64 {
     all_stats().filter(|it| it.get(2) == Some(&group.into())).map(|it| seconds(&it, 11)).sum()
 }
@@ -169,7 +169,7 @@ fn all_stats() -> impl Iterator<Item = Vec<u64>> {
     entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).map(stat)
 }
 
-/// The fields of `/proc/PID/stat` behind the name, which may hold blanks.
+/// The fields of `/proc/PID/stat` after the name, which may contain spaces.
 fn stat(pid: u32) -> Vec<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -187,7 +187,7 @@ pub(crate) fn status_kib(pid: u32, name: &str) -> u64 {
     field(&format!("/proc/{pid}/status"), name)
 }
 
-/// The number behind `name` in a file of `name value` lines.
+/// The number after `name` in a file of `name value` lines.
 pub(crate) fn field(path: &str, name: &str) -> u64 {
     let text = fs::read_to_string(path).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("0");

@@ -22,7 +22,7 @@ use super::pacer::Pacer;
 use super::wire::{Connection, Event, Messages};
 use super::workload::{Client, Step};
 
-/// A client whose requests fail waits this long before the next, and so does a lost connection.
+/// The delay after a failed request or a lost connection.
 const ERROR_BACKOFF: Duration = Duration::from_millis(10);
 /// The read buffer's size with few connections and with many.
 const READ_BYTES: usize = 64 << 10;

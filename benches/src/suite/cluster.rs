@@ -12,7 +12,7 @@ use crate::cluster::{self, PEER_PROGRAMS};
 use crate::load::{Bench, Workload};
 
 const GROWTH: u32 = 10;
-/// The share of all CPU time from which on the hollow nodes count as the limit.
+/// The share of all CPU time above which the hollow nodes count as the bottleneck.
 const GENERATOR_SHARE: f64 = 0.5;
 
 impl Run<'_> {

@@ -25,7 +25,7 @@ impl Run<'_> {
             .filter(|it| it.is_file())
     }
 
-    /// The same, or else in `PATH`. One that is missing becomes a problem of the report.
+    /// Looks in `--peers`, then in `PATH`. A missing program is listed as a problem in the report.
     pub(super) async fn peer(&mut self, name: &str) -> Option<PathBuf> {
         let found = self.given(name).or_else(|| installed(name));
         if let Some(program) = &found {

@@ -30,7 +30,7 @@ pub(super) enum Side {
     Peer,
 }
 
-/// What a figure is.
+/// Describes a figure.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Meaning {
     pub(super) name: String,

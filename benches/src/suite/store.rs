@@ -40,7 +40,7 @@ struct Throughput {
     is_generator_bound: bool,
 }
 
-/// The puts a second that the offered loads are shares of, and whose they are.
+/// The peak put rate that the offered loads are fractions of, and the program that reached it.
 type Peak = Option<(f64, &'static str)>;
 
 impl Run<'_> {

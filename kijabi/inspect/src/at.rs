@@ -1,4 +1,4 @@
-//! `kijabi at`: runs a command with a kubeconfig whose server is the cluster as it was.
+//! `kijabi at`: runs a command with a kubeconfig that points at a past state of the cluster.
 
 use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt as _;
@@ -43,7 +43,7 @@ pub(crate) fn private_directory() -> anyhow::Result<tempfile::TempDir> {
     made.context("cannot create a temporary directory")
 }
 
-/// Outlives the command, whatever signal comes, so that the credentials are removed after it.
+/// Waits for the command even after a signal, so that the credentials are removed when it exits.
 async fn supervise(command: &[OsString], directory: &Path) -> anyhow::Result<i32> {
     let (program, arguments) = command.split_first().context("no command was given")?;
     // The terminal sends these two to the command itself.

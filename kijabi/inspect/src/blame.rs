@@ -24,7 +24,7 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
         "the history keeps no content of Secrets; `kijabi history {}` shows who wrote it",
         target.arguments()
     );
-    // The history's own last state, in the version that its changes are in.
+    // Start from the history's newest state, which has the same API version as its changes.
     let mut changes = Changes::new(&session, Filter::of(&target));
     let mut next = changes.next().await?;
     let object = match next.as_ref().and_then(|it| it.after.as_ref().or(it.before.as_ref())) {
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives to `change` the lines without an author that were not so before it.
+/// Attributes to `change` the lines that it modified, unless they already have an author.
 fn attribute(lines: &mut [Blamed], mut change: Change) {
     let before = outline::lines(change.before.take().as_ref());
     if change.after.take().is_none() {

@@ -1,4 +1,4 @@
-//! The difference between two states of an object, by lines of YAML.
+//! A line diff of the YAML of two versions of an object.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ const CONTEXT_LINES: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// Names the field at which a group of changed lines begins.
+    /// A hunk header, naming the field at which the changed lines begin.
     Place,
     Same,
     Removed,
@@ -76,7 +76,7 @@ pub(crate) fn values(sides: [&Value; 2]) -> Vec<(Rc<str>, [String; 2])> {
     all.into_iter().filter(|it| it.1[0] != it.1[1]).map(|it| (it.0, it.1.map(show))).collect()
 }
 
-/// One line for each of them: `spec.replicas: 2 → 3`.
+/// One line per changed field: `spec.replicas: 2 → 3`.
 pub(crate) fn fields(before: &Value, after: &Value) -> Vec<String> {
     let cut = |it: String| if it.chars().count() > 60 { format!("{it:.60}…") } else { it };
     let all = values([before, after]).into_iter();

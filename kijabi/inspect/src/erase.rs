@@ -1,4 +1,5 @@
-//! `kijabi history --erase`: erases the past of an object and its dependents, and says what remains.
+//! `kijabi history --erase`: erases the history of an object and its dependents, and reports what
+//! remains.
 
 use std::collections::BTreeMap;
 use std::io::Read as _;
@@ -34,14 +35,14 @@ struct Outcome {
     /// Secrets that were removed from the trash.
     #[serde(default)]
     trash: usize,
-    /// Resource, namespace and name of the objects that have a text now.
+    /// Resource, namespace and name of the live objects that still contain the text.
     #[serde(default)]
     holders: Vec<[String; 3]>,
     #[serde(rename = "continue")]
     next: Option<String>,
 }
 
-/// Erases the past of all objects that had a text, in one namespace or in all.
+/// Erases the history of every object that contained a string, in one namespace or in all.
 pub(crate) async fn text(
     session: &Session,
     namespace: &str,
@@ -105,7 +106,7 @@ async fn ensure_recording(session: &Session) -> anyhow::Result<()> {
     }
 }
 
-/// What has left the trash, and what it still has of a namespace.
+/// Notes on what was removed from the trash, and what it still holds for a namespace.
 async fn trash_notes(session: &Session, namespace: Option<&str>, removed: usize) -> Vec<String> {
     let mut notes =
         Vec::from_iter((removed > 0).then(|| format!("Secrets removed from the trash: {removed}")));

@@ -1,4 +1,5 @@
-//! What of an object a user wrote, and so what `undo` writes back. Pure.
+//! Separates an object's desired state, which users write and `undo` restores, from its status and
+//! the fields that controllers manage.
 
 use kijabi_model::look::Look as _;
 use serde_json::{Map, Value};
@@ -7,7 +8,7 @@ use crate::objects::{self, meta};
 use crate::outline::{remove, remove_if_empty};
 use crate::past::{Change, Operation};
 
-/// Beginnings of the annotations in which controllers keep their state.
+/// Prefixes of the annotations in which controllers keep their state.
 const CONTROLLERS_ANNOTATIONS: [&str; 11] = [
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",
@@ -23,10 +24,10 @@ const CONTROLLERS_ANNOTATIONS: [&str; 11] = [
 ];
 /// The annotation that holds owner references while `undo` replaces the owner.
 pub(crate) const DETACHED: &str = "kijabi/detached-owners";
-/// The field manager of undo's writes, until it has given the fields back.
+/// The field manager of undo's writes, until the original `managedFields` are restored.
 pub(crate) const MANAGER: &str = "kijabi-undo";
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
-/// Where the status of a one-time task, such as a workflow, a backup or a restore, has its end.
+/// Status fields that hold the completion time of a one-off task, such as a workflow or a backup.
 const END_TIMES: [&str; 5] =
     ["completionTime", "completionTimestamp", "completedAt", "finishedAt", "stoppedAt"];
 
@@ -34,7 +35,7 @@ fn is_controllers(annotation: &str) -> bool {
     CONTROLLERS_ANNOTATIONS.iter().any(|start| annotation.starts_with(start))
 }
 
-/// The object without its status, its identity and what controllers noted in it.
+/// The object without its status, server-set metadata and controller-managed fields.
 pub(crate) fn essence(object: &Value) -> Value {
     let mut object = object.clone();
     remove(&mut object, "", &["status"]);
@@ -71,7 +72,7 @@ fn built_in_kind(object: &Value) -> String {
     if is_built_in { object.text("kind").to_owned() } else { String::new() }
 }
 
-/// Whether a user, rather than a controller, altered what users write.
+/// Whether a user, rather than a controller, changed the desired state.
 pub(crate) fn is_users_edit(change: &Change) -> bool {
     match (&change.before, &change.after) {
         (Some(before), Some(after)) => {
@@ -85,14 +86,14 @@ pub(crate) fn is_users_edit(change: &Change) -> bool {
     }
 }
 
-/// Whether a change deleted an object that was not yet being deleted, or marked it for that.
+/// Whether a change deleted an object that was not yet terminating, or set its `deletionTimestamp`.
 pub(crate) fn begins_deletion(change: &Change) -> bool {
     let ends = change.operation == Operation::Deleted
         || change.after.as_ref().is_some_and(objects::is_terminating);
     ends && !change.before.as_ref().is_some_and(objects::is_terminating)
 }
 
-/// What to send so that `current` becomes as `earlier` was.
+/// The body of an update that reverts `current` to `earlier`.
 pub(crate) fn update(current: &Value, earlier: &Value) -> Value {
     let wanted = essence(earlier);
     let mut annotations = Map::new();
@@ -114,7 +115,7 @@ pub(crate) fn update(current: &Value, earlier: &Value) -> Value {
         object["spec"]["taints"] = restored_taints(current, earlier);
         remove_if_empty(&mut object, "/spec", "taints");
     }
-    // What the cluster assigned to this object stays.
+    // Keep the values that the cluster allocated to this object.
     let assigned: &[&str] = match built_in_kind(current).as_str() {
         "Pod" => &["nodeName", "ephemeralContainers"],
         "PersistentVolumeClaim" => &["volumeName"],
@@ -138,7 +139,7 @@ pub(crate) fn update(current: &Value, earlier: &Value) -> Value {
     object
 }
 
-/// What to send so that a deleted object exists again.
+/// The body of a create request that restores a deleted object.
 pub(crate) fn creation(earlier: &Value) -> Value {
     let mut object = essence(earlier);
     let is_own = |name: &&Value| *name != "foregroundDeletion" && *name != "orphan";
@@ -170,7 +171,7 @@ pub(crate) fn with_managers(written: &Value, earlier: &Value) -> Value {
     object
 }
 
-/// Whether an undo has written `current`, and was cut off before it gave owners and managers back.
+/// Whether an undo wrote `current` but was interrupted before restoring its owners and field managers.
 pub(crate) fn is_unfinished(current: &Value, earlier: &Value) -> bool {
     let is_ours =
         |it: &Value| it["metadata"].list("managedFields").iter().any(|it| it["manager"] == MANAGER);
@@ -181,7 +182,7 @@ pub(crate) fn differs(current: &Value, earlier: &Value) -> bool {
     essence(&update(current, earlier)) != essence(current)
 }
 
-/// A Secret for showing: its keys, and whether each value is the same in `other`.
+/// A redacted Secret: its keys, and whether each value is the same in `other`.
 pub(crate) fn masked(secret: &Value, other: Option<&Value>, label: &str) -> Value {
     let mut masked = secret.clone();
     for place in ["/data", "/metadata/annotations"] {
@@ -209,7 +210,7 @@ pub(crate) fn with_status(object: &Value, earlier: &Value) -> Value {
     object
 }
 
-/// The condition without which an autoscaler takes a target at zero as stopped by hand.
+/// The condition without which an HPA treats a target at zero replicas as manually stopped.
 pub(crate) fn scaled_to_zero(autoscaler: &Value) -> Option<&Value> {
     objects::condition(&autoscaler["status"], "ScaledToZero", "True")
 }
@@ -255,12 +256,12 @@ pub(crate) fn reregistered(current: &Value, earlier: &Value) -> Value {
     node
 }
 
-/// Whether its controller could not make it again as it was: it has stored data or an address.
+/// Whether it has data or an address that its controller could not recreate.
 pub(crate) fn holds_state(object: &Value) -> bool {
     matches!(built_in_kind(object).as_str(), "ConfigMap" | "Service")
 }
 
-/// Whether the cluster makes this object by itself.
+/// Whether the cluster creates this object automatically.
 pub(crate) fn is_generated(object: &Value) -> bool {
     objects::controller(object).is_some()
         || match built_in_kind(object).as_str() {

@@ -1,4 +1,4 @@
-//! `kijabi history`: changes with their authors and differences.
+//! `kijabi history`: lists changes with their authors and diffs.
 
 use anyhow::ensure;
 use serde_json::json;
@@ -75,7 +75,7 @@ pub(crate) async fn run(args: History) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Has the server leave out what is not to be shown.
+/// Asks the server to omit the changes that would not be shown.
 fn narrowed(filter: Filter, args: &History) -> Filter {
     let omitted = [
         ("status", !args.all),
@@ -88,7 +88,7 @@ fn narrowed(filter: Filter, args: &History) -> Filter {
     Filter { user, without_objects: args.brief, ..filter.omitting(&omit.join(",")) }
 }
 
-/// Today's resources, and the one that `word` names in full if its definition was deleted.
+/// The discovered resources, plus the one that `word` fully qualifies if its CRD was deleted.
 async fn catalog_for(session: &Session, word: &str) -> anyhow::Result<Catalog> {
     let mut catalog = Catalog::discover(session).await?;
     let name = word.split('/').next().unwrap_or_default().to_lowercase();
@@ -108,7 +108,7 @@ pub(crate) fn is_news(change: &Change, filter: &Filter) -> bool {
     !change.is_status() && (change.kind != "Event" || !filter.resource.is_empty())
 }
 
-/// The difference; of a creation or deletion only if whole objects are wanted.
+/// The diff of a change. A creation or deletion has one only if `whole` is set.
 pub(crate) fn difference(change: &Change, whole: bool) -> Vec<(diff::Mark, String)> {
     if whole || change.operation == Operation::Updated {
         diff::between(change.before.as_ref(), change.after.as_ref())

@@ -14,7 +14,7 @@ use crate::cli::Connection;
 pub(crate) fn load(flags: &Connection) -> anyhow::Result<Kubeconfig> {
     let mut config = Kubeconfig::default();
     for file in files(flags)? {
-        // Paths in the file are taken from its directory, and must hold in a copy elsewhere.
+        // Paths are relative to the file's directory, and must stay valid in a copy elsewhere.
         let absolute = std::path::absolute(&file)?;
         let text = kijabi_common::config_text::read(&file).map_err(anyhow::Error::from);
         let read = text.and_then(|text| Ok(parse(&text, absolute.parent())?));
@@ -58,7 +58,7 @@ pub fn parse(text: &str, directory: Option<&Path>) -> Result<Kubeconfig, Kubecon
     serde_json::from_value(tree).or(strict)
 }
 
-/// Go takes an empty string for none, and skips line breaks in base64.
+/// Go treats an empty string as unset, and skips line breaks in base64.
 fn normalize(fields: &mut Map<String, Value>, directory: &Path) {
     fields.retain(|_, value| value != "" && !value.is_null());
     for (name, value) in fields {

@@ -1,8 +1,9 @@
-//! The commands that show what a cluster does and did.
+//! The commands that inspect a cluster and its history: `history`, `blame`, `at`, `undo`, `trace`,
+//! `why`, `trash` and `console`.
 //!
-//! All are ordinary clients of the Kubernetes API and of the history's endpoints, with the rights of
-//! the user's kubeconfig. Objects are plain JSON, so that custom resources need no code of their own.
-//! Whatever comes from the cluster is untrusted text: it is printed only through `terminal::Screen`.
+//! All are ordinary API clients that use the user's kubeconfig. Objects are plain JSON, so custom
+//! resources need no special code. Text from the cluster is untrusted and must be printed through
+//! `terminal::Screen`.
 
 mod at;
 mod blame;
@@ -36,7 +37,7 @@ pub use self::cli::{Command, Trash};
 pub use self::kubeconfig::parse as parse_kubeconfig;
 pub use self::session::without_content;
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn run(command: Command) -> anyhow::Result<()> {
     block_on(async {
         match command {
@@ -51,7 +52,7 @@ pub fn run(command: Command) -> anyhow::Result<()> {
     })
 }
 
-/// Runs `kijabi trash` to its end.
+/// Runs `kijabi trash` to completion.
 pub fn trash(args: Trash) -> anyhow::Result<()> {
     block_on(trash::run(args))
 }
@@ -67,7 +68,7 @@ fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result
     result.map_err(|error| anyhow!(terminal::visible(&format!("{error:#}")).into_owned()))
 }
 
-/// The command that is meant if the program's name is that of a kubectl plug-in, such as `kubectl-why`.
+/// Parses the command if the binary was invoked as a kubectl plugin, such as `kubectl-why`.
 pub fn plug_in(program: &Path, arguments: &[OsString]) -> Option<Command> {
     let name = program.file_name()?.to_str()?.strip_prefix("kubectl-")?;
     let all = ["kubectl", name].map(OsString::from).into_iter().chain(arguments.iter().cloned());

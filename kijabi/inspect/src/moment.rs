@@ -1,4 +1,4 @@
-//! Times and durations as people write and read them.
+//! Parses and formats human-readable times and durations.
 
 use anyhow::Context as _;
 use jiff::civil::{Date, DateTime, Time};
@@ -11,7 +11,7 @@ const WEEKDAYS: [&str; 7] =
 const DATES: [&str; 7] =
     ["%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y", "%b %d %Y", "%d %b %Y", "%B %d %Y", "%d %B %Y"];
 
-/// The moment that `text` means when it is `now`. A duration without a direction is in the past.
+/// Parses a time relative to `now`. A bare duration means that long ago.
 pub(crate) fn parse(text: &str, now: &Zoned) -> anyhow::Result<Timestamp> {
     let text = text.trim();
     let lower = text.to_lowercase();
@@ -133,12 +133,12 @@ pub(crate) fn local(time: Timestamp) -> Zoned {
     time.to_zoned(TimeZone::system())
 }
 
-/// In the local zone, and exact enough to be given back to `at` and `undo --to`.
+/// Formats in the local zone, precisely enough to be passed to `at` and `undo --to`.
 pub(crate) fn show(time: Timestamp) -> String {
     local(time).strftime("%Y-%m-%d %H:%M:%S%.3f").to_string()
 }
 
-/// The same with its zone, for messages.
+/// Like `show`, with the time zone.
 pub(crate) fn show_zoned(time: Timestamp) -> String {
     format!("{} {}", show(time), local(time).strftime("%Z"))
 }

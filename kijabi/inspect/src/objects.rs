@@ -1,4 +1,4 @@
-//! What several commands read from objects: owners, conditions, events, and the state of a pod.
+//! Accessors for JSON objects: owners, conditions, events and pod status.
 
 use jiff::Timestamp;
 use kijabi_common::ip::{self, IpNet};
@@ -35,7 +35,7 @@ pub(crate) fn controller(object: &Value) -> Option<&Value> {
     object["metadata"].list("ownerReferences").iter().find(|owner| owner.flag("controller"))
 }
 
-/// `replicaset/web-5d4f` of a reference.
+/// Formats a reference as `replicaset/web-5d4f`.
 pub(crate) fn referred(reference: &Value) -> String {
     format!("{}/{}", reference.text("kind").to_lowercase(), reference.text("name"))
 }
@@ -139,7 +139,7 @@ fn pod_ranges(node: &Value) -> impl Iterator<Item = IpNet> {
     node["spec"].list("podCIDRs").iter().filter_map(|it| ip::range(it.as_str()?))
 }
 
-/// The pod range and name of another node whose range overlaps one of this node's.
+/// The pod CIDR and name of another node whose CIDR overlaps one of this node's.
 pub(crate) fn range_conflict<'a>(node: &Value, all: &'a [Value]) -> Option<(IpNet, &'a str)> {
     let own: Vec<_> = pod_ranges(node).collect();
     all.iter().find_map(|other| {
@@ -165,7 +165,7 @@ pub(crate) fn size(bytes: i64) -> String {
     format!("{:.1} {unit}", bytes as f64 / f64::from(1_u32 << shift))
 }
 
-/// The finalizers that no part of the cluster itself removes.
+/// The finalizers that no built-in controller removes.
 pub(crate) fn foreign_finalizers(object: &Value) -> Vec<&str> {
     let own = [
         "kubernetes.io/",
@@ -180,8 +180,8 @@ pub(crate) fn foreign_finalizers(object: &Value) -> Vec<&str> {
     all.filter(|name| !own.iter().any(|start| name.starts_with(start))).collect()
 }
 
-/// Until when a container that keeps dying counts as doing so, although it runs: until it has
-/// outlived its last run twice, within these seconds. A reboot (`Unknown`) is not its fault.
+/// Until when a running container still counts as crash-looping: until it has run twice as long as
+/// last time, clamped to these seconds. A node reboot (`Unknown`) is not a crash.
 pub(crate) fn loops_until(container: &Value, (least, most): (i64, i64)) -> Option<Timestamp> {
     const LONGEST_RUN: i64 = 3 * 3_600;
     let last = container["lastState"].get("terminated").filter(|it| it["reason"] != "Unknown")?;

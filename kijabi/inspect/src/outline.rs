@@ -1,10 +1,10 @@
-//! An object as lines of YAML, each of which knows its field.
+//! Renders an object as YAML lines, each tagged with its field path.
 
 use std::rc::Rc;
 
 use serde_json::Value;
 
-/// Fields that tell the entries of a list apart, whatever their position.
+/// Fields that identify a list entry regardless of its position.
 const LIST_KEYS: [&str; 7] = ["name", "type", "containerPort", "port", "key", "ip", "host"];
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
@@ -46,7 +46,7 @@ fn has_children(value: &Value) -> bool {
         || value.as_array().is_some_and(|list| !list.is_empty())
 }
 
-/// `lead` stands before the first line; the others are indented as far.
+/// `lead` prefixes the first line; the others are indented to match.
 fn children(parent: &Value, field: &str, lead: &str, lines: &mut Vec<Line>) {
     let indent = " ".repeat(lead.len());
     let lead_of = |index: usize| if index == 0 { lead } else { indent.as_str() };

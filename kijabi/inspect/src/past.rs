@@ -1,4 +1,4 @@
-//! The history's endpoints: how far it reaches, and its changes.
+//! A client for the history API: the retained time range, and paged lists of changes.
 
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
@@ -22,7 +22,7 @@ impl Gap {
     }
 }
 
-/// What the history covers.
+/// The time range that the history covers.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Extent {
@@ -55,7 +55,7 @@ impl Extent {
         format!("the history reaches from {begins} to {now}")
     }
 
-    /// The time that a user means; "ago" counts from the server's clock.
+    /// Parses a user-supplied time; "ago" is relative to the server's clock.
     pub(crate) fn parse(&self, text: &str) -> anyhow::Result<Timestamp> {
         moment::parse(text, &moment::local(self.now)).with_context(|| self.text())
     }
@@ -80,7 +80,7 @@ impl Extent {
         self.gaps.iter().filter(|gap| gap.from < to && gap.to > from).copied().collect()
     }
 
-    /// What to know before trusting the state at this time.
+    /// Reasons why the state at this time may be inaccurate.
     pub(crate) fn warnings(&self, time: Timestamp) -> Vec<String> {
         self.gaps_in(time, time)
             .iter()
@@ -147,7 +147,7 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// The same for all changes of an object.
+    /// Identifies the changed object.
     pub(crate) fn key(&self) -> [String; 3] {
         [&self.resource, &self.namespace, &self.name].map(String::clone)
     }
@@ -214,12 +214,12 @@ impl Change {
         self.resource_version.parse().unwrap_or(0)
     }
 
-    /// The command that takes back the action of which this is a part.
+    /// The command that undoes this change's action.
     pub(crate) fn undo_line(&self) -> Option<String> {
         (!self.action_id.is_empty()).then(|| format!("kijabi undo --action={}", self.action_id))
     }
 
-    /// `patch scale, kubectl/v1.34.3`.
+    /// The verb and user agent, such as `patch scale, kubectl/v1.34.3`.
     pub(crate) fn means(&self) -> String {
         let request = format!("{} {}", self.verb, self.subresource);
         let parts = [request.trim(), &self.client];
@@ -234,7 +234,7 @@ impl Change {
     }
 }
 
-/// Which changes to read; an empty text selects all.
+/// Selects changes; an empty field matches everything.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Filter {
     pub(crate) namespace: String,
@@ -280,14 +280,14 @@ struct Page {
     next: String,
 }
 
-/// Reads changes page by page, newest first, up to the session's moment.
+/// Reads changes page by page, newest first, up to the session's time.
 pub(crate) struct Changes<'a> {
     session: &'a Session,
     filter: Filter,
     page: std::vec::IntoIter<Change>,
     /// The token of the next page, empty for the first; none after the last.
     next: Option<String>,
-    /// How many more may be asked for.
+    /// How many more changes may be requested.
     pub(crate) budget: usize,
 }
 
@@ -321,7 +321,7 @@ impl<'a> Changes<'a> {
         Ok(self.page.next())
     }
 
-    /// The next change of which `holds` is true.
+    /// The next change that matches the predicate.
     pub(crate) async fn find(
         &mut self,
         mut holds: impl FnMut(&Change) -> bool,
@@ -350,7 +350,7 @@ impl<'a> Changes<'a> {
     }
 }
 
-/// The moment before the run of kubectl or Helm that was writing in a namespace at `time`, if one was.
+/// If a kubectl or Helm command was writing to the namespace at `time`, the time just before it began.
 pub(crate) async fn before_run(
     session: &Session,
     namespace: &str,

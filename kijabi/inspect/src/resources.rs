@@ -1,4 +1,4 @@
-//! The cluster's resources by discovery, and objects named as for kubectl.
+//! API discovery, and resolution of kubectl-style resource and object names.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ impl Resource {
         }
     }
 
-    /// As the history names it: `deployments.apps`.
+    /// The group resource, such as `deployments.apps`.
     pub(crate) fn id(&self) -> String {
         format!("{}.{}", self.plural, self.group).trim_end_matches('.').to_owned()
     }
@@ -58,7 +58,8 @@ impl Resource {
             && (!self.group.ends_with(".k8s.io") || self.group.starts_with("gateway."))
     }
 
-    /// Whether `word` is NAME, NAME.GROUP or NAME.VERSION.GROUP of it. A group may be cut short.
+    /// Whether `word` matches as NAME, NAME.GROUP or NAME.VERSION.GROUP. A prefix of the group
+    /// suffices.
     fn answers_to(&self, word: &str) -> bool {
         let (name, rest) = word.split_once('.').unwrap_or((word, ""));
         let version = self.api_version.rsplit('/').next().unwrap_or_default();
@@ -101,12 +102,12 @@ impl Target {
         self.resource.id() == id
     }
 
-    /// That of its changes.
+    /// Matches `Change::key`.
     pub(crate) fn key(&self) -> [String; 3] {
         [self.resource.id(), self.namespace.clone(), self.name.clone()]
     }
 
-    /// The namespace that it is, or is in.
+    /// The object's namespace, or its name if it is a Namespace.
     pub(crate) fn place(&self) -> &str {
         if self.is("namespaces") { &self.name } else { &self.namespace }
     }
@@ -122,7 +123,7 @@ impl Target {
         }
     }
 
-    /// The command that puts it back as it was.
+    /// The command that restores the object to `time`.
     pub(crate) fn command_for(&self, time: jiff::Timestamp) -> String {
         format!("kijabi undo {} --to '{}'", self.arguments(), crate::moment::show(time))
     }
@@ -200,12 +201,12 @@ impl Catalog {
         Ok(found.target(&target.namespace, &target.name))
     }
 
-    /// Each resource whose objects are stored in namespaces, once.
+    /// The stored namespaced resources, in one version each.
     pub(crate) fn in_namespaces(&self) -> Vec<&Resource> {
         self.stored().into_iter().filter(|it| it.namespaced).collect()
     }
 
-    /// The collections that a namespace or a definition contains, but for events.
+    /// The collections that belong to a namespace or a CRD, except events.
     pub(crate) fn collections_in(&self, target: &Target) -> Vec<Target> {
         let (resources, namespace) = match target.resource.id().as_str() {
             "namespaces" => (self.in_namespaces(), target.name.as_str()),
@@ -219,7 +220,7 @@ impl Catalog {
             .collect()
     }
 
-    /// Each resource whose objects are stored, once.
+    /// The stored resources, in one version each.
     pub(crate) fn stored(&self) -> Vec<&Resource> {
         let mut seen = std::collections::BTreeSet::new();
         self.0.iter().filter(|it| it.is_stored && seen.insert(it.id())).collect()

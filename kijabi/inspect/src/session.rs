@@ -1,4 +1,4 @@
-//! One user's requests to a cluster, as it is or as it was.
+//! An API client that reads either the live cluster or its state at a past time.
 
 mod credentials;
 mod plug_in;
@@ -27,7 +27,7 @@ const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=met
 const AGENT: &str = concat!("kijabi/v", env!("CARGO_PKG_VERSION"));
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
-/// An answer that is not a success.
+/// An error response from the API server.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Refusal {
@@ -52,12 +52,12 @@ pub(crate) fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
     if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
 }
 
-/// The prefix under which the API is served as it was.
+/// The path prefix under which the API is served as of `time`.
 pub(crate) fn prefix_at(time: Timestamp) -> String {
     format!("/history/at/{time:.3}")
 }
 
-/// The YAML parser quotes the lines around a mistake, which in a kubeconfig hold keys and tokens.
+/// Redacts a parse error. The YAML parser quotes nearby lines, which in a kubeconfig hold credentials.
 pub fn without_content(error: anyhow::Error) -> anyhow::Error {
     let Some(KubeconfigError::Parse(cause)) = error.downcast_ref::<KubeconfigError>() else {
         return error;
@@ -74,9 +74,9 @@ pub fn without_content(error: anyhow::Error) -> anyhow::Error {
 pub(crate) struct Session {
     pub(crate) client: Client,
     pub(crate) server: String,
-    /// That of the flag or the context.
+    /// From `--namespace` or the kubeconfig's context.
     pub(crate) namespace: String,
-    /// The moment that reads of the Kubernetes API see; none for the present.
+    /// The time as of which the Kubernetes API is read; `None` for the present.
     pub(crate) at: Option<Timestamp>,
 }
 
@@ -100,7 +100,7 @@ impl Session {
         Self { at, ..self.clone() }
     }
 
-    /// The moment that it sees.
+    /// The time as of which this session reads.
     pub(crate) fn now(&self) -> Timestamp {
         let own = || Timestamp::from_millisecond(kijabi_common::clock::wall_ms() as i64);
         self.at.or_else(|| own().ok()).unwrap_or_default()
@@ -139,7 +139,7 @@ impl Session {
     pub(crate) async fn read<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         let body = self.bytes(path, JSON).await?;
         let unreadable = || format!("cannot read the answer to {path}");
-        // From text: that decoder of a kind is in the program already.
+        // Decode from `str`: the binary already contains that instance of each kind's decoder.
         let text = std::str::from_utf8(&body).with_context(unreadable)?;
         serde_json::from_str(text).with_context(unreadable)
     }
@@ -224,7 +224,7 @@ pub(crate) fn api_path(api_version: &str, namespace: &str, plural: &str, name: &
     path
 }
 
-/// The same in the core group.
+/// `api_path` for the core group.
 pub(crate) fn core_path(namespace: &str, plural: &str, name: &str) -> String {
     api_path("v1", namespace, plural, name)
 }

@@ -1,4 +1,4 @@
-//! Output for a terminal. Control characters in what is printed are shown, never obeyed.
+//! Terminal output. Control characters are escaped, because text from the cluster is untrusted.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -26,7 +26,7 @@ fn is_active(char: char) -> bool {
     char.is_control() || matches!(char, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// The text with such characters written as JSON writes them, except for those in `kept`.
+/// Escapes control characters as JSON does, except for those in `kept`.
 pub(crate) fn visible_but<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let is_escaped = |char: char| is_active(char) && !kept.contains(&char);
     if !text.contains(is_escaped) {
@@ -43,7 +43,7 @@ pub(crate) fn visible_but<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     shown.into()
 }
 
-/// The text as one harmless line.
+/// Escapes all control characters, including newlines.
 pub(crate) fn visible(text: &str) -> Cow<'_, str> {
     visible_but(text, &['\t'])
 }
@@ -57,7 +57,7 @@ pub(crate) fn quoted(word: &str) -> String {
     }
 }
 
-/// The text with its commands aimed at the cluster that the user chose.
+/// Adds the user's connection flags to the commands suggested in `text`.
 pub(crate) fn aimed(text: &str, at: &Connection) -> String {
     let file = at.kubeconfig.as_ref().map(|it| it.display().to_string());
     let flags = [("kubeconfig", file), ("context", at.context.clone())];
@@ -113,7 +113,7 @@ impl Screen {
 
 fn print(text: &str) -> anyhow::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
-        // `| head` has seen enough.
+        // For example `| head`.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         written => written.context("cannot write to standard output"),
     }
@@ -127,12 +127,12 @@ pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     print(&format!("{}\n", visible_but(&serde_json::to_string_pretty(value)?, &['\n'])))
 }
 
-/// A remark on standard error, whose reader may have gone.
+/// Prints to stderr, ignoring a closed pipe.
 pub(crate) fn remark(text: &str) {
     _ = writeln!(io::stderr(), "{}", visible(text));
 }
 
-/// Asks, and fails unless the answer is yes.
+/// Prompts, and fails unless the answer is yes.
 pub(crate) fn confirm(question: &str) -> anyhow::Result<()> {
     _ = write!(io::stderr(), "{} [y/N] ", visible(question));
     let mut answer = String::new();

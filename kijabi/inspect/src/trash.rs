@@ -1,4 +1,4 @@
-//! `kijabi trash`, and the trash as `undo` reads it.
+//! `kijabi trash`, and the trash API client that `undo` shares.
 
 use anyhow::{Context as _, ensure};
 use http::Method;
@@ -46,7 +46,7 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// What the user may list. A server without a trash has one that is off.
+    /// Lists the items visible to the user. A server without the API counts as having it disabled.
     pub(crate) async fn of(session: &Session, selection: &[(&str, &str)]) -> anyhow::Result<Self> {
         match session.read(&with_query(PATH, selection)).await {
             Err(error) if matches!(code_of(&error), Some(403 | 404)) => Ok(Self::default()),
@@ -72,7 +72,7 @@ impl Contents {
         versions.filter(|it| it.revision < revision).max_by_key(|it| it.revision)
     }
 
-    /// Why something is not in it.
+    /// Explains why an item is not in the trash.
     pub(crate) fn absence(&self) -> &'static str {
         if self.is_on() {
             "expired, emptied or never kept in the trash"

@@ -1,4 +1,4 @@
-//! The administrator's requests, each to a drawn API server.
+//! Sends the administrator's requests, each to a random API server.
 
 use std::time::Duration;
 

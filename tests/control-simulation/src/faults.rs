@@ -1,4 +1,4 @@
-//! Draws the faults of a seed. Each ends by itself.
+//! Generates a seed's faults. Each ends by itself.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! What lies between a role and the API servers: a load balancer that delays, loses and refuses.
+//! A faulty load balancer between a component and the API servers: it delays, drops and rejects.
 //!
-//! It wraps the shipped transport inside the role's process, which is cheaper than a proxy.
+//! It wraps the production transport inside the component's process, which is cheaper than a proxy.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -1,4 +1,4 @@
-//! The truth: every revision of every object, from a watch of the store that bypasses the API servers.
+//! The ground truth: every revision of every object, from a direct watch of the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

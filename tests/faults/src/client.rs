@@ -87,8 +87,8 @@ impl Client {
         LeaseClient::new(self.0.clone())
     }
 
-    /// Opens a watch stream with its first requests: etcd answers nothing, not even that the stream
-    /// is open, before it has something to say.
+    /// Opens a watch stream with its first requests: etcd sends no response headers before its
+    /// first message.
     pub async fn watch(&self, first: &[pb::WatchRequest]) -> Result<WatchStream, Status> {
         let (requests, receiver) = mpsc::channel(64);
         for request in first {

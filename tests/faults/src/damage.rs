@@ -1,4 +1,4 @@
-//! Damage to a file of a member that is down.
+//! Corrupts a file of a stopped member.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -1,7 +1,7 @@
 //! Clients that hold leases and contend for one lock.
 //!
-//! Each lease has a key of its own. In the history its put and its deletion are requests of unknown
-//! fate, so that the model of the store explains their revisions without knowing of leases.
+//! Each lease has its own key. Its put and deletion are recorded as indeterminate requests, so that
+//! the model can explain their revisions without modelling leases.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A store under load and faults, and the verdict on what its clients saw.
+//! Runs a store under load and faults, and checks what its clients observed.
 //!
 //! The same schedules, clients and rules serve real processes and the simulation: each implements
 //! [`Members`]. `docs/reliability.md` lists faults and rules.
@@ -23,7 +23,7 @@ pub use members::Members;
 pub use run::{Outcome, Report, run};
 pub use traffic::Load;
 
-/// A number that is made from the seed, for one purpose.
+/// A random number generator derived from the seed and a purpose.
 pub fn generator(seed: u64, purpose: u64) -> rand::rngs::StdRng {
     use rand::SeedableRng as _;
     rand::rngs::StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ purpose)

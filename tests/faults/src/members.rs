@@ -1,4 +1,4 @@
-//! What a schedule is carried out on.
+//! The interface through which a fault schedule controls a cluster.
 
 use crate::oracle::Conditions;
 use crate::schedule::Step;
@@ -11,9 +11,9 @@ pub trait Members: std::fmt::Debug + Send + Sync + 'static {
     fn endpoint(&self, member: usize) -> String;
     /// What the other members dial.
     fn peer_url(&self, member: usize) -> String;
-    /// A number that no other life of any member has.
+    /// Uniquely identifies the member's current incarnation.
     fn session(&self, member: usize) -> u64;
-    /// Sets links, names, disks and clocks, and whose end is no crash.
+    /// Sets the state of links, DNS, disks and clocks, and which members may exit.
     fn impose(&mut self, conditions: &Conditions);
     /// Starts a member that does not run.
     fn launch(&mut self, member: usize);
@@ -31,7 +31,7 @@ pub trait Members: std::fmt::Debug + Send + Sync + 'static {
     fn reap(&mut self);
     /// Forgets its data: the next start is a new member of the existing cluster.
     fn wipe(&mut self, member: usize);
-    /// What members printed that ended although nobody had ended them.
+    /// The output of members that exited unexpectedly.
     fn crashes(&self) -> &[String];
     /// The end of what it has printed.
     fn output(&self, member: usize) -> String;

@@ -1,4 +1,4 @@
-//! Carries a schedule out.
+//! Executes a fault schedule.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) struct Nemesis<'a> {
     pub(crate) journal: Vec<String>,
     /// The steps that were faults.
     pub(crate) faults: Vec<String>,
-    /// From when the fastest clock was fast by how many percent.
+    /// The fastest clock's drift in percent, with the time from which each value applied.
     pub(crate) clocks: Vec<(u64, i32)>,
     /// What the holds found.
     pub(crate) violations: Vec<Violation>,

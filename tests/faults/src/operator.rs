@@ -1,7 +1,7 @@
-//! What an operator does through the API: transfers of leadership and changes of members.
+//! Operator actions through the API: leadership transfers and membership changes.
 //!
-//! Each function looks at the cluster, makes at most one request to change it, and answers `Some`
-//! once the goal is reached. So it can be repeated after a request of unknown fate.
+//! Each function reads the cluster, sends at most one change, and returns `Some` once the goal is
+//! reached, so it is safe to retry after an indeterminate request.
 
 use std::time::Duration;
 

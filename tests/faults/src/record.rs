@@ -1,7 +1,7 @@
-//! From protocol buffers to the vocabulary of histories and back.
+//! Records requests and responses as a history, converting to and from protobuf.
 //!
-//! Owns: that translation, and the clock of a run. Must not know: who asks. A newcomer's trap: an
-//! error is only an answer if it says that nothing was done; everything else is an unknown fate.
+//! An error counts as a response only if it proves that nothing was done; any other leaves the
+//! request indeterminate.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -20,7 +20,7 @@ use crate::linear::{
     Request, Watch,
 };
 
-/// What everybody in a run writes to.
+/// The shared log of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Recorder {
     start: Instant,
@@ -50,8 +50,8 @@ impl Recorder {
     }
 }
 
-/// Asks, and writes down when and what. `Err` means that nobody knows, or that the member did not
-/// want to; either way the client should go elsewhere.
+/// Sends a request and records it. After `Err`, whether indeterminate or rejected, the client
+/// should switch members.
 pub(crate) async fn ask(
     client: &Client,
     recorder: &Recorder,

@@ -1,7 +1,6 @@
-//! One run: members, clients, watchers, faults, then calm, and the verdict.
+//! Runs one fault test: load and faults, then recovery, then the checks.
 //!
-//! Owns: the phases and the report. Must not know: single faults or requests. A newcomer's trap: a
-//! run that asked too little or hit nothing proves nothing; whoever calls this looks at the counts.
+//! A run with too few requests or faults proves nothing, so callers must check the report's counts.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
@@ -52,10 +51,10 @@ pub struct Outcome {
     pub history: History,
 }
 
-/// What it was.
+/// A run's counts and violations.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Requests, and how many of them have an unknown fate.
+    /// All requests, and the indeterminate ones.
     pub requests: (usize, usize),
     /// Requests a second.
     pub rate: f64,
@@ -198,7 +197,7 @@ async fn come_to_rest(shared: &Shared, bound: Duration) -> Result<i64, String> {
         for member in 0..members {
             now.push(read_all(shared, member).await);
         }
-        // Requests of unknown fate may still be on their way: wait until nothing changes.
+        // Indeterminate requests may still be in flight: wait until nothing changes.
         if let [Some(first), ..] = now.as_slice()
             && now.iter().all(|revision| *revision == Some(*first))
             && now == revisions
@@ -232,7 +231,7 @@ async fn same_hashes(shared: &Shared, revision: i64) -> Option<Violation> {
     (!same).then(|| violation("HASH", format!("at {revision}: {hashes:?}")))
 }
 
-/// Checks the history, in the order found by the short cuts, and its beginning without them.
+/// Checks the whole history with pruning, and its prefix without.
 fn judge(history: &History, report: &mut Report) {
     let unknown = history.entries.iter().filter(|entry| entry.returned.is_none()).count();
     report.requests = (history.entries.len(), unknown);
@@ -245,7 +244,7 @@ fn judge(history: &History, report: &mut Report) {
     report.verdict = clock::now() - started;
 }
 
-/// Requests of unknown fate may take effect after the last read; nobody can place those.
+/// Indeterminate requests may take effect after the last read, and cannot be placed.
 fn forget_later(history: &mut History, last: i64) {
     for watch in &mut history.watches {
         for seen in &mut watch.seen {
@@ -261,8 +260,7 @@ fn forget_later(history: &mut History, last: i64) {
     }
 }
 
-/// What happened up to a revision before which no request of unknown fate took effect: that is the
-/// beginning of the same order, short enough to be found without short cuts.
+/// A prefix in which no indeterminate request took effect, short enough to check without pruning.
 fn beginning(history: &History) -> History {
     let at = |entry: &Entry| match (&entry.request, entry.answer()) {
         (Request::Range { revision: 0, serializable: false, .. }, Some(Answer::Range(at, _)))

@@ -1,7 +1,5 @@
-//! Clients that read and write until they are told to stop.
-//!
-//! Owns: what is asked for, and where. Must not know: which faults there are. A newcomer's trap: no
-//! request is ever sent twice; a client whose request has an unknown fate goes on with another.
+//! Clients that read and write until they are stopped. A request is never retried: after an
+//! indeterminate one, the client continues with a new request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,7 +68,7 @@ impl Load {
     }
 }
 
-/// What everybody shares.
+/// The state shared by a run's tasks.
 #[derive(Clone, Debug)]
 pub(crate) struct Shared {
     pub(crate) cluster: Arc<RwLock<dyn Members>>,
@@ -83,8 +81,8 @@ pub(crate) struct Shared {
     pub(crate) leases: Arc<Mutex<Vec<Lease>>>,
     /// The highest revision that anybody has seen.
     pub(crate) seen: Arc<AtomicI64>,
-    /// The revision up to which one watcher has seen everything. Nothing after it is compacted:
-    /// without that watcher nobody could tell which request of unknown fate did what.
+    /// The revision up to which one watcher has seen everything. Later ones are not compacted,
+    /// because its events show what indeterminate requests did.
     pub(crate) collected: Arc<AtomicI64>,
     /// Clients that read and write end.
     pub(crate) calm: Shutdown,

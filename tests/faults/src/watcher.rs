@@ -1,8 +1,5 @@
-//! Watchers that follow the keys, lose their members, and go on elsewhere.
-//!
-//! Owns: what is watched and from where; every response is written down. Must not know: whether a
-//! response is right. A newcomer's trap: a stream that ends is no cancellation; the watcher has
-//! promised itself the next revision and asks another member for it.
+//! Watchers that record every response. A closed stream is not a cancellation: the watcher resumes
+//! from the next revision on another member.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,9 +1,8 @@
-//! Ports for the servers of tests that cannot be given port 0, or that start again on the same port.
+//! Allocates ports for test servers that cannot use port 0, or that restart on the same port.
 //!
-//! Such a port is unbound for a while, and nobody else may get it then. So the ports lie below those
-//! that the kernel hands out, each process has a block of them to itself, and it gives them out in
-//! turn. An abstract socket marks a block as taken: like a port it belongs to the network namespace,
-//! and it goes with the process. `tests/cluster/harness/ports.py` takes its blocks in the same way.
+//! Such a port is unbound for a while and must not be reused then, so each process reserves a block
+//! below the ephemeral range. An abstract socket locks the block: like a port it belongs to the
+//! network namespace, and it is released on exit. `tests/cluster/harness/ports.py` does the same.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;

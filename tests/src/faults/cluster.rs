@@ -1,6 +1,5 @@
-//! Members as processes, each behind a proxy, on ports that survive their restarts.
-//!
-//! Owns: starting, killing, pausing, replacing. Must not know: why.
+//! Starts, kills, pauses and replaces member processes. Each is behind a proxy, and keeps its ports
+//! across restarts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +21,7 @@ const CONNECT_LIMIT: Duration = Duration::from_millis(500);
 const START_LIMIT: Duration = Duration::from_secs(60);
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Whose program.
+/// The implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
     /// The one under test.
@@ -43,7 +42,7 @@ struct Slot {
     binary: PathBuf,
     host: Option<Host>,
     paused: bool,
-    /// Whether its end is no crash.
+    /// Whether an exit is expected.
     may_exit: bool,
     /// How often it was started.
     lives: u64,
@@ -61,7 +60,7 @@ pub struct Cluster {
     /// Dropped after the members that write to it.
     folder: TempDir,
     links: Arc<Links>,
-    /// Members that ended although nobody had ended them.
+    /// Members that exited unexpectedly.
     crashes: Vec<String>,
 }
 
@@ -164,7 +163,7 @@ impl Cluster {
         self.slots[member].advertised.clone()
     }
 
-    /// A number that no other life of any member has.
+    /// Uniquely identifies the member's current incarnation.
     pub fn session(&self, member: usize) -> u64 {
         (self.slots[member].lives << 8) | member as u64
     }
@@ -187,7 +186,7 @@ impl Cluster {
         }
     }
 
-    /// Sets links, names, disks and clocks, and whose end is no crash.
+    /// Sets the state of links, DNS, disks and clocks, and which members may exit.
     pub(super) fn impose(&mut self, conditions: &Conditions) {
         self.reap();
         self.links.impose(conditions);
@@ -330,7 +329,7 @@ impl Cluster {
         }
     }
 
-    /// What members printed that ended although nobody had ended them.
+    /// The output of members that exited unexpectedly.
     pub fn crashes(&self) -> &[String] {
         &self.crashes
     }

@@ -17,7 +17,7 @@ use crate::process::{self, kijabi};
 /// A run of [`Schedule::rapid`] under full load.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Whose program.
+    /// The implementation.
     pub program: Program,
     /// How many members.
     pub members: usize,

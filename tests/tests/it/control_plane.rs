@@ -1,5 +1,4 @@
-//! The control plane as programs in pods find it, with an object that cannot be read, and after many
-//! short-lived objects.
+//! The control plane: access from pods, an undecodable object, and cache sizes after object churn.
 
 use std::process::Command;
 use std::time::Duration;

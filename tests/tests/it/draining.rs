@@ -1,4 +1,4 @@
-//! A pod that stops serving, as those see it who send requests to its Service.
+//! How a Service's clients see a pod that becomes unready or terminates.
 
 use std::fs;
 

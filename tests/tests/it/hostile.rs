@@ -1,4 +1,4 @@
-//! Bad input: each gets the error Kubernetes gives, and the server goes on.
+//! Invalid requests get the same errors as from Kubernetes, and the server keeps serving.
 
 use std::net::TcpListener;
 use std::process::Command;

@@ -12,7 +12,7 @@ use kijabi_tests::process;
 
 const TOKEN: &str = "abcdef.0123456789abcdef";
 
-/// Somebody who wants in: a key of his own, and what he has so far to prove who he is.
+/// A node or user that requests a certificate.
 struct Newcomer<'a> {
     cluster: &'a Cluster,
     name: &'a str,

@@ -1,4 +1,4 @@
-//! Any machine may fail: what clients on others notice, and who leads meanwhile.
+//! Machine failures: their effect on clients elsewhere, and on leader election.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -20,7 +20,7 @@ const WRITES: u64 = 50;
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 pub(crate) const LEASES: [&str; 2] = ["kube-scheduler", "kube-controller-manager"];
 
-/// What befalls a machine.
+/// A fault of one machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// `kijabi` is asked to stop, as by `systemctl stop`.
@@ -171,7 +171,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Ends the load: everything that was acknowledged is there and was told.
+    /// Stops the load, and checks that every acknowledged write was stored and delivered to the watch.
     pub(crate) fn end(self) {
         for load in self.loads {
             let noticed = load.end();

@@ -1,5 +1,4 @@
-//! Prints what `docs/figures.md` has of faults: how long clients wait and nobody leads, fault by
-//! fault.
+//! Measures client stalls and leaderless time for each fault, for `docs/figures.md`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use super::machine_faults::{
     Fault, LEASES, LIMIT, Trial, clock_file, now, one_leads_at_a_time, set_clock,
 };
 
-/// How long a fault lasts that takes no office from anybody.
+/// The duration of a fault that causes no change of leader.
 const LASTS: Duration = Duration::from_secs(8);
 /// Until clients have gone back to the server that they prefer.
 const BACK: Duration = Duration::from_secs(5);
@@ -49,7 +48,7 @@ fn figures_of_faults() {
     trial.end();
 }
 
-/// Apart from the others: by wrong clocks it cannot be told from logs who led when.
+/// Separate from the others, because with skewed clocks the logs do not show who led when.
 #[test]
 #[ignore = "takes minutes; for figures; needs Debian's libfaketime"]
 #[allow(clippy::print_stdout, reason = "its result")]
@@ -122,7 +121,7 @@ fn row(trial: &mut Trial<'_>, fault: Fault, leads: bool) -> String {
 }
 
 impl Trial<'_> {
-    /// Waits until somebody has each office.
+    /// Waits until each lease has a holder.
     fn wait_for_offices(&self) {
         for lease in LEASES {
             poll::eventually("somebody has the office", LIMIT, || {
@@ -144,8 +143,8 @@ impl Trial<'_> {
         (*last == machine).then_some(lease)
     }
 
-    /// How many seconds nobody had the office that a machine had when its fault began; `goes_on` if
-    /// the machine worked on for a while.
+    /// Seconds for which the machine's lease had no holder after its fault; `goes_on` if the
+    /// machine kept working for a while.
     fn without_holder(&self, lease: &str, machine: &str, began: &str, goes_on: bool) -> f64 {
         let next = poll::eventually("somebody else has the office", LIMIT, || {
             let terms = one_leads_at_a_time(self.lab, lease, &self.gone);

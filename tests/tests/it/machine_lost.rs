@@ -1,4 +1,4 @@
-//! A worker that is lost: its pods run elsewhere, and what it comes back with is cleaned up.
+//! A lost worker: its pods are rescheduled, and its leftovers are removed when it returns.
 
 use kijabi_tests::lab::Lab;
 use serde_json::json;

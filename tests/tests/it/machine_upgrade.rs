@@ -1,4 +1,4 @@
-//! A newer version, one machine at a time, while clients work.
+//! A rolling upgrade under client load.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use kijabi_tests::process;
 use super::machine_faults::{Fault, Trial};
 use super::machines::{TOKEN, until};
 
-/// The version of this build, and one that it is taken for. Both are as long.
+/// This build's version, and a fake newer one of the same length.
 const VERSIONS: [&str; 2] = ["v1.37.4", "v1.38.0"];
 
 /// The program as it would be in the next version, as far as others can tell.

@@ -1,5 +1,5 @@
-//! What people install: the files of `scripts/dist.sh`, made twice, and the Debian package installed,
-//! upgraded and removed with dpkg on a machine that is a folder.
+//! Release artifacts: runs `scripts/dist.sh` twice, and installs, upgrades and removes the Debian
+//! package under a temporary root.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -31,7 +31,7 @@ fn file_ending(folder: &Path, ending: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("no {ending} in {}", folder.display()))
 }
 
-/// A folder that dpkg takes for a machine: a shell, and a systemctl that writes down what it is asked.
+/// A root directory for dpkg, with a shell and a fake systemctl that records its calls.
 struct Machine(PathBuf);
 
 impl Machine {
@@ -160,7 +160,7 @@ fn check_unit(unit: &Path, folder: &Path) {
     assert!(output.status.success() && said.is_empty(), "{said}");
 }
 
-/// What bash makes of `kijabi WORDS` when the tabulator is pressed.
+/// The bash completions of `kijabi WORDS`.
 fn complete(script: &Path, words: &str) -> String {
     let press = "source \"$0\"; COMP_WORDS=(kijabi $1); COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); \
                  _kijabi kijabi \"${COMP_WORDS[-1]}\" \"${COMP_WORDS[-2]}\"; echo \"${COMPREPLY[@]}\"";

@@ -1,4 +1,4 @@
-//! Roles and bindings with stock kubectl: made, asked about, reconciled, and gathered into `edit`.
+//! RBAC with stock kubectl: creation, access reviews, reconciliation, and aggregation into `edit`.
 
 use std::fs;
 
@@ -33,7 +33,7 @@ fn kubectl_gives_rights_and_tells_them() {
     let reconciled = kubectl.ok(&format!("auth reconcile -f {}", chart.display()));
     assert_eq!(reconciled.matches(" reconciled").count(), 2, "{reconciled}");
 
-    // `edit` gathers what `view` gathers, and so what the chart adds to it.
+    // `edit` aggregates `view`, and thus the chart's rules.
     kubectl.ok("create clusterrolebinding bob --clusterrole=edit --user=bob");
     kubectl.until(20, "auth can-i create deployments.apps --as bob", yes);
     kubectl.until(20, "auth can-i list nodes --as bob", yes);

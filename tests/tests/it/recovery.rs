@@ -1,4 +1,4 @@
-//! What is lost comes back: a machine by one command, a whole cluster from one file.
+//! Disaster recovery: replacing a machine, and restoring a whole cluster from a backup.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -219,8 +219,8 @@ fn its_empty_disk_begins_no_store(lab: &Lab, machine: &str) {
     assert!(refused.as_ref().is_err_and(|why| why.contains("data is gone")), "{refused:?}");
 }
 
-/// Runs `kijabi` on a machine and kills it after the first line that it says, then after the second,
-/// until it comes to its end. Once, the server that it asks starts just then.
+/// Kills `kijabi` after its first output line, then after its second, and so on until it completes.
+/// In one run the server that it contacts is just starting.
 fn run_until_it_is_not_cut_off(lab: &Lab, machine: &str, arguments: &str) {
     let script = format!("echo $$; exec kijabi {arguments}");
     for lines in 1.. {
@@ -245,7 +245,7 @@ fn run_until_it_is_not_cut_off(lab: &Lab, machine: &str, arguments: &str) {
     }
 }
 
-/// The API server's word on who has a token.
+/// The user that the API server authenticates a token as.
 fn who_has(lab: &Lab, token: &str) -> String {
     let review = r#"{"apiVersion":"authentication.k8s.io/v1","kind":"SelfSubjectReview"}"#;
     let output = lab.run(

@@ -132,7 +132,7 @@ fn names_lead_there(net: &Net) {
     });
     assert_eq!(net.get("service kube-dns -n kube-system", ".spec.clusterIP"), "10.96.0.10");
 
-    // What somebody wrote down by hand is as good as a selector.
+    // Manually managed endpoints work like a selector.
     let pod = net.get("pod web-there", ".status.podIP");
     let endpoints = format!(
         "{{apiVersion: v1, kind: Endpoints, metadata: {{name: by-hand}}, \

@@ -1,4 +1,4 @@
-//! Who gets what when there is not enough for all: quota and preemption, on simulated nodes.
+//! Quota and preemption on hollow nodes.
 
 use std::path::Path;
 

@@ -1,5 +1,4 @@
-//! Backups go to etcd and come back: what Debian's etcdctl and etcd make of our snapshots, what we
-//! make of a member of theirs that was killed, and three members made from one file.
+//! Backup compatibility with etcd in both directions, and restoring three members from one snapshot.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

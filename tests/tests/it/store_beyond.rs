@@ -1,4 +1,4 @@
-//! What etcd 3.6 and 3.7 answer and Debian's 3.4 cannot be asked: from etcd's own contract.
+//! Behaviour of etcd 3.6 and 3.7 that Debian's 3.4 lacks, checked against etcd's API contract.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use bytes::Bytes;

@@ -1,8 +1,8 @@
-//! Bugs that etcd once had, by their numbers: each scenario, and what must not come of it.
+//! Regression tests for past etcd bugs, named by issue number.
 //!
-//! Those about compaction (17780, 18089, 18667, 19179) are in `store/machine/tests`, where every
-//! interleaving can be had; the acknowledgement before the disk (14370) is in `store/disk/src/wal/tests.rs`,
-//! where power can be cut.
+//! The compaction bugs (17780, 18089, 18667, 19179) are in `store/machine/tests`, which can force
+//! any interleaving. Acknowledgement before fsync (14370) is in `store/disk/src/wal/tests.rs`,
+//! which can simulate power loss.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;
@@ -73,7 +73,7 @@ async fn same_everywhere(cluster: &Cluster) {
     assert_eq!(hashes.len(), 1, "members differ at {revision}");
 }
 
-/// Writes to `member` as fast as it answers until stopped; failures are nobody's business here.
+/// Writes to `member` in a closed loop until stopped, ignoring errors.
 fn load(cluster: &Cluster, member: usize, stop: &Shutdown) {
     let (endpoint, stop) = (cluster.endpoint(member), stop.clone());
     tasks::spawn("load", async move {

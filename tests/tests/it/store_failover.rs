@@ -1,4 +1,4 @@
-//! A leader whose process is gone is replaced long before it would have been silent for too long.
+//! A leader whose process has exited is replaced well before the election timeout.
 
 #![allow(clippy::expect_used, clippy::panic, reason = "a test may")]
 
@@ -11,7 +11,7 @@ use kijabi_tests::faults::{Cluster, ClusterProgram};
 
 /// So long a silent leader is waited for (and a part of it for the first one).
 const ELECTION_TIMEOUT: &str = "--election-timeout=20000";
-/// Nobody who waits for that is done by then.
+/// Shorter than the election timeout.
 const LIMIT: Duration = Duration::from_secs(14);
 /// Each of the two that are left looks five times at first.
 const LOOKS: u64 = 12;

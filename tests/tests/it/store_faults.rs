@@ -1,8 +1,8 @@
-//! Members under load and faults: whatever happens, clients see one store that does one thing at a
-//! time, watchers see all of it, leases keep their time, and a connected majority goes on.
+//! Members under load and faults: linearizability, complete watches, lease TTLs, and progress of a
+//! connected majority.
 //!
-//! `make test-all` runs most fixed schedules and a few seeds; `make prove` runs many, with exact bounds.
-//! `docs/reliability.md` has the settings.
+//! `make test-all` runs most fixed schedules and a few seeds; `make prove` runs many, with exact
+//! bounds. `docs/reliability.md` has the settings.
 
 #![allow(clippy::print_stdout, reason = "what a run was like is its result")]
 
@@ -17,7 +17,7 @@ use kijabi_tests::faults::{ClusterProgram, Load, Plan, Report, run, run_schedule
 const SPAN: Duration = Duration::from_secs(20);
 /// In the quick runs.
 const QUICK_SPAN: Duration = Duration::from_secs(9);
-/// Fewer requests than that are no load, whatever the machine does beside.
+/// The minimum for a meaningful run, even on a busy machine.
 const REQUESTS_MIN: usize = 300;
 /// The same for light traffic.
 const LIGHT_REQUESTS_MIN: usize = 20;
@@ -47,7 +47,7 @@ fn setting(name: &str, default: u64) -> u64 {
     text.map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number")))
 }
 
-/// A run must end well and must have been worth it.
+/// Asserts that the run had no violations and did enough work.
 fn verdict(report: &Report, requests_min: usize) -> Result<(), String> {
     println!("{report}");
     let worth = report.requests.0 > requests_min && !report.faults.is_empty();

@@ -1,5 +1,5 @@
-//! The hash of the key space is etcd's own: what an operator compares between members, and what
-//! etcd's corruption checks compare, agrees with Debian's etcd through deletes and compactions.
+//! The key-space hash matches etcd's across deletes and compactions. Operators and etcd's
+//! corruption checks compare it between members.
 
 use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp};
 use kijabi_tests::etcd::{Kind, Member};

@@ -1,5 +1,4 @@
-//! The log lines that people wait for: each is printed when it happens, in etcd's words and with its
-//! fields.
+//! The log lines that scripts wait for are printed with etcd's wording and fields.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;

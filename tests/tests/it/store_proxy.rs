@@ -1,5 +1,4 @@
-//! `etcd gateway` and `etcd grpc-proxy`, as they are started by whoever has them in a unit file, with
-//! stock clients behind them.
+//! `etcd gateway` and `etcd grpc-proxy` as processes, with stock clients.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Transactions that share a call fare as those that come alone, at a member and at etcd.
+//! Batched transactions have the same results as individual ones, on our member and on etcd.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Watches while writers are at work: whenever a watch begins, however slowly its client reads, it
-//! gets every event of its keys once, in order, whole revisions, and progress that holds.
+//! Watches under concurrent writes: for any start and any reader speed, events arrive exactly once,
+//! in order and in whole revisions, with correct progress notifications.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::collections::BTreeSet;

@@ -1,7 +1,5 @@
-//! A cluster that kubeadm or k3s has made goes on here.
-//!
-//! Owns: what such a cluster leaves on a machine: keys made by openssl, manifests, a kubeconfig, and the
-//! data folder of an etcd with objects as kube-apiserver stores them.
+//! Migration from kubeadm and k3s. The fixtures reproduce what those leave on a machine: keys,
+//! manifests, a kubeconfig, and etcd data in kube-apiserver's encoding.
 
 use std::fs;
 use std::path::{Path, PathBuf};

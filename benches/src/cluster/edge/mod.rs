@@ -1,5 +1,5 @@
-//! The ingress beside nginx, and the DNS server beside CoreDNS: each a process of its own, under a
-//! closed loop of clients on one thread.
+//! Compares the ingress with nginx, and the DNS server with CoreDNS. Each runs in its own process,
+//! under a closed loop of clients on one thread.
 
 mod dns;
 mod http;
@@ -45,7 +45,7 @@ trait Asker: Sized {
     async fn ask(&mut self) -> anyhow::Result<()>;
 }
 
-/// Makes what has to run on the clients' thread while they ask.
+/// Creates a task that runs on the clients' thread during the load.
 type Companion = Box<dyn FnOnce() -> LocalBoxFuture<'static, anyhow::Error> + Send>;
 
 impl Edge {

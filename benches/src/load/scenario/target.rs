@@ -36,7 +36,7 @@ pub(crate) struct Target {
     pub(crate) kubeconfig: Option<PathBuf>,
 }
 
-/// What a scenario measured. A figure that says nothing about it is absent.
+/// A scenario's results. Figures that do not apply to it are absent.
 #[derive(Debug, Default)]
 pub(crate) struct Measurement {
     pub(crate) per_second: Option<f64>,
@@ -72,7 +72,7 @@ pub(super) async fn concurrently(
     (0..count).map(|at| work(at)).collect::<FuturesUnordered<_>>().try_collect().await
 }
 
-/// The same with at most `in_flight` at a time, started in order.
+/// Like `concurrently`, with at most `in_flight` at a time, started in order.
 pub(super) async fn pipelined(
     count: usize,
     in_flight: usize,

@@ -14,7 +14,7 @@ const CONNECTION_WINDOW: u32 = 256 << 20;
 /// HTTP/2's initial window.
 const WINDOW_DEFAULT: u32 = 65_535;
 const FRAME_BYTES: usize = 16_384;
-/// Bytes in front of a message: whether it is compressed, and its length.
+/// The length of a message's prefix: the compression flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
 /// What happens to a call.
@@ -44,7 +44,6 @@ struct Stream {
     received: u32,
 }
 
-/// A connection.
 #[derive(Debug)]
 pub(in crate::load) struct Connection {
     out: Vec<u8>,
@@ -206,7 +205,7 @@ impl Connection {
         }
     }
 
-    /// Takes what was read from the socket. An error ends the connection.
+    /// Processes bytes read from the socket. An error ends the connection.
     pub(in crate::load) fn receive(&mut self, bytes: &[u8], sink: Sink<'_>) -> Result<(), String> {
         if self.input.is_empty() {
             let taken = self.frames(bytes, sink)?;
@@ -221,7 +220,7 @@ impl Connection {
         Ok(())
     }
 
-    /// All whole frames in `bytes`; returns how many bytes they are.
+    /// Processes all complete frames, and returns the number of bytes consumed.
     fn frames(&mut self, bytes: &[u8], sink: Sink<'_>) -> Result<usize, String> {
         let mut at = 0;
         while let Some(header) = FrameHeader::read(&bytes[at..]) {

@@ -24,7 +24,6 @@ pub(super) const SETTING_PUSH: u16 = 2;
 pub(super) const SETTING_WINDOW: u16 = 4;
 pub(super) const SETTING_FRAME: u16 = 5;
 
-/// A frame header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FrameHeader {
     pub(super) length: usize,

@@ -77,8 +77,7 @@ const STATUSES: [&str; 7] = ["200", "204", "206", "304", "400", "404", "500"];
 const METHOD_POST: u8 = 0x80 | 3;
 const SCHEME_HTTP: u8 = 0x80 | 6;
 const SCHEME_HTTPS: u8 = 0x80 | 7;
-/// Bytes a table may hold unless something else is agreed on, and what an entry counts beside its
-/// text.
+/// The default size of the dynamic table, and the overhead of an entry.
 const TABLE_BYTES: usize = 4_096;
 const ENTRY_BYTES: usize = 32;
 

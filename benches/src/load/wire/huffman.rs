@@ -39,7 +39,7 @@ static CODE: LazyLock<Code> = LazyLock::new(|| {
     code
 });
 
-/// The text of a code; what is left of the last byte is padding.
+/// Decodes a string. Leftover bits in the last byte are padding.
 pub(super) fn decode(coded: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(coded.len() * 2);
     let (mut bits, mut length) = (0_u32, 0_usize);

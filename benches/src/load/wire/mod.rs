@@ -42,7 +42,6 @@ pub(super) enum Method {
 }
 
 impl Method {
-    /// Its path.
     pub(super) fn path(self) -> &'static str {
         match self {
             Self::Put => "/etcdserverpb.KV/Put",

@@ -5,13 +5,13 @@
 /// The value of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::load) enum Field<'a> {
-    /// A number.
+    /// A varint.
     Number(u64),
     /// Text, bytes or a message.
     Bytes(&'a [u8]),
 }
 
-/// The fields of `message` in order; what cannot be read ends it.
+/// The fields of `message` in order. Stops at the first malformed one.
 pub(in crate::load) fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, Field<'_>)> {
     std::iter::from_fn(move || {
         let tag = varint(&mut message)?;

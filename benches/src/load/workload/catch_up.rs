@@ -30,7 +30,6 @@ const WRITERS: u64 = 256;
 /// had caught up at this moment.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The load.
 pub(super) struct Behind {
     keys: Keys,
     args: BehindArgs,

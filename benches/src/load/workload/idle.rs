@@ -15,7 +15,6 @@ use crate::load::usage::Usage;
 use crate::load::wire::{Messages, Method};
 use crate::load::worker::Role;
 
-/// The load.
 pub(super) struct Idle {
     args: WatchArgs,
     created: Arc<AtomicUsize>,

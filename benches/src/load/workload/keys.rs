@@ -22,7 +22,7 @@ const FILL_BATCH: u64 = 128;
 const FILL_BYTES: usize = 1 << 20;
 /// Transactions in flight at the same time when the key space is filled.
 const FILL_CLIENTS: u64 = 32;
-/// Bytes that values are taken from, beside the longest value.
+/// The size of the buffer that values are sliced from, beyond the longest value.
 const POOL_BYTES: usize = 256 << 10;
 
 /// The key space of a load.
@@ -53,7 +53,6 @@ impl Keys {
         }
     }
 
-    /// Key number `number`.
     pub(super) fn key(&self, number: u64) -> Bytes {
         format!("{}{number:0width$}", self.prefix, width = self.key_size).into_bytes().into()
     }
@@ -63,12 +62,10 @@ impl Keys {
         (format!("{}0", self.prefix).into(), format!("{}:", self.prefix).into())
     }
 
-    /// A random key.
     pub(super) fn random(&self, rng: &mut SmallRng) -> Bytes {
         self.key(rng.random_range(0..self.count))
     }
 
-    /// A random value.
     pub(super) fn value(&self, rng: &mut SmallRng) -> Bytes {
         self.value_of(rng, self.val_size)
     }

@@ -34,7 +34,6 @@ const LISTS_ONE_IN: u32 = 10;
 /// Objects of a page.
 const PAGE: i64 = 500;
 
-/// The load.
 pub(super) struct Cluster {
     args: KubernetesArgs,
     root: String,
@@ -87,7 +86,7 @@ impl Cluster {
         }
     }
 
-    /// All objects of a resource, in pages, as an API server's cache begins; the revision.
+    /// Lists a resource in pages, as a watch cache does at startup, and returns the revision.
     async fn list(&self, session: &Session, resource: usize) -> anyhow::Result<i64> {
         let mut revision = 0;
         let (mut key, range_end) = self.range_of(resource);

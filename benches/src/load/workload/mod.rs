@@ -31,7 +31,7 @@ pub(super) use lease::revokers;
 
 /// A load.
 pub(super) trait Load: Send + Sync {
-    /// Fills what the load needs, before any time is taken.
+    /// Writes the data that the load needs, before the measurement.
     fn prepare<'a>(&'a self, _session: &'a Session) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async { Ok(()) })
     }
@@ -60,8 +60,7 @@ pub(super) trait Load: Send + Sync {
         Box::pin(async {})
     }
 
-    /// What was measured beside the operations, with what the server used before the load was
-    /// prepared and at its end.
+    /// The secondary measurement, given the server's usage before preparation and at the end.
     fn extra(&self, _before: &Usage, _after: &Usage) -> Option<Extra> {
         None
     }

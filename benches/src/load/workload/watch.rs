@@ -27,7 +27,6 @@ const TIME_BYTES: usize = 8;
 /// How long the last events may take to arrive.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The load.
 pub(super) struct Fanout {
     keys: Keys,
     args: WatchArgs,

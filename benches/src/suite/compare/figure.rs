@@ -2,7 +2,7 @@
 
 use crate::load::report::Report;
 
-/// What came out of a measurement.
+/// The result of a measurement.
 #[derive(Clone, Debug, serde::Serialize)]
 pub(super) enum Value {
     Report(Box<Report>),
@@ -47,16 +47,16 @@ pub(super) enum Figure {
     PerSecond,
     Events,
     EventsP99,
-    /// How long it took until a late watcher had all.
+    /// The time until a lagging watcher caught up.
     CaughtUp,
     P50,
     P99,
     Max,
-    /// The longest, in medians.
+    /// The maximum latency as a multiple of the median.
     MaxOverP50,
     CpuMicros,
     Rss,
-    /// Without what is mapped from files.
+    /// RSS without file-backed pages.
     RssOwn,
     /// Memory of each watch.
     Each,

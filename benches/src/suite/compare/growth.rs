@@ -28,7 +28,6 @@ const fn series(
     Series { name, title, axis, figure }
 }
 
-/// All of them.
 pub(super) const SERIES: [Series; 16] = [
     series("put", "puts against clients", "clients", Figure::PerSecond),
     series("put", "latency of a put against clients", "clients", Figure::P99),

@@ -8,7 +8,7 @@ use super::figure::{Figure, Row};
 use super::{Compare, Storage};
 use crate::load::args::Bench;
 
-/// What is done.
+/// What to measure.
 #[derive(Clone, Debug)]
 pub(super) enum Measure {
     /// A load, as a command line of `kijabi bench`; `{rate}` stands for 70 % of etcd's own peak.
@@ -44,7 +44,7 @@ impl Load {
 #[derive(Clone, Debug)]
 pub(super) struct Group {
     pub(super) loads: Vec<Load>,
-    /// Only in the first round: how cost grows, and what takes minutes.
+    /// Runs only in the first round: scaling series, and loads that take minutes.
     pub(super) once: bool,
     /// Its rate is a share of the peak in etcd's first turn.
     pub(super) paced: bool,
@@ -101,7 +101,7 @@ pub(super) fn plan(storage: Storage, members: usize, args: &Compare) -> Vec<Grou
             let contained = |only: &String| load.id.contains(only.as_str());
             args.only.is_empty() || args.only.iter().any(contained)
         };
-        // What paces a group belongs to it, and so does what fills the store for the others.
+        // Keep the loads that set a group's rate or fill the store for the others.
         let any = group.loads.iter().any(wanted);
         let paced = group.paced;
         let needs = |load: &Load| match &load.measure {
@@ -268,7 +268,7 @@ fn at_peak() -> Vec<Load> {
     ]
 }
 
-/// Memory with so many keys, what reads cost, and how long a killed member takes to serve again.
+/// Memory, read cost and recovery time with this many keys.
 fn sizes(keys: u64, storage: Storage) -> Vec<Load> {
     let is_main = keys == 1_000_000 && storage == Storage::Tmpfs;
     let common = format!("--keys={keys} --key-size=64 --val-size=256");
@@ -300,7 +300,7 @@ fn sizes(keys: u64, storage: Storage) -> Vec<Load> {
     ]
 }
 
-/// A store larger than memory should have to be.
+/// A store that is too large to be expected to fit in memory.
 fn large(gib: u64) -> Vec<Load> {
     const VALUE_BYTES: u64 = 16_384;
     let keys = (gib << 30) / VALUE_BYTES;

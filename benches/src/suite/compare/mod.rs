@@ -20,7 +20,7 @@ use crate::compare::{Compare, Storage};
 use crate::load::Bench;
 use crate::servers::{Cluster, Program, Settings, version_of};
 
-/// What `{rate}` in a load's line is of etcd's peak.
+/// The fraction of etcd's peak that `{rate}` stands for.
 const SHARE_OF_PEAK: f64 = 0.7;
 
 pub(crate) async fn run(args: &Compare) -> anyhow::Result<()> {

@@ -176,7 +176,7 @@ fn write_scaling(text: &mut String, measurements: &Measurements) {
     }
 }
 
-/// How to make each load alone.
+/// The command line that reproduces each load.
 fn commands(text: &mut String, measurements: &Measurements) {
     text.push_str("\n## The command of each load\n\n| load | command |\n|---|---|\n");
     let mut formatted = std::collections::BTreeSet::new();
@@ -193,7 +193,7 @@ fn commands(text: &mut String, measurements: &Measurements) {
     }
 }
 
-/// What else the machine did, and where this program may have been the limit.
+/// Notes on other processes' load, and on where the generator may have been the bottleneck.
 fn noise(measurements: &Measurements) -> String {
     let reports = || {
         measurements.records.iter().filter_map(|Record { load, program, value, .. }| match value {

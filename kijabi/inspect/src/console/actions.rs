@@ -1,4 +1,4 @@
-//! What people did, newest first: one line for each command, with the line that takes it back.
+//! The Actions page: one row per user command, newest first, with the command that undoes it.
 
 use maud::{Markup, html};
 
@@ -7,7 +7,7 @@ use super::frame::{Page, badge, command};
 use crate::past::{Change, Changes, Filter};
 use crate::{limits, moment};
 
-/// Changes of one action that are listed, and how many of them with their differences.
+/// How many changes of an action are listed, and how many of those show a diff.
 const LISTED_MAX: usize = 20;
 const DIFFERENCES_MAX: usize = 3;
 

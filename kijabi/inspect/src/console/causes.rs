@@ -1,4 +1,4 @@
-//! The list of causes, as `kijabi why` has it. Its verdicts also colour the other pages.
+//! The root causes found by `kijabi why`. Its verdicts also colour the other pages.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::limits;
 use crate::objects::Health;
 use crate::why::{Finding, Reason, Survey};
 
-/// The last survey: its namespace and time, and until when it serves.
+/// Caches the last survey, keyed by namespace and time, with its expiry.
 #[derive(Default)]
 pub(super) struct Surveys(Mutex<Option<(String, Instant, Arc<Survey>)>>);
 
@@ -25,7 +25,7 @@ impl Surveys {
         let catalog = page.catalog().await?;
         let survey =
             Arc::new(Box::pin(Survey::of(&page.session, &catalog, &page.place.namespace)).await?);
-        // The costlier it is, the longer it serves.
+        // Cache it in proportion to its cost.
         *last = Some((key, clock::now() + 2 * began.elapsed(), survey.clone()));
         Ok(survey)
     }
@@ -56,7 +56,7 @@ pub(super) async fn list(page: &Page<'_>) -> anyhow::Result<Markup> {
     })
 }
 
-/// One cause in one line, which opens to its details.
+/// A row that expands to the cause's details.
 fn line(page: &Page<'_>, finding: &Finding, (health, word): (Health, &str)) -> Markup {
     let Finding { namespace, affects, .. } = finding;
     html! {

@@ -1,4 +1,4 @@
-//! Changes with their differences, newest first.
+//! The Changes page: changes with their diffs, newest first.
 
 use maud::{Markup, html};
 
@@ -36,7 +36,7 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow
             && (!page.place.view.is_empty() || !it.automatic)
             && page.place.finds(&[&it.object(), &it.namespace, &it.user, it.action()])
     };
-    // Most changes are passed over, so objects are fetched only for those that are shown.
+    // Most changes are skipped, so objects are fetched only for those that are shown.
     let omit = if page.place.view.is_empty() { "status,events,automatic" } else { "status" };
     let brief = Filter { without_objects: true, ..filter.clone().omitting(omit) };
     let (mut changes, mut shown) = (Changes::new(&page.session, brief), Vec::new());

@@ -1,4 +1,4 @@
-//! What every page has: navigation, the namespace, the time slider. And the pieces that views share.
+//! The page layout (navigation, namespace selector, time slider) and shared widgets.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ const POSITIONS: f64 = 1_000.0;
 /// One request for a page.
 pub(super) struct Page<'a> {
     console: &'a Console,
-    /// At the page's time.
+    /// Reads the cluster as of the page's time.
     pub(super) session: Session,
     pub(super) place: Place,
     pub(super) extent: anyhow::Result<Extent>,
@@ -57,7 +57,7 @@ impl Page<'_> {
         Catalog::discover(&self.console.session).await
     }
 
-    /// What `kijabi why` says of the page's namespace.
+    /// The result of `kijabi why` for the page's namespace.
     pub(super) async fn survey(&self) -> anyhow::Result<Arc<Survey>> {
         self.console.surveys.get(self).await
     }
@@ -111,7 +111,7 @@ pub(super) fn command(line: &str) -> Markup {
     html! { code.command title="Click to copy" { (line) } }
 }
 
-/// The markup, or in its place what kept it from being made.
+/// The markup, or an error message in its place.
 pub(super) fn or_error(result: anyhow::Result<Markup>) -> Markup {
     result.unwrap_or_else(|error| html! { p.error { (format!("{error:#}")) } })
 }
@@ -128,7 +128,7 @@ pub(super) async fn page(console: &Console, place: Place) -> Markup {
         Err(error) => Err(anyhow::anyhow!("{error:#}")),
     };
     let session = console.session.at(at.as_ref().ok().copied().flatten());
-    // Links keep the moment, not "2h ago".
+    // Links use the absolute time, not "2h ago".
     let place = if at.is_ok() { place.at(session.at) } else { place };
     let page = Page { console, session, place, extent };
     let content = match (at, page.place.view.as_str()) {

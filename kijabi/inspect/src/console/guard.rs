@@ -1,6 +1,6 @@
-//! Who may read the console's pages, and what a browser may do with them.
+//! Authenticates console requests and sets the browser security headers.
 //!
-//! The token is a part of the path, not a cookie: browsers send cookies to every port of a host.
+//! The token is in the path, not in a cookie: browsers send cookies to every port of a host.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -33,14 +33,14 @@ impl Guard {
         Self { token: URL_SAFE_NO_PAD.encode(bytes) }
     }
 
-    /// The path after the token, or the refusal.
+    /// Returns the path after the token, or rejects the request.
     pub(super) fn admit<'a>(
         &self,
         request: &'a Parts,
     ) -> Result<&'a str, (StatusCode, &'static str)> {
         let value = |name: &str| request.headers.get(name).map(|it| it.to_str().unwrap_or("?"));
         let refuse = |why| Err((StatusCode::FORBIDDEN, why));
-        // Another site's name may resolve to loopback. The port is free, for `ssh -L`.
+        // Guards against DNS rebinding. Any port is accepted, for `ssh -L`.
         let host = value("host").unwrap_or_default();
         let is_local = |it: Authority| ["127.0.0.1", "localhost", "[::1]"].contains(&it.host());
         if !host.parse().is_ok_and(is_local) {

@@ -1,4 +1,4 @@
-//! A pod, workload or node reduced to its row, so that 10,000 of them are read quickly and kept cheaply.
+//! A compact form of a pod, workload or node, so that 10,000 of them are cheap to decode and cache.
 
 use std::collections::BTreeMap;
 

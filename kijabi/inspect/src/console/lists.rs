@@ -1,4 +1,4 @@
-//! The lists behind the console's tables: the present ones follow a watch, past ones are read once.
+//! Caches the lists behind the console's tables. Live lists follow a watch; past ones are read once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ struct List {
     items: Vec<Item>,
 }
 
-/// At most `limits::LISTS` of each sort; the one used longest ago makes room.
+/// LRU caches of at most `limits::LISTS` lists each.
 #[derive(Default)]
 pub(super) struct Lists {
     present: Mutex<VecDeque<(String, watch::Receiver<Table>, Shutdown)>>,
@@ -42,7 +42,8 @@ impl Lists {
         if let Some(at) = session.at {
             return self.then(session, (path.to_owned(), at)).await;
         }
-        // A watch retries for ever; this shows an outage or a lost right instead of stale rows.
+        // A watch retries forever; this reports an outage or a revoked permission instead of stale
+        // rows.
         session.get(&format!("{path}?limit=1")).await?;
         let mut table = self.follow(session, path);
         let listed = tokio::time::timeout(limits::REQUEST_TIME, table.wait_for(Option::is_some));

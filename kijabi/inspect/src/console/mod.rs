@@ -1,7 +1,7 @@
-//! `kijabi console`: read-only pages, rendered here with the user's rights and served on loopback.
+//! `kijabi console`: read-only pages, rendered with the user's credentials and served on loopback.
 //!
-//! The browser never reaches the API and gets at most one page of rows, however large the cluster is.
-//! All that decides what a page shows is in its address (`place.rs`).
+//! The browser never reaches the API and gets at most one page of rows, however large the cluster
+//! is. All page state is in the URL (`route.rs`).
 
 mod actions;
 mod causes;
@@ -112,7 +112,7 @@ impl Console {
         });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(limits::HEAD_TIME);
-        // A browser that goes away is no news.
+        // Browsers disconnect at any time.
         _ = builder.serve_connection(TokioIo::new(stream), service).await;
     }
 

@@ -100,7 +100,7 @@ async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Resul
     Ok(section("Pods", Ok(tables::pods(page, rows).await)))
 }
 
-/// A waterfall. Bars grow with the logarithm, or a day of running would hide the start.
+/// A waterfall chart. The scale is logarithmic, or a day of running would hide the startup.
 async fn timeline(page: &Page<'_>, catalog: &Catalog, target: &Target) -> anyhow::Result<Markup> {
     let trace = trace::of(&page.session, catalog, target, limits::CHANGES_READ_FOR_PAGE).await?;
     let width = |step: &Step| (step.took_millis as f64 / 50.0).ln_1p();
@@ -153,7 +153,7 @@ async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Markup> {
     })
 }
 
-/// The last lines that have the text, in any case.
+/// The last lines that contain `search`, ignoring case.
 fn log_lines(log: &str, search: &str) -> Markup {
     // Only ASCII, so that positions stay the same.
     let wanted = search.to_ascii_lowercase();

@@ -1,4 +1,4 @@
-//! What a page shows, as the query of its address.
+//! The state of a page, encoded in the query of its URL.
 
 use jiff::Timestamp;
 
@@ -10,15 +10,15 @@ pub(super) struct Place {
     pub(super) view: String,
     /// Empty for all.
     pub(super) namespace: String,
-    /// A time in any spelling; empty for the present.
+    /// A time in any accepted format; empty for the present.
     pub(super) at: String,
     pub(super) search: String,
     pub(super) page: usize,
     /// `RESOURCE/NAMESPACE/NAME`, in the view `object`.
     pub(super) object: String,
-    /// Of an object, the part that is shown; of the kinds, a resource; of the timeline, its span.
+    /// The object page's tab, the kinds page's resource, or the timeline's span.
     pub(super) tab: String,
-    /// Whose log: a container's name, with a `-` before it for its previous run.
+    /// The container whose log is shown; a leading `-` selects its previous instance.
     pub(super) log: String,
 }
 

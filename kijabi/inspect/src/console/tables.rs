@@ -1,4 +1,4 @@
-//! The tables of workloads, pods and nodes. What is in trouble comes first.
+//! The tables of workloads, pods and nodes, with unhealthy objects first.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const KINDS: [Kind; 6] = [
     ("batch/v1", "jobs", "Job"),
 ];
 
-/// A workload that no other one owns, with all pods below it.
+/// A top-level workload and all its pods.
 pub(super) struct Workload<'a> {
     pub(super) kind: Kind,
     /// By the rules of `kijabi why`.
@@ -40,7 +40,7 @@ pub(super) struct Workload<'a> {
 }
 
 impl Workload<'_> {
-    /// Its verdict, with a word from its worst pod or from itself that fits it.
+    /// Its health, with a matching status word from its worst pod or from the workload itself.
     pub(super) fn state(&self) -> (Health, &str) {
         if self.has_hint && self.health == Health::Done {
             return (self.health, "Hint");

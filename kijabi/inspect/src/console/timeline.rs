@@ -19,7 +19,7 @@ use crate::{limits, moment, why};
 /// In minutes.
 const SPANS: [(&str, i64); 5] =
     [("15m", 15), ("1h", 60), ("6h", 360), ("24h", 1_440), ("7d", 10_080)];
-/// Jobs come before pods, which are led to a CronJob through them.
+/// Jobs come before pods, because a pod is mapped to its CronJob through its Job.
 const RESOURCES: [&str; 6] = [
     "deployments.apps",
     "statefulsets.apps",
@@ -28,7 +28,7 @@ const RESOURCES: [&str; 6] = [
     "jobs.batch",
     "pods",
 ];
-/// The width of a lane. Of each sort, one mark is drawn at a position.
+/// The width of a lane. Each position has at most one mark of each kind.
 const POSITIONS: i64 = 200;
 
 /// Namespace, name and kind.
@@ -39,7 +39,7 @@ type LaneKey = [String; 3];
 enum Sort {
     Rollout,
     Failure,
-    /// Fewer ready pods than wanted. It is drawn as a failure if it outlasts a start.
+    /// Fewer ready pods than desired. Drawn as a failure if it lasts longer than a normal startup.
     Shortage,
     Edit,
 }
@@ -66,7 +66,7 @@ struct Timeline {
     lanes: BTreeMap<LaneKey, Lane>,
     /// The CronJob of a Job.
     parents: HashMap<LaneKey, LaneKey>,
-    /// The marks that have not ended, by sort, namespace and object.
+    /// The marks that have not ended, by kind, namespace and object.
     open: BTreeMap<(Sort, String, String), (LaneKey, Mark)>,
 }
 
@@ -252,7 +252,7 @@ impl Timeline {
             else {
                 continue;
             };
-            // What has failed for good does not go on failing.
+            // A terminal failure is a point in time, not a span.
             let is_final = sort == Sort::Failure && has_ended(object);
             let from = if was.is_some() && !is_final { self.read_from } else { time };
             let mark = self

@@ -1,4 +1,4 @@
-//! What the trash holds, newest first. No Secret's content is requested.
+//! The Trash page, newest first. Secret data is never requested.
 
 use std::collections::HashSet;
 

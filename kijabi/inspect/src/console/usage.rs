@@ -1,4 +1,4 @@
-//! CPU and memory in use, from the metrics API. The past has none.
+//! CPU and memory usage from the metrics API. Not available for past times.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -50,7 +50,7 @@ impl Credentials {
     }
 }
 
-/// That of the file, and else the one in the kubeconfig.
+/// `tokenFile` takes precedence over `token`.
 fn token(user: &AuthInfo) -> anyhow::Result<Option<String>> {
     let inline = user.token.as_ref().map(|it| it.expose_secret().to_owned());
     let inline = inline.filter(|token| !token.is_empty());

@@ -1,6 +1,6 @@
-//! Runs a kubeconfig's exec plug-in as kubectl does.
+//! Runs a kubeconfig's exec credential plugin as kubectl does.
 //!
-//! Its arguments, variables and output are secrets: errors name only the program.
+//! Its arguments, environment and output are secret, so errors name only the program.
 
 use std::io::{ErrorKind, IsTerminal as _};
 use std::process::Stdio;
@@ -13,7 +13,7 @@ use tokio::process::Command;
 
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// The status of the ExecCredential that it prints. There is no timeout: a person may have to log in.
+/// Returns the ExecCredential's status. There is no timeout, because the login may be interactive.
 pub(super) async fn run(exec: &ExecConfig) -> anyhow::Result<Value> {
     let program = exec.command.as_deref().context("the exec plug-in has no command")?;
     let mut child = command(program, exec)?.spawn().map_err(|error| {

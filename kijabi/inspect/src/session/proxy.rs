@@ -1,4 +1,4 @@
-//! The way to the API server: direct, or through a kubeconfig's `proxy-url`.
+//! Dials the API server, directly or through a kubeconfig's `proxy-url`.
 
 use anyhow::{Context as _, bail};
 use base64::Engine as _;

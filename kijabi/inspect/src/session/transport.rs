@@ -18,7 +18,7 @@ use tower::{BoxError, ServiceBuilder};
 use super::credentials::Credentials;
 use super::proxy::{self, Dialer};
 
-/// Logs in at once, so that the time which a person takes is not part of a request's.
+/// Logs in eagerly, so that an interactive login does not count against a request's timeout.
 pub(super) async fn client(mut config: kube::Config) -> anyhow::Result<kube::Client> {
     let headers = config.extra_headers_layer()?;
     match config.cluster_url.scheme_str() {
@@ -96,7 +96,7 @@ impl Transport {
         }
         match Login::new(&self.config).await {
             Ok(login) => Ok(current.insert(login).clone()),
-            // A token outlives its file.
+            // Keep the last token if its file cannot be read.
             Err(error) if self.config.auth_info.exec.is_none() => current.clone().ok_or(error),
             Err(error) => Err(error),
         }

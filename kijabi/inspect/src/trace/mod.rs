@@ -1,4 +1,4 @@
-//! `kijabi trace`: a pod's life as a timeline. Without the history it has only status and Events.
+//! `kijabi trace`: a pod's lifecycle as a timeline. Without the history it uses only status and Events.
 
 mod origin;
 mod steps;

@@ -1,4 +1,4 @@
-//! What led to a pod: the change of its owners that asked for it, or the end of the pod it replaces.
+//! Finds why a pod was created: a change to one of its owners, or the end of the pod it replaces.
 
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;

@@ -1,7 +1,7 @@
-//! From a pod's states and events to the steps of its life. Pure.
+//! Derives a pod's lifecycle steps from its successive states and events.
 //!
-//! A state repeats what earlier ones said, so each fact has a key and counts where it first appears.
-//! Kubernetes stamps in whole seconds; the time at which the history saw a fact gives the fraction.
+//! Each state repeats earlier facts, so they are deduplicated by key. Kubernetes timestamps have
+//! whole seconds; the time at which the history recorded a fact supplies the fraction.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,5 @@
-//! The loop that every form of `undo` runs: plan from fresh reads, show what is new, write what can
-//! be written, and start again until all is done or nothing moves.
+//! The reconcile loop of `undo`: plan from fresh reads, show what is new, write what can be
+//! written, and repeat until it is done or makes no progress.
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
@@ -45,7 +45,7 @@ pub(super) async fn converge(
             }
             report.show(&plan)?;
             (was_asked, moved) = (approve(args, &writer, plans == 1).await?, Instant::now());
-            // The answer may have taken minutes.
+            // The user may have taken minutes to confirm.
             if was_asked {
                 continue;
             }
@@ -76,7 +76,7 @@ pub(super) async fn converge(
             let (shortest, longest) = limits::RETRY_PAUSE;
             tokio::time::sleep((moved.elapsed() / 4).clamp(shortest, longest)).await;
             if failures.is_empty() && plan.waits && !plan.has_attached_dependents() {
-                // Far cheaper than a plan.
+                // Polling is far cheaper than planning again.
                 _ = tokio::time::timeout(longest, deletions(session, &plan)).await;
             }
             selection::has_gone_on(session, &mut request.subject).await?;
@@ -93,7 +93,7 @@ async fn deletions(session: &Session, plan: &Plan) {
     }
 }
 
-/// Fails if somebody has written the named object since it was `shown`: that would be undone instead.
+/// Fails if the named object was modified after it was `shown`: the new change would be undone instead.
 fn spare_newer_state(
     subject: &Subject,
     plan: &Plan,
@@ -137,7 +137,7 @@ async fn approve(args: &Undo, writer: &Writer<'_>, is_first: bool) -> anyhow::Re
     if args.yes { Ok(false) } else { terminal::confirm("Write this?").map(|()| true) }
 }
 
-/// Takes every step that needs no failed one.
+/// Executes every step that does not depend on a failed one.
 async fn carry_out<'a>(
     writer: &Writer<'a>,
     dry_run: bool,
@@ -174,7 +174,7 @@ async fn carry_out<'a>(
     Ok(failures)
 }
 
-/// Whether to wait for what holds the undo up, such as a deletion or a webhook that is starting.
+/// Whether the blocker is worth waiting for, such as a deletion or a webhook that is starting.
 fn may_pass(
     args: &Undo,
     plan: &Plan,
@@ -200,7 +200,7 @@ fn may_pass(
     since.elapsed() < limit
 }
 
-/// Names what is stuck, and how to go on.
+/// Reports what is stuck, and how to resume.
 fn give_up(
     args: &Undo,
     plan: &Plan,

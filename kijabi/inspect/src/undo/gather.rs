@@ -1,4 +1,4 @@
-//! Makes the reads that planning asks for.
+//! Performs the API reads that the planner requests.
 
 use anyhow::bail;
 use futures::{StreamExt as _, stream};
@@ -13,7 +13,7 @@ use crate::resources::{DEFINITIONS, Resource};
 use crate::session::{Refusal, Session, code_of, with_query};
 use crate::{essence, limits};
 
-/// What the history covers, once it has caught up with a large accident.
+/// The history's time range, after waiting for it to catch up with a burst of changes.
 pub(super) async fn extent(session: &Session) -> anyhow::Result<Extent> {
     for _ in 0..limits::HISTORY_RETRIES {
         match Extent::of(session).await {
@@ -26,7 +26,7 @@ pub(super) async fn extent(session: &Session) -> anyhow::Result<Extent> {
 
 /// Plans from fresh reads.
 pub(super) async fn plan(session: &Session, request: &mut Request) -> anyhow::Result<Plan> {
-    // Discovery no longer has the kinds of deleted definitions.
+    // Discovery no longer lists the kinds of deleted CRDs.
     let changes = match &request.subject {
         Subject::Action { changes, .. } => changes,
         Subject::Object(target, _) if target.is(DEFINITIONS) => {
@@ -55,7 +55,7 @@ pub(super) async fn compute<T>(
         let fetch = async |read: Read| (answer(session, &read).await, read);
         let mut answers = stream::iter(reads).map(fetch).buffered(limits::EXAMINED_AT_ONCE);
         while let Some((answer, read)) = answers.next().await {
-            // A refusal is a fact; a missing reply is not.
+            // An API error is input for the planner; a transport error is not.
             let answer = match answer {
                 Ok(answer) => Ok(answer),
                 Err(error) => Err(error.downcast::<Refusal>()?),

@@ -1,7 +1,7 @@
-//! `kijabi undo`: selects an action, gathers facts, plans, asks, writes, and looks at the outcome.
+//! `kijabi undo`: selects an action, plans, asks for confirmation, writes and verifies the result.
 //!
-//! It deletes only what the undone changes had created. A plan follows from the history and
-//! the present alone, so an undo that was cut off can be run again.
+//! It deletes only what the undone changes created. A plan depends only on the history and the live
+//! state, so an interrupted undo can be run again.
 
 mod executor;
 mod gather;

@@ -1,4 +1,4 @@
-//! Looks at the cluster after an undo, for a bounded time.
+//! Verifies, within a time limit, that the objects restored by an undo work.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{essence, limits, objects, why};
 /// The fault that does not pass by waiting.
 const STOPPED: &str = "is scaled to 0";
 
-/// A line with the next step for each thing that does not work within `limit`.
+/// One line, with a suggested next step, for each object that does not work within `limit`.
 pub(super) async fn faults(
     writer: &Writer<'_>,
     limit: Duration,
@@ -40,7 +40,7 @@ pub(super) async fn faults(
     faults
 }
 
-/// Whether somebody, such as a GitOps controller, has repeated the accident.
+/// Reports if another client, such as a GitOps controller, has reapplied the undone change.
 async fn reversal(session: &Session, write: &Write) -> Option<String> {
     let Write { target, current, earlier } = write;
     let is_task = target.is("jobs.batch") || target.is("pods");
@@ -73,7 +73,7 @@ async fn staleness(session: &Session, reader: &StaleReader) -> Option<String> {
     reader.runs_in(&pod).then(|| format!("{target} still runs with {what} of {source}; {step}"))
 }
 
-/// What is wrong with a custom resource, by its own account.
+/// The fault that a custom resource reports in its status.
 fn reported_fault(object: &Value) -> Option<String> {
     let is_current = |it: &&Value| {
         let seen =
@@ -87,7 +87,7 @@ fn reported_fault(object: &Value) -> Option<String> {
     }
 }
 
-/// What is wrong with a workload, and then the advice that `why` has.
+/// What is wrong with a workload, if anything.
 async fn examine(writer: &Writer<'_>, target: &Target) -> Option<Vec<String>> {
     let fault = match writer.session.get(&target.path()).await {
         Err(error) if code_of(&error) == Some(404) => "does not exist".to_owned(),

@@ -1,4 +1,4 @@
-//! Shows a plan and the results of its steps: at once, or at the end as JSON.
+//! Prints a plan and the results of its steps: as they happen, or at the end as JSON.
 
 use std::collections::HashSet;
 
@@ -18,11 +18,11 @@ pub(super) struct Report {
     screen: Screen,
     summary: String,
     notes: Vec<String>,
-    /// What is not back, each with its next step.
+    /// What was not restored, each with a suggested next step.
     pub(super) unresolved: Vec<String>,
     /// Only for JSON.
     items: Option<Vec<Value>>,
-    /// The one that the user named, which need not be repeated.
+    /// The namespace that the user named, which labels omit.
     pub(super) namespace: String,
     cluster: Connection,
     said: HashSet<String>,
@@ -66,7 +66,7 @@ impl Report {
         if target.namespace == self.namespace { target.to_string() } else { target.in_full() }
     }
 
-    /// Says it on standard error, once.
+    /// Prints to stderr, once per text.
     pub(super) fn remark(&mut self, text: &str) {
         if self.said.insert(text.into()) {
             terminal::remark(&self.aimed(text));

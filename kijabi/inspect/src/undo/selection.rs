@@ -1,6 +1,6 @@
-//! Decides which action the arguments mean, and whether a newer one stands in the way.
+//! Selects the action to undo from the arguments, and checks for conflicting newer actions.
 //!
-//! An undo is never selected, so one that is run again finds the same action.
+//! An undo is never selected, so running it again finds the same action.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -48,14 +48,15 @@ pub(super) fn impact(change: &Change) -> Impact {
     }
 }
 
-/// Whether a program's change may be the accident, rather than an operator's care of what it owns.
+/// Whether an automated change is a candidate for undo, rather than an operator reconciling its
+/// objects.
 pub(super) fn may_be_accident(change: &Change) -> bool {
     change.is_programs()
         && impact(change) >= Impact::Edit
         && change.before.as_ref().is_none_or(|it| !it["metadata"].has("ownerReferences"))
 }
 
-/// Whether there is nothing to take back: it ended a deletion, or a controller replaces what it deleted.
+/// Whether there is nothing to undo: it completed a deletion, or a controller replaces what it deleted.
 fn is_futile(change: &Change) -> bool {
     let replaced = ["pods", "replicasets.apps", "endpoints", "endpointslices.discovery.k8s.io"];
     change.before.as_ref().is_some_and(|it| match impact(change) {
@@ -87,7 +88,7 @@ fn within(name: &str) -> Vec<Filter> {
     vec![Filter::within(name), own]
 }
 
-/// The newest change in any scope of which `holds` is true, and whether the search was complete.
+/// The newest matching change in any scope, and whether the search was exhaustive.
 async fn search(
     session: &Session,
     scopes: impl Iterator<Item = Filter>,
@@ -121,7 +122,7 @@ pub(super) async fn action(
     changes(session, &id).await
 }
 
-/// An action's changes, oldest first, once it has paused. One that never does is taken as it is.
+/// An action's changes, oldest first, after waiting a bounded time for it to become idle.
 async fn changes(session: &Session, id: &str) -> anyhow::Result<Vec<Change>> {
     let (mut polls, quiet) = limits::ACTION_POLLS;
     loop {
@@ -143,7 +144,8 @@ async fn changes(session: &Session, id: &str) -> anyhow::Result<Vec<Change>> {
     }
 }
 
-/// Adds what a person's action has written since. A program's may include its reaction to this undo.
+/// Adds what a user's action has written since. An automated action is not extended: it may be
+/// reacting to this undo.
 pub(super) async fn has_gone_on(session: &Session, subject: &mut Subject) -> anyhow::Result<bool> {
     if let Subject::Action { changes: known, .. } = subject
         && !known.iter().any(Change::is_programs)
@@ -162,7 +164,7 @@ fn last_write(changes: &[Change]) -> Option<(Timestamp, i64)> {
     changes.iter().rfind(|it| impact(it) > Impact::Annotations).map(position)
 }
 
-/// The last action. A program's is selected only by naming its user or an object.
+/// The latest action. An automated one is selected only if its user or an object is named.
 async fn newest(
     session: &Session,
     args: &Undo,
@@ -215,7 +217,8 @@ async fn newest(
         "the last change was recorded by an earlier release, without its action: name an object"
     );
     let (id, all) = (&change.action_id, changes(session, &change.action_id).await?);
-    // Unasked, a pod's deletion must not lead to the undo of its installation, or of last week's edit.
+    // Without confirmation, a pod's deletion must not lead to undoing its installation or last
+    // week's edit.
     let creates = all.iter().any(|it| it.operation == Operation::Created);
     let latest = moment::shifted(change.time, if creates { 0 } else { limits::INCIDENT_MILLIS });
     ensure!(

@@ -1,4 +1,4 @@
-//! Carries out the steps of a plan.
+//! Executes the steps of a plan.
 
 use anyhow::{Context as _, bail, ensure};
 use http::Method;
@@ -40,7 +40,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Returns its result. Operators have until `deadline` to adopt claims, from the first one on.
+    /// Executes a step. Operators have until `deadline`, counted from the first claim, to adopt claims.
     pub(super) async fn take(
         &self,
         step: Step<'_>,
@@ -82,7 +82,7 @@ impl Writer<'_> {
         with_query(path, &[("fieldManager", manager), ("dryRun", dry_run)])
     }
 
-    /// Reads, changes and writes an object, and starts again after a conflict.
+    /// A read-modify-write that retries on conflict.
     async fn modify(
         &self,
         manager: &str,
@@ -211,7 +211,8 @@ impl Writer<'_> {
         }
     }
 
-    /// A write takes over the fields that it changes, so giving them back needs one of its own.
+    /// Restores `managedFields`. This needs its own write, because a write takes ownership of the
+    /// fields it changes.
     async fn give_back(&self, write: &Write) -> anyhow::Result<()> {
         let change = |it: &Value| Ok(essence::with_managers(it, &write.earlier));
         self.modify(MANAGER, &write.target.path(), change).await
@@ -339,7 +340,7 @@ impl Writer<'_> {
             return Ok("created");
         };
         match code_of(&error) {
-            // Its controller has made it for the new namespace a moment ago.
+            // The service account controller has just created it in the new namespace.
             Some(409) if target.is("serviceaccounts") && target.name == "default" => {
                 self.update(write, None).await
             }

@@ -1,4 +1,4 @@
-//! Files in the directory of manifests, HelmCharts and their configurations.
+//! Diagnoses Addon manifests, HelmCharts and HelmChartConfigs.
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! A verdict with its reasons, the causes at their root, and what the object depends on. Pure.
+//! The diagnosis of an object: a verdict with its reasons, root causes and dependencies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::limits;
 use crate::objects::Health;
 
-/// What is at the root of a fault. Objects that suffer from the same have the same key.
+/// The root cause of a fault. Objects affected by the same cause share its key.
 #[derive(Clone)]
 pub(crate) struct Cause {
     /// Empty for the cluster.
@@ -46,13 +46,13 @@ impl Reason {
         Self { text: format!("{}: {command}", self.text), command: Some(command), ..self }
     }
 
-    /// Marks it as a cause whose text stands alone.
+    /// Marks this reason as a root cause whose text needs no context.
     pub(super) fn root(self, namespace: &str) -> Self {
         let text = self.text.clone();
         self.root_as(namespace, text.clone(), text)
     }
 
-    /// Marks it as a cause, which a list shows as `text`.
+    /// Marks this reason as a root cause, which a survey shows as `text`.
     pub(super) fn root_as(mut self, namespace: &str, key: String, text: String) -> Self {
         let reason = Self { text, causes: Vec::new(), ..self.clone() };
         self.causes = vec![Cause { namespace: namespace.to_owned(), key, reason }];
@@ -64,7 +64,7 @@ impl Reason {
         std::iter::once(self.text.clone()).chain(self.details.iter().map(|it| format!("  {it}")))
     }
 
-    /// As many details as a reader takes in.
+    /// The details, truncated for display.
     pub(crate) fn first_details(&self) -> Vec<String> {
         let more = self.details.len().saturating_sub(limits::DETAILS);
         let more = (more > 0).then(|| format!("and {more} more"));
@@ -77,7 +77,7 @@ impl Reason {
 #[serde(into = "Option<bool>")]
 pub(crate) enum Verdict {
     Unhealthy,
-    /// Nothing wrong was found, but there is no rule or no right to tell that it works.
+    /// Nothing wrong was found, but a rule or a permission is missing to confirm health.
     #[default]
     NotExamined,
     Healthy,
@@ -89,12 +89,12 @@ impl From<Verdict> for Option<bool> {
     }
 }
 
-/// Why an object that does not work is no fault in a list.
+/// Why a survey does not count an unhealthy object as a fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Excuse {
-    /// It is starting or ending.
+    /// It is starting or terminating.
     Passing,
-    /// Its settings ask for that.
+    /// Its spec asks for this state.
     Intended,
 }
 
@@ -106,7 +106,7 @@ pub(super) type Need = [String; 3];
 pub(crate) struct Answer {
     #[serde(rename = "healthy")]
     pub(crate) verdict: Verdict,
-    /// Continues the object's name to a sentence.
+    /// Follows the object's name in a sentence.
     pub(crate) summary: String,
     pub(crate) reasons: Vec<Reason>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -188,7 +188,7 @@ impl Answer {
         self.needs.insert([resource, namespace, name].map(str::to_owned));
     }
 
-    /// Adds the answer about a part as one reason, unless that is healthy. The verdict stays.
+    /// Adds an unhealthy component's diagnosis as one reason, without changing the verdict.
     pub(super) fn mention(&mut self, label: &str, mut part: Self) {
         self.needs.append(&mut part.needs);
         self.acquits_change |= part.acquits_change;
@@ -199,7 +199,7 @@ impl Answer {
         }
     }
 
-    /// The same for a part without which the object does not work.
+    /// Like `mention`, for a required component, whose verdict propagates.
     pub(super) fn include(&mut self, label: &str, part: Self) {
         if part.is_unhealthy() && (!self.is_unhealthy() || part.excuse.is_none()) {
             self.excuse = part.excuse;
@@ -208,7 +208,7 @@ impl Answer {
         self.mention(label, part);
     }
 
-    /// Makes the object itself the cause of a fault that has no other, and no excuse.
+    /// Makes the object itself the root cause of a fault that has no other cause and no exemption.
     pub(super) fn blaming(mut self, namespace: &str, label: &str) -> Self {
         if self.is_unhealthy() && self.excuse.is_none() && self.causes().next().is_none() {
             if self.reasons.is_empty() {

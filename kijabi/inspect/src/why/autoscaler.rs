@@ -1,4 +1,4 @@
-//! Why a HorizontalPodAutoscaler does not scale.
+//! Diagnoses a HorizontalPodAutoscaler that does not scale.
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;

@@ -1,5 +1,5 @@
-//! Asks the past: until when an object was healthy by the same rules, and which changes by users to
-//! it or to what it depends on came then.
+//! Searches the history for when an object was last healthy, and for the user changes to it or its
+//! dependencies around that time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::resources::{Catalog, Target};
 use crate::session::Session;
 use crate::{diff, limits, moment, trash};
 
-/// To how many milliseconds the end of health is narrowed down.
+/// The precision of the bisection, in milliseconds.
 const PRECISION: i64 = 500;
-/// Changes that are read of each dependency.
+/// How many changes are read per dependency.
 const CHANGES_EACH: usize = 8;
-/// What does harm by coming into being.
+/// Objects that can break a workload merely by being created.
 const RESTRICTIONS: [&str; 6] = [
     "NetworkPolicy",
     "ResourceQuota",
@@ -132,14 +132,14 @@ impl<'a> Inquiry<'a> {
         Some(gatherer.run(|facts| status::verdict(facts, self.catalog, self.target, &object)).await)
     }
 
-    /// Looks just before users' changes and ever further back, then bisects.
+    /// Samples just before user changes and at growing intervals into the past, then bisects.
     async fn last_health(
         &self,
         extent: &Extent,
         edges: Vec<Timestamp>,
     ) -> Option<(Timestamp, Answer)> {
         let mut bad = self.session.at.unwrap_or(extent.now);
-        // The past may not show this fault, as that of a Secret.
+        // The history may not show this fault, for example one in a Secret.
         self.at(bad).await.filter(Answer::is_unhealthy)?;
         let steps =
             (0..12).map(|step| moment::shifted(bad, -(1_000 << (2 * step))).max(extent.begins));
@@ -162,7 +162,7 @@ impl<'a> Inquiry<'a> {
         Some((good.0, good.1?))
     }
 
-    /// The changes that may have ended the object's health, oldest first.
+    /// The changes that may have broken the object, oldest first.
     fn suspects<'c>(&self, changes: &'c [Change], until: Option<Timestamp>) -> Vec<&'c Change> {
         let is_later = |it: &Change| until.is_some_and(|until| it.time > until);
         let is_harm = |it: &Change| {
@@ -209,7 +209,7 @@ impl<'a> Inquiry<'a> {
         if found.is_empty() { Vec::from_iter(refusing) } else { found }
     }
 
-    /// One object's changes from `first` to `last`, unless they cancel out.
+    /// Describes one object's changes from `first` to `last`, unless they cancel out.
     async fn told(&self, first: &Change, last: &Change) -> Option<Reason> {
         let arguments = first.target(self.catalog).ok()?.arguments();
         let sides = first.before.as_ref().zip(last.after.as_ref().filter(|_| !last.is_deletion()));

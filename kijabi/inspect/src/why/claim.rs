@@ -1,4 +1,4 @@
-//! Why a PersistentVolumeClaim is not bound, or does not go away.
+//! Diagnoses a PersistentVolumeClaim that is unbound or stuck terminating.
 
 use kijabi_model::look::Look as _;
 use kijabi_model::pod_resources::amount;

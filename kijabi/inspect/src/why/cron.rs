@@ -1,4 +1,4 @@
-//! Why a CronJob does not run, or its runs do not succeed.
+//! Diagnoses a CronJob that does not run, or whose Jobs do not succeed.
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -95,7 +95,7 @@ pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, cron: &
     answer
 }
 
-/// Adds a run that did not start, and the `active` Job if that is in the way.
+/// Reports a missed schedule, and the `active` Job if that blocks it.
 fn check_schedule(facts: &Facts, cron: &Value, active: Option<&Target>, answer: &mut Answer) {
     let (spec, started) = (&cron["spec"], objects::time(&cron["status"]["lastScheduleTime"]));
     let missed = started.max(written(cron, false)).and_then(|since| missed(spec, since, facts.now));

@@ -1,4 +1,4 @@
-//! Why a deletion does not end.
+//! Diagnoses an object that is stuck terminating.
 
 use kijabi_model::look::Look as _;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::limits;
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, Target, VOLUMES};
 
-/// What the object itself says.
+/// The diagnosis from the object alone.
 pub(super) fn terminating(facts: &Facts, object: &Value) -> Answer {
     let meaning = |name: &str| match name {
         "foregroundDeletion" => ": its dependents must go first",
@@ -86,7 +86,7 @@ pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, object:
     answer
 }
 
-/// How to remove the first finalizer that is not the cluster's own, and no other.
+/// Advice for removing only the first third-party finalizer.
 pub(super) fn release(label: &str, resource: &str, object: &Value) -> Option<Reason> {
     let name = *objects::foreign_finalizers(object).first()?;
     let index = object["metadata"].list("finalizers").iter().position(|it| it == name)?;

@@ -1,4 +1,4 @@
-//! Nodes, what keeps them from being drained, and PodDisruptionBudgets.
+//! Diagnoses Nodes, blocked drains and PodDisruptionBudgets.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +56,7 @@ pub(super) fn node(facts: &Facts, node: &Value) -> Answer {
     answer
 }
 
-/// The cause, if another node has the same pod addresses.
+/// The cause, if another node has an overlapping pod CIDR.
 fn overlap(facts: &Facts, node: &Value) -> Option<Reason> {
     let path = core_path("", "nodes", "");
     let all: &[Value] = if facts.is_brief {

@@ -1,7 +1,7 @@
-//! What is known of the cluster, as the rules see it. Pure.
+//! The cluster state that the diagnostic rules read.
 //!
-//! A rule that asks for something unknown gets an error, and its query is noted. `gather` reads that
-//! and runs the rule again, so no rule sends a request or reads the clock.
+//! A rule that asks for data not yet fetched gets an error, and its query is recorded. `gather`
+//! fetches it and runs the rule again, so rules never do I/O or read the clock.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -23,7 +23,7 @@ pub(super) enum Query {
     Metadata(String),
     MetadataList(String),
     Log(String),
-    /// Why each node refuses the pod at this path.
+    /// Why the scheduler filters out each node for the pod at this path.
     Refusals(String),
 }
 
@@ -59,7 +59,7 @@ impl Facts {
         Err(Unread { code: None, message: "it takes too many requests".into() })
     }
 
-    /// Seconds since then.
+    /// Seconds since `time`.
     pub(super) fn age(&self, time: Option<Timestamp>) -> i64 {
         time.map_or(i64::MAX, |time| self.now.duration_since(time).as_secs())
     }
@@ -76,7 +76,7 @@ impl Facts {
         }
     }
 
-    /// The same without its content.
+    /// Like `find`, but only the metadata.
     pub(super) fn metadata(&self, path: &str) -> Result<Option<&Value>, Unread> {
         existing(self.ask(Query::Metadata(path.into())))
     }
@@ -96,7 +96,7 @@ impl Facts {
         }
     }
 
-    /// Copies of the same.
+    /// Like `select`, but returns copies.
     pub(super) fn list(
         &self,
         path: &str,
@@ -128,7 +128,7 @@ impl Facts {
         self.select(&core_path(&target.namespace, "pods", ""), &[("labelSelector", &labels)])
     }
 
-    /// Copies of the same, or of the pods that use a claim.
+    /// Copies of the pods that a workload or Service selects, or that use a claim.
     pub(crate) fn pods_of(&self, target: &Target, object: &Value) -> anyhow::Result<Vec<Value>> {
         if target.is(crate::resources::CLAIMS) {
             let all = self.select(&core_path(&target.namespace, "pods", ""), &[])?.into_iter();
@@ -140,7 +140,7 @@ impl Facts {
         Ok(self.selected_by(target, object)?.into_iter().cloned().collect())
     }
 
-    /// A pod with all its fields. A snapshot has only those that tell whether it is well.
+    /// The full pod. A snapshot keeps only the fields that determine health.
     pub(super) fn whole<'a>(&'a self, pod: &'a Value) -> Option<&'a Value> {
         if pod["spec"].has("restartPolicy") { Some(pod) } else { self.get(&pod_path(pod)).ok() }
     }

@@ -1,4 +1,4 @@
-//! Reads what the rules ask for, until they ask for nothing new. Each query is sent once.
+//! Fetches what the rules request until they request nothing new. Each query is sent once.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +64,7 @@ impl<'a> Gatherer<'a> {
 
     async fn read(&self, query: &Query) -> anyhow::Result<Value> {
         let session = self.session;
-        // These reads go to a node, which may be lost.
+        // These reads go to a node, which may be unreachable.
         let patience = if self.facts.is_brief { limits::LOG_TIME.1 } else { limits::LOG_TIME.0 };
         Ok(match query {
             Query::Log(path) => String::from_utf8_lossy(

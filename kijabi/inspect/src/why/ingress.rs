@@ -1,4 +1,4 @@
-//! Why an Ingress does not serve: its class, its certificates, and the way to each backend's pods.
+//! Diagnoses an Ingress: its class, its certificates, and the path to each backend's pods.
 
 use std::collections::BTreeSet;
 
@@ -110,7 +110,7 @@ fn class_of(ingress: &Value) -> &str {
         .unwrap_or(ingress["metadata"]["annotations"].text(INGRESS_CLASS))
 }
 
-/// Adds the older Ingresses that have one of its paths, or from another namespace one of its hosts.
+/// Reports older Ingresses that claim one of its paths or, from another namespace, one of its hosts.
 fn rivals(facts: &Facts, ingress: &Value, answer: &mut Answer) {
     const ALL: &str = "/apis/networking.k8s.io/v1/ingresses";
     let Ok(all) = facts.select(ALL, &[]) else {

@@ -1,8 +1,8 @@
-//! `kijabi why`: what is wrong with an object, a namespace or the cluster. It needs only the
-//! Kubernetes API; where there is a history, it adds since when, and whose change came then.
+//! `kijabi why`: diagnoses an object, a namespace or the cluster. It needs only the Kubernetes API;
+//! with the history it also reports when the fault began and whose change preceded it.
 //!
-//! One set of rules serves all three, and the console. They are pure functions of `facts`, which
-//! `gather` reads: `status` has those for each kind, `signals` those that look behind a Ready pod.
+//! The rules are pure functions of `facts`, which `gather` fetches, and the console shares them.
+//! `status` has the rules for each kind; `signals` finds faults in pods that are Ready.
 
 mod addon;
 mod answer;
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     screen.flush()
 }
 
-/// The answer for `target`, which is `object` or does not exist.
+/// Diagnoses `target`, which is `object` or does not exist.
 pub(crate) async fn of(
     session: &Session,
     catalog: &Catalog,
@@ -124,7 +124,7 @@ pub(crate) async fn read<T>(session: &Session, target: &Target, rule: impl Fn(&F
     Gatherer::new(session, &target.namespace).run(rule).await
 }
 
-/// The verdict of the status rules alone, in which a container that has stopped crashing is well.
+/// The verdict of the status rules alone. A container that has stopped crashing counts as healthy.
 pub(crate) async fn examine(
     session: &Session,
     catalog: &Catalog,
@@ -136,7 +136,7 @@ pub(crate) async fn examine(
     gatherer.run(|facts| status::verdict(facts, catalog, target, object)).await
 }
 
-/// The verdict of the status rules and the signals. Pure.
+/// The verdict of the status rules and the signals.
 fn verdict(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -> Answer {
     let mut answer = status::verdict(facts, catalog, target, object);
     let reports = signals::around(facts, catalog, target, object, &answer);

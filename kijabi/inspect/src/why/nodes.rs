@@ -1,5 +1,5 @@
-//! Each node's refusal of a pod. The API has only their sum, so the scheduler's own filters are run
-//! here, in the default profile, on what the user can list.
+//! Explains, node by node, why a pod is unschedulable. The API has only totals, so this runs the
+//! scheduler's filter plugins, with the default profile, on the objects that the user can list.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,10 +34,10 @@ async fn by_key<K: kube::Resource<DynamicType = ()> + DeserializeOwned>(
     Ok(list.items.into_iter().map(|item| (Key::of(&item), Arc::new(item))).collect())
 }
 
-/// One line for the nodes that refuse for the same reason.
+/// One line per group of nodes that are filtered out for the same reason.
 pub(super) async fn refusals(session: &Session, pod: &Value) -> anyhow::Result<Vec<String>> {
     let mut pod: Pod = kijabi_client::json::decode(pod)?;
-    // Devices are not loaded; the scheduler's message speaks of them.
+    // Devices are not loaded; the scheduler's own message covers them.
     pod.spec.get_or_insert_default().resource_claims = None;
     let pod = PodInfo::compile(&pod);
     let mut cluster = Cluster::default();

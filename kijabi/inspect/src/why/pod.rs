@@ -1,4 +1,4 @@
-//! Why a pod is not running and ready.
+//! Diagnoses a pod that is not running and ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::objects::{self, Health, condition, ending, meta};
 use crate::resources::Target;
 use crate::session::core_path;
 
-/// Kind and name of what keeps a pod running; a Deployment rather than its ReplicaSet.
+/// Kind and name of a pod's workload: a Deployment rather than its ReplicaSet.
 pub(crate) fn workload_of(pod: &Value) -> Option<(&str, &str)> {
     let owner = objects::controller(pod)?;
     let hash = pod["metadata"]["labels"]["pod-template-hash"].as_str();
@@ -23,7 +23,7 @@ pub(crate) fn workload_of(pod: &Value) -> Option<(&str, &str)> {
     Some(deployment.map_or((owner.text("kind"), owner.text("name")), |name| ("Deployment", name)))
 }
 
-/// Whether its controller is of a kind with rules, which speak for it.
+/// Whether its controller's kind has rules, which then cover it.
 pub(super) fn has_workload(object: &Value) -> bool {
     let kinds = ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "CronJob", "Job"];
     objects::controller(object).is_some_and(|it| kinds.contains(&it.text("kind")))
@@ -34,7 +34,7 @@ fn loops(facts: &Facts, container: &Value) -> bool {
     objects::loops_until(container, seconds).is_some_and(|end| facts.now < end)
 }
 
-/// Its state, where a pod that is ready between two restarts is not well.
+/// The pod's state. A crash-looping pod is unhealthy even while it is briefly ready.
 pub(super) fn state<'a>(facts: &Facts, pod: &'a Value) -> (&'a str, Health) {
     let is_looping = objects::container_statuses(&pod["status"]).any(|it| loops(facts, it));
     match objects::state_of(pod) {
@@ -162,7 +162,7 @@ fn unready(facts: &Facts, pod: &Value) -> Answer {
     Answer::waiting(summary, reasons)
 }
 
-/// Adds the reasons of the pods that are not well: those of one pod for each state, worst first.
+/// Adds the reasons of unhealthy pods: one pod per state, worst first.
 pub(super) fn of_many(facts: &Facts, pods: &[Value], answer: &mut Answer) {
     let mut groups: BTreeMap<(Health, &str), Vec<&Value>> = BTreeMap::new();
     let mut owners = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Whether NetworkPolicies let traffic reach a Service's pods, and let pods reach the DNS.
+//! Checks whether NetworkPolicies let traffic reach a Service's pods, and let pods reach DNS.
 
 use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
@@ -132,7 +132,7 @@ fn admits_nobody(facts: &Facts, namespace: &str, peers: &[&Value]) -> anyhow::Re
     Ok(true)
 }
 
-/// A pod that resolves no names may be meant to, so that alone is no fault.
+/// Blocked DNS may be intentional, so it is not a fault by itself.
 pub(super) fn egress(facts: &Facts, pod: &Value, answer: &mut Answer) {
     let namespace = meta(pod, "namespace");
     let policies = list(facts, namespace).unwrap_or_default();

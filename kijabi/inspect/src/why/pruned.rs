@@ -1,4 +1,4 @@
-//! Reads only some fields of JSON: of 10,000 pods, those that tell which are well.
+//! Decodes only the pod fields that determine health, so that lists of 10,000 pods stay cheap.
 
 use std::borrow::Cow;
 

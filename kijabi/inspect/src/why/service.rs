@@ -1,4 +1,4 @@
-//! Why a Service has no endpoints, or no external address.
+//! Diagnoses a Service that has no endpoints or no external address.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::objects::{self, Health, meta};
 use crate::resources::{Catalog, Target};
 use crate::session::{api_path, core_path};
 
-/// The answer about one port of a Service, which an Ingress or a webhook gives by number or name.
+/// Diagnoses one Service port, which an Ingress or a webhook references by number or name.
 pub(super) fn behind(
     facts: &Facts,
     catalog: &Catalog,
@@ -70,7 +70,7 @@ pub(super) fn behind(
     answer.blaming(namespace, &format!("service/{name}"))
 }
 
-/// The readiness probes that connect to the pod where a Service's port leads.
+/// The readiness probes that connect to a Service port's target port.
 fn probes<'a>(pod: &'a Value, port: &Value) -> impl Iterator<Item = &'a Value> + use<'a> {
     let number = policy::number_of(pod, &port["targetPort"]).filter(|_| port["protocol"] == "TCP");
     let all = objects::containers(pod)

@@ -1,4 +1,4 @@
-//! Collections that were listed once, so that thousands of objects are examined without a request each.
+//! An indexed cache of listed collections, so that a survey needs no request per object.
 
 use std::collections::HashMap;
 

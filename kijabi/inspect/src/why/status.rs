@@ -1,4 +1,4 @@
-//! The verdict that an object's present status gives, and what the rules of all kinds share. Pure.
+//! Diagnoses an object from its current status, and has the helpers that the rules share.
 
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
@@ -61,7 +61,7 @@ fn is_down(resource: &str, object: &Value) -> bool {
     }
 }
 
-/// Whether too little time has passed since then to speak of a fault.
+/// Whether `time` is too recent to report a fault.
 pub(super) fn is_recent(facts: &Facts, time: Option<Timestamp>) -> bool {
     facts.age(time) < limits::SETTLING_SECONDS
 }

@@ -1,5 +1,5 @@
-//! What is wrong in a namespace or the cluster: every object is examined, and faults are grouped by
-//! their cause. Each kind is listed once.
+//! Surveys a namespace or the cluster: lists each kind once, diagnoses every object, and groups
+//! faults by root cause.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::objects::{self, Health, meta};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Resource, Target, VOLUMES};
 use crate::session::{self, Session, code_of, with_query};
 
-/// The first of these that suffers from a cause tells it, and its past is asked.
+/// In order of precedence: the first affected object describes a cause, and its history is searched.
 const EXAMINED: [&str; 19] = [
     "nodes",
     webhook::CONFIGURATIONS[0],
@@ -44,7 +44,7 @@ const EXAMINED: [&str; 19] = [
     VOLUMES,
     "namespaces",
 ];
-/// What the rules only consult.
+/// Resources that the rules read but do not diagnose.
 const CONSULTED: [&str; 4] = [
     "networkpolicies.networking.k8s.io",
     "ingressclasses.networking.k8s.io",
@@ -60,13 +60,13 @@ pub(crate) struct Finding {
     pub(crate) reason: Reason,
     #[serde(serialize_with = "as_arguments")]
     pub(crate) affects: Vec<Target>,
-    /// Since when, and whose changes came then.
+    /// When it began, and the changes around that time.
     pub(crate) past: Vec<Reason>,
     /// Whether something serves no requests because of it.
     pub(crate) outage: bool,
     #[serde(skip)]
     pub(crate) key: String,
-    /// The position of the first answer with this cause.
+    /// The index of the first diagnosis with this cause.
     #[serde(skip)]
     witness: usize,
 }
@@ -83,7 +83,7 @@ pub(crate) struct Survey {
     pub(crate) hints: Vec<Finding>,
     /// Whether each source of evidence could be read.
     sources: BTreeMap<&'static str, bool>,
-    /// What is no fault, or not known.
+    /// Observations that are not faults, or are uncertain.
     pub(crate) notes: Vec<Reason>,
     /// Colour and summary by UID.
     pub(crate) verdicts: HashMap<String, (Health, String)>,
@@ -94,7 +94,7 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Of the cluster, if the namespace is empty.
+    /// Surveys a namespace, or the cluster if the namespace is empty.
     pub(crate) async fn of(
         session: &Session,
         catalog: &Catalog,
@@ -248,7 +248,7 @@ impl Survey {
         Ok(snapshot)
     }
 
-    /// Leaves out the pods that are too many, and names them.
+    /// Drops the pods over the limit, and names them in a note.
     fn bound(&mut self, subjects: &mut Vec<(Target, &Value)>) {
         let (mut pods, mut left) = (0, Vec::new());
         subjects.retain(|(target, _)| {
@@ -383,7 +383,7 @@ fn other_subjects(facts: &Facts, catalog: &Catalog, busy: &[Need]) -> Vec<(Targe
         .collect()
 }
 
-/// Whether an object is examined by itself. An owner with rules speaks for what it owns.
+/// Whether an object is diagnosed on its own. An owner with rules covers its dependents.
 fn is_subject<'a>(
     facts: &Facts,
     resource: &str,

@@ -1,4 +1,4 @@
-//! Verdicts on clusters that are given as values.
+//! Tests of the diagnostic rules on fixture clusters.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! What the API server calls: admission and conversion webhooks, and aggregated APIs.
+//! Diagnoses admission webhooks, conversion webhooks and aggregated APIs.
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;
@@ -14,7 +14,7 @@ pub(super) const CONFIGURATIONS: [&str; 2] = [
     "validatingwebhookconfigurations.admissionregistration.k8s.io",
 ];
 
-/// The webhook that a refusal says could not be called.
+/// The webhook that an error message says could not be called.
 pub(super) fn named_in(message: &str) -> Option<&str> {
     message.split_once("failed calling webhook \"")?.1.split('"').next()
 }

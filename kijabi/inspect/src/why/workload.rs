@@ -1,4 +1,4 @@
-//! Why a Deployment, ReplicaSet, StatefulSet, DaemonSet or Job does not have the pods it should.
+//! Diagnoses a Deployment, ReplicaSet, StatefulSet, DaemonSet or Job that lacks its desired pods.
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;
@@ -50,7 +50,7 @@ pub(super) fn explain(facts: &Facts, target: &Target, object: &Value) -> Answer 
     answer
 }
 
-/// How the pod ended that a Job deleted when it failed.
+/// The termination reason of the pod that a failed Job deleted.
 fn lost_pod(facts: &Facts, job: &Value) -> Option<Reason> {
     let failed =
         objects::time(&condition(&job["status"], "FailureTarget", "True")?["lastTransitionTime"])?;
@@ -152,7 +152,7 @@ fn stuck(facts: &Facts, target: &Target, object: &Value, pods: &[Value], answer:
     }
 }
 
-/// A rollout whose new pod needs the place of an old one, which waits for the new one.
+/// Detects a rollout deadlock: the new pod cannot be scheduled until an old one is gone.
 fn no_room(target: &Target, deployment: &Value, pods: &[Value]) -> Option<Reason> {
     let (spec, status) = (&deployment["spec"], &deployment["status"]);
     let refused = pods.iter().find_map(|pod| condition(&pod["status"], "PodScheduled", "False"))?;
@@ -278,7 +278,7 @@ fn job(job: &Value) -> (Answer, i64) {
     }
 }
 
-/// The use of the quotas that a refusal names.
+/// The usage of the quotas that an admission error names.
 fn quotas(facts: &Facts, namespace: &str, refusal: &str) -> Vec<String> {
     let path = core_path(namespace, "resourcequotas", "");
     let mut lines = Vec::new();

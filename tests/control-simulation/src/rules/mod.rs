@@ -1,4 +1,4 @@
-//! What must hold at every revision, and in [`goals`] what must hold in the end.
+//! The invariants that hold at every revision. [`goals`] has the conditions for convergence.
 
 pub(crate) mod goals;
 mod holders;

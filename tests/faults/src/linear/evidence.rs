@@ -1,9 +1,7 @@
-//! What answers and watches tell about single revisions.
+//! What responses and watches reveal about individual revisions, used to prune the search.
 //!
-//! Owns: which revisions have a known writer, what was seen of the others, and what did not happen
-//! in them. Must not know: the order. A newcomer's trap: evidence may only rule out; whatever the
-//! search accepts was done step by step by the model, so false evidence can condemn a right history
-//! but cannot acquit a broken one.
+//! Evidence only rules orders out; the model still executes every accepted order. Wrong evidence
+//! can therefore reject a valid history, but never accept an invalid one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +13,10 @@ use super::watch::{Watch, WatchKind};
 /// What a revision did: each key with its value, `None` for a delete. Not necessarily all of it.
 type Changes = BTreeMap<Key, Option<Key>>;
 
-/// All of it, by revision.
+/// The evidence, by revision.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
-    /// Revisions whose writer was answered.
+    /// Revisions whose write was acknowledged.
     owned: BTreeSet<i64>,
     /// What was seen.
     changes: BTreeMap<i64, Changes>,
@@ -54,12 +52,12 @@ impl Evidence {
         Self { owned, changes, whole }
     }
 
-    /// Whether the writer of `revision` was answered.
+    /// Whether the write at `revision` was acknowledged.
     pub(super) fn is_owned(&self, revision: i64) -> bool {
         self.owned.contains(&revision)
     }
 
-    /// Whether going from one state to the next is what was seen of the next one's revision.
+    /// Whether a state transition matches what was observed of its revision.
     pub(super) fn agrees(&self, before: &State, after: &State) -> bool {
         let seen = self.changes.get(&after.revision);
         let as_seen =
@@ -80,7 +78,7 @@ impl Evidence {
     }
 }
 
-/// From which revision up to which a watch has shown all there was.
+/// The range of revisions for which a watch delivered every event.
 fn shown_whole(watch: &Watch) -> Option<(i64, i64)> {
     let mut first = None;
     let mut upto = 0;

@@ -1,7 +1,5 @@
-//! What clients asked and what they were told.
-//!
-//! Owns: the vocabulary of a history. Must not know: protocol buffers; `faults::traffic` translates.
-//! A newcomer's trap: puts and deletes are transactions of one operation here.
+//! The requests and responses of a history, independent of protobuf. Puts and deletes are
+//! represented as transactions with one operation.
 
 use std::sync::Arc;
 
@@ -52,7 +50,7 @@ impl Range {
     }
 }
 
-/// What a condition looks at. A key that is not there has 0 in each.
+/// The target of a comparison. Each is 0 for a missing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Field {
     /// The revision of its last write.
@@ -66,11 +64,11 @@ pub enum Field {
 /// `field` of `key` equals `number`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Condition {
-    /// Whose.
+    /// The key to compare.
     pub key: Key,
-    /// What of it.
+    /// The field to compare.
     pub field: Field,
-    /// The number it must have.
+    /// The expected value.
     pub number: i64,
 }
 
@@ -90,27 +88,27 @@ pub enum Op {
 pub enum Request {
     /// A read on its own.
     Range {
-        /// Of what.
+        /// The keys to read.
         range: Range,
         /// At which revision; 0 = now.
         revision: i64,
-        /// Whether the member may answer from what it has.
+        /// Whether the member may answer from its local state.
         serializable: bool,
     },
     /// If all conditions hold the first list, else the second.
     Txn(Vec<Condition>, Vec<Op>, Vec<Op>),
-    /// Forgets what was before this revision.
+    /// Compacts up to this revision.
     Compact(i64),
 }
 
 /// The answer of one operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpAnswer {
-    /// Written; what was there before.
+    /// The previous value.
     Put(Option<Kv>),
-    /// Deleted: these.
+    /// The deleted keys.
     Delete(Vec<Kv>),
-    /// Found: these.
+    /// The keys found.
     Get(Vec<Kv>),
 }
 
@@ -150,16 +148,15 @@ pub enum Answer {
 /// One request of one client.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// Whose.
+    /// The client that sent it.
     pub client: u32,
-    /// One life of one member, as this client saw it: two requests with the same number went to the
-    /// same process.
+    /// Identifies a member's incarnation: requests with the same number went to the same process.
     pub session: u64,
     /// When it was sent, in microseconds.
     pub called: u64,
     /// What was asked.
     pub request: Request,
-    /// When the answer came, and what it was; `None` = nobody knows whether it was done.
+    /// The response and its time; `None` if the outcome is indeterminate.
     pub returned: Option<(u64, Answer)>,
 }
 
@@ -183,8 +180,7 @@ impl Entry {
         matches!(self.request, Request::Compact(_))
     }
 
-    /// A read that any member may answer from what it has: it has no place in the order, only a
-    /// revision.
+    /// Whether it is a serializable read, which has a revision but no position in the linearization.
     pub fn serializable(&self) -> bool {
         matches!(self.request, Request::Range { serializable: true, .. })
     }

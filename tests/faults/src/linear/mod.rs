@@ -1,8 +1,7 @@
-//! Whether what clients saw can be explained by one store that does one thing at a time.
+//! A linearizability checker for the store, with further rules for stale reads and watches.
 //!
-//! Owns: histories, the model of the store, the search for an order, and the rules of reads and
-//! watches. Must not know: how a history came about. A newcomer's trap: a request without an answer
-//! may have taken effect at any later time or never; it must stay in the history.
+//! A request without a response is indeterminate: it may take effect at any later time or never, so
+//! it must stay in the history.
 
 mod evidence;
 mod history;
@@ -37,7 +36,7 @@ pub struct History {
     pub watches: Vec<Watch>,
 }
 
-/// A promise that was broken.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Which rule: `LINEAR`, `STALE-1` to `STALE-4`, `W1` to `W14`, `OUT-OF-TIME`, or one of
@@ -59,19 +58,16 @@ impl Violation {
     }
 }
 
-/// How the order is looked for.
+/// How to search for a linearization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Answers carry revisions and watches tell what each revision did: only requests of unknown
-    /// fate are left to place.
+    /// Uses the revisions in responses and watch events, so only indeterminate requests need a search.
     Placed,
-    /// The plain algorithm, which knows none of that; for short histories, so that an error in the
-    /// short cuts shows.
+    /// The unoptimised algorithm. Run on short histories to cross-check the optimisations.
     Plain,
 }
 
-/// Checks everything; an empty list means that nothing is wrong. Taking longer than `limit` is a
-/// violation: nobody has then shown that the history is right.
+/// Returns all violations. Exceeding `limit` is one too, because the history is then unverified.
 pub fn check(history: &History, mode: Mode, limit: Duration) -> Vec<Violation> {
     let model = match mode {
         Mode::Placed => Model::placed(Evidence::of(history)),

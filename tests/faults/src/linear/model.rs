@@ -1,8 +1,6 @@
-//! The store as it should be: one state, one request at a time.
+//! The sequential specification of the store.
 //!
-//! Owns: what a request does to the state and which answers fit. Must not know: time; the search
-//! does. A newcomer's trap: a request of unknown fate that would change nothing is refused here, as
-//! leaving it out says the same.
+//! An indeterminate request that would change nothing is rejected: omitting it is equivalent.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -29,36 +27,36 @@ impl Default for State {
     }
 }
 
-/// A request done.
+/// The result of applying a request.
 #[derive(Debug)]
 pub struct Step {
     /// The state after it; `None` if it is the same.
     pub state: Option<State>,
-    /// No other order has to be tried if this one fails later.
+    /// Whether backtracking can skip the alternatives to this step.
     pub settled: bool,
 }
 
 /// Decides which request may come next.
 #[derive(Debug, Default)]
 pub struct Model {
-    /// What is known of single revisions. `None` = no short cuts.
+    /// `None` disables pruning.
     evidence: Option<Evidence>,
 }
 
 impl Model {
-    /// Without short cuts.
+    /// A model without pruning.
     pub fn plain() -> Self {
         Self::default()
     }
 
-    /// With three: a write whose answer came is placed by its revision, a write of unknown fate is
-    /// only tried for a revision that nobody else wrote and where it does what was seen there, and
-    /// nothing is left behind that can only be at a revision that is over.
+    /// A model with pruning: an acknowledged write is placed by its revision, an indeterminate
+    /// write is tried only at an unclaimed revision whose observed changes it matches, and a
+    /// revision is not left while requests remain that require it.
     pub(super) fn placed(evidence: Evidence) -> Self {
         Self { evidence: Some(evidence) }
     }
 
-    /// The last revision at which `entry` can have its place, if its answer tells.
+    /// The last revision at which `entry` can be linearized, if its response determines one.
     pub(super) fn due(&self, entry: &Entry) -> Option<i64> {
         self.evidence.as_ref()?;
         match entry.answer()? {
@@ -68,19 +66,18 @@ impl Model {
         }
     }
 
-    /// Whether requests of unknown fate that ask for the same need only be tried in the order in
-    /// which they were sent.
+    /// Whether identical indeterminate requests need only be tried in the order they were sent.
     pub(super) fn alike(&self) -> bool {
         self.evidence.is_some()
     }
 
-    /// Does `entry` if it fits, with its answer if one is known.
+    /// Applies `entry` if it is consistent with the state and with its response, if any.
     pub fn step(&self, state: &State, entry: &Entry) -> Option<Step> {
         match (&entry.request, entry.answer()) {
             (Request::Range { range, revision, .. }, Some(answer)) => {
                 fits_read(state, range, *revision, answer).then(|| self.same())
             }
-            // A read nobody saw the answer of.
+            // A read without a response.
             (Request::Range { .. }, None) => None,
             (Request::Compact(revision), answer) => compact(state, *revision, answer, self),
             (Request::Txn(conditions, then, otherwise), answer) => {

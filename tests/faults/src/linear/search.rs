@@ -1,8 +1,7 @@
-//! The search for an order: Wing and Gong's algorithm with Lowe's memory of what was tried.
+//! Searches for a linearization: Wing and Gong's algorithm with Lowe's memoization.
 //!
-//! Owns: the linked list of calls and returns, the set of requests placed, the memory, the limit.
-//! Must not know: what a request means; the model does. A newcomer's trap: requests without an
-//! answer are not in the list: they hold nobody back and need not be placed at all.
+//! Indeterminate requests are not in the linked list: they block no other request and need not be
+//! placed at all.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -13,24 +12,24 @@ use kijabi_common::clock;
 use super::history::{Entry, Request};
 use super::model::{Model, State};
 
-/// How many steps are taken between two looks at the clock.
+/// Steps between deadline checks.
 const STEPS_PER_LOOK: u64 = 256;
-/// The list's head, a place that is no entry.
+/// The list's sentinel node.
 const HEAD: usize = 0;
 
 /// What the search found.
 #[derive(Debug)]
 pub enum Verdict {
-    /// An order, as positions in the history. Requests of unknown fate that are not in it never
-    /// took effect, and reads without a place are not in it either.
+    /// A linearization, as indexes into the history. It omits serializable reads, and indeterminate
+    /// requests that never took effect.
     Legal(Vec<usize>),
-    /// There is none.
+    /// No linearization exists.
     Illegal(Blocked),
-    /// Nobody knows; how far it came, if it ever got stuck.
+    /// The search timed out; with its deepest dead end, if any.
     OutOfTime(Option<Blocked>),
 }
 
-/// How far the longest order came.
+/// The longest partial linearization.
 #[derive(Debug)]
 pub struct Blocked {
     /// The order so far.
@@ -42,7 +41,7 @@ pub struct Blocked {
 }
 
 impl Blocked {
-    /// In words.
+    /// Describes the dead end.
     pub fn explain(&self, entries: &[Entry]) -> String {
         const SHOWN_MAX: usize = 6;
         let mut text = format!(
@@ -134,16 +133,16 @@ impl List {
 /// Where the search looks next.
 #[derive(Clone, Copy, Debug)]
 enum Cursor {
-    /// At a place of the list, looking for what changes nothing: it can only be now.
+    /// At a list node, looking for read-only requests, which fit only the current state.
     Reads(usize),
     /// At a place of the list, looking for writes.
     Known(usize),
-    /// At a write of unknown fate.
+    /// At an indeterminate write.
     Unknown(usize),
     /// At a place of the list, looking for compactions: they only take something away, so the later
     /// the better.
     Compactions(usize),
-    /// At a compaction of unknown fate.
+    /// At an indeterminate compaction.
     UnknownCompactions(usize),
 }
 
@@ -159,21 +158,20 @@ struct Search<'a> {
     model: &'a Model,
     entries: &'a [Entry],
     list: List,
-    /// Requests of unknown fate in the order in which they were sent.
+    /// Indeterminate requests in the order they were sent.
     unknown: Vec<usize>,
-    /// For each of them the one before it that asks for the same. The later one's place, if only
-    /// one has one, is as good for the earlier one, as nobody waits for either.
+    /// For each, the previous identical request. The two are interchangeable, because nothing is
+    /// ordered after either.
     twins: Vec<Option<usize>>,
-    /// How many requests without a place can have none after this revision.
+    /// By revision, how many unplaced requests cannot be placed after it.
     due: HashMap<i64, usize>,
     /// Which requests are placed, one bit each.
     placed: Vec<u64>,
-    /// The exclusive or of a random number for each placed request: stands for the bits in the
-    /// memory, which would be too large with them.
+    /// A Zobrist hash of `placed`; the memo would be too large with the bits themselves.
     mark: u128,
     tried: HashSet<u128>,
     state: State,
-    /// Of the state, kept until it changes.
+    /// The cached hash of the state.
     state_mark: u128,
     frames: Vec<Frame>,
     blocked: Option<Blocked>,
@@ -286,21 +284,21 @@ impl Search<'_> {
         }
     }
 
-    /// The request that is called at `place`, if it is such a one, and the place behind it. `None`
-    /// = what was called after a return cannot come before it.
+    /// The request invoked at `place`, if it matches, and the next node. `None` at a return: later
+    /// invocations cannot precede it.
     fn call(&self, place: usize, such: impl Fn(&Entry) -> bool) -> Option<(Option<usize>, usize)> {
         let Node::Call(at) = self.list.nodes[place] else { return None };
         Some((such(&self.entries[at]).then_some(at), self.list.next[place]))
     }
 
-    /// The request of unknown fate with this number, if it was sent early enough; no later one was
-    /// if not.
+    /// The indeterminate request with this index, if it was sent early enough; if not, no later one
+    /// was.
     fn lost(&self, number: usize) -> Option<usize> {
         let at = *self.unknown.get(number)?;
         (self.entries[at].called <= self.first_return()).then_some(at)
     }
 
-    /// Whether a request of unknown fate may have its place now as far as its like are concerned.
+    /// Whether the order among identical indeterminate requests allows placing this one.
     fn has_turn(&self, number: usize) -> bool {
         let twin_placed = self.twins[number].is_none_or(|twin| self.is_placed(twin));
         twin_placed && !self.is_placed(self.unknown[number])
@@ -350,7 +348,7 @@ impl Search<'_> {
         self.placed[at / 64] & (1 << (at % 64)) != 0
     }
 
-    /// Takes requests back until one is found that has another choice.
+    /// Backtracks to a request that has an untried alternative.
     fn back(&mut self) -> Option<Cursor> {
         while let Some(frame) = self.frames.pop() {
             self.placed[frame.at / 64] &= !(1 << (frame.at % 64));
@@ -392,7 +390,7 @@ impl Search<'_> {
     }
 }
 
-/// 128 bits that stand for a state.
+/// A 128-bit hash of a state.
 fn fingerprint(state: &State) -> u128 {
     let hash = |seed: u8| {
         let mut hasher = DefaultHasher::new();
@@ -403,7 +401,7 @@ fn fingerprint(state: &State) -> u128 {
     hash(1) << 64 | hash(2)
 }
 
-/// 128 bits that stand for a request.
+/// The Zobrist key of a request.
 fn random_of(at: usize) -> u128 {
     let hash = |seed: u8| {
         let mut hasher = DefaultHasher::new();

@@ -1,7 +1,5 @@
-//! Reads that have no place in the order: serializable ones and those of the past.
-//!
-//! Owns: STALE-1 to STALE-4. Must not know: how the order was found. A newcomer's trap: a
-//! serializable read may be old, but it may not be wrong.
+//! Checks serializable and historical reads (STALE-1 to STALE-4). They are outside the
+//! linearization: a read may be stale, but must match the state at its revision.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +7,6 @@ use super::Violation;
 use super::history::{Answer, Entry, Range, Refusal, Request};
 use super::timeline::Timeline;
 
-/// Checks all of them.
 pub(super) fn check(entries: &[Entry], timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     // The highest revision each session has shown to each client, in the order of its answers.
@@ -47,8 +44,7 @@ pub(super) fn check(entries: &[Entry], timeline: &Timeline) -> Vec<Violation> {
     violations
 }
 
-/// STALE-1: the answer is the state at its revision. STALE-2: nobody reads what was not yet asked
-/// for.
+/// STALE-1: the response is the state at its revision. STALE-2: no read sees a write not yet sent.
 fn content(
     range: &Range,
     at: i64,

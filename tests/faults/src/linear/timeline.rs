@@ -1,8 +1,6 @@
-//! What the store held at each revision, once the order is known.
+//! The store's state and events at each revision, derived from a linearization.
 //!
-//! Owns: states and events by revision. Must not know: whether anybody saw them. A newcomer's trap:
-//! revisions beyond the last request's may have been made by requests of unknown fate that nobody
-//! saw; nothing is said about them.
+//! Revisions after the last placed request may come from indeterminate requests, and are not covered.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,5 @@
-//! The rules of watches, W1 to W14.
-//!
-//! Owns: what a watcher must see of a timeline. Must not know: how the timeline was found. A
-//! newcomer's trap: nothing may be said about revisions after the last event or progress: a watch
-//! that ended early has promised nothing about them.
+//! Checks watches against a timeline. A watch guarantees nothing about revisions after its last
+//! event or progress notification.
 //!
 //! W1 ordered, W2 unique, W3 reliable, W4 atomic, W5 resumable, W6 bookmarkable, W7 filters, W8
 //! previous value, W9 is-create, W10 nothing before a future start, W11 compaction swallows no
@@ -29,7 +26,7 @@ pub struct Seen {
 /// What a response is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchKind {
-    /// The watch is there.
+    /// The watch was created.
     Created,
     /// Events; whether more of the same follow in another fragment.
     Events(Vec<Event>, bool),
@@ -42,7 +39,7 @@ pub enum WatchKind {
 /// One watch of one watcher.
 #[derive(Clone, Debug)]
 pub struct Watch {
-    /// Whose. A watcher that loses its member opens another watch where it was.
+    /// The watcher. One that loses its member resumes with a new watch.
     pub watcher: u32,
     /// Of which keys.
     pub range: Range,
@@ -58,7 +55,7 @@ pub struct Watch {
     pub fragment: bool,
     /// When it was asked for.
     pub opened: u64,
-    /// What came.
+    /// The responses.
     pub seen: Vec<Seen>,
 }
 

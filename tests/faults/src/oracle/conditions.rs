@@ -2,7 +2,7 @@
 
 use crate::schedule::{Disk, Link, Names, Step};
 
-/// The worst disks and links with which progress is owed.
+/// The worst disks and links with which progress is still required.
 const SYNC_MS_MAX: u64 = 700;
 const DELAY_MS_MAX: u64 = 200;
 const LOSS_PERCENT_MAX: u32 = 5;

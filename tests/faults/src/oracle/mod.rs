@@ -1,7 +1,7 @@
-//! What a cluster owes under faults besides linearizability: progress, true health, leases, locks.
+//! The guarantees under faults besides linearizability: progress, accurate health, leases and locks.
 //!
-//! Everything here is a pure function of recorded data. Times are microseconds on the observer's
-//! clock, which no fault touches.
+//! All checks are pure functions of recorded data. Times are microseconds on the observer's clock,
+//! which no fault affects.
 
 mod conditions;
 mod leases;

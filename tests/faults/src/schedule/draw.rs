@@ -1,4 +1,4 @@
-//! Schedules drawn from a seed. The same arguments always give the same schedule.
+//! Generates fault schedules deterministically from a seed.
 
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
-//! The same scripted requests to Debian's etcd and to our member: every field of every answer but
-//! ids, terms and remaining times must agree.
+//! Sends the same scripted requests to etcd and to our member. All response fields must match,
+//! except IDs, terms and remaining TTLs.
 //!
-//! `cases.rs` is the script. Both members start empty and see all requests in the same order, so
-//! revisions are compared as they are. Debian's etcd is 3.4; where that differs from 3.7, which is
-//! what we are, the case says so. `KIJABI_TEST_ETCD=path/to/etcd` puts an etcd 3.7 in its place, with
-//! many more cases: those that 3.4 cannot be asked, and more drawn ones.
+//! `cases/` has the script. Both start empty, so revisions are compared directly. We implement 3.7;
+//! cases note where Debian's 3.4 differs. `KIJABI_TEST_ETCD=path/to/etcd` selects an etcd 3.7 and
+//! enables many more cases.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests; the count is a result")]
 
 mod cases;

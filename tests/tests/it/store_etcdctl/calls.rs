@@ -1,4 +1,4 @@
-//! What etcdctl is asked, in this order, of a store that is empty at first.
+//! The etcdctl invocations, run in order against an initially empty store.
 
 /// One call: its arguments, and what it reads from standard input.
 pub(crate) struct Call {

@@ -1,4 +1,4 @@
-//! Every command that etcdctl says it has is tried: one that it gets in a later version fails this.
+//! Checks that every etcdctl subcommand is tested, so a new subcommand fails this test.
 
 use std::path::Path;
 

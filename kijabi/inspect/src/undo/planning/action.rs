@@ -1,4 +1,4 @@
-//! Plans the way back from an action, which is all the writes of one command.
+//! Plans the undo of an action: all the writes of one command.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::session::core_path;
 use crate::{essence, moment, why};
 
-/// The groups of which it is known what a deletion takes with it.
+/// The API groups for which the effects of a deletion are known.
 const KNOWN_GROUPS: [&str; 11] = [
     "",
     "apps",
@@ -109,7 +109,7 @@ impl Planner<'_> {
         };
         let mut is_deleted = last.is_deletion();
         if first.is_deletion() && !is_deleted {
-            // An undo that was cut off may have deleted the replacement.
+            // An interrupted undo may have deleted the replacement.
             let deletion = self.view.last_of(&target, essence::begins_deletion)?;
             is_deleted = deletion.is_some_and(Change::is_undo);
         }
@@ -140,7 +140,7 @@ impl Planner<'_> {
                 .notes
                 .push(format!("left to their controllers: deleted {}", target.resource.plural));
             if !target.is("pods") {
-                // Its controller makes it again, but not the data that it owned.
+                // Its controller recreates it, but not the data that it owned.
                 self.add_owner(earlier.time, target, object);
                 self.plan.deleted.remove(meta(object, "uid"));
             }

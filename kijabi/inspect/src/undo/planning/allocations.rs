@@ -1,4 +1,4 @@
-//! Checks the pod ranges, cluster IPs and node ports of deleted objects against those in use now.
+//! Checks the pod CIDRs, cluster IPs and node ports of deleted objects against current allocations.
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;
@@ -17,7 +17,7 @@ fn creates(write: &Write, resource: &str) -> bool {
 pub(super) fn existing<'a>(view: View<'a>, plan: &Plan, id: &str) -> anyhow::Result<&'a [Value]> {
     let is_needed = plan.writes.iter().any(|it| creates(it, id));
     match if is_needed { view.list(&core_path("", id, "")) } else { Ok(&[][..]) } {
-        // The API server refuses a taken address or port, but not a taken pod range.
+        // The API server rejects a duplicate address or port, but not a duplicate pod CIDR.
         Err(error) if id == "services" && code_of(&error) == Some(403) => Ok(&[]),
         all => all.map_err(|error| error.context(format!("cannot check what other {id} use"))),
     }

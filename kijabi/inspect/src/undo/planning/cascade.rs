@@ -1,4 +1,4 @@
-//! What a deletion took with it: a namespace's contents, or a definition's objects.
+//! Restores what a deletion cascaded to: a namespace's contents, or a CRD's custom resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::past::{Change, Filter, Operation};
 use crate::resources::{CLAIMS, Resource, Target};
 use crate::session::code_of;
 
-/// Whether its controller comes back, as `owners` do, and could not make it again as it was.
+/// Whether its controller is among the restored `owners`, but could not recreate its state.
 pub(super) fn is_state_of(object: &Value, owners: &Uids) -> bool {
     let comes_back = |it: &Value| {
         owners.contains(it.text("uid"))
@@ -29,7 +29,7 @@ pub(super) fn is_state_of(object: &Value, owners: &Uids) -> bool {
 }
 
 impl Planner<'_> {
-    /// Whether an undo removed its finalizers, with the promise to create it again.
+    /// Whether an undo removed its finalizers in order to recreate it.
     pub(super) fn was_released(&self, target: &Target, object: &Value) -> anyhow::Result<bool> {
         let is_held = |it: &Value| {
             meta(it, "uid") == meta(object, "uid") && !objects::foreign_finalizers(it).is_empty()
@@ -72,7 +72,7 @@ impl Planner<'_> {
         self.secrets_of(name, time)
     }
 
-    /// Adds those that are missing, unless a controller makes them again or they would run again.
+    /// Restores the missing objects, unless a controller recreates them or they would run again.
     fn all_missing(&mut self, all: Vec<(Target, Value)>) -> anyhow::Result<()> {
         let (mut controlled, mut ended, mut found) = (Vec::new(), Vec::new(), Vec::new());
         for (target, object) in all {
@@ -173,7 +173,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Adds the objects that a definition had and lacks now. Without it they cannot be listed as they were.
+    /// Restores a CRD's missing custom resources. Without the CRD their past state cannot be listed.
     pub(super) fn custom_objects(&mut self, definition: &Earlier) -> anyhow::Result<()> {
         let mut resource = Resource::defined_by(&definition.object);
         let filter = Filter::of(&resource.target("", "")).after(definition.time);

@@ -1,4 +1,4 @@
-//! What went with a deleted object: its operator's clean-up, and the garbage collector's.
+//! Restores the objects that an operator or the garbage collector deleted along with their owner.
 
 use std::collections::BTreeSet;
 
@@ -30,12 +30,13 @@ const CLEAN_UP_PAUSE: i64 = 2_000;
 pub(super) struct Owner {
     pub(super) target: Target,
     pub(super) object: Value,
-    /// Before its deletion.
+    /// A time before the owner's deletion.
     pub(super) time: Timestamp,
 }
 
 impl Owner {
-    /// Whether its status lists the deleted object, or that has its name in a label.
+    /// Whether the owner's status lists the deleted object, or that object has a label naming the
+    /// owner.
     fn managed(&self, listed: &BTreeSet<&str>, deletion: &Change) -> bool {
         let Target { namespace, name, .. } = &self.target;
         let labels = deletion.before.iter().flat_map(|it| it["metadata"].entries("labels"));
@@ -77,8 +78,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Adds what programs deleted for the owners' finalizers. A GitOps controller would otherwise
-    /// install it again, on empty volumes.
+    /// Restores what operators deleted while finalizing the owners. A GitOps controller would
+    /// otherwise reinstall it on empty volumes.
     pub(super) fn clean_ups(&mut self) -> anyhow::Result<()> {
         let mut next = 0;
         while let Some(owner) = self.owners.get(next).cloned() {
@@ -88,7 +89,7 @@ impl<'a> Planner<'a> {
             }
             let Some(end) = self.finalized(&owner)? else { continue };
             let listed = secrets::words(&owner.object["status"]);
-            // Its operator has not noticed at once that an undo removed the finalizer.
+            // The operator may not notice immediately that an undo removed the finalizer.
             let until = shifted(end.time, if end.is_undo() { REACTION_TIME } else { 0 });
             let mut last = end.time;
             for change in self.deletions("", owner.time, until)? {
@@ -121,8 +122,8 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Adds what the garbage collector deleted and no controller makes again. Secrets come back in
-    /// any case, because an operator would generate another password.
+    /// Restores garbage-collected objects that no controller recreates. Secrets are always
+    /// restored, because an operator would generate a different password.
     pub(super) fn dependents(&mut self, inventory: &Inventory) -> anyhow::Result<()> {
         let owners = std::mem::take(&mut self.owners);
         let Some(first) = owners.iter().min_by_key(|it| it.time) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Finds the state to go back to. What controllers and autoscalers have set since stays.
+//! Finds the version of an object to restore. Later changes by controllers and autoscalers are kept.
 
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
@@ -20,7 +20,7 @@ use crate::{limits, moment};
 pub(super) struct Earlier {
     pub(super) time: Timestamp,
     pub(super) object: Value,
-    /// If one edit is taken back, the object after it.
+    /// When a single edit is undone, the object after that edit.
     pub(super) edited: Option<Value>,
 }
 
@@ -81,7 +81,7 @@ impl Planner<'_> {
         })
     }
 
-    /// What `current` is to become.
+    /// The desired state for `current`.
     pub(super) fn wanted(
         &mut self,
         target: &Target,
@@ -141,7 +141,7 @@ fn wider_action(view: View<'_>, change: &Change) -> Option<String> {
     ))
 }
 
-/// A note if an undo has taken an edit back already.
+/// A note if the edit has already been undone.
 fn way_forward(view: View<'_>, target: &Target, edit: &Change) -> anyhow::Result<Option<String>> {
     if begins_deletion(edit) {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! What must hold after an undo: what was ready is ready, and no pod runs with an undone value.
+//! The postconditions of an undo: what was ready is ready, and no pod runs with an undone value.
 
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
@@ -11,7 +11,7 @@ use crate::past::{Filter, Operation};
 use crate::resources::Target;
 use crate::why::{reads_once, requires};
 
-/// A pod that has read a value of `source` which is taken back.
+/// A pod that has read a value of `source` which is being reverted.
 pub(crate) struct StaleReader {
     pub(crate) target: Target,
     pub(crate) pod: Value,
@@ -21,7 +21,7 @@ pub(crate) struct StaleReader {
 }
 
 impl StaleReader {
-    /// Whether this state of the pod has the same run of the container.
+    /// Whether `pod` still runs the same container instance.
     pub(crate) fn runs_in(&self, pod: &Value) -> bool {
         meta(pod, "uid") == meta(&self.pod, "uid")
             && !objects::is_terminating(pod)
@@ -34,7 +34,7 @@ fn started(pod: &Value, container: &str) -> Option<Timestamp> {
     objects::time(&status["state"]["running"]["startedAt"])
 }
 
-/// The condition by which a pod or a custom resource says that it works.
+/// The readiness condition of a pod or a custom resource.
 pub(crate) fn readiness(object: &Value) -> Option<&Value> {
     let all = object["status"].list("conditions");
     ["Ready", "Available"].iter().find_map(|kind| all.iter().find(|it| it["type"] == *kind))
@@ -109,7 +109,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Otherwise the pod goes with what is taken back.
+    /// If not, the pod is deleted along with what is undone.
     fn has_old_controller(&self, pod: &Value) -> bool {
         let owner =
             objects::controller(pod).and_then(|it| self.catalog.owner(meta(pod, "namespace"), it));

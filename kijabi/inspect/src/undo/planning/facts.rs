@@ -1,7 +1,7 @@
-//! What has been read from the cluster, as plain data, and the planner's view of it.
+//! The results of API reads, and the planner's view of them.
 //!
-//! A view answers a read that has not been made with "nothing there", and records it. Such a plan is
-//! discarded, but one pass finds many reads, which can be made in parallel.
+//! The view answers a read that has not been performed with an empty result, and records it. That
+//! plan is discarded, but one pass discovers many reads, which can then run in parallel.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ pub(crate) enum Read {
     Metadata(String),
     /// Whether an object does not exist.
     Absence(String),
-    /// At most so many changes.
+    /// Changes, up to a limit.
     Changes(Filter, usize),
     /// A listing of the trash, made after the write at this revision.
     Trash(String, i64),
@@ -70,7 +70,7 @@ impl<'a> View<'a> {
         known.as_ref().map_err(Refusal::clone)
     }
 
-    /// Ends the pass if it lacks anything, so that the following reads are made after those so far.
+    /// Aborts the pass if reads are outstanding, so that later reads are ordered after them.
     pub(super) fn barrier(self) -> anyhow::Result<()> {
         anyhow::ensure!(self.unread.borrow().is_empty(), "more must be read");
         Ok(())
@@ -125,7 +125,7 @@ impl<'a> View<'a> {
         Ok(self.answer(Read::Changes(filter, limits::CHANGES_READ))?)
     }
 
-    /// The newest change of which `holds` is true.
+    /// The newest change that matches the predicate.
     pub(super) fn last(
         self,
         filter: Filter,
@@ -142,7 +142,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same among the changes of one object, apart from its status.
+    /// Like `last`, for one object and without status updates.
     pub(super) fn last_of(
         self,
         target: &Target,
@@ -151,7 +151,7 @@ impl<'a> View<'a> {
         self.last(Filter::of(target).omitting("status"), holds)
     }
 
-    /// A server without a trash has one that is off.
+    /// A server without the trash API counts as having it disabled.
     pub(super) fn trash(
         self,
         selection: &[(&str, &str)],
@@ -165,13 +165,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Why the update is invalid, as that of an immutable field is.
+    /// The validation error of a dry-run update, for example for an immutable field.
     pub(super) fn invalid_update(self, target: &Target, object: &Value) -> Option<Refusal> {
         let read = Read::DryRun { creates: false, path: target.path(), body: object.to_string() };
         self.answer(read).err().filter(|it| it.code == 422)
     }
 
-    /// Why the object could not be created, other than that its name is taken.
+    /// The error of a dry-run create, other than `AlreadyExists`.
     pub(super) fn refused_creation(self, target: &Target, object: &Value) -> Option<Refusal> {
         let read =
             Read::DryRun { creates: true, path: target.collection(), body: object.to_string() };

@@ -1,4 +1,4 @@
-//! Keeps a Helm release's records consistent: only its last revision can be taken back.
+//! Keeps a Helm release's records consistent: only its latest revision can be undone.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ impl<'a> Planner<'a> {
         }))
     }
 
-    /// Refuses to take back the revision that `change` created if the release has a later one.
+    /// Refuses to undo the revision that `change` created if the release has a later one.
     pub(super) fn check_revision(
         &mut self,
         record: &Target,

@@ -1,4 +1,4 @@
-//! Plans the way back, as a pure function of what has been read: no requests, no clock, no output.
+//! Plans an undo. This is a pure function of what has been read: no requests, clock or output.
 
 mod action;
 pub(super) mod allocations;
@@ -38,7 +38,7 @@ use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
 use crate::session::core_path;
 use crate::{essence, moment, outline};
 
-/// What is to be taken back.
+/// What to undo.
 pub(super) enum Subject {
     /// An object's last change, or all since a time.
     Object(Box<Target>, Option<Timestamp>),
@@ -52,7 +52,7 @@ pub(super) struct Request {
     pub(super) catalog: Catalog,
     pub(super) extent: Extent,
     pub(super) subject: Subject,
-    /// The command that means the same subject, whatever happens in between.
+    /// The command that resumes this undo, regardless of later changes.
     pub(super) again: String,
 }
 
@@ -102,7 +102,7 @@ struct Planner<'a> {
     view: View<'a>,
     catalog: &'a Catalog,
     plan: Plan,
-    /// The last moment before the accident.
+    /// The last time before the changes being undone.
     time: Timestamp,
     /// The time that the user named.
     to: Option<Timestamp>,
@@ -111,7 +111,7 @@ struct Planner<'a> {
     /// The ID of the action; empty for a single object.
     action: String,
     owners: Vec<Owner>,
-    /// Those whose contents come back whoever owned them.
+    /// Namespaces whose contents are restored regardless of owner.
     whole_namespaces: BTreeSet<String>,
     /// The keys of the changes that have been planned for.
     taken_back: BTreeSet<[String; 3]>,
@@ -214,15 +214,15 @@ impl Planner<'_> {
         }
     }
 
-    /// None if its definition is gone.
+    /// `None` if its CRD is gone.
     fn target_of(&mut self, change: &Change) -> Option<Target> {
         let (object, id) = (change.object(), &change.resource);
         let note = format!("{object} needs its definition first: kijabi undo crd/{id}");
         change.target(self.catalog).inspect_err(|_| self.plan.unresolved(note)).ok()
     }
 
-    /// A deletion cannot be cancelled. This saves the volumes and, if the object `comes_back`, lets
-    /// it end without the clean-up that finalizers stand for.
+    /// Plans for a terminating object. A deletion cannot be cancelled, so this retains the volumes
+    /// and, if the object `comes_back`, lets the deletion finish without running finalizers.
     fn hanging(
         &mut self,
         target: &Target,
@@ -243,7 +243,7 @@ impl Planner<'_> {
         }
         self.plan.waits = true;
         let mut held = Inventory::read(self.view, self.catalog.collections_in(target)).objects;
-        // What was being deleted before will not come back, and needs its clean-up.
+        // Objects that were already terminating are not restored, so their finalizers must run.
         held.retain(|it| !self.went_before((&it.0, &it.1), (target, current)));
         held.push((target.clone(), current.clone()));
         // A namespace takes its contents with it, whoever owns them.
@@ -261,7 +261,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Plans for an object that was replaced by one with other immutable fields; whether it is such.
+    /// Plans for an object that was replaced by one with different immutable fields. Returns
+    /// whether that was the case.
     fn replace(
         &mut self,
         target: &Target,
@@ -275,7 +276,7 @@ impl Planner<'_> {
         }
         let mut update = essence::update(current, wanted);
         if !target.resource.group.contains('.') {
-            // A conflict with a write of its status would hide the answer.
+            // A conflict with a status update would hide the validation error.
             outline::remove(&mut update, "/metadata", &["resourceVersion"]);
         }
         let Some(refusal) = self.view.invalid_update(target, &update) else { return Ok(false) };
@@ -369,7 +370,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Adds what an object contained, owned or mounted.
+    /// Restores what an object contained, owned or mounted.
     fn belongings(&mut self, target: &Target, earlier: Earlier) -> anyhow::Result<()> {
         self.side_effects(target, &earlier)?;
         let (time, is_whole) = (earlier.time, earlier.edited.is_none());
@@ -444,7 +445,7 @@ impl Planner<'_> {
             if target.is("nodes") {
                 earlier = essence::reregistered(current, &earlier);
             }
-            // A new namespace gets this one at once.
+            // A new namespace gets this one automatically.
             let is_blank =
                 target.is("serviceaccounts") && !current["metadata"].has("managedFields");
             if target.is("jobs.batch") || !essence::differs(current, &earlier) {

@@ -64,7 +64,7 @@ pub(crate) fn detach(object: &Value, owner: &Value) -> Value {
     with_references(object, without(references(object), owner), detached)
 }
 
-/// Gives it the successor of `owner`, unless it has been adopted meanwhile.
+/// Points the object at the recreated `owner`, unless it has been adopted meanwhile.
 pub(crate) fn attach(object: &Value, owner: &Value, successor: &str) -> Value {
     let (mut attached, mut reference) = (without(references(object), owner), owner.clone());
     reference["uid"] = successor.into();
@@ -115,7 +115,8 @@ pub(crate) fn descendants<'a>(
     found
 }
 
-/// Whether a dependent may go with its owner: a controller made it, and it holds no lasting data.
+/// Whether a dependent may be deleted with its owner: a controller created it and it has no
+/// persistent data.
 pub(crate) fn is_disposable(target: &Target, object: &Value) -> bool {
     let has_data =
         [CLAIMS, VOLUMES, DEFINITIONS, "namespaces", "secrets"].iter().any(|id| target.is(id));

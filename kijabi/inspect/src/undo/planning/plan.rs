@@ -1,4 +1,4 @@
-//! What `undo` would write, in which order, and what it must say about that.
+//! An undo plan: its writes, their order, and the notes for the user.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -16,10 +16,10 @@ use crate::{objects, trash};
 pub(crate) const RBAC: &str = "rbac.authorization.k8s.io";
 pub(crate) const ADMISSION: &str = "admissionregistration.k8s.io";
 pub(super) const AUTOSCALERS: &str = "horizontalpodautoscalers.autoscaling";
-/// What other objects depend on by its name.
+/// Resources that other objects reference by name.
 const NAMED: [&str; 5] =
     ["serviceaccounts", "services", "configmaps", "secrets", "priorityclasses.scheduling.k8s.io"];
-/// What pods need or are restricted by comes before them.
+/// Resources that pods need or are restricted by, which are restored first.
 const FIRST: [&str; 16] = [
     DEFINITIONS,
     "namespaces",
@@ -39,7 +39,7 @@ const FIRST: [&str; 16] = [
     "services",
 ];
 
-/// What the history does not keep, and what is not worth bringing back.
+/// Whether the history omits the resource, or it is not worth restoring.
 pub(crate) fn is_left_out(resource: &str) -> bool {
     [
         "leases.coordination.k8s.io",
@@ -56,7 +56,7 @@ pub(crate) fn is_custom(target: &Target) -> bool {
     group.contains('.') && !group.ends_with(".k8s.io")
 }
 
-/// Whether it refuses writes: a new quota until its use has been counted, a webhook until it runs.
+/// Whether it blocks admission: a new quota until its usage is calculated, a webhook until it runs.
 pub(super) fn is_gate(target: &Target) -> bool {
     target.is("resourcequotas") || target.resource.group == ADMISSION
 }
@@ -92,12 +92,12 @@ pub(crate) struct Write {
 
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// Which state is brought back.
+    /// Describes the state being restored.
     pub(crate) summary: String,
     pub(crate) is_of_object: bool,
-    /// Whether all edits and creations since a time are taken back, too.
+    /// Whether all edits and creations since a time are undone as well.
     pub(crate) rewinds: bool,
-    /// The command that goes on with this undo.
+    /// The command that resumes this undo.
     pub(crate) again: String,
     pub(crate) trash: trash::Contents,
     /// These come first, and nothing else is written unless all succeed.
@@ -108,13 +108,13 @@ pub(crate) struct Plan {
     pub(crate) attachments: Vec<Link>,
     /// Whether the garbage collector must orphan dependents that could not be listed.
     pub(crate) orphans_the_rest: bool,
-    /// Owners that come back after their deletion has ended.
+    /// Terminating owners that are recreated once they are gone.
     pub(crate) leaving: Uids,
-    /// Other owners that are gone or going. A detached dependent must not be left with only those.
+    /// Other deleted or terminating owners. A detached dependent must not be left with only those.
     pub(crate) doomed: Uids,
-    /// What the action edited and is gone now, as it was before, by UID.
+    /// The pre-edit state of objects that the action edited and that no longer exist, by UID.
     pub(crate) unedited: BTreeMap<String, (Target, Value)>,
-    /// Owners whose deletion is taken back.
+    /// Owners whose deletion is undone.
     pub(crate) deleted: Uids,
     /// The namespaces of all these owners; an empty name for a cluster-scoped one.
     pub(crate) namespaces: BTreeSet<String>,
@@ -125,13 +125,13 @@ pub(crate) struct Plan {
     /// Objects whose foreign finalizers hold up a deletion.
     pub(crate) releases: Vec<(Target, Value)>,
     pub(crate) writes: Vec<Write>,
-    /// Volumes to take from the trash once their claims exist.
+    /// Volumes to restore from the trash once their claims exist.
     pub(crate) revivals: Vec<(Target, trash::Item)>,
     /// What the action created, as it is now.
     pub(crate) removals: Vec<(Target, Value)>,
-    /// New objects that stay, with those that they name.
+    /// New objects that are kept, along with the objects they reference.
     pub(crate) kept: Vec<(Target, Value)>,
-    /// The UIDs of those that the user may delete, each with a note that ends in the command.
+    /// The UIDs of kept objects that the user may delete, each with a note that ends in the command.
     pub(crate) undeleted: Vec<(String, String)>,
     /// Pods that hold a deleted claim, and that their controllers replace.
     pub(crate) restarts: Vec<(Target, Value)>,
@@ -142,28 +142,28 @@ pub(crate) struct Plan {
     pub(crate) claims: HashSet<String>,
     /// Deleted Secrets that cannot be restored.
     pub(crate) lost_secrets: Vec<Target>,
-    /// The paths of those among them that had a restored owner.
+    /// The paths of the lost Secrets that had a restored owner.
     pub(crate) owned_secrets: HashSet<String>,
     /// The IDs of the actions in which controllers cleaned up after a deleted object.
     pub(crate) clean_ups: HashSet<String>,
     pub(crate) stale_readers: Vec<StaleReader>,
-    /// Whether the accident is still taking effect, so that a plan made shortly would restore more.
+    /// Whether the change is still propagating, so that a slightly later plan would restore more.
     pub(crate) is_unsettled: bool,
     /// Why no finalizer may be removed.
     pub(crate) refusal: Option<String>,
-    /// The notes on what should come back and does not.
+    /// Notes on objects that cannot be restored.
     pub(crate) unresolved: Vec<String>,
     /// Workloads that were ready, and should be so afterwards.
     pub(crate) workloads: Vec<Target>,
-    /// Whether the object that the user named has run to its end.
+    /// Whether the object that the user named has run to completion.
     pub(crate) has_ended: bool,
     /// Whether a note names a difference that the writes leave.
     pub(crate) is_partial: bool,
-    /// What is still being deleted, with its UID.
+    /// Objects that are still terminating, with their UIDs.
     pub(crate) hanging: Vec<(Target, String)>,
-    /// Whether those deletions end by themselves.
+    /// Whether those deletions finish without intervention.
     pub(crate) waits: bool,
-    /// The pods that hold them up by a claim whose data is safe, each with whether it has a controller.
+    /// The pods that block them through a claim whose data is safe, and whether each has a controller.
     pub(crate) holders: BTreeMap<String, bool>,
 }
 
@@ -180,7 +180,7 @@ impl Plan {
         self.leave(note);
     }
 
-    /// The same for an object that needs an undo of its own.
+    /// Like `unresolved`, for an object that needs an undo of its own.
     pub(crate) fn advise(&mut self, target: &Target, text: &str) {
         self.unresolved(format!("{target} {text}: kijabi undo {}", target.arguments()));
     }
@@ -210,7 +210,7 @@ impl Plan {
         self.lost_secrets.extend(lost);
     }
 
-    /// The lost Secrets without which something would start.
+    /// The lost Secrets that a restored object needs.
     pub(crate) fn needed_secrets(&self) -> Vec<String> {
         let needed = self.lost_secrets.iter().filter(|it| {
             self.writes
@@ -220,7 +220,7 @@ impl Plan {
         needed.map(Target::to_string).collect()
     }
 
-    /// Whether it brings back the deleted object to which a reference points.
+    /// Whether the plan recreates the object that an owner reference points to.
     pub(crate) fn creates(&self, owner: &Value) -> bool {
         self.writes
             .iter()
@@ -242,7 +242,7 @@ impl Plan {
             .unwrap_or(object)
     }
 
-    /// What to do about a deletion that does not end.
+    /// Advice for a stuck deletion.
     pub(crate) fn next(&self, hanging: &Target) -> String {
         if self.holders.is_empty() {
             return format!(
@@ -262,7 +262,7 @@ impl Plan {
         )
     }
 
-    /// Drops repetitions, orders the writes, and adds the notes that follow from them.
+    /// Deduplicates and orders the writes, and adds the notes that follow from them.
     pub(crate) fn finished(mut self) -> Self {
         for (uid, (target, _)) in std::mem::take(&mut self.unedited) {
             if !self.deleted.contains(&uid) {
@@ -285,7 +285,7 @@ impl Plan {
         self.writes.sort_by_cached_key(|write| {
             let id = write.target.resource.id();
             let first = FIRST.iter().position(|first| *first == id).unwrap_or(FIRST.len());
-            // Owners come first, but not those of objects with state, which would make new ones.
+            // Owners come first, except owners of stateful objects, which would create new ones.
             let is_dependent = write.earlier["metadata"].has("ownerReferences")
                 && !write.is_foundation()
                 && !essence::holds_state(&write.earlier);
@@ -325,7 +325,7 @@ impl Write {
             && self.current.as_ref().is_none_or(|it| essence::is_unfinished(it, &self.earlier))
     }
 
-    /// What is there and what will be, for showing.
+    /// The two sides of the diff.
     pub(crate) fn sides(&self) -> (Option<Value>, Value) {
         let (before, after) = match &self.current {
             Some(current) => {
@@ -340,7 +340,7 @@ impl Write {
         (masked, essence::masked(&after, before.as_ref(), "earlier"))
     }
 
-    /// The rights that it gives back, or the work that it starts again.
+    /// A warning if the write grants permissions again or reruns finished work.
     fn warning(&self, has_ended: bool, with_status: &Uids) -> Option<String> {
         let Self { target, current, earlier } = self;
         if current.is_none()

@@ -1,4 +1,4 @@
-//! Checks that an object whose finalizers `undo` removes will come back.
+//! Checks that an object can be recreated before `undo` removes its finalizers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,12 +38,12 @@ impl Planner<'_> {
     pub(super) fn obstacle_to_creation(&self, target: &Target, current: &Value) -> Option<String> {
         released_finalizers(target, current).first()?;
         let refusal = self.view.refused_creation(target, &essence::creation(current))?;
-        // These end with the deletion.
+        // These errors end with the deletion.
         let passing = ["being terminated", "is terminating", "exceeded quota", "already allocated"];
         Some(refusal.message).filter(|text| !passing.iter().any(|it| text.contains(it)))
     }
 
-    /// Whether an object was being deleted before its namespace or definition was.
+    /// Whether an object was terminating before its namespace or CRD was.
     pub(super) fn went_before(&self, object: (&Target, &Value), parent: (&Target, &Value)) -> bool {
         let [own, other] = [object, parent].map(|it| meta(it.1, "deletionTimestamp"));
         if own != other || objects::foreign_finalizers(object.1).is_empty() {
@@ -59,7 +59,7 @@ impl Planner<'_> {
         revision(object).zip(revision(parent)).is_some_and(|(own, other)| own < other)
     }
 
-    /// Refuses the plan if a released object would stay away, for a reason that no dry run shows.
+    /// Rejects the plan if an object could not be recreated, for a reason that no dry run shows.
     pub(super) fn check_releases(&mut self) {
         let mut schemas = Schemas::new();
         for (target, object) in self.plan.releases.clone() {

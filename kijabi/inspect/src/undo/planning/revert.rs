@@ -1,5 +1,5 @@
-//! Takes one change out of an object and keeps the later ones: a three-way merge. A list is one
-//! value, unless Kubernetes' schema gives its entries keys.
+//! Reverts one change to an object and keeps later ones, by a three-way merge. Lists are atomic
+//! unless the Kubernetes schema defines merge keys.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Takes back the edits and creations in a namespace since a time. `cascade` adds what is missing.
+//! Undoes the edits and creations in a namespace since a time. `cascade` restores deleted objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +56,7 @@ impl Planner<'_> {
         then.iter().filter_map(scaled).all(|it| it.key() != workload.key()).then_some(workload)
     }
 
-    /// Names what the same actions wrote outside of namespaces, if it still differs.
+    /// Reports cluster-scoped objects that the same actions wrote, if they still differ.
     fn name_cluster_objects(&mut self, changes: &[Change]) {
         let own = changes.iter().filter(|it| !it.is_undo() && !it.action_id.is_empty());
         let actions: BTreeSet<_> = own.map(|it| &it.action_id).collect();
@@ -78,8 +78,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Finds the readers of what is deleted, and deletes the broken pods that a StatefulSet would
-    /// wait for although their template is taken back.
+    /// Finds the pods that read deleted objects, and deletes the broken pods that a StatefulSet
+    /// would wait for even after its template is reverted.
     pub(super) fn leftover_pods(&mut self) -> anyhow::Result<()> {
         for (target, _) in self.plan.removals.clone() {
             if self.plan.writes.iter().all(|it| it.target.key() != target.key()) {
@@ -139,7 +139,7 @@ impl Planner<'_> {
             }
             return Ok(());
         };
-        // What a program generated after a person's deletion is part of the accident.
+        // What an operator generated in response to a user's deletion is undone too.
         let is_programs_key = target.is("secrets")
             && helm::revision(&target.name).is_none()
             && changes.iter().any(|it| it.is_programs())
@@ -184,7 +184,7 @@ impl Planner<'_> {
     }
 }
 
-/// Whether a pod has the template that `write` takes back.
+/// Whether a pod has the template that `write` reverts.
 fn is_outdated(pod: &Value, write: &Write) -> bool {
     let Some(set) = &write.current else { return false };
     let revision = &pod["metadata"]["labels"]["controller-revision-hash"];

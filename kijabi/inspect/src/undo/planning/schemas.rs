@@ -1,4 +1,4 @@
-//! Finds the fields that custom resources lose when their definition's schema changes.
+//! Finds the fields that are pruned from custom resources when their CRD's schema changes.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,7 @@ use crate::objects::some_of;
 use crate::past::Filter;
 use crate::resources::{Resource, Target};
 
-/// JSON pointers to the fields that the definition `from` keeps and `to` prunes. Defaults and the
-/// status do not count.
+/// JSON pointers to the fields that the CRD `from` keeps and `to` prunes, ignoring defaults and status.
 fn dropped(object: &Value, from: &Value, to: &Value) -> Vec<String> {
     let version = object.text("apiVersion").rsplit('/').next().unwrap_or_default();
     let schemas = [from, to].map(|definition| {
@@ -67,7 +66,7 @@ pub(super) fn use_served_version(object: &mut Value, definition: &Value) {
 }
 
 impl Planner<'_> {
-    /// Whether the definition must stay, because objects use fields that `wanted` lacks.
+    /// Whether the CRD must be kept, because objects use fields that `wanted` lacks.
     pub(super) fn is_schema_in_use(
         &mut self,
         target: &Target,
@@ -79,7 +78,7 @@ impl Planner<'_> {
         }
         let (resource, mut fields) = (Resource::defined_by(current), Vec::new());
         let objects = match self.view.list(&resource.target("", "").path()) {
-            // The accident may be why they are not served.
+            // The change being undone may be why they are not served.
             Err(error) if crate::session::code_of(&error) != Some(403) => {
                 self.plan.notes.push(format!("objects lose any field that the earlier schema of {target} lacks; they cannot be read: {error}"));
                 return Ok(false);
@@ -101,7 +100,7 @@ impl Planner<'_> {
         Ok(!fields.is_empty())
     }
 
-    /// Names the objects that were written under the `bad` definition, and lost fields by that.
+    /// Reports the objects that lost fields because they were written under the `bad` CRD.
     pub(super) fn name_pruned_objects(&mut self, good: &Value, bad: &Value) -> anyhow::Result<()> {
         if good["spec"]["versions"] == bad["spec"]["versions"] {
             return Ok(());

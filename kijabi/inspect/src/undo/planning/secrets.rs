@@ -1,4 +1,5 @@
-//! Earlier versions of Secrets: the history says when they changed, and the trash has what they were.
+//! Finds earlier versions of Secrets. The history has the times of their changes; the trash has the
+//! data.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +48,7 @@ pub(super) fn before(
     view.get(&item.path())
 }
 
-/// Whether the trash refuses it: a token, or keys of the cluster.
+/// Whether the trash never stores it: a token, or the cluster's own keys.
 pub(super) fn is_never_kept(secret: &Value) -> bool {
     let (namespace, name) = (meta(secret, "namespace"), meta(secret, "name"));
     secret["type"] == "kubernetes.io/service-account-token"

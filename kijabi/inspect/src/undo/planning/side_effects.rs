@@ -1,4 +1,4 @@
-//! Effects of an accident on objects that it neither wrote nor owned.
+//! Plans for a change's side effects on objects that it neither wrote nor owned.
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;
@@ -28,7 +28,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Has `undo` wait for the workloads that need a Secret, ConfigMap or claim.
+    /// Makes `undo` wait for the workloads that need a Secret, ConfigMap or claim.
     fn expect_readers(&mut self, source: &Target) {
         for id in ["deployments.apps", "statefulsets.apps", "daemonsets.apps"] {
             let Ok(resource) = self.catalog.named(id) else { continue };
@@ -70,7 +70,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Names the pods without a controller that the cluster took from a deleted or tainted Node.
+    /// Reports the standalone pods that were evicted from a deleted or tainted Node.
     fn evicted_pods(&mut self, node: &Target, earlier: &Earlier) -> anyhow::Result<()> {
         let evicts =
             |it: &Value| it["spec"].list("taints").iter().any(|it| it["effect"] == "NoExecute");
@@ -96,8 +96,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Adds the edits that people made while finalizers held an object. A program's may be part of
-    /// its clean-up, so that and all later ones are only named.
+    /// Keeps the edits that users made while the object was terminating. An operator's edit may be
+    /// part of finalization, so it and all later edits are only reported.
     pub(super) fn add_late_edits(
         &mut self,
         target: &Target,

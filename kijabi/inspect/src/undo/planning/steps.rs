@@ -1,4 +1,4 @@
-//! The order of a plan's writes, and which of them must wait for another.
+//! Orders a plan's steps, and defines the dependencies between them.
 
 use std::collections::BTreeSet;
 
@@ -97,7 +97,7 @@ impl Plan {
         steps
     }
 
-    /// Whether the end of a deletion would cost a dependent.
+    /// Whether completing a deletion would garbage-collect a dependent.
     pub(crate) fn has_attached_dependents(&self) -> bool {
         self.detachments.iter().any(|it| self.leaving.contains(it.owner.text("uid")))
     }

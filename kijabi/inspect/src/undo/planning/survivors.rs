@@ -1,5 +1,5 @@
-//! Finds the existing dependents of what a plan restores or deletes, and keeps them from the
-//! garbage collector.
+//! Finds the live dependents of objects that a plan restores or deletes, and protects them from
+//! garbage collection.
 
 use std::collections::BTreeSet;
 
@@ -143,7 +143,7 @@ impl Plan {
                 self.removals.push((target, object));
             }
         }
-        // What stays may need others, or be their dependent.
+        // A kept object may need others, or be their dependent.
         if self.removals.len() < count {
             return self.limit_removals(inventory);
         }

@@ -1,7 +1,7 @@
-//! Plans how claims keep or regain their volumes.
+//! Plans how PersistentVolumeClaims keep or regain their volumes.
 //!
-//! A volume is retained, and reserved by a `claimRef` without a UID, before anything else is written.
-//! The binder then gives it to the next claim of that name, whether `undo` or a controller creates it.
+//! Before any other write, a volume is set to `Retain` and pre-bound by a `claimRef` without a UID.
+//! It then binds to the next claim of that name, whether `undo` or a controller creates it.
 
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
@@ -52,7 +52,7 @@ impl Rescue {
     }
 }
 
-/// What has become of the volume that a claim had.
+/// The current state of a claim's former volume.
 enum Fate {
     Kept(Value),
     Trashed(Box<trash::Item>),
@@ -60,7 +60,7 @@ enum Fate {
     Deleted,
     /// The user may not read volumes.
     Unknown,
-    /// With the rest of a sentence about it.
+    /// With the explanation for the user.
     Lost(&'static str),
 }
 
@@ -89,7 +89,7 @@ impl Fate {
 }
 
 impl Planner<'_> {
-    /// Lets no write give `whenScaled: Delete` to a StatefulSet that has claims beyond its replicas.
+    /// Prevents restoring `whenScaled: Delete` on a StatefulSet that has more claims than replicas.
     pub(super) fn spare_claims(&mut self) {
         for mut write in std::mem::take(&mut self.plan.writes) {
             let Write { target, current, earlier } = &mut write;
@@ -135,7 +135,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Saves the volumes that a deletion in progress would take with it.
+    /// Retains the volumes that a deletion in progress would destroy.
     pub(super) fn during_deletion(
         &mut self,
         target: &Target,
@@ -166,14 +166,14 @@ impl Planner<'_> {
             let claims = self.dependent_claims(self.view, target, None);
             let unknown = || format!("{target} is being deleted, and may take volumes with it");
             for (claim, object) in claims.with_context(unknown)? {
-                // Not reserved yet: the namespace's name may go to somebody else.
+                // Not pre-bound yet: another user may reuse the namespace's name.
                 self.save(&claim, &object, false)?;
             }
         }
         Ok(())
     }
 
-    /// Retains the volume of a claim that is about to go; whether it has one.
+    /// Retains the volume of a claim that is about to be deleted. Returns whether it has one.
     fn save(&mut self, claim: &Target, object: &Value, reserves: bool) -> anyhow::Result<bool> {
         let name = object["spec"].text("volumeName");
         let fate = self.fate(claim, name)?;
@@ -205,7 +205,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Brings back the claims that `target`, which was `object` at `time`, owned or mounted.
+    /// Restores the claims that `target`, which was `object` at `time`, owned or mounted.
     pub(super) fn restore_claims_of(
         &mut self,
         target: &Target,
@@ -226,7 +226,7 @@ impl Planner<'_> {
             }
             claims => {
                 for (claim, earlier) in claims? {
-                    // That of an ephemeral volume lives and dies with its pod.
+                    // The claim of an ephemeral volume has the lifetime of its pod.
                     let owner = objects::controller(&earlier);
                     if owner.is_none_or(|it| it.text("kind") != "Pod") {
                         self.restore_claim(claim, earlier, time)?;
@@ -237,7 +237,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Creates a claim if it is missing, and leads it to the volume that it had at `time`.
+    /// Creates a claim if it is missing, and binds it to the volume that it had at `time`.
     pub(super) fn restore_claim(
         &mut self,
         claim: Target,
@@ -299,8 +299,8 @@ impl Planner<'_> {
         !references.is_empty()
     }
 
-    /// Plans how a claim gets the volume that it had. Returns the rest of a sentence about that, and
-    /// whether nothing is left for the user to do.
+    /// Plans how to rebind a claim to its former volume. Returns an explanation, and whether the
+    /// user has nothing left to do.
     fn lead_back(
         &mut self,
         claim: &Target,
@@ -454,7 +454,7 @@ impl Planner<'_> {
     }
 }
 
-/// The number of the StatefulSet's pod that a claim is for.
+/// The ordinal of the StatefulSet pod that a claim belongs to.
 fn ordinal(set: &Value, claim: &str) -> Option<i64> {
     set["spec"].list("volumeClaimTemplates").iter().find_map(|template| {
         let prefix = format!("{}-{}-", meta(template, "name"), meta(set, "name"));
@@ -475,7 +475,7 @@ pub(super) fn mounts(workload: &Value, claim: &str) -> bool {
         || ordinal(workload, claim).is_some()
 }
 
-/// Takes out of an update what would delete data or shrink a volume, and says so.
+/// Drops the parts of an update that would delete data or shrink a volume, and returns a note.
 pub(super) fn spare_data(target: &Target, current: &Value, wanted: &mut Value) -> Option<String> {
     let bytes = |list: &Value| amount(&list["storage"]).map(|it| it.units());
     let [then, now] = [&*wanted, current].map(|it| bytes(&it["spec"]["resources"]["requests"]));

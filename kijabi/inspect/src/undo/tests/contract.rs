@@ -178,7 +178,7 @@ async fn undo(
     Ok(true)
 }
 
-/// Undoes the accident with a cut after so many writes; whether the undo needed fewer.
+/// Runs an undo that is interrupted after a number of writes. Returns whether it finished before that.
 async fn trial(
     model: &mut Model,
     accident: Accident,

@@ -1,4 +1,5 @@
-//! ConfigMaps, Secrets and service accounts that changed or went after a container had started.
+//! Detects ConfigMaps, Secrets and service accounts that were changed or deleted after a container
+//! started.
 
 use jiff::Timestamp;
 use kijabi_model::look::Look as _;
@@ -214,7 +215,7 @@ impl Reader<'_> {
         else {
             return;
         };
-        // A start is known to the second.
+        // Start times have whole seconds only.
         let then = prefix_at(moment::shifted(self.started, 999)) + &path;
         let sides = if is_map { facts.get(&then).ok().zip(facts.get(&path).ok()) } else { None };
         if sides.is_some_and(|(then, now)| content(then, *key) == content(now, *key)) {

@@ -1,4 +1,4 @@
-//! The Services that a pod names in its settings or its error lines, and whether they work.
+//! Checks the Services that a pod mentions in its command, environment or error logs.
 
 use std::collections::BTreeMap;
 

@@ -32,7 +32,7 @@ impl Seen<'_> {
         how_often(self.count, self.age)
     }
 
-    /// A fault if it goes on. Clients pause for up to a minute between attempts.
+    /// A fault if it is ongoing. Clients back off for up to a minute between attempts.
     fn weight(&self) -> Weight {
         Weight::Fault.when(
             self.count >= REPEATS && self.age < MINUTE * 3 / 2,
@@ -144,7 +144,7 @@ pub(super) fn pods(facts: &Facts, live: &[&Value], mentions: &Mentions, report: 
     }
 }
 
-/// Programs look for update servers and cloud metadata, too. A fault takes a name that was configured.
+/// Programs also look up update servers and cloud metadata, so only a configured name is a fault.
 fn lookup(
     facts: &Facts,
     namespace: &str,
@@ -234,7 +234,7 @@ fn unchanged_since(
         .max(pods.filter(|it| !objects::is_terminating(it)).filter_map(ready_since).min())
 }
 
-/// For all its routes, or those to these Services.
+/// Ingress failures for all routes, or for those to these Services.
 pub(super) fn ingress(
     facts: &Facts,
     catalog: &Catalog,

@@ -61,7 +61,7 @@ fn pattern(line: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The end of a container's log, after the last different errors above it. The past has none.
+/// The tail of a container's log, preceded by the last distinct errors. Empty for past times.
 pub(in crate::why) fn log_lines(facts: &Facts, pod: &Value, name: &str, last: bool) -> Vec<String> {
     let log = facts.log(pod, name, last).unwrap_or_default();
     let mut lines = log.iter().rev().map(|it| it.1).filter(|it| !it.trim().is_empty());
@@ -71,7 +71,7 @@ pub(in crate::why) fn log_lines(facts: &Facts, pod: &Value, name: &str, last: bo
     shown.iter().rev().map(|line| format!("log: {line:.LINE_CHARS_MAX$}")).collect()
 }
 
-/// The errors that have not stopped, strongest first: each with its count and its latest line.
+/// The ongoing errors, most severe first, each with its count and its latest line.
 fn errors<'a>(
     now: Timestamp,
     lines: &[(Timestamp, &'a str)],
@@ -133,7 +133,7 @@ pub(super) fn check<'a>(facts: &'a Facts, pod: &Value, report: &mut Report) -> V
 mod tests {
     use super::*;
 
-    /// The strongest weight of a log with a line each second, and `silence` seconds after it.
+    /// The highest severity for a log with one line a second, followed by `silence` seconds.
     fn weigh(lines: &[&str], silence: i64) -> Option<Weight> {
         let at = |second| Timestamp::from_second(second).unwrap();
         let lines: Vec<_> = (0..).map(at).zip(lines.iter().copied()).collect();

@@ -1,4 +1,5 @@
-//! Evidence beyond an object's present status: what recurs, is stale, or fails behind a Ready pod. Pure.
+//! Evidence beyond an object's current status: recurring problems, stale configuration, and
+//! failures in pods that are Ready.
 
 pub(super) mod config;
 mod dependencies;
@@ -24,25 +25,25 @@ use crate::objects::{self, Health, condition, meta};
 use crate::resources::{Catalog, Target};
 
 const MINUTE: i64 = 60;
-/// Seconds for which something that happened still says something about now.
+/// How long an event stays relevant, in seconds.
 const LATELY: i64 = 15 * MINUTE;
-/// From this count on, something recurs.
+/// The count at which a problem is considered recurring.
 const REPEATS: i64 = 3;
 
-/// Strongest first.
+/// Most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Weight {
-    /// A fault by which requests fail.
+    /// A fault that makes requests fail.
     Outage,
     Fault,
     /// No fault, but the object is not called healthy.
     Hint,
-    /// Healthy objects have these, too. Lists leave them out.
+    /// Also found on healthy objects. Surveys omit these.
     Note,
 }
 
 impl Weight {
-    /// This weight if `holds`, and otherwise the weaker one.
+    /// This severity if `holds`, and otherwise the lower one.
     fn when(self, holds: bool, otherwise: Self) -> Self {
         if holds { self } else { otherwise }
     }
@@ -76,7 +77,7 @@ impl Report {
     }
 }
 
-/// Which of the sources that take requests for each object are read.
+/// How much to read from the sources that cost requests per object.
 #[derive(Clone, Copy)]
 pub(super) struct Depth {
     /// How many pods' logs, configuration and usage.
@@ -163,12 +164,12 @@ fn of_pods(
     report.signals.extend(logged.signals);
 }
 
-/// Whether the signals of what an object depends on are its own.
+/// Whether an object inherits the signals of its dependencies.
 pub(super) fn inherits(target: &Target) -> bool {
     !["nodes", "poddisruptionbudgets.policy", "namespaces"].iter().any(|it| target.is(it))
 }
 
-/// The reports of one object and of what its answer depends on.
+/// The reports for an object and its dependencies.
 pub(super) fn around(
     facts: &Facts,
     catalog: &Catalog,
@@ -239,7 +240,7 @@ fn in_front(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -
     reports
 }
 
-/// Adds the signals to the answer that the status gave. A cause found there stays the only one.
+/// Adds the signals to the status-based diagnosis. A root cause found there remains the only one.
 pub(super) fn apply<'a>(
     answer: &mut Answer,
     target: &Target,

@@ -1,4 +1,5 @@
-//! What keeps happening to pods that look well now: evictions, restarts, lost readiness and warnings.
+//! Detects recurring problems of pods that look healthy now: evictions, restarts, readiness flaps
+//! and warnings.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -96,7 +97,7 @@ fn evictions(
     let (Some((last, why)), Some((first, _))) = (found.values().min(), found.values().max()) else {
         return;
     };
-    // Pods that went together had one incident. It is over once the next is long overdue.
+    // Pods evicted together count as one incident. The series is over once the next is long overdue.
     let recurs =
         (found.len() > live.len() || first - last > MINUTE) && *last < LATELY.max(first - last);
     let weight = Weight::Fault.when(recurs, Weight::Hint.when(*last < LATELY, Weight::Note));

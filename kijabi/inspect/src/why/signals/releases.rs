@@ -1,4 +1,4 @@
-//! Helm releases whose last operation failed or never ended, by the labels of their records.
+//! Detects Helm releases whose last operation failed or is stuck, from the labels of their records.
 
 use kijabi_model::look::Look as _;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Settings and limits under which pods are Ready, but may not do their work.
+//! Detects settings and limits under which pods are Ready but may not work.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Fields that go back and forth, and objects that a program keeps rewriting, from the history.
+//! Uses the history to detect flapping fields and objects that a controller keeps rewriting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -50,7 +50,7 @@ pub(super) fn changes(
     Ok(items.iter().rev().map(Change::deserialize).collect::<Result<_, _>>()?)
 }
 
-/// The objects that were written often enough to be worth a look; none without a history.
+/// The objects written often enough to examine; `None` without the history.
 pub(in crate::why) fn busiest(facts: &Facts) -> Option<Vec<Need>> {
     let mut counts = BTreeMap::<Need, usize>::new();
     for change in changes(facts, ["", &facts.scope, ""], "status,events").ok()? {

@@ -1,4 +1,4 @@
-//! Histories that no correct store can give. Each has one thing wrong.
+//! Invalid histories, each with one defect.
 
 use super::*;
 

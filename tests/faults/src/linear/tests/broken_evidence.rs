@@ -1,5 +1,5 @@
-//! Histories with lost requests that would pass if what watches and headers tell were used to
-//! excuse something instead of ruling it out. Each has one thing wrong.
+//! Invalid histories with lost requests, each with one defect. They would pass if evidence were
+//! used to accept an order instead of to rule one out.
 
 use super::*;
 

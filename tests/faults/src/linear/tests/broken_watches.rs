@@ -1,4 +1,4 @@
-//! Watches that no correct store can give. Each has one thing wrong.
+//! Invalid watch streams, each with one defect.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Histories that are right, however odd they look.
+//! Valid histories, including surprising ones.
 
 use super::*;
 
@@ -187,8 +187,8 @@ fn a_long_history_with_many_lost_writes_is_checked_quickly() {
     assert_eq!(story.rules(Mode::Placed), Vec::<&str>::new());
 }
 
-/// Kills of a member alone leave deletes and compactions behind that nobody knows the fate of; most
-/// never took effect, and each looks like each other.
+/// Killing a single member leaves many identical indeterminate deletes and compactions, most of
+/// which never took effect.
 #[test]
 fn lost_requests_that_look_alike_are_checked_quickly() {
     const KEYS: i64 = 4;

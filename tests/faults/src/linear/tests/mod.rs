@@ -1,7 +1,5 @@
-//! The checker is checked: right histories pass, broken ones do not.
-//!
-//! Owns: a small language for histories. Must not know: the store. A newcomer's trap: a history
-//! that is broken by hand must be right but for the one thing that is broken.
+//! Tests of the checker, and a builder for histories. An invalid test history must be valid apart
+//! from its one defect.
 
 mod broken;
 mod broken_evidence;
@@ -52,7 +50,7 @@ impl Story {
         check(&self.0, mode, LIMIT).iter().map(|violation| violation.rule).collect()
     }
 
-    /// Both ways of looking for an order find one, and nothing else is wrong.
+    /// Asserts that both modes accept the history.
     fn is_right(&self) {
         for mode in [Mode::Placed, Mode::Plain] {
             let violations = check(&self.0, mode, LIMIT);
@@ -60,7 +58,7 @@ impl Story {
         }
     }
 
-    /// Both ways call it broken, by `rule`.
+    /// Asserts that both modes report a violation of `rule`.
     fn breaks(&self, rule: &str) {
         for mode in [Mode::Placed, Mode::Plain] {
             let rules = self.rules(mode);
@@ -68,8 +66,8 @@ impl Story {
         }
     }
 
-    /// Both ways call it broken, though by different rules: one takes what was seen for granted, the
-    /// other compares it later.
+    /// Asserts that both modes reject it, possibly by different rules: one assumes the evidence,
+    /// the other compares it afterwards.
     fn is_broken(&self) {
         for mode in [Mode::Placed, Mode::Plain] {
             assert!(!self.rules(mode).is_empty(), "{mode:?}: {:#?}", self.0);

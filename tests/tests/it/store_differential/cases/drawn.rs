@@ -1,6 +1,5 @@
-//! Requests drawn at random, always the same ones: combinations nobody thinks of.
-//!
-//! A newcomer's trap: what sorts alike has no order in etcd beyond a dozen keys, so the keys are few.
+//! Pseudo-random requests from a fixed seed. There are few keys, because etcd's sort is unstable
+//! beyond a dozen.
 
 use kijabi_proto::etcdserverpb::compare::TargetUnion;
 

@@ -1,7 +1,6 @@
-//! What etcd 3.6 has or decides and 3.4 does not: only if an etcd of that age is there to ask.
+//! Cases that need etcd 3.6 or later as the reference.
 //!
-//! A newcomer's trap: some of what is wrong ends a real etcd. An alarm request whose action or kind
-//! is out of its enumeration does.
+//! Some invalid requests crash a real etcd, such as an alarm with an out-of-range action or type.
 
 use super::*;
 
