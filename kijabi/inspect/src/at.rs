@@ -10,14 +10,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::At;
-use crate::past::Extent;
+use crate::history_api::Extent;
 use crate::session::{Session, prefix_at, without_content};
 use crate::{kubeconfig, terminal};
 
 pub(crate) async fn run(args: At) -> anyhow::Result<()> {
     let mut config = kubeconfig::load(&args.connection).map_err(without_content)?;
-    let session = Session::of(config.clone()).await?;
-    let extent = Extent::of(&session).await?;
+    let session = Session::from_kubeconfig(config.clone()).await?;
+    let extent = Extent::fetch(&session).await?;
     let time = extent.moment(&args.time)?;
     for warning in extent.warnings(time) {
         terminal::remark(&format!("kijabi: warning: {warning}"));

@@ -7,10 +7,10 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use crate::cli::Subject;
-use crate::outline::{self, Line};
-use crate::past::{Change, Changes, Extent, Filter, Operation};
+use crate::history_api::{Change, Changes, Extent, Filter, Operation};
 use crate::terminal::{self, Screen, Tone};
-use crate::{moment, resources};
+use crate::yaml_lines::{self, Line};
+use crate::{resources, times};
 
 const AUTHOR_WIDTH: usize = 32;
 
@@ -18,7 +18,7 @@ type Blamed = (Line, Option<Rc<Change>>);
 
 pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     let (session, _, target) = resources::open(&args).await?;
-    let extent = Extent::of(&session).await?;
+    let extent = Extent::fetch(&session).await?;
     anyhow::ensure!(
         !target.is("secrets"),
         "the history keeps no content of Secrets; `kijabi history {}` shows who wrote it",
@@ -33,9 +33,9 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     };
     let object = object.with_context(|| format!("{} is not known", target.in_full()))?;
     if let Some(last) = next.as_ref().filter(|last| last.operation == Operation::Deleted) {
-        terminal::remark(&format!("{target} was deleted at {}.", moment::show(last.time)));
+        terminal::remark(&format!("{target} was deleted at {}.", times::show(last.time)));
     }
-    let lines = outline::lines(Some(&object));
+    let lines = yaml_lines::lines(Some(&object));
     let mut lines: Vec<Blamed> = lines.into_iter().map(|line| (line, None)).collect();
     let is_open = |(line, change): &Blamed| line.value.is_some() && change.is_none();
     while let Some(change) = next.filter(|it| it.operation != Operation::Erased) {
@@ -57,7 +57,7 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
 
 /// Attributes to `change` the lines that it modified, unless they already have an author.
 fn attribute(lines: &mut [Blamed], mut change: Change) {
-    let before = outline::lines(change.before.take().as_ref());
+    let before = yaml_lines::lines(change.before.take().as_ref());
     if change.after.take().is_none() {
         return;
     }
@@ -85,7 +85,7 @@ fn print(screen: &mut Screen, lines: &[Blamed]) -> anyhow::Result<()> {
     let width = lines.iter().map(|line| author(line).chars().count()).max();
     let width = width.unwrap_or(0).min(AUTHOR_WIDTH);
     for blamed in lines {
-        let time = blamed.1.as_ref().map(|change| moment::show(change.time)).unwrap_or_default();
+        let time = blamed.1.as_ref().map(|change| times::show(change.time)).unwrap_or_default();
         screen.put(Tone::Faint, format!("{time:<19.19}  "));
         screen.put(Tone::Yellow, format!("{:<width$}  ", author(blamed)));
         screen.line(Tone::Plain, &blamed.0.text);

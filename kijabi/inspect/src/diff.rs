@@ -8,15 +8,15 @@ use serde_json::Value;
 use similar::{Algorithm, DiffTag};
 
 use crate::limits;
-use crate::outline::{self, Line};
 use crate::terminal::{Screen, Tone};
+use crate::yaml_lines::{self, Line};
 
 const CONTEXT_LINES: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// A hunk header, naming the field at which the changed lines begin.
-    Place,
+    Hunk,
     Same,
     Removed,
     Added,
@@ -25,7 +25,7 @@ pub(crate) enum Mark {
 impl Mark {
     pub(crate) fn sign(self) -> &'static str {
         match self {
-            Self::Place => "@ ",
+            Self::Hunk => "@ ",
             Self::Same => "  ",
             Self::Removed => "- ",
             Self::Added => "+ ",
@@ -37,8 +37,8 @@ pub(crate) fn between(before: Option<&Value>, after: Option<&Value>) -> Vec<(Mar
     fn texts(lines: &[Line]) -> Vec<&str> {
         lines.iter().map(|line| line.text.as_str()).collect()
     }
-    let (old, new) = (outline::lines(before), outline::lines(after));
-    let deadline = Some((clock::now() + limits::DIFF_TIME).into_std());
+    let (old, new) = (yaml_lines::lines(before), yaml_lines::lines(after));
+    let deadline = Some((clock::now() + limits::DIFF_TIMEOUT).into_std());
     let steps = similar::capture_diff_slices_deadline(
         Algorithm::Myers,
         &texts(&old),
@@ -58,7 +58,7 @@ pub(crate) fn between(before: Option<&Value>, after: Option<&Value>) -> Vec<(Mar
         }
         let first = marked.iter().find(|(mark, _)| *mark != Mark::Same);
         let first = first.filter(|_| before.is_some() && after.is_some());
-        rows.extend(first.map(|(_, line)| (Mark::Place, line.field.to_string())));
+        rows.extend(first.map(|(_, line)| (Mark::Hunk, line.field.to_string())));
         rows.extend(marked.iter().map(|(mark, line)| (*mark, line.text.clone())));
     }
     rows
@@ -68,7 +68,7 @@ pub(crate) fn between(before: Option<&Value>, after: Option<&Value>) -> Vec<(Mar
 pub(crate) fn values(sides: [&Value; 2]) -> Vec<(Rc<str>, [String; 2])> {
     let mut all = BTreeMap::<_, [Vec<String>; 2]>::new();
     for (side, object) in sides.into_iter().enumerate() {
-        for line in outline::lines(Some(object)) {
+        for line in yaml_lines::lines(Some(object)) {
             all.entry(line.field).or_default()[side].extend(line.value.filter(|it| it != "{}"));
         }
     }
@@ -86,7 +86,7 @@ pub(crate) fn fields(before: &Value, after: &Value) -> Vec<String> {
 pub(crate) fn print(screen: &mut Screen, rows: &[(Mark, String)]) {
     for (mark, text) in rows {
         let tone = match mark {
-            Mark::Place => Tone::Cyan,
+            Mark::Hunk => Tone::Cyan,
             Mark::Same => Tone::Faint,
             Mark::Removed => Tone::Red,
             Mark::Added => Tone::Green,

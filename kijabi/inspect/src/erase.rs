@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::cli::History;
-use crate::past::{Extent, Filter};
+use crate::history_api::{Extent, Filter};
 use crate::resources::Target;
 use crate::session::{Session, code_of, with_query};
-use crate::{limits, moment, terminal, trash};
+use crate::{limits, terminal, times, trash};
 
 const ELSEWHERE: &str = "old values remain in backups until you delete them, in the store's earlier \
     revisions for about ten minutes, and in its files until later writes replace them, which has no \
@@ -100,7 +100,7 @@ pub(crate) async fn text(
 }
 
 async fn ensure_recording(session: &Session) -> anyhow::Result<()> {
-    match Extent::of(session).await?.stop() {
+    match Extent::fetch(session).await?.stop() {
         Some(stop) => bail!("not erased yet: {stop}; repeat the command when it records again"),
         None => Ok(()),
     }
@@ -111,11 +111,13 @@ async fn trash_notes(session: &Session, namespace: Option<&str>, removed: usize)
     let mut notes =
         Vec::from_iter((removed > 0).then(|| format!("Secrets removed from the trash: {removed}")));
     let Some(namespace) = namespace else { return notes };
-    let left =
-        trash::Contents::of(session, &[("namespace", namespace)]).await.unwrap_or_default().items;
+    let left = trash::Contents::fetch(session, &[("namespace", namespace)])
+        .await
+        .unwrap_or_default()
+        .items;
     if let Some(end) = left.iter().map(|item| item.expires).max() {
         let scope = if namespace.is_empty() { "-A" } else { &format!("-n {namespace}") };
-        let (count, end) = (left.len(), moment::show(end));
+        let (count, end) = (left.len(), times::show(end));
         notes
             .push(format!("the trash keeps {count} other items until {end}: kijabi trash {scope}"));
     }

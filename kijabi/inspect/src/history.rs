@@ -4,15 +4,15 @@ use anyhow::ensure;
 use serde_json::json;
 
 use crate::cli::History;
-use crate::past::{Change, Changes, Extent, Filter, Gap, Operation};
+use crate::history_api::{Change, Changes, Extent, Filter, Gap, Operation};
 use crate::resources::{Catalog, DEFINITIONS, Resource};
 use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
-use crate::{diff, erase, limits, moment};
+use crate::{diff, erase, limits, times};
 
 pub(crate) async fn run(args: History) -> anyhow::Result<()> {
     let session = Session::open(&args.connection).await?;
-    let extent = Extent::of(&session).await?;
+    let extent = Extent::fetch(&session).await?;
     let namespace = if args.all_namespaces { "" } else { session.namespace.as_str() };
     if let Some(text) = &args.erase_text {
         return erase::text(&session, namespace, text, &args).await;
@@ -40,7 +40,7 @@ pub(crate) async fn run(args: History) -> anyhow::Result<()> {
     ensure!(since <= until, "--since is later than --until");
 
     let is_shown = |change: &Change| {
-        (args.all || is_news(change, &filter))
+        (args.all || is_shown_by_default(change, &filter))
             && (!args.deleted || change.is_deletion())
             && !(args.no_system && change.automatic)
             && (filter.user.is_empty()
@@ -104,7 +104,7 @@ async fn catalog_for(session: &Session, word: &str) -> anyhow::Result<Catalog> {
 }
 
 /// Whether a change is shown by default: status and Events would bury the rest.
-pub(crate) fn is_news(change: &Change, filter: &Filter) -> bool {
+pub(crate) fn is_shown_by_default(change: &Change, filter: &Filter) -> bool {
     !change.is_status() && (change.kind != "Event" || !filter.resource.is_empty())
 }
 
@@ -129,14 +129,14 @@ fn print(args: &History, changes: &[Change], gaps: Vec<Gap>, whole: bool) -> any
             _ if change.is_deletion() => Tone::Red,
             _ => Tone::Yellow,
         };
-        screen.put(Tone::Faint, moment::show(change.time) + "  ");
+        screen.put(Tone::Faint, times::show(change.time) + "  ");
         if args.all_namespaces && !change.namespace.is_empty() {
             screen.put(Tone::Plain, format!("{} ", change.namespace));
         }
         screen.put(Tone::Bold, change.object() + " ").put(tone, change.action());
         screen.put(Tone::Bold, change.by());
-        if !change.means().is_empty() {
-            screen.put(Tone::Faint, format!(" ({})", change.means()));
+        if !change.verb_and_agent().is_empty() {
+            screen.put(Tone::Faint, format!(" ({})", change.verb_and_agent()));
         }
         if !change.action_id.is_empty() {
             screen.put(Tone::Faint, format!(" action {}", change.action_id));

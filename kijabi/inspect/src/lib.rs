@@ -9,23 +9,23 @@ mod at;
 mod blame;
 mod cli;
 mod console;
+mod desired;
 mod diff;
 mod erase;
-mod essence;
 mod history;
+mod history_api;
 mod kubeconfig;
 mod limits;
-mod moment;
 mod objects;
-mod outline;
-mod past;
 mod resources;
 mod session;
 mod terminal;
+mod times;
 mod trace;
 mod trash;
 mod undo;
 mod why;
+mod yaml_lines;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -65,7 +65,7 @@ fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result
         .context("cannot start the async runtime")?;
     let result = runtime.block_on(Box::pin(command));
     runtime.shutdown_background();
-    result.map_err(|error| anyhow!(terminal::visible(&format!("{error:#}")).into_owned()))
+    result.map_err(|error| anyhow!(terminal::escape(&format!("{error:#}")).into_owned()))
 }
 
 /// Parses the command if the binary was invoked as a kubectl plugin, such as `kubectl-why`.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 /// How long one request to the API may take.
-pub(crate) const REQUEST_TIME: Duration = Duration::from_secs(60);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The page size for history requests.
 pub(crate) const CHANGES_PAGE: usize = 200;
 /// Changes that one search reads before it gives up.
 pub(crate) const CHANGES_READ: usize = 20_000;
 /// After this time the diff algorithm stops looking for a minimal diff.
-pub(crate) const DIFF_TIME: Duration = Duration::from_secs(1);
+pub(crate) const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often `undo` retries a write that conflicts with status updates.
 pub(crate) const WRITE_ATTEMPTS: usize = 10;
 /// How long `undo` retries a rejected write, and the minimum for a transient failure.
@@ -19,7 +19,7 @@ pub(crate) const RETRY_TIME: (Duration, Duration) =
 pub(crate) const RETRY_PAUSE: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(4));
 /// How long `undo` waits for a deletion; the default grace period of pods is 30 s.
-pub(crate) const DELETION_TIME: Duration = Duration::from_secs(90);
+pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_secs(90);
 /// How far back `undo --yes` searches from an action that left nothing to undo.
 pub(crate) const INCIDENT_MILLIS: i64 = 3_600_000;
 /// How long `undo` waits for the garbage collector or the trash before planning, and the poll interval.
@@ -30,7 +30,7 @@ pub(crate) const ACTION_POLLS: (usize, Duration) = (30, Duration::from_secs(1));
 /// Retries while the history is catching up; each request waits up to 10 s.
 pub(crate) const HISTORY_RETRIES: usize = 5;
 /// How long an operator has to adopt restored claims.
-pub(crate) const ADOPTION_TIME: Duration = Duration::from_secs(10);
+pub(crate) const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rounds of reads for one plan; each follows references one level further.
 pub(crate) const GATHERING_PASSES: usize = 200;
 /// The poll interval for restored workloads.
@@ -52,16 +52,17 @@ pub(crate) const SETTLING_SECONDS: i64 = 60;
 /// Seconds that a crashed container must run to count as stable: normally, and after an undo.
 pub(crate) const STABLE_SECONDS: [(i64, i64); 2] = [(SETTLING_SECONDS, i64::MAX), (5, 20)];
 /// Objects that `why` examines, or lists that it reads, at once.
-pub(crate) const EXAMINED_AT_ONCE: usize = 16;
+pub(crate) const CONCURRENCY: usize = 16;
 /// Standalone pods that a survey explains; each takes a request.
-pub(crate) const LONE_PODS: usize = 50;
+pub(crate) const STANDALONE_PODS: usize = 50;
 /// Causes in a survey for which the history is searched.
 pub(crate) const CAUSES_TRACED: usize = 10;
 /// Timeouts of the search for the last healthy time: for one object, and for a whole survey.
-pub(crate) const RETROSPECT_TIME: (Duration, Duration) =
+pub(crate) const BISECT_TIMEOUT: (Duration, Duration) =
     (Duration::from_secs(30), Duration::from_secs(1));
 /// Timeouts for reading a log: for one object, and in a survey.
-pub(crate) const LOG_TIME: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(1));
+pub(crate) const LOG_TIMEOUT: (Duration, Duration) =
+    (Duration::from_secs(10), Duration::from_secs(1));
 /// The log tail that `why` examines, in lines and bytes.
 pub(crate) const LOG_EXAMINED: (usize, usize) = (200, 1 << 20);
 /// How often a rule may ask for more to be read.
@@ -76,7 +77,7 @@ pub(crate) const DEPENDENCIES: usize = 32;
 /// Open connections of the console.
 pub(crate) const CONNECTIONS: usize = 128;
 /// The console's timeout for reading request headers.
-pub(crate) const HEAD_TIME: Duration = Duration::from_secs(10);
+pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lists that the console watches or caches.
 pub(crate) const LISTS: usize = 32;
 /// Rows of a table on one page.

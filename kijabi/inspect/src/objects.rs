@@ -6,8 +6,8 @@ use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use crate::moment;
 use crate::resources::Target;
+use crate::times;
 
 /// Worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,22 +135,21 @@ pub(crate) fn claims_of(pod: &Value) -> Vec<String> {
     pod["spec"].list("volumes").iter().filter_map(claim).collect()
 }
 
-fn pod_ranges(node: &Value) -> impl Iterator<Item = IpNet> {
+fn pod_cidrs(node: &Value) -> impl Iterator<Item = IpNet> {
     node["spec"].list("podCIDRs").iter().filter_map(|it| ip::range(it.as_str()?))
 }
 
 /// The pod CIDR and name of another node whose CIDR overlaps one of this node's.
-pub(crate) fn range_conflict<'a>(node: &Value, all: &'a [Value]) -> Option<(IpNet, &'a str)> {
-    let own: Vec<_> = pod_ranges(node).collect();
+pub(crate) fn cidr_conflict<'a>(node: &Value, all: &'a [Value]) -> Option<(IpNet, &'a str)> {
+    let own: Vec<_> = pod_cidrs(node).collect();
     all.iter().find_map(|other| {
-        let range =
-            pod_ranges(other).find(|range| own.iter().any(|it| ip::overlap(*it, *range)))?;
+        let range = pod_cidrs(other).find(|range| own.iter().any(|it| ip::overlap(*it, *range)))?;
         (meta(other, "name") != meta(node, "name")).then(|| (range, meta(other, "name")))
     })
 }
 
 /// `a, b, c and 4 more`.
-pub(crate) fn some_of(names: &[impl AsRef<str>]) -> String {
+pub(crate) fn abbreviated_list(names: &[impl AsRef<str>]) -> String {
     let shown = names.iter().take(3).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(3) {
         0 => shown,
@@ -182,12 +181,12 @@ pub(crate) fn foreign_finalizers(object: &Value) -> Vec<&str> {
 
 /// Until when a running container still counts as crash-looping: until it has run twice as long as
 /// last time, clamped to these seconds. A node reboot (`Unknown`) is not a crash.
-pub(crate) fn loops_until(container: &Value, (least, most): (i64, i64)) -> Option<Timestamp> {
+pub(crate) fn crash_loops_until(container: &Value, (least, most): (i64, i64)) -> Option<Timestamp> {
     const LONGEST_RUN: i64 = 3 * 3_600;
     let last = container["lastState"].get("terminated").filter(|it| it["reason"] != "Unknown")?;
     let run = time(&last["finishedAt"])?.as_second() - time(&last["startedAt"])?.as_second();
     let is_repeated = container.int("restartCount") > 1 || last["reason"] == "OOMKilled";
     let started = time(&container["state"]["running"]["startedAt"])?;
     (is_repeated && run < LONGEST_RUN)
-        .then(|| moment::shifted(started, (2 * run).clamp(least, most) * 1_000))
+        .then(|| times::shifted(started, (2 * run).clamp(least, most) * 1_000))
 }

@@ -60,7 +60,7 @@ impl Resource {
 
     /// Whether `word` matches as NAME, NAME.GROUP or NAME.VERSION.GROUP. A prefix of the group
     /// suffices.
-    fn answers_to(&self, word: &str) -> bool {
+    fn matches_name(&self, word: &str) -> bool {
         let (name, rest) = word.split_once('.').unwrap_or((word, ""));
         let version = self.api_version.rsplit('/').next().unwrap_or_default();
         let is_group = |full: &str| format!("{full}.").starts_with(&format!("{rest}."));
@@ -108,7 +108,7 @@ impl Target {
     }
 
     /// The object's namespace, or its name if it is a Namespace.
-    pub(crate) fn place(&self) -> &str {
+    pub(crate) fn scope(&self) -> &str {
         if self.is("namespaces") { &self.name } else { &self.namespace }
     }
 
@@ -125,7 +125,7 @@ impl Target {
 
     /// The command that restores the object to `time`.
     pub(crate) fn command_for(&self, time: jiff::Timestamp) -> String {
-        format!("kijabi undo {} --to '{}'", self.arguments(), crate::moment::show(time))
+        format!("kijabi undo {} --to '{}'", self.arguments(), crate::times::show(time))
     }
 
     /// For messages.
@@ -181,7 +181,7 @@ impl Catalog {
 
     pub(crate) fn named(&self, word: &str) -> anyhow::Result<&Resource> {
         let lower = word.to_lowercase();
-        let found = self.0.iter().find(|resource| resource.answers_to(&lower));
+        let found = self.0.iter().find(|resource| resource.matches_name(&lower));
         found.with_context(|| format!("the server doesn't have a resource type {word:?}"))
     }
 

@@ -1,7 +1,7 @@
 //! An API client that reads either the live cluster or its state at a past time.
 
 mod credentials;
-mod plug_in;
+mod exec_plugin;
 mod proxy;
 mod transport;
 
@@ -30,14 +30,14 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// An error response from the API server.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Refusal {
+pub(crate) struct ApiError {
     pub(crate) code: u16,
     pub(crate) message: String,
 }
 
 /// The HTTP status behind an error; none if the server did not answer.
 pub(crate) fn code_of(error: &anyhow::Error) -> Option<u16> {
-    error.downcast_ref::<Refusal>().map(|refusal| refusal.code)
+    error.downcast_ref::<ApiError>().map(|refusal| refusal.code)
 }
 
 /// A name as one segment of a path.
@@ -82,10 +82,10 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) async fn open(flags: &Connection) -> anyhow::Result<Self> {
-        Self::of(kubeconfig::load(flags).map_err(without_content)?).await
+        Self::from_kubeconfig(kubeconfig::load(flags).map_err(without_content)?).await
     }
 
-    pub(crate) async fn of(kubeconfig: Kubeconfig) -> anyhow::Result<Self> {
+    pub(crate) async fn from_kubeconfig(kubeconfig: Kubeconfig) -> anyhow::Result<Self> {
         let config = kijabi_client::direct_config(kubeconfig).await;
         let mut config = config.context("cannot use the kubeconfig")?;
         config.headers.push((USER_AGENT, HeaderValue::from_static(AGENT)));
@@ -122,14 +122,14 @@ impl Session {
             Ok::<_, kube::Error>((response.status(), response.into_body().collect_bytes().await?))
         };
         let silent = || format!("no answer from {}", self.server);
-        let answer = tokio::time::timeout(limits::REQUEST_TIME, exchange).await;
+        let answer = tokio::time::timeout(limits::REQUEST_TIMEOUT, exchange).await;
         let (status, body) = answer.with_context(silent)?.with_context(silent)?;
         if status.is_success() {
             return Ok(body);
         }
         let said: Value = serde_json::from_slice(&body).unwrap_or_default();
         let message = said["message"].as_str().map_or_else(|| status.to_string(), str::to_owned);
-        Err(Refusal { code: status.as_u16(), message }.into())
+        Err(ApiError { code: status.as_u16(), message }.into())
     }
 
     pub(crate) async fn bytes(&self, path: &str, accept: &str) -> anyhow::Result<Bytes> {

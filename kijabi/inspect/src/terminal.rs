@@ -27,7 +27,7 @@ fn is_active(char: char) -> bool {
 }
 
 /// Escapes control characters as JSON does, except for those in `kept`.
-pub(crate) fn visible_but<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+pub(crate) fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let is_escaped = |char: char| is_active(char) && !kept.contains(&char);
     if !text.contains(is_escaped) {
         return text.into();
@@ -44,8 +44,8 @@ pub(crate) fn visible_but<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
 }
 
 /// Escapes all control characters, including newlines.
-pub(crate) fn visible(text: &str) -> Cow<'_, str> {
-    visible_but(text, &['\t'])
+pub(crate) fn escape(text: &str) -> Cow<'_, str> {
+    escape_except(text, &['\t'])
 }
 
 /// One word of a command that a user may paste into a shell.
@@ -58,7 +58,7 @@ pub(crate) fn quoted(word: &str) -> String {
 }
 
 /// Adds the user's connection flags to the commands suggested in `text`.
-pub(crate) fn aimed(text: &str, at: &Connection) -> String {
+pub(crate) fn with_connection_flags(text: &str, at: &Connection) -> String {
     let file = at.kubeconfig.as_ref().map(|it| it.display().to_string());
     let flags = [("kubeconfig", file), ("context", at.context.clone())];
     let flags =
@@ -88,7 +88,7 @@ impl Screen {
     }
 
     pub(crate) fn put(&mut self, tone: Tone, text: impl AsRef<str>) -> &mut Self {
-        let text = visible(text.as_ref());
+        let text = escape(text.as_ref());
         if self.has_colour && !matches!(tone, Tone::Plain) {
             _ = write!(self.text, "\x1b[{}m{text}\x1b[0m", tone as u8);
         } else {
@@ -120,21 +120,21 @@ fn print(text: &str) -> anyhow::Result<()> {
 }
 
 pub(crate) fn print_line(text: &str) -> anyhow::Result<()> {
-    print(&format!("{}\n", visible(text)))
+    print(&format!("{}\n", escape(text)))
 }
 
 pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
-    print(&format!("{}\n", visible_but(&serde_json::to_string_pretty(value)?, &['\n'])))
+    print(&format!("{}\n", escape_except(&serde_json::to_string_pretty(value)?, &['\n'])))
 }
 
 /// Prints to stderr, ignoring a closed pipe.
 pub(crate) fn remark(text: &str) {
-    _ = writeln!(io::stderr(), "{}", visible(text));
+    _ = writeln!(io::stderr(), "{}", escape(text));
 }
 
 /// Prompts, and fails unless the answer is yes.
 pub(crate) fn confirm(question: &str) -> anyhow::Result<()> {
-    _ = write!(io::stderr(), "{} [y/N] ", visible(question));
+    _ = write!(io::stderr(), "{} [y/N] ", escape(question));
     let mut answer = String::new();
     let read = io::stdin().lock().take(64).read_line(&mut answer);
     read.context("cannot read the answer")?;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::resources::{CLAIMS, Catalog, VOLUMES};
 use crate::session::{Session, code_of, with_query};
 use crate::terminal::{self, Screen, Tone};
-use crate::{cli, moment, objects};
+use crate::{cli, objects, times};
 
 pub(crate) const PATH: &str = "/history/trash";
 
@@ -47,7 +47,10 @@ pub(crate) struct Contents {
 
 impl Contents {
     /// Lists the items visible to the user. A server without the API counts as having it disabled.
-    pub(crate) async fn of(session: &Session, selection: &[(&str, &str)]) -> anyhow::Result<Self> {
+    pub(crate) async fn fetch(
+        session: &Session,
+        selection: &[(&str, &str)],
+    ) -> anyhow::Result<Self> {
         match session.read(&with_query(PATH, selection)).await {
             Err(error) if matches!(code_of(&error), Some(403 | 404)) => Ok(Self::default()),
             found => found,
@@ -140,7 +143,7 @@ pub(crate) async fn run(args: cli::Trash) -> anyhow::Result<()> {
     } else if count == 0 && args.keep.is_none() {
         terminal::print_line("Nothing here that you may see.")?;
     }
-    let length = moment::length(SignedDuration::from_secs(contents.retention_seconds));
+    let length = times::length(SignedDuration::from_secs(contents.retention_seconds));
     terminal::print_line(&format!("The trash keeps Secrets and local volumes for {length}."))
 }
 
@@ -156,9 +159,9 @@ fn print(args: &cli::Trash, items: &[Item]) -> anyhow::Result<()> {
             false => (format!("secret/{}", item.name), "deleted".to_owned()),
         };
         screen
-            .put(Tone::Faint, moment::show(item.time))
+            .put(Tone::Faint, times::show(item.time))
             .put(Tone::Plain, format!("  {} ", item.namespace));
-        let (size, end) = (objects::size(item.bytes), moment::show(item.expires));
+        let (size, end) = (objects::size(item.bytes), times::show(item.expires));
         screen
             .put(Tone::Bold, object)
             .line(Tone::Plain, format!(" {how}, {size}, kept until {end}"));

@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 
 use super::changes::{colour, entry, with_objects};
-use super::frame::{Page, badge, command};
-use crate::past::{Change, Changes, Filter};
-use crate::{limits, moment};
+use super::layout::{Page, badge, command};
+use crate::history_api::{Change, Changes, Filter};
+use crate::{limits, times};
 
 /// How many changes of an action are listed, and how many of those show a diff.
 const LISTED_MAX: usize = 20;
@@ -21,8 +21,12 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter) -> anyhow::Result<Mark
     let (mut reached, mut is_full) = (extent.begins, false);
     while !is_full && let Some(change) = changes.next().await? {
         reached = change.time;
-        if !page.place.finds(&[&change.object(), &change.namespace, &change.user, change.action()])
-        {
+        if !page.route.matches_search(&[
+            &change.object(),
+            &change.namespace,
+            &change.user,
+            change.action(),
+        ]) {
             continue;
         }
         match actions
@@ -46,7 +50,7 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter) -> anyhow::Result<Mark
         @for gap in extent.gaps_in(older.unwrap_or(extent.begins), page.now()) { p.warning { (gap.text()) } }
         @for action in &actions { (line(page, action)) }
         @if actions.is_empty() { p.pager { "No recent actions that you may see." } }
-        @if older.is_some() { p.pager { a href=(page.place.at(older).link()) { "Older" } } }
+        @if older.is_some() { p.pager { a href=(page.route.at(older).link()) { "Older" } } }
     })
 }
 
@@ -57,12 +61,12 @@ fn line(page: &Page<'_>, action: &[Change]) -> Markup {
     html! {
         details.row.action data-key=(first.resource_version) {
             summary {
-                span.time { (moment::local(end).strftime("%b %-d %H:%M:%S").to_string()) }
+                span.time { (times::local(end).strftime("%b %-d %H:%M:%S").to_string()) }
                 span.state { (badge(colour(first), if first.is_deletion() { "deleted" } else { first.action() })) }
                 span.scope { (first.namespace) }
                 span.headline { (first.object()) @if others > 0 { span.faint { " and " (others) " more" } } }
                 b { (first.author()) }
-                @if let Some(line) = first.undo_line() { (command(&line)) }
+                @if let Some(line) = first.undo_command() { (command(&line)) }
             }
             @for change in action.iter().take(LISTED_MAX) { (entry(page, change, false)) }
             @if action.len() > LISTED_MAX { p.pager { "and " (action.len() - LISTED_MAX) " more changes" } }

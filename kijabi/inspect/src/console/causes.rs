@@ -6,7 +6,7 @@ use kijabi_common::clock::{self, Instant};
 use maud::{Markup, html};
 use tokio::sync::Mutex;
 
-use super::frame::{Page, badge, class, command};
+use super::layout::{Page, badge, class, command};
 use crate::limits;
 use crate::objects::Health;
 use crate::why::{Finding, Reason, Survey};
@@ -17,14 +17,14 @@ pub(super) struct Surveys(Mutex<Option<(String, Instant, Arc<Survey>)>>);
 
 impl Surveys {
     pub(super) async fn get(&self, page: &Page<'_>) -> anyhow::Result<Arc<Survey>> {
-        let (mut last, key) = (self.0.lock().await, page.place.view("").link());
+        let (mut last, key) = (self.0.lock().await, page.route.view("").link());
         let began = clock::now();
         if let Some((.., survey)) = last.as_ref().filter(|it| it.0 == key && began < it.1) {
             return Ok(survey.clone());
         }
         let catalog = page.catalog().await?;
         let survey =
-            Arc::new(Box::pin(Survey::of(&page.session, &catalog, &page.place.namespace)).await?);
+            Arc::new(Box::pin(Survey::run(&page.session, &catalog, &page.route.namespace)).await?);
         // Cache it in proportion to its cost.
         *last = Some((key, clock::now() + 2 * began.elapsed(), survey.clone()));
         Ok(survey)
@@ -40,18 +40,18 @@ pub(super) fn reason(reason: &Reason) -> Markup {
 }
 
 pub(super) async fn list(page: &Page<'_>) -> anyhow::Result<Markup> {
-    let (survey, place) = (page.survey().await?, &page.place);
-    let (answer, (findings, pager)) = (survey.answer(), page.paged(&survey.findings));
+    let (survey, route) = (page.survey().await?, &page.route);
+    let (diagnosis, (findings, pager)) = (survey.diagnosis(), page.paged(&survey.findings));
     Ok(html! {
-        div class={ "verdict causes " (class(answer.health())) } {
+        div class={ "verdict causes " (class(diagnosis.health())) } {
             strong {
-                @if place.namespace.is_empty() { "The cluster" } @else { "Namespace " (place.namespace) }
-                " " (answer.summary)
+                @if route.namespace.is_empty() { "The cluster" } @else { "Namespace " (route.namespace) }
+                " " (diagnosis.summary)
             }
             @for it in findings { (line(page, it, if it.outage { (Health::Bad, "Outage") } else { (Health::Waiting, "Fault") })) }
             @if survey.findings.len() > findings.len() { (pager) }
             @for it in survey.hints.iter().take(limits::ROWS) { (line(page, it, (Health::Done, "Hint"))) }
-            @for note in survey.notes.iter().map(|it| &it.text).chain(&answer.coverage()) { p.faint { (note) } }
+            @for note in survey.notes.iter().map(|it| &it.text).chain(&diagnosis.coverage()) { p.faint { (note) } }
         }
     })
 }
@@ -77,7 +77,7 @@ fn line(page: &Page<'_>, finding: &Finding, (health, word): (Health, &str)) -> M
                 p.affects {
                     span.faint { "Affects" }
                     @for it in affects.iter().take(limits::DETAILS) {
-                        a href=(page.place.object(&it.resource.id(), &it.namespace, &it.name)) { (it) }
+                        a href=(page.route.object(&it.resource.id(), &it.namespace, &it.name)) { (it) }
                     }
                     @if affects.len() > limits::DETAILS { "and " (affects.len() - limits::DETAILS) " more" }
                 }

@@ -3,22 +3,22 @@
 use maud::{Markup, html};
 
 use super::actions;
-use super::frame::{Page, badge, command, or_error, section};
-use super::place::Place;
+use super::layout::{Page, badge, command, or_error, section};
+use super::route::Route;
 use crate::diff::Mark;
+use crate::history_api::{Change, Changes, Filter, Operation};
 use crate::objects::Health;
-use crate::past::{Change, Changes, Filter, Operation};
-use crate::{history, limits, moment};
+use crate::{history, limits, times};
 
 pub(super) async fn view(page: &Page<'_>) -> Markup {
-    let filter = Filter { namespace: page.place.namespace.clone(), ..Filter::default() };
-    let is_all = page.place.tab == "all";
+    let filter = Filter { namespace: page.route.namespace.clone(), ..Filter::default() };
+    let is_all = page.route.tab == "all";
     let content = if is_all {
         list(page, filter, limits::CHANGES_SHOWN).await
     } else {
         actions::list(page, filter).await
     };
-    let link = |tab: &str| Place { tab: tab.to_owned(), ..page.place.clone() }.link();
+    let link = |tab: &str| Route { tab: tab.to_owned(), ..page.route.clone() }.link();
     let content = html! {
         nav {
             a.current[!is_all] href=(link("")) { "People's actions" }
@@ -32,12 +32,12 @@ pub(super) async fn view(page: &Page<'_>) -> Markup {
 pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow::Result<Markup> {
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
     let is_shown = |it: &Change| {
-        history::is_news(it, &filter)
-            && (!page.place.view.is_empty() || !it.automatic)
-            && page.place.finds(&[&it.object(), &it.namespace, &it.user, it.action()])
+        history::is_shown_by_default(it, &filter)
+            && (!page.route.view.is_empty() || !it.automatic)
+            && page.route.matches_search(&[&it.object(), &it.namespace, &it.user, it.action()])
     };
     // Most changes are skipped, so objects are fetched only for those that are shown.
-    let omit = if page.place.view.is_empty() { "status,events,automatic" } else { "status" };
+    let omit = if page.route.view.is_empty() { "status,events,automatic" } else { "status" };
     let brief = Filter { without_objects: true, ..filter.clone().omitting(omit) };
     let (mut changes, mut shown) = (Changes::new(&page.session, brief), Vec::new());
     changes.budget = limits::CHANGES_READ_FOR_PAGE;
@@ -54,7 +54,7 @@ pub(super) async fn list(page: &Page<'_>, filter: Filter, most: usize) -> anyhow
         @for change in &shown { (entry(page, change, true)) }
         @if shown.is_empty() { p.pager { "No recent changes that you may see." } }
         @if let Some(oldest) = oldest.filter(|_| most == limits::CHANGES_SHOWN) {
-            p.pager { a href=(page.place.at(Some(moment::shifted(oldest, -1))).link()) { "Older" } }
+            p.pager { a href=(page.route.at(Some(times::shifted(oldest, -1))).link()) { "Older" } }
         }
     })
 }
@@ -85,7 +85,7 @@ pub(super) fn colour(change: &Change) -> Health {
 pub(super) fn entry(page: &Page<'_>, change: &Change, with_undo: bool) -> Markup {
     let rows = history::difference(change, false);
     let class = |mark: Mark| match mark {
-        Mark::Place => "place",
+        Mark::Hunk => "place",
         Mark::Same => "same",
         Mark::Removed => "removed",
         Mark::Added => "added",
@@ -93,16 +93,16 @@ pub(super) fn entry(page: &Page<'_>, change: &Change, with_undo: bool) -> Markup
     html! {
         article.change {
             p {
-                a.time href=(page.place.at(Some(change.time)).link()) title="Show this moment" {
-                    (moment::show(change.time))
+                a.time href=(page.route.at(Some(change.time)).link()) title="Show this moment" {
+                    (times::show(change.time))
                 }
                 (badge(colour(change), change.action()))
-                a href=(page.place.object(&change.resource, &change.namespace, &change.name)) {
+                a href=(page.route.object(&change.resource, &change.namespace, &change.name)) {
                     (change.object())
                 }
                 span.faint { (change.namespace) }
-                @if let Some(line) = change.undo_line().filter(|_| with_undo) { (command(&line)) }
-                span.author { b { (change.author()) } " " span.faint { (change.means()) } }
+                @if let Some(line) = change.undo_command().filter(|_| with_undo) { (command(&line)) }
+                span.author { b { (change.author()) } " " span.faint { (change.verb_and_agent()) } }
             }
             @if let Some(gap) = change.gap() { p.warning { (gap) } }
             @if !rows.is_empty() {
@@ -110,7 +110,7 @@ pub(super) fn entry(page: &Page<'_>, change: &Change, with_undo: bool) -> Markup
                     @for (mark, text) in rows.iter().take(limits::LINES_SHOWN) {
                         span class=(class(*mark)) { (mark.sign()) (text) }
                     }
-                    @if rows.len() > limits::LINES_SHOWN { span.place { "…" } }
+                    @if rows.len() > limits::LINES_SHOWN { span.route { "…" } }
                 }
             }
         }

@@ -26,7 +26,7 @@ pub(super) struct Item {
     /// Containers of a pod, pods of a workload.
     pub(super) ready: (i64, i64),
     pub(super) restarts: i64,
-    pub(super) loops_until: Option<Timestamp>,
+    pub(super) crash_loops_until: Option<Timestamp>,
     pub(super) machine: Option<Box<Machine>>,
 }
 
@@ -110,8 +110,8 @@ impl From<Wire> for Item {
             health,
             ready,
             restarts: objects::container_statuses(&status).map(|it| it.int("restartCount")).sum(),
-            loops_until: objects::container_statuses(&status)
-                .filter_map(|it| objects::loops_until(it, crate::limits::STABLE_SECONDS[0]))
+            crash_loops_until: objects::container_statuses(&status)
+                .filter_map(|it| objects::crash_loops_until(it, crate::limits::STABLE_SECONDS[0]))
                 .max()
                 .filter(|_| matches!(state, "Running" | "NotReady")),
             node: spec.node_name.clone(),

@@ -6,8 +6,8 @@ use kijabi_model::look::Look as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::frame::{Page, badge, section};
-use super::place::Place;
+use super::layout::{Page, badge, section};
+use super::route::Route;
 use crate::limits;
 use crate::objects::{Health, meta};
 use crate::resources::Resource;
@@ -17,17 +17,17 @@ const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
 pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
     let catalog = page.catalog().await?;
-    if !page.place.tab.is_empty() {
-        let resource = catalog.named(&page.place.tab)?;
+    if !page.route.tab.is_empty() {
+        let resource = catalog.named(&page.route.tab)?;
         return Ok(section(&resource.kind, table(page, resource).await));
     }
     let mut groups = BTreeMap::<&str, Vec<&Resource>>::new();
     for resource in
-        catalog.stored().into_iter().filter(|it| page.place.finds(&[&it.id(), &it.kind]))
+        catalog.stored().into_iter().filter(|it| page.route.matches_search(&[&it.id(), &it.kind]))
     {
         groups.entry(&resource.group).or_default().push(resource);
     }
-    let link = |it: &Resource| Place { tab: it.id(), ..page.place.view("kinds") }.link();
+    let link = |it: &Resource| Route { tab: it.id(), ..page.route.view("kinds") }.link();
     Ok(section(
         "All kinds",
         Ok(html! {
@@ -57,7 +57,7 @@ pub(super) fn word(health: Health) -> &'static str {
 }
 
 async fn table(page: &Page<'_>, resource: &Resource) -> anyhow::Result<Markup> {
-    let path = resource.target(&page.place.namespace, "").path();
+    let path = resource.target(&page.route.namespace, "").path();
     let path = with_query(&path, &[("limit", &limits::OBJECTS_LISTED.to_string())]);
     let (table, survey) = tokio::join!(page.session.bytes(&path, TABLE), page.survey());
     let (table, survey): (Value, _) =
@@ -66,7 +66,7 @@ async fn table(page: &Page<'_>, resource: &Resource) -> anyhow::Result<Markup> {
     let columns: Vec<_> = columns.filter(|(_, it)| it.int("priority") == 0).collect();
     let verdict = |row: &Value| survey.verdicts.get(meta(&row["object"], "uid"));
     let is_found = |row: &&Value| {
-        page.place.finds(&[&row["cells"].to_string(), meta(&row["object"], "namespace")])
+        page.route.matches_search(&[&row["cells"].to_string(), meta(&row["object"], "namespace")])
     };
     let mut rows: Vec<_> = table.list("rows").iter().filter(is_found).collect();
     rows.sort_by_key(|row| verdict(row).map_or(Health::Good, |it| it.0.min(Health::Good)));
@@ -83,7 +83,7 @@ async fn table(page: &Page<'_>, resource: &Resource) -> anyhow::Result<Markup> {
                 @if resource.namespaced { td { (namespace) } }
                 @for (index, _) in &columns { td {
                     @let cell = text(&row["cells"][index]);
-                    @if *index == 0 { a href=(page.place.object(&resource.id(), namespace, name)) { (cell) } } @else { (cell) }
+                    @if *index == 0 { a href=(page.route.object(&resource.id(), namespace, name)) { (cell) } } @else { (cell) }
                 } }
                 td title=[verdict(row).map(|it| &it.1)] { @if let Some((health, _)) = verdict(row) { (badge(*health, word(*health))) } }
             } } }

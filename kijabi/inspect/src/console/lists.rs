@@ -46,7 +46,7 @@ impl Lists {
         // rows.
         session.get(&format!("{path}?limit=1")).await?;
         let mut table = self.follow(session, path);
-        let listed = tokio::time::timeout(limits::REQUEST_TIME, table.wait_for(Option::is_some));
+        let listed = tokio::time::timeout(limits::REQUEST_TIMEOUT, table.wait_for(Option::is_some));
         let listed = listed.await.with_context(|| format!("{path} takes too long"))??;
         Ok(listed.iter().flat_map(BTreeMap::values).cloned().collect())
     }

@@ -6,14 +6,14 @@
 mod actions;
 mod causes;
 mod changes;
-mod frame;
 mod guard;
 mod item;
 mod kinds;
+mod layout;
 mod lists;
 mod object;
 mod overview;
-mod place;
+mod route;
 mod tables;
 mod timeline;
 mod trash;
@@ -37,7 +37,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::guard::{Guard, respond};
 use self::lists::Lists;
-use self::place::Place;
+use self::route::Route;
 use crate::session::{Session, code_of};
 use crate::{at, cli, limits, terminal};
 
@@ -60,7 +60,7 @@ pub(crate) async fn run(args: cli::Console) -> anyhow::Result<()> {
         Err(error) if code_of(&error) == Some(403) => false,
         answer => answer.map(|_| true)?,
     };
-    let mut first = Place::default();
+    let mut first = Route::default();
     if !sees_all || args.connection.namespace.is_some() {
         first.namespace.clone_from(&session.namespace);
     }
@@ -111,7 +111,7 @@ impl Console {
             Ok::<_, Infallible>(self.answer(&request.into_parts().0).await)
         });
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(limits::HEAD_TIME);
+        builder.timer(TokioTimer::new()).header_read_timeout(limits::HEADER_TIMEOUT);
         // Browsers disconnect at any time.
         _ = builder.serve_connection(TokioIo::new(stream), service).await;
     }
@@ -122,9 +122,9 @@ impl Console {
             Err((status, why)) => return respond(status, "text/plain", why.into()),
         };
         if file.is_empty() {
-            let place = Place::parse(request.uri.query().unwrap_or_default());
-            let page = Box::pin(frame::page(self, place)).await.into_string();
-            let page = terminal::visible_but(&page, &['\n', '\t']).into_owned();
+            let route = Route::parse(request.uri.query().unwrap_or_default());
+            let page = Box::pin(layout::page(self, route)).await.into_string();
+            let page = terminal::escape_except(&page, &['\n', '\t']).into_owned();
             return respond(StatusCode::OK, "text/html", page.into());
         }
         match ASSETS.into_iter().find(|(name, ..)| *name == file) {

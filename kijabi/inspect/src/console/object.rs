@@ -6,18 +6,18 @@ use kijabi_model::look::Look as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::frame::{Page, class, or_error, section};
-use super::place::Place;
+use super::layout::{Page, class, or_error, section};
+use super::route::Route;
 use super::{causes, changes, tables};
+use crate::history_api::Filter;
 use crate::objects::{self, meta};
-use crate::past::Filter;
 use crate::resources::{Catalog, Target};
 use crate::trace::{self, Step};
-use crate::{limits, moment, outline, why};
+use crate::{limits, times, why, yaml_lines};
 
 pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
-    let (place, session) = (&page.place, &page.session);
-    let mut parts = place.object.splitn(3, '/').map(str::to_owned);
+    let (route, session) = (&page.route, &page.session);
+    let mut parts = route.object.splitn(3, '/').map(str::to_owned);
     let [resource, namespace, name] = std::array::from_fn(|_| parts.next().unwrap_or_default());
     let catalog = page.catalog().await?;
     let target = catalog.target(&namespace, &[resource, name])?;
@@ -27,7 +27,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
     let object = if is_secret { None } else { session.find(&target.path()).await? };
     let object = object.as_ref();
     let history = changes::list(page, Filter::of(&target), limits::CHANGES_SHOWN);
-    let content = match place.tab.as_str() {
+    let content = match route.tab.as_str() {
         _ if is_secret => section("History", history.await),
         "log" => section("Log", log(page, object).await),
         "manifest" => section("Manifest", object.map(manifest).context("it does not exist")),
@@ -50,12 +50,12 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
                 (target.resource.kind)
                 @if !target.namespace.is_empty() { " in " (target.namespace) }
                 @if let Some(owner) = owner {
-                    ", of " a href=(place.object(&owner.resource.id(), &owner.namespace, &owner.name)) { (owner) }
+                    ", of " a href=(route.object(&owner.resource.id(), &owner.namespace, &owner.name)) { (owner) }
                 }
             }
             nav { @for (tab, title, is_shown) in tabs { @if is_shown {
-                @let link = Place { tab: tab.to_owned(), search: String::new(), ..place.clone() }.link();
-                a.current[place.tab == tab] href=(link) { (title) }
+                @let link = Route { tab: tab.to_owned(), search: String::new(), ..route.clone() }.link();
+                a.current[route.tab == tab] href=(link) { (title) }
             } } }
         }
         (content)
@@ -68,12 +68,12 @@ async fn verdict(
     target: &Target,
     object: Option<&Value>,
 ) -> anyhow::Result<Markup> {
-    let answer = Box::pin(why::of(&page.session, catalog, target, object)).await?;
+    let diagnosis = Box::pin(why::diagnose(&page.session, catalog, target, object)).await?;
     Ok(html! {
-        div class={ "verdict " (class(answer.health())) } {
-            strong { (target) " " (answer.summary) }
-            @for reason in answer.all_reasons() { (causes::reason(reason)) }
-            @if let Some(line) = answer.coverage() { p.faint { (line) } }
+        div class={ "verdict " (class(diagnosis.health())) } {
+            strong { (target) " " (diagnosis.summary) }
+            @for reason in diagnosis.all_reasons() { (causes::reason(reason)) }
+            @if let Some(line) = diagnosis.coverage() { p.faint { (line) } }
         }
     })
 }
@@ -81,7 +81,7 @@ async fn verdict(
 async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Result<Markup> {
     let mut rows;
     if target.is("nodes") {
-        rows = page.list("v1", &page.place.namespace, "pods").await?;
+        rows = page.list("v1", &page.route.namespace, "pods").await?;
         rows.retain(|pod| pod.node == target.name);
     } else if target.is("cronjobs.batch") {
         let mut jobs = page.list("batch/v1", &target.namespace, "jobs").await?;
@@ -102,7 +102,8 @@ async fn pods(page: &Page<'_>, target: &Target, object: &Value) -> anyhow::Resul
 
 /// A waterfall chart. The scale is logarithmic, or a day of running would hide the startup.
 async fn timeline(page: &Page<'_>, catalog: &Catalog, target: &Target) -> anyhow::Result<Markup> {
-    let trace = trace::of(&page.session, catalog, target, limits::CHANGES_READ_FOR_PAGE).await?;
+    let trace =
+        trace::trace_pod(&page.session, catalog, target, limits::CHANGES_READ_FOR_PAGE).await?;
     let width = |step: &Step| (step.took_millis as f64 / 50.0).ln_1p();
     let all: f64 = trace.steps.iter().map(width).sum::<f64>().max(1.0);
     let bars = trace.steps.iter().scan(0.0, |end, step| {
@@ -113,10 +114,10 @@ async fn timeline(page: &Page<'_>, catalog: &Catalog, target: &Target) -> anyhow
     Ok(html! {
         table.trace { tbody { @for (step, from, length) in bars {
             tr.bad[step.warning] {
-                td { a.time href=(page.place.at(Some(step.time)).link()) { (moment::show(step.time)) } }
+                td { a.time href=(page.route.at(Some(step.time)).link()) { (times::show(step.time)) } }
                 td.faint { (step.stage_name()) }
                 td.text { (step.text) }
-                td.number { "+" (moment::length(SignedDuration::from_millis(step.took_millis))) }
+                td.number { "+" (times::length(SignedDuration::from_millis(step.took_millis))) }
                 td.bar { svg { rect class=(step.stage_name()) x=(from) width=(length) height="100%" rx="3" {} } }
             }
         } } }
@@ -132,10 +133,10 @@ async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Markup> {
     ensure!(page.session.at.is_none(), "logs are not kept in the history");
     let pod = pod.context("the pod does not exist")?;
     let names: Vec<&str> = objects::containers(pod).map(|it| it.text("name")).collect();
-    let chosen = Some(page.place.log.as_str()).filter(|log| !log.is_empty());
+    let chosen = Some(page.route.log.as_str()).filter(|log| !log.is_empty());
     let chosen = chosen.or(names.first().copied()).unwrap_or_default();
     let (name, previous) = chosen.strip_prefix('-').map_or((chosen, false), |name| (name, true));
-    let extent = if page.place.search.is_empty() { limits::LOG_TAIL } else { limits::LOG_SEARCHED };
+    let extent = if page.route.search.is_empty() { limits::LOG_TAIL } else { limits::LOG_SEARCHED };
     let text = page.session.log(pod, name, previous, extent).await;
     let choices = names.iter().flat_map(|name| {
         [
@@ -146,10 +147,10 @@ async fn log(page: &Page<'_>, pod: Option<&Value>) -> anyhow::Result<Markup> {
     Ok(html! {
         nav { @for (log, title) in choices {
             @let is_current = log == chosen;
-            @let link = Place { log, ..page.place.clone() }.link();
+            @let link = Route { log, ..page.route.clone() }.link();
             a.current[is_current] href=(link) { (title) }
         } }
-        (or_error(text.map(|text| log_lines(&text, &page.place.search))))
+        (or_error(text.map(|text| log_lines(&text, &page.route.search))))
     })
 }
 
@@ -173,7 +174,7 @@ fn log_lines(log: &str, search: &str) -> Markup {
 }
 
 fn manifest(object: &Value) -> Markup {
-    let lines = outline::lines(Some(object));
+    let lines = yaml_lines::lines(Some(object));
     html! {
         pre.manifest {
             @for line in lines.iter().take(limits::LINES_SHOWN) { (line.text) "\n" }

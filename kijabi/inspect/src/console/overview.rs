@@ -5,15 +5,15 @@ use kijabi_model::look::Look as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::frame::{Page, class, or_error, section};
 use super::item::Item;
+use super::layout::{Page, class, or_error, section};
 use super::lists::Items;
 use super::tables::{self, Running};
 use super::{causes, changes};
-use crate::moment;
+use crate::history_api::Filter;
 use crate::objects::{self, Health, meta};
-use crate::past::Filter;
 use crate::session::code_of;
+use crate::times;
 
 const WORKLOADS: usize = 8;
 const CHANGES: usize = 5;
@@ -22,10 +22,10 @@ const CHANGES: usize = 5;
 type Card = anyhow::Result<(Health, String, String)>;
 
 pub(super) async fn view(page: &Page<'_>) -> Markup {
-    let filter = Filter { namespace: page.place.namespace.clone(), ..Filter::default() };
+    let filter = Filter { namespace: page.route.namespace.clone(), ..Filter::default() };
     let (causes, running, nodes, components, changes) = tokio::join!(
         causes::list(page),
-        Running::of(page),
+        Running::fetch(page),
         page.list("v1", "", "nodes"),
         components(page),
         changes::list(page, filter, CHANGES),
@@ -43,7 +43,7 @@ pub(super) async fn view(page: &Page<'_>) -> Markup {
             (tables::workloads(page, &running.usage, &all[..all.len().min(WORKLOADS)]))
             @if all.is_empty() { p.pager { "Nothing here." } }
             @if all.len() > WORKLOADS {
-                p.pager { a href=(page.place.view("workloads").link()) { "All " (all.len()) " workloads" } }
+                p.pager { a href=(page.route.view("workloads").link()) { "All " (all.len()) " workloads" } }
             }
         }
     });
@@ -101,12 +101,12 @@ fn masters(nodes: &Items, components: &anyhow::Result<Vec<Value>>) -> (Health, S
     );
     let names: Vec<&str> = masters.iter().map(|node| node.name()).collect();
     match (names.is_empty(), down.is_empty()) {
-        (_, false) => (Health::Bad, figure, format!("down: {}", objects::some_of(&down))),
+        (_, false) => (Health::Bad, figure, format!("down: {}", objects::abbreviated_list(&down))),
         (true, _) if components.is_ok() => {
             (Health::Good, "Up".to_owned(), "runs on no node".to_owned())
         }
         (true, _) => (Health::Done, "Unknown".to_owned(), "runs on no node".to_owned()),
-        (false, _) => (Health::Good, figure, objects::some_of(&names)),
+        (false, _) => (Health::Good, figure, objects::abbreviated_list(&names)),
     }
 }
 
@@ -131,6 +131,6 @@ fn history(page: &Page<'_>) -> Card {
         0 => "no gaps".to_owned(),
         gaps => format!("gaps: {gaps}"),
     };
-    let length = moment::length(extent.now.duration_since(extent.begins));
+    let length = times::length(extent.now.duration_since(extent.begins));
     Ok((Health::Good, length, format!("{used:.1} of {budget} MiB, {gaps}")))
 }

@@ -8,9 +8,9 @@ use kijabi_model::look::Look as _;
 use kijabi_model::pod_resources::amount;
 use maud::{Markup, html};
 
-use super::frame::{Page, badge, class};
 use super::item::Item;
 use super::kinds::word;
+use super::layout::{Page, badge, class};
 use super::lists::Items;
 use super::usage::{Usage, amounts};
 use crate::limits;
@@ -64,13 +64,13 @@ pub(super) struct Running {
 }
 
 impl Running {
-    pub(super) async fn of(page: &Page<'_>) -> anyhow::Result<Self> {
-        let namespace = &page.place.namespace;
+    pub(super) async fn fetch(page: &Page<'_>) -> anyhow::Result<Self> {
+        let namespace = &page.route.namespace;
         let lists = KINDS.map(|(version, plural, _)| page.list(version, namespace, plural));
         let (pods, lists, usage, survey) = tokio::join!(
             page.list("v1", namespace, "pods"),
             join_all(lists),
-            Usage::of(page, namespace, "pods"),
+            Usage::fetch(page, namespace, "pods"),
             page.survey()
         );
         let mut owners = Vec::new();
@@ -111,10 +111,10 @@ impl Running {
 }
 
 pub(super) async fn workloads_view(page: &Page<'_>) -> anyhow::Result<Markup> {
-    let running = Running::of(page).await?;
+    let running = Running::fetch(page).await?;
     let mut rows = running.workloads();
     rows.retain(|it| {
-        page.place.finds(&[it.item.name(), it.item.namespace(), it.kind.2, it.state().1])
+        page.route.matches_search(&[it.item.name(), it.item.namespace(), it.kind.2, it.state().1])
     });
     let (rows, pager) = page.paged(&rows);
     Ok(html! { section { h2 { "Workloads" } (workloads(page, &running.usage, rows)) (pager) } })
@@ -133,7 +133,7 @@ pub(super) fn workloads(page: &Page<'_>, usage: &Usage, rows: &[Workload<'_>]) -
                 @let resource = format!("{}.{group}", row.kind.1);
                 tr {
                     td {
-                        a href=(page.place.object(&resource, item.namespace(), item.name())) { (item.name()) }
+                        a href=(page.route.object(&resource, item.namespace(), item.name())) { (item.name()) }
                         " " span.faint { (row.kind.2) @if row.kind.2 == "CronJob" { ", " (item.state) } }
                     }
                     td { (item.namespace()) }
@@ -142,7 +142,7 @@ pub(super) fn workloads(page: &Page<'_>, usage: &Usage, rows: &[Workload<'_>]) -
                     td { div.cells {
                         @for pod in row.pods.iter().take(limits::POD_CELLS) {
                             a class=(class(pod.health)) title={ (pod.name()) ": " (pod.state) }
-                                href=(page.place.object("pods", pod.namespace(), pod.name())) {}
+                                href=(page.route.object("pods", pod.namespace(), pod.name())) {}
                         }
                         @if row.pods.len() > limits::POD_CELLS {
                             span.faint { "+" (row.pods.len() - limits::POD_CELLS) }
@@ -158,13 +158,13 @@ pub(super) fn workloads(page: &Page<'_>, usage: &Usage, rows: &[Workload<'_>]) -
 }
 
 pub(super) async fn pods_view(page: &Page<'_>) -> anyhow::Result<Markup> {
-    let mut rows = page.list("v1", &page.place.namespace, "pods").await?;
-    rows.retain(|it| page.place.finds(&[it.name(), it.namespace(), &it.node, &it.state]));
+    let mut rows = page.list("v1", &page.route.namespace, "pods").await?;
+    rows.retain(|it| page.route.matches_search(&[it.name(), it.namespace(), &it.node, &it.state]));
     Ok(html! { section { h2 { "Pods" } (pods(page, rows).await) } })
 }
 
 pub(super) async fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
-    let usage = Usage::of(page, &page.place.namespace, "pods").await;
+    let usage = Usage::fetch(page, &page.route.namespace, "pods").await;
     rows.sort_by_key(|pod| pod.health);
     let (rows, pager) = page.paged(&rows);
     html! {
@@ -175,14 +175,14 @@ pub(super) async fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
                 th.number { "Restarts" } th { "Node" } th.number { "Age" }
             } }
             tbody { @for pod in rows { tr {
-                td { a href=(page.place.object("pods", pod.namespace(), pod.name())) { (pod.name()) } }
+                td { a href=(page.route.object("pods", pod.namespace(), pod.name())) { (pod.name()) } }
                 td { (pod.namespace()) }
                 td { (badge(pod.health, &pod.state)) }
                 td.number { (pod.ready.0) "/" (pod.ready.1) }
                 (usage.cells(&[pod]))
                 td.number { (pod.restarts) }
                 td { @if !pod.node.is_empty() {
-                    a href=(page.place.object("nodes", "", &pod.node)) { (pod.node) }
+                    a href=(page.route.object("nodes", "", &pod.node)) { (pod.node) }
                 } }
                 td.number { (page.age(pod.created)) }
             } } }
@@ -193,10 +193,10 @@ pub(super) async fn pods(page: &Page<'_>, mut rows: Items) -> Markup {
 
 pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
     let mut rows = page.list("v1", "", "nodes").await?;
-    rows.retain(|it| page.place.finds(&[it.name(), &it.state]));
+    rows.retain(|it| page.route.matches_search(&[it.name(), &it.state]));
     rows.sort_by_key(|it| (it.health, !it.machine.as_ref().is_some_and(|it| it.is_master)));
     let (pods, usage, survey) =
-        tokio::join!(page.list("v1", "", "pods"), Usage::of(page, "", "nodes"), page.survey());
+        tokio::join!(page.list("v1", "", "pods"), Usage::fetch(page, "", "nodes"), page.survey());
     let (pods, survey) = (pods.ok(), survey.unwrap_or_default());
     let mut counts: HashMap<&str, i64> = HashMap::new();
     for pod in pods.iter().flatten().filter(|pod| pod.health != Health::Done) {
@@ -214,7 +214,7 @@ pub(super) async fn nodes_view(page: &Page<'_>) -> anyhow::Result<Markup> {
                 @let units = |name: &str| amount(&machine.allocatable[name]).map_or(0, |it| it.units());
                 @let count = counts.get(node.name()).copied().unwrap_or(0);
                 td {
-                    a href=(page.place.object("nodes", "", node.name())) { (node.name()) }
+                    a href=(page.route.object("nodes", "", node.name())) { (node.name()) }
                     @if machine.is_master { " " span.faint { "control plane" } }
                 }
                 td { (badge(survey.verdicts.get(node.uid()).map_or(node.health, |it| it.0), &node.state)) }

@@ -8,13 +8,13 @@ use kijabi_model::look::Look as _;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::frame::{Page, class, section};
-use super::place::Place;
+use super::layout::{Page, class, section};
+use super::route::Route;
 use super::tables::Running;
-use crate::essence::{begins_deletion, has_ended, is_users_edit};
+use crate::desired::{begins_deletion, has_ended, is_users_edit};
+use crate::history_api::{Change, Changes, Filter, Operation};
 use crate::objects::{self, Health, condition};
-use crate::past::{Change, Changes, Filter, Operation};
-use crate::{limits, moment, why};
+use crate::{limits, times, why};
 
 /// In minutes.
 const SPANS: [(&str, i64); 5] =
@@ -36,7 +36,7 @@ type LaneKey = [String; 3];
 
 /// In the order in which they are drawn.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Sort {
+enum MarkKind {
     Rollout,
     Failure,
     /// Fewer ready pods than desired. Drawn as a failure if it lasts longer than a normal startup.
@@ -54,7 +54,7 @@ struct Mark {
 struct Lane {
     /// None if the workload is gone.
     health: Option<Health>,
-    marks: BTreeMap<(Sort, i64), Mark>,
+    marks: BTreeMap<(MarkKind, i64), Mark>,
 }
 
 #[derive(Default)]
@@ -67,16 +67,15 @@ struct Timeline {
     /// The CronJob of a Job.
     parents: HashMap<LaneKey, LaneKey>,
     /// The marks that have not ended, by kind, namespace and object.
-    open: BTreeMap<(Sort, String, String), (LaneKey, Mark)>,
+    open: BTreeMap<(MarkKind, String, String), (LaneKey, Mark)>,
 }
 
 pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
     let extent = page.extent.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
-    let (span, minutes) = SPANS.into_iter().find(|it| it.0 == page.place.tab).unwrap_or(SPANS[1]);
-    let (from, to) =
-        (moment::shifted(page.now(), -60_000 * minutes).max(extent.begins), page.now());
+    let (span, minutes) = SPANS.into_iter().find(|it| it.0 == page.route.tab).unwrap_or(SPANS[1]);
+    let (from, to) = (times::shifted(page.now(), -60_000 * minutes).max(extent.begins), page.now());
     let read = async |resource: &str| {
-        let (namespace, resource) = (page.place.namespace.clone(), resource.to_owned());
+        let (namespace, resource) = (page.route.namespace.clone(), resource.to_owned());
         let mut changes = Changes::new(
             &page.session,
             Filter { namespace, resource, since: Some(from), ..Filter::default() },
@@ -84,7 +83,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
         changes.budget = limits::CHANGES_READ_FOR_PAGE;
         changes.rest().await.map(|all| (all, changes.has_more()))
     };
-    let (running, lists) = tokio::join!(Running::of(page), join_all(RESOURCES.map(read)));
+    let (running, lists) = tokio::join!(Running::fetch(page), join_all(RESOURCES.map(read)));
     let (lanes, parents, open) = Default::default();
     let mut timeline = Timeline { from, to, read_from: from, lanes, parents, open };
     let mut warnings: Vec<_> = extent.gaps_in(from, to).iter().map(|gap| gap.text()).collect();
@@ -96,7 +95,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
             timeline.read_from = oldest.time;
             warnings.push(format!(
                 "Changes of {resource} before {} are too many to show.",
-                moment::show(oldest.time)
+                times::show(oldest.time)
             ));
         }
         for change in &changes {
@@ -109,7 +108,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
         timeline.finish(key, it.state(), it.item.created.filter(|_| is_short));
     }
     timeline.close();
-    let link = |tab: &str| Place { tab: tab.to_owned(), ..page.place.clone() }.link();
+    let link = |tab: &str| Route { tab: tab.to_owned(), ..page.route.clone() }.link();
     Ok(section(
         "Timeline",
         Ok(html! {
@@ -176,23 +175,23 @@ impl Timeline {
         let lane = self.lanes.entry(key.clone()).or_default();
         lane.health = Some(health);
         if health == Health::Bad
-            && !self.open.iter().any(|(id, it)| id.0 != Sort::Rollout && it.0 == key)
+            && !self.open.iter().any(|(id, it)| id.0 != MarkKind::Rollout && it.0 == key)
         {
             let from = short_since.map_or(self.to, |it| it.max(self.from));
-            self.mark(key, Sort::Failure, Mark { from, to: self.to, text: word.to_owned() });
+            self.mark(key, MarkKind::Failure, Mark { from, to: self.to, text: word.to_owned() });
         }
     }
 
     fn close(&mut self) {
         for ((sort, ..), (key, mark)) in std::mem::take(&mut self.open) {
-            let is_fault = sort == Sort::Shortage
+            let is_fault = sort == MarkKind::Shortage
                 && self.lanes.get(&key).is_some_and(|it| it.health == Some(Health::Bad));
-            self.mark(key, if is_fault { Sort::Failure } else { sort }, mark);
+            self.mark(key, if is_fault { MarkKind::Failure } else { sort }, mark);
         }
     }
 
-    fn mark(&mut self, lane: LaneKey, sort: Sort, mark: Mark) {
-        if sort == Sort::Shortage
+    fn mark(&mut self, lane: LaneKey, sort: MarkKind, mark: Mark) {
+        if sort == MarkKind::Shortage
             && mark.to.duration_since(mark.from).as_secs() < limits::SETTLING_SECONDS
         {
             return;
@@ -223,12 +222,12 @@ impl Timeline {
         if is_edit && !change.automatic && lane[1] == change.name {
             self.mark(
                 lane.clone(),
-                Sort::Edit,
+                MarkKind::Edit,
                 point(format!("{}{}", change.action(), change.by())),
             );
         }
         if restarts(after) > restarts(before) {
-            self.mark(lane.clone(), Sort::Failure, point(format!("{name} restarted")));
+            self.mark(lane.clone(), MarkKind::Failure, point(format!("{name} restarted")));
         }
         if change.kind != "Job"
             && before.is_some_and(|it| ready(it) > 0)
@@ -236,7 +235,7 @@ impl Timeline {
         {
             self.mark(
                 lane.clone(),
-                Sort::Failure,
+                MarkKind::Failure,
                 point(format!("{name} lost its last ready pod")),
             );
         }
@@ -244,16 +243,16 @@ impl Timeline {
             [before, after].map(|it| it.filter(|it| is_short(it)).map(|_| "too few ready pods"));
         let rollout = [before, after].map(|it| it.filter(|it| is_rolling(it)).map(|_| "rollout"));
         for (sort, [was, is]) in [
-            (Sort::Rollout, rollout),
-            (Sort::Shortage, shortage),
-            (Sort::Failure, [before, after].map(|it| it.and_then(failure))),
+            (MarkKind::Rollout, rollout),
+            (MarkKind::Shortage, shortage),
+            (MarkKind::Failure, [before, after].map(|it| it.and_then(failure))),
         ] {
             let (id, Some(what)) = ((sort, change.namespace.clone(), name.clone()), is.or(was))
             else {
                 continue;
             };
             // A terminal failure is a point in time, not a span.
-            let is_final = sort == Sort::Failure && has_ended(object);
+            let is_final = sort == MarkKind::Failure && has_ended(object);
             let from = if was.is_some() && !is_final { self.read_from } else { time };
             let mark = self
                 .open
@@ -268,31 +267,34 @@ impl Timeline {
     }
 
     fn draw(&self, page: &Page<'_>) -> Markup {
-        let mut lanes: Vec<_> =
-            self.lanes.iter().filter(|(key, _)| page.place.finds(&[&key.join(" ")])).collect();
+        let mut lanes: Vec<_> = self
+            .lanes
+            .iter()
+            .filter(|(key, _)| page.route.matches_search(&[&key.join(" ")]))
+            .collect();
         lanes.sort_by_key(|(_, lane)| (lane.health != Some(Health::Bad), lane.marks.is_empty()));
         let percent = |positions: i64| format!("{}%", positions as f64 * 100.0 / POSITIONS as f64);
         let length = self.to.as_millisecond() - self.from.as_millisecond();
         let format = if length > 43_200_000 { "%b %-d, %H:%M" } else { "%H:%M:%S" };
         let ticks = (0..=4).map(|it| {
-            moment::local(moment::shifted(self.from, length * it / 4)).strftime(format).to_string()
+            times::local(times::shifted(self.from, length * it / 4)).strftime(format).to_string()
         });
         html! {
             table.lanes {
                 thead { tr { th { "Workload" } th { div.ticks { @for tick in ticks { span { (tick) } } } } } }
                 tbody { @for ([namespace, name, kind], lane) in lanes.iter().take(limits::LANES) { tr {
                     td class=(class(lane.health.unwrap_or(Health::Done))) {
-                        a href=(page.place.object(kind, namespace, name)) { (name) }
+                        a href=(page.route.object(kind, namespace, name)) { (name) }
                         " " span.faint { (kind) " in " (namespace) }
                     }
                     td { svg { @for ((sort, at), mark) in &lane.marks {
                         @let width = percent((self.position(mark.to) - at).max(1));
-                        a href=(page.place.at(Some(mark.from)).object(kind, namespace, name)) {
-                            title { (moment::show(mark.from)) " " (mark.text) }
+                        a href=(page.route.at(Some(mark.from)).object(kind, namespace, name)) {
+                            title { (times::show(mark.from)) " " (mark.text) }
                             @match sort {
-                                Sort::Rollout => rect.rollout x=(percent(*at)) y="3" width=(width) height="8" rx="2" {},
-                                Sort::Failure | Sort::Shortage => rect.failure x=(percent(*at)) y="13" width=(width) height="8" rx="2" {},
-                                Sort::Edit => circle.edit cx=(percent(*at)) cy="12" r="5" {},
+                                MarkKind::Rollout => rect.rollout x=(percent(*at)) y="3" width=(width) height="8" rx="2" {},
+                                MarkKind::Failure | MarkKind::Shortage => rect.failure x=(percent(*at)) y="13" width=(width) height="8" rx="2" {},
+                                MarkKind::Edit => circle.edit cx=(percent(*at)) cy="12" r="5" {},
                             }
                         }
                     } } }
@@ -328,7 +330,7 @@ mod tests {
         timeline.finish(["", "a", kind].map(str::to_owned), (health, ""), Some(at(-500)));
         timeline.close();
         let marks =
-            timeline.lanes.values().flat_map(|it| &it.marks).filter(|it| it.0.0 != Sort::Edit);
+            timeline.lanes.values().flat_map(|it| &it.marks).filter(|it| it.0.0 != MarkKind::Edit);
         marks.map(|(_, it)| (it.from.as_second(), it.to.as_second())).collect()
     }
 

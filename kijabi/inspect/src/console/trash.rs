@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use jiff::SignedDuration;
 use maud::{Markup, html};
 
-use super::frame::{Page, badge, command};
+use super::layout::{Page, badge, command};
 use crate::objects::{self, Health};
 use crate::resources::VOLUMES;
 use crate::trash::{Contents, Item};
-use crate::{moment, terminal};
+use crate::{terminal, times};
 
 fn object(item: &Item) -> String {
     if item.resource == VOLUMES {
@@ -21,8 +21,9 @@ fn object(item: &Item) -> String {
 
 pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
     anyhow::ensure!(page.session.at.is_none(), "the trash exists only in the present");
-    let mut contents = Contents::of(&page.session, &[("namespace", &page.place.namespace)]).await?;
-    contents.items.retain(|it| page.place.finds(&[&object(it), &it.namespace, &it.node]));
+    let mut contents =
+        Contents::fetch(&page.session, &[("namespace", &page.route.namespace)]).await?;
+    contents.items.retain(|it| page.route.matches_search(&[&object(it), &it.namespace, &it.node]));
     contents.items.sort_by_key(|it| std::cmp::Reverse(it.time));
     let (namespaces, mut seen) = (page.list("v1", "", "namespaces").await, HashSet::new());
     let rows: Vec<_> =
@@ -36,7 +37,7 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
             }
             _ if is_newest => Some(line),
             _ => (item.resource != VOLUMES)
-                .then(|| format!("{line} --to {:.3}", moment::shifted(item.time, -1))),
+                .then(|| format!("{line} --to {:.3}", times::shifted(item.time, -1))),
         }
     };
     Ok(html! {
@@ -48,14 +49,14 @@ pub(super) async fn view(page: &Page<'_>) -> anyhow::Result<Markup> {
                 td { @if item.overwritten { (badge(Health::Waiting, "overwritten")) } @else { (badge(Health::Bad, "deleted")) } }
                 td.number { (objects::size(item.bytes)) }
                 td.number { (page.age(Some(item.time))) }
-                td.number { (moment::length(item.expires.duration_since(page.now()))) }
+                td.number { (times::length(item.expires.duration_since(page.now()))) }
                 td { @if let Some(line) = way_back(item, *is_newest) { (command(&line)) } }
             } } }
         }
         (pager)
         p.pager {
             @if contents.is_on() {
-                "Secrets and local volumes are kept for " (moment::length(SignedDuration::from_secs(contents.retention_seconds)))
+                "Secrets and local volumes are kept for " (times::length(SignedDuration::from_secs(contents.retention_seconds)))
                 ". Other objects come back from the history: see Changes."
             } @else { "The trash is off, or this cluster has none. To turn it on: " (command("kijabi trash --keep 24h")) }
         }

@@ -8,13 +8,13 @@ use kijabi_model::pod_resources::amount;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::frame::Page;
 use super::item::Item;
+use super::layout::Page;
 use crate::objects::{self, meta};
 use crate::session::api_path;
 
 /// A node that does not answer must not hold up the page.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Millicores and bytes by `NAMESPACE/NAME`.
 pub(super) struct Usage(HashMap<String, (i64, i64)>);
@@ -31,9 +31,9 @@ fn sum(all: impl Iterator<Item = (i64, i64)>) -> Option<(i64, i64)> {
 }
 
 impl Usage {
-    pub(super) async fn of(page: &Page<'_>, namespace: &str, plural: &str) -> Self {
+    pub(super) async fn fetch(page: &Page<'_>, namespace: &str, plural: &str) -> Self {
         let path = api_path("metrics.k8s.io/v1beta1", namespace, plural, "");
-        let all = tokio::time::timeout(PATIENCE, page.session.list(&path, &[])).await;
+        let all = tokio::time::timeout(TIMEOUT, page.session.list(&path, &[])).await;
         let entry = |it: Value| {
             let parts =
                 it.list("containers").iter().chain([&it]).map(|part| amounts(&part["usage"]));

@@ -11,10 +11,10 @@ use kube::config::AuthInfo;
 use secrecy::ExposeSecret as _;
 use serde_json::Value;
 
-use super::plug_in;
+use super::exec_plugin;
 
 /// A `tokenFile` is read again after this time.
-const FILE_LIFE: SignedDuration = SignedDuration::from_mins(1);
+const TOKEN_FILE_TTL: SignedDuration = SignedDuration::from_mins(1);
 
 pub(super) struct Credentials {
     pub(super) authorization: Option<HeaderValue>,
@@ -23,21 +23,22 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    pub(super) async fn of(user: &AuthInfo) -> anyhow::Result<Self> {
+    pub(super) async fn load(user: &AuthInfo) -> anyhow::Result<Self> {
         let identity = tls::identity(user).map_err(anyhow::Error::from_boxed)?;
         let authorization = token(user)?.as_deref().map(bearer).transpose()?;
         match &user.exec {
             Some(exec) if identity.is_none() && authorization.is_none() => {
-                Self::of_plug_in(&plug_in::run(exec).await?).context("the exec plug-in's answer")
+                Self::from_exec_plugin(&exec_plugin::run(exec).await?)
+                    .context("the exec plug-in's answer")
             }
             _ => {
-                let expires = user.token_file.is_some().then(|| time::now() + FILE_LIFE);
+                let expires = user.token_file.is_some().then(|| time::now() + TOKEN_FILE_TTL);
                 Ok(Self { authorization, identity, expires })
             }
         }
     }
 
-    fn of_plug_in(status: &Value) -> anyhow::Result<Self> {
+    fn from_exec_plugin(status: &Value) -> anyhow::Result<Self> {
         let field = |name: &str| status[name].as_str().filter(|text| !text.is_empty());
         let authorization = field("token").map(bearer).transpose()?;
         let key = field("clientKeyData").unwrap_or_default().as_bytes();

@@ -56,7 +56,7 @@ struct Login {
 impl Login {
     async fn new(config: &kube::Config) -> anyhow::Result<Arc<Self>> {
         let Credentials { authorization, identity, expires } =
-            Credentials::of(&config.auth_info).await?;
+            Credentials::load(&config.auth_info).await?;
         let names = tls::server_names(config).map_err(anyhow::Error::from_boxed)?;
         let settings = tls::settings(config, identity)?;
         let connector = HttpsConnector::new(proxy::dialer(config)?, settings, false, names);

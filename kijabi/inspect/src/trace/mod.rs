@@ -12,12 +12,12 @@ use serde_json::Value;
 use self::steps::Steps;
 pub(crate) use self::steps::{Stage, Step};
 use crate::cli::Subject;
+use crate::history_api::{Change, Changes, Extent, Filter, Operation};
 use crate::objects::{self, meta};
-use crate::past::{Change, Changes, Extent, Filter, Operation};
 use crate::resources::{self, Catalog, Target};
 use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
-use crate::{limits, moment, why};
+use crate::{limits, times, why};
 
 #[derive(Serialize)]
 pub(crate) struct Trace {
@@ -32,7 +32,7 @@ impl Trace {
     /// The time from the first step to the pod's first readiness.
     pub(crate) fn until_ready(&self) -> Option<String> {
         let ready = self.steps.iter().find(|step| step.stage == Stage::Ready)?;
-        Some(moment::length(ready.time.duration_since(self.steps.first()?.time)))
+        Some(times::length(ready.time.duration_since(self.steps.first()?.time)))
     }
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
         let name = meta(newest.with_context(none)?, "name");
         target = catalog.named("pods")?.target(&target.namespace, name);
     }
-    let trace = of(&session, &catalog, &target, limits::CHANGES_READ).await?;
+    let trace = trace_pod(&session, &catalog, &target, limits::CHANGES_READ).await?;
     if args.display.is_json() {
         return terminal::print_json(&trace);
     }
@@ -57,9 +57,9 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     }
     screen.end();
     for (index, step) in trace.steps.iter().enumerate() {
-        let took = moment::length(SignedDuration::from_millis(step.took_millis));
+        let took = times::length(SignedDuration::from_millis(step.took_millis));
         let took = if index == 0 { String::new() } else { format!("+{took}") };
-        screen.put(Tone::Faint, moment::show(step.time)).put(Tone::Bold, format!("{took:>9}  "));
+        screen.put(Tone::Faint, times::show(step.time)).put(Tone::Bold, format!("{took:>9}  "));
         screen.put(Tone::Cyan, format!("{:<12}", step.stage_name()));
         screen.line(if step.warning { Tone::Red } else { Tone::Plain }, &step.text);
     }
@@ -70,14 +70,14 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
 }
 
 /// The trace of the newest pod of this name. Each search of the history reads `budget` changes at most.
-pub(crate) async fn of(
+pub(crate) async fn trace_pod(
     session: &Session,
     catalog: &Catalog,
     target: &Target,
     budget: usize,
 ) -> anyhow::Result<Trace> {
     let (live, mut notes) = (session.find(&target.path()).await?, Vec::new());
-    let life = match Extent::of(session).await {
+    let life = match Extent::fetch(session).await {
         Ok(_) => life(session, target, live.as_ref(), budget).await?,
         Err(error) => {
             notes.push(format!("{error}: authors and earlier restarts are unknown"));
@@ -105,7 +105,7 @@ pub(crate) async fn of(
             namespace: target.namespace.clone(),
             resource: "events".to_owned(),
             since: Some(first.time),
-            until: live.is_none().then(|| moment::shifted(last.time, 1_000)),
+            until: live.is_none().then(|| times::shifted(last.time, 1_000)),
             ..Filter::default()
         };
         for change in kept_events(session, filter, meta(pod, "uid"), budget).await.iter().rev() {

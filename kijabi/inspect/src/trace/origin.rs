@@ -5,11 +5,11 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::steps::{Stage, Step};
+use crate::history_api::{Change, Changes, Filter, Operation};
 use crate::objects::{self, meta};
-use crate::past::{Change, Changes, Filter, Operation};
 use crate::resources::Catalog;
 use crate::session::Session;
-use crate::{diff, limits, moment};
+use crate::{diff, limits, times};
 
 /// A pod that ended longer ago than this is not what a new one replaces.
 const REPLACEMENT_MILLIS: i64 = 600_000;
@@ -54,7 +54,7 @@ fn step(change: &Change) -> Step {
     if let (Some(before), Some(after)) = (&change.before, &change.after) {
         let mut fields = diff::fields(before, after);
         fields.retain(|field| field.starts_with("spec."));
-        text = format!("{text}: {}", objects::some_of(&fields));
+        text = format!("{text}: {}", objects::abbreviated_list(&fields));
     }
     Step::new(change.time, stage, text)
 }
@@ -69,7 +69,7 @@ async fn predecessor(
     let filter = Filter {
         namespace: meta(pod, "namespace").to_owned(),
         resource: "pods".to_owned(),
-        since: Some(since.max(moment::shifted(created, -REPLACEMENT_MILLIS))),
+        since: Some(since.max(times::shifted(created, -REPLACEMENT_MILLIS))),
         until: Some(created),
         ..Filter::default()
     };

@@ -10,9 +10,9 @@ use kijabi_model::look::Look as _;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::moment;
+use crate::history_api::{Change, Operation};
 use crate::objects::{self, condition, ending, time};
-use crate::past::{Change, Operation};
+use crate::times;
 
 /// In the order in which steps of the same moment are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -75,8 +75,8 @@ impl Steps {
         text: String,
     ) -> Option<&mut Step> {
         let time = match (stated, self.seen) {
-            (Some(stated), Some(seen)) if seen < moment::shifted(stated, 2_000) => seen,
-            (Some(stated), Some(_)) => moment::shifted(stated, 999),
+            (Some(stated), Some(seen)) if seen < times::shifted(stated, 2_000) => seen,
+            (Some(stated), Some(_)) => times::shifted(stated, 999),
             (stated, seen) => stated.or(seen)?,
         };
         self.keys.insert(key).then(|| self.all.push(Step::new(time, stage, text)))?;
@@ -85,7 +85,7 @@ impl Steps {
 
     pub(super) fn change(&mut self, change: &Change) {
         if let Some(since) = change.missing_since {
-            let text = format!("changes up to {} are missing", moment::show(change.time));
+            let text = format!("changes up to {} are missing", times::show(change.time));
             self.all.push(Step::new(since, Stage::Gap, text));
         }
         if let Some(pod) = change.after.as_ref().or(change.before.as_ref()) {
@@ -133,7 +133,7 @@ impl Steps {
             let is_eviction = change.is_some_and(|change| change.subresource == "eviction");
             let what = if is_eviction { "eviction" } else { "deletion" };
             let text = format!("{what} requested{by}, with {grace}s of grace");
-            let stated = moment::shifted(deadline, grace.saturating_mul(-1_000));
+            let stated = times::shifted(deadline, grace.saturating_mul(-1_000));
             self.add("deletion".into(), Some(stated), Stage::End, text);
         }
         if let phase @ ("Succeeded" | "Failed") = status.text("phase") {

@@ -12,7 +12,7 @@ use super::report::Report;
 use super::writer::{Outdated, Writer};
 use super::{gather, outcome, selection};
 use crate::cli::Undo;
-use crate::essence::{differs, essence};
+use crate::desired::{desired_state, differs};
 use crate::session::{Session, code_of};
 use crate::{limits, terminal};
 
@@ -32,11 +32,11 @@ pub(super) async fn converge(
         let is_early = wrote.elapsed() < settling;
         let plan = Box::pin(gather::plan(session, &mut request)).await?;
         // Volumes and dependents of a deletion in progress must be saved at once.
-        if is_early && plan.is_unsettled && plan.hanging.is_empty() {
+        if is_early && plan.is_unsettled && plan.terminating.is_empty() {
             tokio::time::sleep(pause).await;
             continue;
         }
-        spare_newer_state(&request.subject, &plan, &mut shown, report)?;
+        ensure_unmodified(&request.subject, &plan, &mut shown, report)?;
         let writer = Writer { session, catalog: &request.catalog, plan: &plan, dry_run: false };
         if report.is_new(&plan) {
             plans += 1;
@@ -52,24 +52,25 @@ pub(super) async fn converge(
         }
         was_asked = false;
         let written = report.written.len();
-        let failures = Box::pin(carry_out(&writer, args.dry_run, report)).await?;
+        let failures = Box::pin(execute(&writer, args.dry_run, report)).await?;
         wrote = Instant::now();
         if report.written.len() > written {
             moved = wrote;
         }
-        if failures.is_empty() && plan.hanging.is_empty() {
+        if failures.is_empty() && plan.terminating.is_empty() {
             report.unresolved.clone_from(&plan.unresolved);
             if args.dry_run {
                 return Ok(());
             } else if plan.unresolved.is_empty() {
                 report.unresolved = outcome::faults(&writer, args.wait, report).await;
             }
-            if !selection::has_gone_on(session, &mut request.subject).await? {
+            if !selection::has_continued(session, &mut request.subject).await? {
                 return Ok(());
             }
             plans += 1;
         } else if args.dry_run
-            || report.written.len() == written && !may_pass(args, &plan, &failures, moved, report)
+            || report.written.len() == written
+                && !is_transient(args, &plan, &failures, moved, report)
         {
             return give_up(args, &plan, failures, report);
         } else {
@@ -79,14 +80,14 @@ pub(super) async fn converge(
                 // Polling is far cheaper than planning again.
                 _ = tokio::time::timeout(longest, deletions(session, &plan)).await;
             }
-            selection::has_gone_on(session, &mut request.subject).await?;
+            selection::has_continued(session, &mut request.subject).await?;
         }
     }
-    bail!("the cluster keeps changing; to go on: {}", request.again)
+    bail!("the cluster keeps changing; to go on: {}", request.resume_command)
 }
 
 async fn deletions(session: &Session, plan: &Plan) {
-    for (target, uid) in &plan.hanging {
+    for (target, uid) in &plan.terminating {
         while session.get(&target.path()).await.is_ok_and(|it| it["metadata"]["uid"] == *uid) {
             tokio::time::sleep(limits::OUTCOME_PAUSE).await;
         }
@@ -94,7 +95,7 @@ async fn deletions(session: &Session, plan: &Plan) {
 }
 
 /// Fails if the named object was modified after it was `shown`: the new change would be undone instead.
-fn spare_newer_state(
+fn ensure_unmodified(
     subject: &Subject,
     plan: &Plan,
     shown: &mut Option<Value>,
@@ -102,20 +103,20 @@ fn spare_newer_state(
 ) -> anyhow::Result<()> {
     if let Subject::Object(target, _) = subject
         && let Some(write) = plan.writes.iter().find(|it| it.target.in_full() == target.in_full())
-        && let now = write.current.as_ref().map(essence).unwrap_or_default()
+        && let now = write.current.as_ref().map(desired_state).unwrap_or_default()
         && *shown.get_or_insert_with(|| now.clone()) != now
         && write.current.as_ref().is_some_and(|it| differs(it, &write.earlier))
     {
         report.record(Step::Write(write), Err("it has been changed since it was shown"))?;
-        bail!("{target} stays as it is now; for a new plan: {}", plan.again);
+        bail!("{target} stays as it is now; for a new plan: {}", plan.resume_command);
     }
     Ok(())
 }
 
 /// Fails unless the plan may be written. Returns whether the user was asked.
 async fn approve(args: &Undo, writer: &Writer<'_>, is_first: bool) -> anyhow::Result<bool> {
-    let Plan { writes, removals, hanging, emptied, again, .. } = writer.plan;
-    if let ([only], [], [], true) = (&writes[..], &removals[..], &hanging[..], is_first)
+    let Plan { writes, removals, terminating, emptied, resume_command, .. } = writer.plan;
+    if let ([only], [], [], true) = (&writes[..], &removals[..], &terminating[..], is_first)
         && let Err(error) = (Writer { dry_run: true, ..*writer }).write(only).await
         && !error.is::<Outdated>()
     {
@@ -126,19 +127,19 @@ async fn approve(args: &Undo, writer: &Writer<'_>, is_first: bool) -> anyhow::Re
     }
     ensure!(
         emptied.is_empty() || args.allow_empty_volumes,
-        "nothing was written, because the data of {} cannot be brought back. To start without it: {again} --allow-empty-volumes",
+        "nothing was written, because the data of {} cannot be brought back. To start without it: {resume_command} --allow-empty-volumes",
         emptied.join(", ")
     );
     let needed = writer.plan.needed_secrets().join(", ");
     ensure!(
         needed.is_empty() || args.allow_missing_secrets,
-        "nothing was written, because {needed} cannot be brought back. Set it yourself if you can, then: {again} --allow-missing-secrets"
+        "nothing was written, because {needed} cannot be brought back. Set it yourself if you can, then: {resume_command} --allow-missing-secrets"
     );
     if args.yes { Ok(false) } else { terminal::confirm("Write this?").map(|()| true) }
 }
 
 /// Executes every step that does not depend on a failed one.
-async fn carry_out<'a>(
+async fn execute<'a>(
     writer: &Writer<'a>,
     dry_run: bool,
     report: &mut Report,
@@ -175,7 +176,7 @@ async fn carry_out<'a>(
 }
 
 /// Whether the blocker is worth waiting for, such as a deletion or a webhook that is starting.
-fn may_pass(
+fn is_transient(
     args: &Undo,
     plan: &Plan,
     failures: &Failures<'_>,
@@ -193,9 +194,9 @@ fn may_pass(
         report.remark(&format!("Trying {} again: {error:#}", step.target()));
         limit = args.wait.max(limits::RETRY_TIME.1);
     }
-    for (target, _) in plan.hanging.iter().filter(|_| is_ending) {
+    for (target, _) in plan.terminating.iter().filter(|_| is_ending) {
         report.remark(&format!("Waiting for the deletion of {target} to end."));
-        limit = limit.max(limits::DELETION_TIME);
+        limit = limit.max(limits::DELETION_TIMEOUT);
     }
     since.elapsed() < limit
 }
@@ -210,8 +211,8 @@ fn give_up(
     for (step, error) in &failures {
         report.record(*step, Err(&format!("{error:#}")))?;
     }
-    let (again, count) = (&plan.again, failures.len());
-    match (failures.first(), &plan.refusal, plan.hanging.first()) {
+    let (resume_command, count) = (&plan.resume_command, failures.len());
+    match (failures.first(), &plan.refusal, plan.terminating.first()) {
         (Some((Step::Rescue(_), _)), ..) => bail!("nothing else was written, and {AT_RISK}"),
         (None, Some(refusal), _) => bail!("{refusal}"),
         (None, _, Some((it, _))) if args.dry_run && !plan.rescues.is_empty() => {
@@ -221,7 +222,7 @@ fn give_up(
             bail!("{it} is still being deleted, which cannot be cancelled. {}", plan.next(it))
         }
         _ => bail!(
-            "{count} of {} writes failed; remove the cause, then: {again}",
+            "{count} of {} writes failed; remove the cause, then: {resume_command}",
             plan.steps().len()
         ),
     }

@@ -8,20 +8,20 @@ use serde_json::Value;
 use super::planning::facts::{Answer, Facts, Read, View, evaluate};
 use super::planning::plan::Plan;
 use super::planning::{self, Request, Subject};
-use crate::past::{Changes, Extent, Filter};
+use crate::history_api::{Changes, Extent, Filter};
 use crate::resources::{DEFINITIONS, Resource};
-use crate::session::{Refusal, Session, code_of, with_query};
-use crate::{essence, limits};
+use crate::session::{ApiError, Session, code_of, with_query};
+use crate::{desired, limits};
 
 /// The history's time range, after waiting for it to catch up with a burst of changes.
 pub(super) async fn extent(session: &Session) -> anyhow::Result<Extent> {
     for _ in 0..limits::HISTORY_RETRIES {
-        match Extent::of(session).await {
+        match Extent::fetch(session).await {
             Err(error) if code_of(&error) == Some(503) => {}
             answer => return answer,
         }
     }
-    Extent::of(session).await
+    Extent::fetch(session).await
 }
 
 /// Plans from fresh reads.
@@ -53,12 +53,12 @@ pub(super) async fn compute<T>(
             Err(reads) => reads,
         };
         let fetch = async |read: Read| (answer(session, &read).await, read);
-        let mut answers = stream::iter(reads).map(fetch).buffered(limits::EXAMINED_AT_ONCE);
+        let mut answers = stream::iter(reads).map(fetch).buffered(limits::CONCURRENCY);
         while let Some((answer, read)) = answers.next().await {
             // An API error is input for the planner; a transport error is not.
             let answer = match answer {
                 Ok(answer) => Ok(answer),
-                Err(error) => Err(error.downcast::<Refusal>()?),
+                Err(error) => Err(error.downcast::<ApiError>()?),
             };
             facts.insert(read, answer);
         }
@@ -80,7 +80,7 @@ async fn answer(session: &Session, read: &Read) -> anyhow::Result<Answer> {
         }
         Read::DryRun { creates, path, body } => {
             let method = if *creates { Method::POST } else { Method::PUT };
-            let path = with_query(path, &[("fieldManager", essence::MANAGER), ("dryRun", "All")]);
+            let path = with_query(path, &[("fieldManager", desired::MANAGER), ("dryRun", "All")]);
             session.send(method, &path, "application/json", body.clone().into_bytes()).await?;
             Value::Null
         }

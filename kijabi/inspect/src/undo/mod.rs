@@ -20,7 +20,7 @@ use self::report::Report;
 use crate::cli::Undo;
 use crate::resources::Catalog;
 use crate::session::Session;
-use crate::{moment, past, terminal};
+use crate::{history_api, terminal, times};
 
 /// The exit code if all writes succeeded, but something is missing or does not work.
 const INCOMPLETE: i32 = 3;
@@ -33,7 +33,10 @@ pub(crate) async fn run(args: Undo) -> anyhow::Result<()> {
     let mut report = Report::new(&args);
     let session = Session::open(&args.connection).await?;
     let outcome = undo(&session, &args, &mut report).await;
-    report.finish().and(outcome).map_err(|it| anyhow!(report.aimed(&format!("{it:#}"))))?;
+    report
+        .finish()
+        .and(outcome)
+        .map_err(|it| anyhow!(report.with_connection_flags(&format!("{it:#}"))))?;
     if !report.unresolved.is_empty() && !args.dry_run {
         terminal::remark("kijabi: the undo is incomplete:");
         for line in report.unresolved {
@@ -53,36 +56,37 @@ async fn undo(session: &Session, args: &Undo, report: &mut Report) -> anyhow::Re
     }
     let to = args.to.as_deref().map(|text| extent.moment(text)).transpose()?;
     report.namespace = args.connection.namespace.clone().unwrap_or_default();
-    let (subject, mut again) = match (target, to) {
+    let (subject, mut resume_command) = match (target, to) {
         (Some(target), _) if args.action.is_none() && args.user.is_none() => {
-            report.namespace = target.place().into();
+            report.namespace = target.scope().into();
             let time = to.map(|it| format!(" --to {it:.3}")).unwrap_or_default();
-            let again = format!("kijabi undo {}{time}", target.arguments());
-            (Subject::Object(target.into(), to), again)
+            let resume_command = format!("kijabi undo {}{time}", target.arguments());
+            (Subject::Object(target.into(), to), resume_command)
         }
         (_, Some(time)) => {
             let name = args.connection.namespace.clone().context("--to needs an object or -n")?;
-            if let Some(start) = past::before_run(session, &name, time).await {
-                let whole = moment::rewind_command(&name, start);
+            if let Some(start) = history_api::before_run(session, &name, time).await {
+                let whole = times::rewind_command(&name, start);
                 report.remark(&format!(
                     "A command was half done at that time. To go back before it: {whole}"
                 ));
             }
-            let again = moment::rewind_command(&name, time);
+            let resume_command = times::rewind_command(&name, time);
             (
                 Subject::Namespace(catalog.object("", &["namespaces".into(), name])?.into(), time),
-                again,
+                resume_command,
             )
         }
         (target, None) => {
             let changes = selection::action(session, args, target.as_ref()).await?;
-            let newer = selection::passed_over(session, args, &changes, report).await?;
-            let again = changes[0].undo_line().unwrap_or_default();
-            (Subject::Action { changes, newer }, again)
+            let newer = selection::newer_actions(session, args, &changes, report).await?;
+            let resume_command = changes[0].undo_command().unwrap_or_default();
+            (Subject::Action { changes, newer }, resume_command)
         }
     };
-    again.extend(args.allow_empty_volumes.then_some(" --allow-empty-volumes"));
-    again.extend(args.allow_missing_secrets.then_some(" --allow-missing-secrets"));
-    again.extend((args.yes && !args.dry_run).then_some(" --yes"));
-    executor::converge(session, args, Request { catalog, extent, subject, again }, report).await
+    resume_command.extend(args.allow_empty_volumes.then_some(" --allow-empty-volumes"));
+    resume_command.extend(args.allow_missing_secrets.then_some(" --allow-missing-secrets"));
+    resume_command.extend((args.yes && !args.dry_run).then_some(" --yes"));
+    executor::converge(session, args, Request { catalog, extent, subject, resume_command }, report)
+        .await
 }

@@ -12,7 +12,7 @@ use super::report::Report;
 use super::writer::Writer;
 use crate::resources::Target;
 use crate::session::{Session, code_of};
-use crate::{essence, limits, objects, why};
+use crate::{desired, limits, objects, why};
 
 /// The fault that does not pass by waiting.
 const STOPPED: &str = "is scaled to 0";
@@ -30,12 +30,13 @@ pub(super) async fn faults(
     let mut faults = unready(writer, limit, report).await;
     let reversals = stream::iter(&plan.writes).map(|it| reversal(session, it));
     let readers = stream::iter(&plan.stale_readers).map(|it| staleness(session, it));
-    let lines = reversals
-        .buffered(limits::EXAMINED_AT_ONCE)
-        .chain(readers.buffered(limits::EXAMINED_AT_ONCE));
-    match tokio::time::timeout(limits::REQUEST_TIME, lines.collect::<Vec<_>>()).await {
+    let lines =
+        reversals.buffered(limits::CONCURRENCY).chain(readers.buffered(limits::CONCURRENCY));
+    match tokio::time::timeout(limits::REQUEST_TIMEOUT, lines.collect::<Vec<_>>()).await {
         Ok(lines) => faults.extend(lines.into_iter().flatten()),
-        Err(_) => faults.push(format!("the result could not be read in time: {}", plan.again)),
+        Err(_) => {
+            faults.push(format!("the result could not be read in time: {}", plan.resume_command))
+        }
     }
     faults
 }
@@ -44,14 +45,14 @@ pub(super) async fn faults(
 async fn reversal(session: &Session, write: &Write) -> Option<String> {
     let Write { target, current, earlier } = write;
     let is_task = target.is("jobs.batch") || target.is("pods");
-    if current.is_none() && (is_task || essence::is_generated(earlier)) {
+    if current.is_none() && (is_task || desired::is_generated(earlier)) {
         return None;
     }
     let what = match session.find(&target.path()).await {
         Err(error) => return Some(format!("{target} cannot be read: {error}")),
         Ok(Some(now)) if !objects::is_terminating(&now) => {
             let is_back =
-                |bad: &Value| essence::differs(bad, earlier) && !essence::differs(&now, bad);
+                |bad: &Value| desired::differs(bad, earlier) && !desired::differs(&now, bad);
             current.as_ref().is_some_and(is_back).then_some("changed back")?
         }
         Ok(_) => "deleted again",
@@ -107,7 +108,7 @@ async fn examine(writer: &Writer<'_>, target: &Target) -> Option<Vec<String>> {
 
 async fn unready(writer: &Writer<'_>, limit: Duration, report: &mut Report) -> Vec<String> {
     let all = &writer.plan.workloads;
-    let names = objects::some_of(&all.iter().map(Target::to_string).collect::<Vec<_>>());
+    let names = objects::abbreviated_list(&all.iter().map(Target::to_string).collect::<Vec<_>>());
     let mut faults = vec![Some(vec!["was not examined in time".to_owned()]); all.len()];
     let (mut pace, mut lines) = (Duration::ZERO, Vec::new());
     let polling = async {

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::planning::plan::{Plan, released_finalizers};
 use super::planning::steps::Step;
 use crate::cli::{Connection, Undo};
+use crate::desired::{desired_state, differs};
 use crate::diff;
-use crate::essence::{differs, essence};
 use crate::objects::referred;
 use crate::resources::Target;
 use crate::terminal::{self, Screen, Tone};
@@ -58,8 +58,8 @@ impl Report {
         Self { screen, items, cluster: args.connection.clone(), ..Self::default() }
     }
 
-    pub(super) fn aimed(&self, text: &str) -> String {
-        terminal::aimed(text, &self.cluster)
+    pub(super) fn with_connection_flags(&self, text: &str) -> String {
+        terminal::with_connection_flags(text, &self.cluster)
     }
 
     fn label(&self, target: &Target) -> String {
@@ -69,7 +69,7 @@ impl Report {
     /// Prints to stderr, once per text.
     pub(super) fn remark(&mut self, text: &str) {
         if self.said.insert(text.into()) {
-            terminal::remark(&self.aimed(text));
+            terminal::remark(&self.with_connection_flags(text));
         }
     }
 
@@ -80,10 +80,10 @@ impl Report {
         self.said.extend(plan.steps().into_iter().filter_map(|step| {
             let content = match step {
                 Step::Write(it) if it.current.iter().all(|now| differs(now, &it.earlier)) => {
-                    json!([it.current.as_ref().map(essence), essence(&it.earlier)])
+                    json!([it.current.as_ref().map(desired_state), desired_state(&it.earlier)])
                 }
                 Step::Write(_) => return None,
-                Step::Remove(it) => essence(&it.1),
+                Step::Remove(it) => desired_state(&it.1),
                 _ => Value::Null,
             };
             Some(format!("{}{}{content}", step.target().path(), entry(step)?.2))
@@ -92,7 +92,7 @@ impl Report {
     }
 
     pub(super) fn show(&mut self, plan: &Plan) -> anyhow::Result<()> {
-        let notes: Vec<_> = plan.notes.iter().map(|it| self.aimed(it)).collect();
+        let notes: Vec<_> = plan.notes.iter().map(|it| self.with_connection_flags(it)).collect();
         if self.items.is_some() {
             self.summary.clone_from(&plan.summary);
             self.notes.extend(notes);
@@ -111,7 +111,7 @@ impl Report {
                 diff::print(&mut self.screen, &diff::between(before.as_ref(), Some(&after)));
             }
         }
-        if steps.is_empty() && plan.hanging.is_empty() {
+        if steps.is_empty() && plan.terminating.is_empty() {
             let text = if plan.is_partial { "  nothing to write" } else { "  nothing differs" };
             self.screen.line(Tone::Plain, text);
         }
@@ -148,7 +148,7 @@ impl Report {
     }
 
     pub(super) fn finish(&mut self) -> anyhow::Result<()> {
-        self.unresolved = self.unresolved.iter().map(|it| self.aimed(it)).collect();
+        self.unresolved = self.unresolved.iter().map(|it| self.with_connection_flags(it)).collect();
         let Self { summary, notes, items: Some(items), unresolved, .. } = &self else {
             return Ok(());
         };

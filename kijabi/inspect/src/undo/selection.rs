@@ -13,12 +13,12 @@ use super::planning::Subject;
 use super::planning::plan::{is_left_out, unique};
 use super::report::Report;
 use crate::cli::Undo;
-use crate::essence::{begins_deletion, essence, is_generated};
+use crate::desired::{begins_deletion, desired_state, is_generated};
+use crate::history_api::{Change, Changes, Filter, Operation};
 use crate::objects::is_terminating;
-use crate::past::{Change, Changes, Filter, Operation};
 use crate::resources::Target;
 use crate::session::{Session, code_of};
-use crate::{limits, moment, outline};
+use crate::{limits, times, yaml_lines};
 
 /// How much a change matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,8 +33,8 @@ pub(super) enum Impact {
 
 pub(super) fn impact(change: &Change) -> Impact {
     let bare = |object: &Value| {
-        let mut object = essence(object);
-        outline::remove(&mut object, "/metadata", &["annotations"]);
+        let mut object = desired_state(object);
+        yaml_lines::remove(&mut object, "/metadata", &["annotations"]);
         object
     };
     match (change.operation, change.before.as_ref().zip(change.after.as_ref())) {
@@ -42,7 +42,7 @@ pub(super) fn impact(change: &Change) -> Impact {
         _ if begins_deletion(change) => Impact::Deletion,
         (Operation::Created, _) => Impact::Creation,
         (Operation::Deleted | Operation::Erased, _) => Impact::None,
-        (_, Some((before, after))) if essence(before) == essence(after) => Impact::None,
+        (_, Some((before, after))) if desired_state(before) == desired_state(after) => Impact::None,
         (_, Some((before, after))) if bare(before) == bare(after) => Impact::Annotations,
         _ => Impact::Edit,
     }
@@ -78,7 +78,7 @@ fn describe(change: &Change) -> String {
         change.object(),
         change.action(),
         change.by(),
-        moment::show(change.time)
+        times::show(change.time)
     )
 }
 
@@ -146,7 +146,10 @@ async fn changes(session: &Session, id: &str) -> anyhow::Result<Vec<Change>> {
 
 /// Adds what a user's action has written since. An automated action is not extended: it may be
 /// reacting to this undo.
-pub(super) async fn has_gone_on(session: &Session, subject: &mut Subject) -> anyhow::Result<bool> {
+pub(super) async fn has_continued(
+    session: &Session,
+    subject: &mut Subject,
+) -> anyhow::Result<bool> {
     if let Subject::Action { changes: known, .. } = subject
         && !known.iter().any(Change::is_programs)
         && let all = changes(session, &known[0].action_id).await?
@@ -220,7 +223,7 @@ async fn newest(
     // Without confirmation, a pod's deletion must not lead to undoing its installation or last
     // week's edit.
     let creates = all.iter().any(|it| it.operation == Operation::Created);
-    let latest = moment::shifted(change.time, if creates { 0 } else { limits::INCIDENT_MILLIS });
+    let latest = times::shifted(change.time, if creates { 0 } else { limits::INCIDENT_MILLIS });
     ensure!(
         !args.yes || args.dry_run || skipped.iter().all(|it| it.0 <= latest || it.1 == *id),
         "the last action left nothing to take back. For the one before ({}): kijabi undo --action={id}",
@@ -231,7 +234,7 @@ async fn newest(
 
 /// The actions that came after `action` in its namespaces, each beginning with its ID. Fails if one
 /// of them may be the one that the user means.
-pub(super) async fn passed_over(
+pub(super) async fn newer_actions(
     session: &Session,
     args: &Undo,
     action: &[Change],

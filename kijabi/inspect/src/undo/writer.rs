@@ -7,17 +7,17 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::gather;
-use super::planning::allocations::{self, is_in_the_way};
+use super::planning::allocations::{self, conflicts_with};
 use super::planning::ownership::{self, Link};
 use super::planning::plan::{Plan, Write, is_custom, released_finalizers};
 use super::planning::steps::Step;
 use super::planning::survivors::Inventory;
 use super::planning::volumes::{POLICY, Rescue};
-use crate::essence::{self, MANAGER, essence};
+use crate::desired::{self, MANAGER, desired_state};
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, Target, VOLUMES};
 use crate::session::{Session, code_of, core_path, with_query};
-use crate::{limits, outline, terminal};
+use crate::{limits, terminal, yaml_lines};
 
 /// The field manager of owner references and statuses. Unlike [`MANAGER`], it does not mark
 /// an object as unfinished.
@@ -57,7 +57,7 @@ impl Writer<'_> {
                 Ok("taken from the trash".into())
             }
             Step::Adopt(it) => {
-                let deadline = *deadline.get_or_insert(Instant::now() + limits::ADOPTION_TIME);
+                let deadline = *deadline.get_or_insert(Instant::now() + limits::ADOPTION_TIMEOUT);
                 self.adopt(it, deadline).await.context("it lacks its owner").map(|()| String::new())
             }
             Step::Remove((target, shown)) => self.remove(target, shown).await,
@@ -122,7 +122,7 @@ impl Writer<'_> {
         }
         let status = self.restore_status(write).await?;
         if !write.awaits_owners() {
-            self.give_back(write)
+            self.restore_managers(write)
                 .await
                 .with_context(|| format!("{done}, but without its field managers"))?;
         }
@@ -137,12 +137,12 @@ impl Writer<'_> {
 
     /// Returns what to add to the write's result.
     async fn restore_status(&self, write: &Write) -> anyhow::Result<String> {
-        let at_zero = essence::scaled_to_zero(&write.earlier).filter(|_| {
+        let at_zero = desired::scaled_to_zero(&write.earlier).filter(|_| {
             write.current.is_none() && write.target.is("horizontalpodautoscalers.autoscaling")
         });
         let change = |it: &Value| match at_zero {
-            Some(condition) => Ok(essence::with_condition(it, condition)),
-            None => Ok(essence::with_status(it, &write.earlier)),
+            Some(condition) => Ok(desired::with_condition(it, condition)),
+            None => Ok(desired::with_status(it, &write.earlier)),
         };
         if (at_zero.is_some() || self.keeps_status(write))
             && let Err(error) =
@@ -213,8 +213,8 @@ impl Writer<'_> {
 
     /// Restores `managedFields`. This needs its own write, because a write takes ownership of the
     /// fields it changes.
-    async fn give_back(&self, write: &Write) -> anyhow::Result<()> {
-        let change = |it: &Value| Ok(essence::with_managers(it, &write.earlier));
+    async fn restore_managers(&self, write: &Write) -> anyhow::Result<()> {
+        let change = |it: &Value| Ok(desired::with_managers(it, &write.earlier));
         self.modify(MANAGER, &write.target.path(), change).await
     }
 
@@ -238,7 +238,10 @@ impl Writer<'_> {
     async fn remove(&self, target: &Target, shown: &Value) -> anyhow::Result<String> {
         let current = self.session.get(&target.path()).await?;
         let (uid, version) = (meta(&current, "uid"), meta(&current, "resourceVersion"));
-        ensure!(uid == meta(shown, "uid") && essence(&current) == essence(shown), Outdated);
+        ensure!(
+            uid == meta(shown, "uid") && desired_state(&current) == desired_state(shown),
+            Outdated
+        );
         let options = json!({"preconditions": {"uid": uid, "resourceVersion": version}, "propagationPolicy": "Background"});
         match self.session.write(Method::DELETE, &target.path(), Some(&options)).await {
             Err(error) if code_of(&error) == Some(409) => bail!(Outdated),
@@ -250,13 +253,14 @@ impl Writer<'_> {
     async fn update(&self, write: &Write, shown: Option<&Value>) -> anyhow::Result<&'static str> {
         let change = |current: &Value| {
             let is_same = |shown: &Value| {
-                meta(shown, "uid") == meta(current, "uid") && essence(shown) == essence(current)
+                meta(shown, "uid") == meta(current, "uid")
+                    && desired_state(shown) == desired_state(current)
             };
             ensure!(
-                shown.is_none_or(is_same) || !essence::differs(current, &write.earlier),
+                shown.is_none_or(is_same) || !desired::differs(current, &write.earlier),
                 Outdated
             );
-            Ok(essence::update(current, &write.earlier))
+            Ok(desired::update(current, &write.earlier))
         };
         self.modify(MANAGER, &write.target.path(), change).await.map_err(outdated_if_gone)?;
         Ok("restored")
@@ -313,11 +317,11 @@ impl Writer<'_> {
         if !owners.is_empty() {
             self.modify(MANAGER, &write.target.path(), |it| Ok(owned(it))).await?;
         }
-        self.give_back(write).await
+        self.restore_managers(write).await
     }
 
     async fn create(&self, write: &Write) -> anyhow::Result<&'static str> {
-        let (target, mut object) = (&write.target, essence::creation(&write.earlier));
+        let (target, mut object) = (&write.target, desired::creation(&write.earlier));
         if target.is(CLAIMS) && write.earlier["spec"].has("volumeName") {
             object["spec"]["volumeName"] = write.earlier["spec"]["volumeName"].clone();
         }
@@ -332,10 +336,10 @@ impl Writer<'_> {
             object["spec"][POLICY] = "Retain".into();
         }
         if self.keeps_status(write) {
-            object = essence::with_status(&object, &write.earlier);
+            object = desired::with_status(&object, &write.earlier);
         }
         object["metadata"]["ownerReferences"] = self.owners(write).await?.into();
-        outline::remove_if_empty(&mut object, "/metadata", "ownerReferences");
+        yaml_lines::remove_if_empty(&mut object, "/metadata", "ownerReferences");
         let Err(error) = self.post(target, &object).await else {
             return Ok("created");
         };
@@ -346,7 +350,9 @@ impl Writer<'_> {
             }
             Some(409) => Err(error.context(Outdated)),
             // What this plan has deleted may not have freed its ports yet.
-            Some(422) if self.plan.removals.iter().any(|it| is_in_the_way(it, write)) => Err(error),
+            Some(422) if self.plan.removals.iter().any(|it| conflicts_with(it, write)) => {
+                Err(error)
+            }
             Some(422) if target.is("services") => {
                 for (object, done) in allocations::fallbacks(&object) {
                     match self.post(target, &object).await {

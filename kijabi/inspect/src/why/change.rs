@@ -8,13 +8,13 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use kijabi_common::clock::{self, Instant};
 
-use super::answer::Need;
-use super::{Answer, Gatherer, Reason, status};
-use crate::essence::{begins_deletion, essence, is_users_edit};
-use crate::past::{Change, Changes, Extent, Filter, Operation, before_run};
+use super::diagnosis::Dependency;
+use super::{Diagnosis, Fetcher, Reason, status};
+use crate::desired::{begins_deletion, desired_state, is_users_edit};
+use crate::history_api::{Change, Changes, Extent, Filter, Operation, before_run};
 use crate::resources::{Catalog, Target};
 use crate::session::Session;
-use crate::{diff, limits, moment, trash};
+use crate::{diff, limits, times, trash};
 
 /// The precision of the bisection, in milliseconds.
 const PRECISION: i64 = 500;
@@ -30,14 +30,14 @@ const RESTRICTIONS: [&str; 6] = [
     "ValidatingWebhookConfiguration",
 ];
 
-pub(super) struct Inquiry<'a> {
+pub(super) struct Bisection<'a> {
     session: &'a Session,
     catalog: &'a Catalog,
     target: &'a Target,
     deadline: Instant,
 }
 
-impl<'a> Inquiry<'a> {
+impl<'a> Bisection<'a> {
     pub(super) fn new(
         session: &'a Session,
         catalog: &'a Catalog,
@@ -48,18 +48,18 @@ impl<'a> Inquiry<'a> {
     }
 
     /// Of the result, only `all_reasons` and `healthy_until` count.
-    pub(super) async fn run(&self, now: &Answer) -> Answer {
-        let mut past = Answer::default();
+    pub(super) async fn run(&self, now: &Diagnosis) -> Diagnosis {
+        let mut past = Diagnosis::default();
         // The history does not have a manifest's file.
         if self.target.is("addons.k3s.cattle.io") {
             return past;
         }
-        let Ok(extent) = Extent::of(self.session).await else { return past };
+        let Ok(extent) = Extent::fetch(self.session).await else { return past };
         let mut changes = self.changes(now.needs.iter()).await;
         let namespace = &self.target.namespace;
         let nearby =
             self.newest(Filter { without_objects: true, ..Filter::within(namespace) }).await;
-        let edges = changes.iter().chain(&nearby).map(|it| moment::shifted(it.time, -1)).collect();
+        let edges = changes.iter().chain(&nearby).map(|it| times::shifted(it.time, -1)).collect();
         let search = tokio::time::timeout_at(self.deadline, self.last_health(&extent, edges));
         if let Ok(Some((until, then))) = search.await {
             changes.extend(self.changes(then.needs.difference(&now.needs)).await);
@@ -67,11 +67,11 @@ impl<'a> Inquiry<'a> {
             past.reasons.push(Reason::new(format!(
                 "{} {state} until {}",
                 self.target,
-                moment::show(until)
+                times::show(until)
             )));
             past.healthy_until = Some(until);
         }
-        if now.acquits_change {
+        if now.undo_is_futile {
             return past;
         }
         changes.sort_by_key(|change| (change.time, change.revision()));
@@ -79,21 +79,21 @@ impl<'a> Inquiry<'a> {
         let (suspects, mut seen) = (self.suspects(&changes, past.healthy_until), BTreeSet::new());
         for first in suspects.iter().filter(|it| seen.insert(it.object())).take(limits::DETAILS) {
             let last = changes.iter().rfind(|it| it.object() == first.object()).unwrap_or(first);
-            let told = self.told(first, last).await;
+            let describe_changes = self.describe_changes(first, last).await;
             if self.is_own(first) {
-                past.last_change = told;
+                past.last_change = describe_changes;
             } else {
-                past.reasons.extend(told);
+                past.reasons.extend(describe_changes);
             }
         }
         if let Some(until) = past.healthy_until.filter(|_| !namespace.is_empty())
             && let time =
-                suspects.first().map_or(until, |it| moment::shifted(it.time, -1).min(until))
+                suspects.first().map_or(until, |it| times::shifted(it.time, -1).min(until))
             && nearby.iter().any(|it| it.time > time)
         {
             let time = before_run(self.session, namespace, time).await.unwrap_or(time);
             let offer = Reason::new("to put the whole namespace back as it was before");
-            past.way_back = Some(offer.advising(moment::rewind_command(namespace, time)));
+            past.way_back = Some(offer.advising(times::rewind_command(namespace, time)));
         }
         past
     }
@@ -102,8 +102,8 @@ impl<'a> Inquiry<'a> {
         self.target.is(&change.resource) && change.name == self.target.name
     }
 
-    async fn changes(&self, needs: impl Iterator<Item = &Need>) -> Vec<Change> {
-        let of = |[resource, namespace, name]: Need| {
+    async fn changes(&self, needs: impl Iterator<Item = &Dependency>) -> Vec<Change> {
+        let of = |[resource, namespace, name]: Dependency| {
             self.newest(Filter { namespace, resource, name, ..Filter::default() })
         };
         join_all(needs.take(limits::DEPENDENCIES).cloned().map(of)).await.concat()
@@ -124,10 +124,10 @@ impl<'a> Inquiry<'a> {
     }
 
     /// None if the object did not exist, or cannot be read.
-    async fn at(&self, time: Timestamp) -> Option<Answer> {
+    async fn at(&self, time: Timestamp) -> Option<Diagnosis> {
         let then = self.session.at(Some(time));
         let object = then.find(&self.target.path()).await.ok()??;
-        let mut gatherer = Gatherer::new(&then, &self.target.namespace);
+        let mut gatherer = Fetcher::new(&then, &self.target.namespace);
         gatherer.facts.is_brief = true;
         Some(gatherer.run(|facts| status::verdict(facts, self.catalog, self.target, &object)).await)
     }
@@ -137,27 +137,27 @@ impl<'a> Inquiry<'a> {
         &self,
         extent: &Extent,
         edges: Vec<Timestamp>,
-    ) -> Option<(Timestamp, Answer)> {
+    ) -> Option<(Timestamp, Diagnosis)> {
         let mut bad = self.session.at.unwrap_or(extent.now);
         // The history may not show this fault, for example one in a Secret.
-        self.at(bad).await.filter(Answer::is_unhealthy)?;
+        self.at(bad).await.filter(Diagnosis::is_unhealthy)?;
         let steps =
-            (0..12).map(|step| moment::shifted(bad, -(1_000 << (2 * step))).max(extent.begins));
+            (0..12).map(|step| times::shifted(bad, -(1_000 << (2 * step))).max(extent.begins));
         let mut times: BTreeSet<_> = steps.chain(edges).filter(|time| *time < bad).collect();
         let mut good = loop {
             let time = times.pop_last()?;
             match self.at(time).await {
-                Some(answer) if answer.is_unhealthy() => bad = time,
-                answer => break (time, answer),
+                Some(diagnosis) if diagnosis.is_unhealthy() => bad = time,
+                diagnosis => break (time, diagnosis),
             }
         };
-        let mut time = moment::shifted(good.0, 1);
+        let mut time = times::shifted(good.0, 1);
         while bad.as_millisecond() - good.0.as_millisecond() > PRECISION {
             match self.at(time).await {
-                Some(answer) if answer.is_unhealthy() => bad = time,
-                answer => good = (time, answer),
+                Some(diagnosis) if diagnosis.is_unhealthy() => bad = time,
+                diagnosis => good = (time, diagnosis),
             }
-            time = moment::shifted(good.0, (bad.as_millisecond() - good.0.as_millisecond()) / 2);
+            time = times::shifted(good.0, (bad.as_millisecond() - good.0.as_millisecond()) / 2);
         }
         Some((good.0, good.1?))
     }
@@ -181,7 +181,7 @@ impl<'a> Inquiry<'a> {
         };
         // Unless a change broke it at once, so did a change of its pods that had not settled yet.
         let is_sudden = changes.iter().any(|it| {
-            is_harm(it) && is_later(it) && Some(moment::shifted(it.time, -PRECISION)) <= until
+            is_harm(it) && is_later(it) && Some(times::shifted(it.time, -PRECISION)) <= until
         });
         let rollout = changes.iter().rfind(|it| {
             let [old, new] = [&it.before, &it.after].map(|it| it.as_ref().map(|it| &it["spec"]));
@@ -190,7 +190,7 @@ impl<'a> Inquiry<'a> {
                 && !is_later(it)
         });
         let is_unsettled = |it: &Change| {
-            let settled = moment::shifted(it.time, 1_000 * limits::SETTLING_SECONDS);
+            let settled = times::shifted(it.time, 1_000 * limits::SETTLING_SECONDS);
             !is_sudden
                 && rollout.is_some_and(|last| last.time == it.time)
                 && until.is_some_and(|until| until < settled)
@@ -210,10 +210,11 @@ impl<'a> Inquiry<'a> {
     }
 
     /// Describes one object's changes from `first` to `last`, unless they cancel out.
-    async fn told(&self, first: &Change, last: &Change) -> Option<Reason> {
+    async fn describe_changes(&self, first: &Change, last: &Change) -> Option<Reason> {
         let arguments = first.target(self.catalog).ok()?.arguments();
         let sides = first.before.as_ref().zip(last.after.as_ref().filter(|_| !last.is_deletion()));
-        let fields = sides.map(|(before, after)| diff::fields(&essence(before), &essence(after)));
+        let fields = sides
+            .map(|(before, after)| diff::fields(&desired_state(before), &desired_state(after)));
         let is_new = first.operation == Operation::Created;
         if fields.as_ref().is_some_and(Vec::is_empty) || is_new && last.is_deletion() {
             return None;
@@ -236,19 +237,19 @@ impl<'a> Inquiry<'a> {
         } else if is_only {
             Some(format!("kijabi undo {arguments}"))
         } else {
-            Some(format!("kijabi undo {arguments} --to {:.3}", moment::shifted(first.time, -1)))
+            Some(format!("kijabi undo {arguments} --to {:.3}", times::shifted(first.time, -1)))
         };
         if first.resource == "secrets" {
-            let kept = trash::Contents::of(self.session, &[("namespace", &first.namespace)])
+            let kept = trash::Contents::fetch(self.session, &[("namespace", &first.namespace)])
                 .await
                 .unwrap_or_default();
             command =
                 kept.secret_before(&first.namespace, &first.name, first.revision()).and(command);
         }
-        let again = (!is_only)
-            .then(|| format!("changed again{} at {}", last.by(), moment::show(last.time)));
+        let again =
+            (!is_only).then(|| format!("changed again{} at {}", last.by(), times::show(last.time)));
         let details = first.gap().into_iter().chain(again).chain(fields.into_iter().flatten());
-        let text = format!("{subject}{} at {}", first.by(), moment::show(first.time));
+        let text = format!("{subject}{} at {}", first.by(), times::show(first.time));
         Some(match command {
             Some(command) => Reason::with(text + "; to go back", details).advising(command),
             None => Reason::with(text, details),

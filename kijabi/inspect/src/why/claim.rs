@@ -5,42 +5,47 @@ use kijabi_model::pod_resources::amount;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Answer, Excuse, Facts, Reason, is_recent, reported, terminating, warnings, written};
+use super::{
+    Diagnosis, Exemption, Facts, Reason, is_recent, reported, terminating, warnings, written,
+};
 use crate::objects::{self, meta};
 use crate::session::{api_path, core_path};
 
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-pub(super) fn explain(facts: &Facts, claim: &Value) -> Answer {
+pub(super) fn explain(facts: &Facts, claim: &Value) -> Diagnosis {
     let volume = claim["spec"].text("volumeName");
     if objects::is_terminating(claim) {
-        let mut answer = terminating(facts, claim);
+        let mut diagnosis = terminating(facts, claim);
         let users = users(facts, claim).filter(|users| !users.is_empty());
-        let text = |users: Vec<String>| format!("it is used by {}", objects::some_of(&users));
-        answer.reasons.extend(users.map(text).map(Reason::new));
-        return answer;
+        let text =
+            |users: Vec<String>| format!("it is used by {}", objects::abbreviated_list(&users));
+        diagnosis.reasons.extend(users.map(text).map(Reason::new));
+        return diagnosis;
     }
     match claim["status"].text("phase") {
         "Bound" => bound(facts, claim),
-        "Lost" => Answer::waiting("is lost", vec![Reason::new(format!("volume {volume} is gone"))]),
+        "Lost" => {
+            Diagnosis::unhealthy("is lost", vec![Reason::new(format!("volume {volume} is gone"))])
+        }
         _ => {
-            let (reason, excuse) = pending(facts, claim).unzip();
+            let (reason, exemption) = pending(facts, claim).unzip();
             let warnings = warnings(facts, claim);
-            let excuse = excuse.flatten().filter(|_| warnings.is_empty());
-            Answer {
-                excuse,
-                ..Answer::waiting("is not bound", reason.into_iter().chain(warnings).collect())
+            let exemption = exemption.flatten().filter(|_| warnings.is_empty());
+            Diagnosis {
+                exemption,
+                ..Diagnosis::unhealthy("is not bound", reason.into_iter().chain(warnings).collect())
             }
         }
     }
 }
 
-fn bound(facts: &Facts, claim: &Value) -> Answer {
+fn bound(facts: &Facts, claim: &Value) -> Diagnosis {
     let summary = format!("is bound to volume {}", claim["spec"].text("volumeName"));
     let sizes = [&claim["spec"]["resources"]["requests"], &claim["status"]["capacity"]];
     let [wanted, has] = sizes.map(|it| amount(&it["storage"]).map(|it| it.units()));
     if wanted <= has {
-        return Answer::fine(summary);
+        return Diagnosis::healthy(summary);
     }
     let conditions = claim["status"].list("conditions").iter().filter(|it| it["type"] != "Unused");
     let mut reasons: Vec<_> = conditions.map(reported).collect();
@@ -49,29 +54,33 @@ fn bound(facts: &Facts, claim: &Value) -> Answer {
         reasons.push(Reason::new("no resizer of its storage driver has taken up the request"));
     }
     let [wanted, has] = sizes.map(|it| it.text("storage"));
-    let excuse = is_recent(facts, written(claim, false)).then_some(Excuse::Passing);
-    Answer {
-        excuse,
-        ..Answer::waiting(format!("{summary}, but has not grown from {has} to {wanted}"), reasons)
+    let exemption = is_recent(facts, written(claim, false)).then_some(Exemption::Transient);
+    Diagnosis {
+        exemption,
+        ..Diagnosis::unhealthy(
+            format!("{summary}, but has not grown from {has} to {wanted}"),
+            reasons,
+        )
     }
 }
 
-pub(super) fn volume(volume: &Value) -> Answer {
+pub(super) fn volume(volume: &Value) -> Diagnosis {
     let holder = &volume["spec"]["claimRef"];
     let claim = format!("claim {}/{}", holder.text("namespace"), holder.text("name"));
     match volume["status"].text("phase") {
-        "Bound" => Answer::fine(format!("is bound to {claim}")),
-        "Failed" => {
-            Answer::waiting("has failed", vec![Reason::new(objects::reason(&volume["status"]))])
-        }
+        "Bound" => Diagnosis::healthy(format!("is bound to {claim}")),
+        "Failed" => Diagnosis::unhealthy(
+            "has failed",
+            vec![Reason::new(objects::reason(&volume["status"]))],
+        ),
         "Released" => {
             let policy = volume["spec"].text("persistentVolumeReclaimPolicy");
             let text = format!(
                 "{claim} is gone, and no other gets it while spec.claimRef names that; its policy is {policy}"
             );
-            Answer::waiting("is released", vec![Reason::new(text)]).intended()
+            Diagnosis::unhealthy("is released", vec![Reason::new(text)]).intended()
         }
-        _ => Answer::fine("is available"),
+        _ => Diagnosis::healthy("is available"),
     }
 }
 
@@ -83,11 +92,11 @@ fn users(facts: &Facts, claim: &Value) -> Option<Vec<String>> {
     Some(users.map(|pod| format!("pod/{}", meta(pod, "name"))).collect())
 }
 
-fn pending(facts: &Facts, claim: &Value) -> Option<(Reason, Option<Excuse>)> {
-    let passing = is_recent(facts, written(claim, false)).then_some(Excuse::Passing);
+fn pending(facts: &Facts, claim: &Value) -> Option<(Reason, Option<Exemption>)> {
+    let passing = is_recent(facts, written(claim, false)).then_some(Exemption::Transient);
     if let Some(name) = claim["spec"]["volumeName"].as_str().filter(|name| !name.is_empty()) {
         let volume = facts.find(&core_path("", "persistentvolumes", name)).ok()?;
-        let trouble = volume.map_or("does not exist".to_owned(), |volume| misfit(claim, &volume));
+        let trouble = volume.map_or("does not exist".to_owned(), |volume| mismatch(claim, &volume));
         return Some((Reason::new(format!("it asks for volume {name}, which {trouble}")), passing));
     }
     let name = claim["spec"].text("storageClassName");
@@ -110,20 +119,20 @@ fn pending(facts: &Facts, claim: &Value) -> Option<(Reason, Option<Excuse>)> {
     let is_late = class.text("volumeBindingMode") == "WaitForFirstConsumer" && !has_node;
     let users = if is_late { users(facts, claim) } else { None };
     let late = format!("StorageClass {name} binds it when a pod that uses it gets a node");
-    let excuse = if is_late { Some(Excuse::Intended) } else { passing };
+    let exemption = if is_late { Some(Exemption::Intended) } else { passing };
     let reason = match (class.text("provisioner"), users) {
         (_, Some(users)) if users.is_empty() => Reason::new(format!("{late}, and no pod uses it")),
         (NO_PROVISIONER, _) => {
             let text = format!("StorageClass {name} makes no volumes, so one must exist that fits");
             Reason::with(text, volumes(facts, claim))
         }
-        (_, Some(users)) => Reason::new(format!("{late}: {}", objects::some_of(&users))),
+        (_, Some(users)) => Reason::new(format!("{late}: {}", objects::abbreviated_list(&users))),
         (_, None) if is_late => Reason::new(late),
         (provisioner, None) => {
             Reason::new(format!("it waits for provisioner {provisioner} of StorageClass {name}"))
         }
     };
-    Some((reason, excuse))
+    Some((reason, exemption))
 }
 
 /// What keeps each volume of the claim's class from being bound to it.
@@ -133,10 +142,11 @@ fn volumes(facts: &Facts, claim: &Value) -> Vec<String> {
     let own = all.iter().filter(|it| {
         it["spec"].text("storageClassName") == class || it["status"]["phase"] == "Available"
     });
-    own.map(|volume| format!("volume {} {}", meta(volume, "name"), misfit(claim, volume))).collect()
+    own.map(|volume| format!("volume {} {}", meta(volume, "name"), mismatch(claim, volume)))
+        .collect()
 }
 
-fn misfit(claim: &Value, volume: &Value) -> String {
+fn mismatch(claim: &Value, volume: &Value) -> String {
     let (wanted, offered) = (&claim["spec"], &volume["spec"]);
     let (holder, modes) = (&offered["claimRef"], offered.list("accessModes"));
     let is_own = ["namespace", "name"].iter().all(|key| holder.text(key) == meta(claim, key));

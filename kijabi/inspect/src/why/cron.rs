@@ -6,19 +6,24 @@ use kijabi_model::cron::{self, Schedule};
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Answer, Facts, Reason, all_of, warnings, workload, written};
+use super::{Diagnosis, Facts, Reason, all_of, warnings, workload, written};
 use crate::objects::{self, condition, meta};
 use crate::resources::{Catalog, Target};
-use crate::{limits, moment};
+use crate::{limits, times};
 
 const HOUR: i64 = 3_600;
 
-pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, cron: &Value) -> Answer {
+pub(super) fn explain(
+    facts: &Facts,
+    catalog: &Catalog,
+    target: &Target,
+    cron: &Value,
+) -> Diagnosis {
     let (spec, namespace) = (&cron["spec"], target.namespace.as_str());
     if spec.flag("suspend") {
         let command =
             format!(r#"kubectl patch {} -p '{{"spec":{{"suspend":false}}}}'"#, target.arguments());
-        return Answer::waiting(
+        return Diagnosis::unhealthy(
             "is suspended",
             vec![Reason::new("to resume it").advising(command)],
         )
@@ -26,7 +31,7 @@ pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, cron: &
     }
     let mut jobs = match all_of(facts, catalog, "jobs.batch", namespace) {
         Ok(jobs) => jobs,
-        Err(error) => return Answer::unknown(&error.to_string(), Vec::new()),
+        Err(error) => return Diagnosis::unknown(&error.to_string(), Vec::new()),
     };
     jobs.retain(|(_, job)| {
         objects::controller(job).is_some_and(|it| it["uid"] == cron["metadata"]["uid"])
@@ -38,65 +43,65 @@ pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, cron: &
     let (ended, active): (Vec<_>, Vec<_>) = jobs.iter().partition(|it| has_ended(&it.1));
     let [started, succeeded] =
         ["lastScheduleTime", "lastSuccessfulTime"].map(|it| objects::time(&cron["status"][it]));
-    let mut answer = match succeeded {
-        Some(time) => Answer::fine(format!("last succeeded at {}", moment::show(time))),
-        None => Answer::unknown("no run has succeeded yet", Vec::new()),
+    let mut diagnosis = match succeeded {
+        Some(time) => Diagnosis::healthy(format!("last succeeded at {}", times::show(time))),
+        None => Diagnosis::unknown("no run has succeeded yet", Vec::new()),
     };
     if let Some((job, _)) = ended.last() {
-        answer.need("jobs.batch", namespace, &job.name);
+        diagnosis.need("jobs.batch", namespace, &job.name);
     }
     let last = ended
         .last()
         .filter(|it| objects::time(&it.1["metadata"]["creationTimestamp"]) >= succeeded);
     for (name, job) in active.first().into_iter().chain(active.iter().skip(1).next_back()) {
-        answer.need("jobs.batch", namespace, &name.name);
-        answer.include(
+        diagnosis.need("jobs.batch", namespace, &name.name);
+        diagnosis.include(
             &name.to_string(),
-            workload::explain(facts, name, job).blaming(namespace, &name.to_string()),
+            workload::explain(facts, name, job).or_root_cause(namespace, &name.to_string()),
         );
     }
-    if let Some((name, job)) = last.filter(|_| answer.causes().next().is_none()) {
-        answer.include(
+    if let Some((name, job)) = last.filter(|_| diagnosis.causes().next().is_none()) {
+        diagnosis.include(
             &format!("its last run, {name},"),
-            workload::explain(facts, name, job).blaming(namespace, &name.to_string()),
+            workload::explain(facts, name, job).or_root_cause(namespace, &name.to_string()),
         );
     } else if active.is_empty() && started > succeeded {
-        answer.not_examined("its last run, whose Job is gone");
+        diagnosis.not_examined("its last run, whose Job is gone");
     }
     // Runs that hang pile up, or replace each other, and none of them fails.
-    if answer.is_healthy()
+    if diagnosis.is_healthy()
         && !active.is_empty()
         && let Some((since, until)) = succeeded.zip(started)
         && let Some(due) = missed(spec, since, until)
     {
-        answer.not_examined(&format!(
+        diagnosis.not_examined(&format!(
             "whether its runs hang: that of {} did not succeed before a later one began",
-            moment::show(due)
+            times::show(due)
         ));
     }
-    check_schedule(facts, cron, active.first().map(|it| &it.0), &mut answer);
-    if answer.is_unhealthy() {
-        "does not get its runs done".clone_into(&mut answer.summary);
+    check_schedule(facts, cron, active.first().map(|it| &it.0), &mut diagnosis);
+    if diagnosis.is_unhealthy() {
+        "does not get its runs done".clone_into(&mut diagnosis.summary);
         // A later change of the template did not break these runs, and may be the repair.
         let runs: Vec<_> = active.iter().chain(last).collect();
         if !runs.is_empty()
-            && answer.causes().next().is_some()
+            && diagnosis.causes().next().is_some()
             && runs.iter().all(|it| {
                 objects::pod_template(&it.1)["spec"] != objects::pod_template(cron)["spec"]
             })
         {
-            answer.reasons.push(Reason::new("its template has changed since that run began"));
-            answer.acquits_change = true;
+            diagnosis.reasons.push(Reason::new("its template has changed since that run began"));
+            diagnosis.undo_is_futile = true;
         }
     }
-    if !answer.is_healthy() {
-        answer.reasons.extend(warnings(facts, cron));
+    if !diagnosis.is_healthy() {
+        diagnosis.reasons.extend(warnings(facts, cron));
     }
-    answer
+    diagnosis
 }
 
 /// Reports a missed schedule, and the `active` Job if that blocks it.
-fn check_schedule(facts: &Facts, cron: &Value, active: Option<&Target>, answer: &mut Answer) {
+fn check_schedule(facts: &Facts, cron: &Value, active: Option<&Target>, diagnosis: &mut Diagnosis) {
     let (spec, started) = (&cron["spec"], objects::time(&cron["status"]["lastScheduleTime"]));
     let missed = started.max(written(cron, false)).and_then(|since| missed(spec, since, facts.now));
     if let Some(name) = active.filter(|_| spec["concurrencyPolicy"] == "Forbid") {
@@ -105,16 +110,16 @@ fn check_schedule(facts: &Facts, cron: &Value, active: Option<&Target>, answer: 
         );
         let reason = Reason::new(text).advising(format!("kubectl delete {}", name.arguments()));
         if missed.is_some() {
-            answer.fault(reason);
-        } else if answer.is_unhealthy() {
-            answer.reasons.push(reason);
+            diagnosis.fault(reason);
+        } else if diagnosis.is_unhealthy() {
+            diagnosis.reasons.push(reason);
         }
     } else if let Some(due) = missed {
         let deadline = spec
             .int_opt("startingDeadlineSeconds")
             .map(|it| format!("startingDeadlineSeconds is {it}: a run that is later is skipped"));
-        answer.fault(Reason::with(
-            format!("the run of {} did not start", moment::show(due)),
+        diagnosis.fault(Reason::with(
+            format!("the run of {} did not start", times::show(due)),
             deadline,
         ));
     }
@@ -127,8 +132,8 @@ fn missed(spec: &Value, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
     let zone = zone.or(spec["timeZone"].as_str()).and_then(|name| TimeZone::get(name).ok());
     let margin = if zone.is_some() { 0 } else { zone_margin(schedule) };
     let (from, to) = (
-        moment::shifted(since, 1_000 * margin),
-        moment::shifted(now, -1_000 * (margin + limits::SETTLING_SECONDS)),
+        times::shifted(since, 1_000 * margin),
+        times::shifted(now, -1_000 * (margin + limits::SETTLING_SECONDS)),
     );
     kijabi_controllers::last_scheduled(text, zone.unwrap_or(TimeZone::UTC), from, to)
 }

@@ -3,13 +3,13 @@
 use kijabi_model::look::Look as _;
 use serde_json::{Value, json};
 
-use super::{Answer, Excuse, Facts, Reason, all_of, claim, is_recent, pod, webhook};
+use super::{Diagnosis, Exemption, Facts, Reason, all_of, claim, is_recent, pod, webhook};
 use crate::limits;
 use crate::objects::{self, meta};
 use crate::resources::{CLAIMS, Catalog, Target, VOLUMES};
 
 /// The diagnosis from the object alone.
-pub(super) fn terminating(facts: &Facts, object: &Value) -> Answer {
+pub(super) fn terminating(facts: &Facts, object: &Value) -> Diagnosis {
     let meaning = |name: &str| match name {
         "foregroundDeletion" => ": its dependents must go first",
         _ if objects::foreign_finalizers(object).contains(&name) => {
@@ -26,26 +26,31 @@ pub(super) fn terminating(facts: &Facts, object: &Value) -> Answer {
         conditions.filter(|it| it.text("type").starts_with("Namespace") && it["status"] == "True");
     reasons.extend(remaining.map(|it| Reason::new(it.text("message"))));
     let is_young = is_recent(facts, objects::time(&object["metadata"]["deletionTimestamp"]));
-    Answer {
-        excuse: is_young.then_some(Excuse::Passing),
-        ..Answer::waiting("is being deleted", reasons)
+    Diagnosis {
+        exemption: is_young.then_some(Exemption::Transient),
+        ..Diagnosis::unhealthy("is being deleted", reasons)
     }
 }
 
-pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -> Answer {
-    let mut answer =
+pub(super) fn explain(
+    facts: &Facts,
+    catalog: &Catalog,
+    target: &Target,
+    object: &Value,
+) -> Diagnosis {
+    let mut diagnosis =
         if target.is(CLAIMS) { claim::explain(facts, object) } else { terminating(facts, object) };
-    if answer.excuse.is_some() && facts.is_brief {
-        return answer;
+    if diagnosis.exemption.is_some() && facts.is_brief {
+        return diagnosis;
     }
     if !target.is("secrets") {
         let text = "if this is a mistake, save the volumes that may go with it before you delete pods or remove finalizers";
         let how = format!("set them to Retain; with a history: kijabi undo {}", target.arguments());
-        answer.reasons.push(Reason::with(text, [how]));
+        diagnosis.reasons.push(Reason::with(text, [how]));
     }
     if target.is(VOLUMES) && object["status"]["phase"] == "Bound" {
         let claim = &object["spec"]["claimRef"];
-        answer.reasons.push(Reason::new(format!(
+        diagnosis.reasons.push(Reason::new(format!(
             "claim {}/{} is still bound to it",
             claim.text("namespace"),
             claim.text("name")
@@ -53,9 +58,10 @@ pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, object:
     }
     if target.is("namespaces") {
         for (api, object) in all_of(facts, catalog, webhook::API_SERVICES, "").unwrap_or_default() {
-            let part = webhook::api_service(facts, catalog, &object).blaming("", &api.to_string());
+            let part =
+                webhook::api_service(facts, catalog, &object).or_root_cause("", &api.to_string());
             if part.is_unhealthy() {
-                answer.mention(&format!("its contents cannot be listed, because {api}"), part);
+                diagnosis.mention(&format!("its contents cannot be listed, because {api}"), part);
             }
         }
     }
@@ -69,21 +75,21 @@ pub(super) fn explain(facts: &Facts, catalog: &Catalog, target: &Target, object:
         pods = facts.list(&pod.collection(), &[]).unwrap_or_default();
     }
     pods.retain(objects::is_terminating);
-    pod::of_many(facts, &pods, &mut answer);
+    pod::of_many(facts, &pods, &mut diagnosis);
     held.retain(|it| !it.0.is("pods"));
     held.push((target.clone(), object.clone()));
-    let is_stuck = answer.excuse.is_none();
+    let is_stuck = diagnosis.exemption.is_none();
     for (target, object) in held
         .iter()
         .filter(|it| !objects::foreign_finalizers(&it.1).is_empty())
         .take(limits::DETAILS)
     {
         let reason = release(&target.to_string(), &target.resource.id(), object);
-        answer
+        diagnosis
             .reasons
             .extend(reason.map(|it| if is_stuck { it.root(&target.namespace) } else { it }));
     }
-    answer
+    diagnosis
 }
 
 /// Advice for removing only the first third-party finalizer.

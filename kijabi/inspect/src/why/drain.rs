@@ -6,7 +6,7 @@ use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Answer, Excuse, Facts, Reason, pod, reported};
+use super::{Diagnosis, Exemption, Facts, Reason, pod, reported};
 use crate::objects::{self, Health, condition, meta};
 use crate::session::{api_path, core_path};
 
@@ -24,36 +24,39 @@ pub(super) fn lost(node: &Value) -> Option<Reason> {
     )
 }
 
-pub(super) fn node(facts: &Facts, node: &Value) -> Answer {
+pub(super) fn node(facts: &Facts, node: &Value) -> Diagnosis {
     let name = meta(node, "name");
     if condition(&node["status"], "Ready", "True").is_none() {
         let reason = lost(node).unwrap_or_else(|| Reason::new("its agent has never reported"));
-        return Answer { acquits_change: true, ..Answer::waiting("is not ready", vec![reason]) };
+        return Diagnosis {
+            undo_is_futile: true,
+            ..Diagnosis::unhealthy("is not ready", vec![reason])
+        };
     }
-    let mut answer = Answer::fine("is ready");
+    let mut diagnosis = Diagnosis::healthy("is ready");
     if node["spec"].flag("unschedulable") {
-        answer.fault(
+        diagnosis.fault(
             Reason::new("it is cordoned; to end that").advising(format!("kubectl uncordon {name}")),
         );
-        answer.excuse = Some(Excuse::Intended);
-        if let Err(error) = blockers(facts, name, &mut answer) {
-            answer.not_examined(&format!("what keeps it from being drained: {error}"));
+        diagnosis.exemption = Some(Exemption::Intended);
+        if let Err(error) = blockers(facts, name, &mut diagnosis) {
+            diagnosis.not_examined(&format!("what keeps it from being drained: {error}"));
         }
     }
     let kinds = ["MemoryPressure", "DiskPressure", "PIDPressure", "NetworkUnavailable"];
     kinds
         .iter()
         .filter_map(|kind| condition(&node["status"], kind, "True"))
-        .for_each(|it| answer.fault(reported(it)));
-    if answer.is_unhealthy() {
-        answer.summary.push_str(", but keeps new pods away");
+        .for_each(|it| diagnosis.fault(reported(it)));
+    if diagnosis.is_unhealthy() {
+        diagnosis.summary.push_str(", but keeps new pods away");
     }
     if let Some(overlap) = overlap(facts, node) {
-        "is ready, but shares its pod range".clone_into(&mut answer.summary);
-        answer.fault(overlap);
-        answer.acquits_change = true;
+        "is ready, but shares its pod range".clone_into(&mut diagnosis.summary);
+        diagnosis.fault(overlap);
+        diagnosis.undo_is_futile = true;
     }
-    answer
+    diagnosis
 }
 
 /// The cause, if another node has an overlapping pod CIDR.
@@ -64,7 +67,7 @@ fn overlap(facts: &Facts, node: &Value) -> Option<Reason> {
     } else {
         facts.get(&path).ok()?.list("items")
     };
-    let (name, (range, other)) = (meta(node, "name"), objects::range_conflict(node, all)?);
+    let (name, (range, other)) = (meta(node, "name"), objects::cidr_conflict(node, all)?);
     let text =
         format!("the pod ranges of nodes {} and {} overlap", name.min(other), name.max(other));
     let advice = format!(
@@ -87,20 +90,21 @@ fn budgets(facts: &Facts, namespace: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 /// Adds the pods that `kubectl drain` cannot evict, or waits for.
-fn blockers(facts: &Facts, node: &str, answer: &mut Answer) -> anyhow::Result<()> {
+fn blockers(facts: &Facts, node: &str, diagnosis: &mut Diagnosis) -> anyhow::Result<()> {
     let mut pods =
         facts.list("/api/v1/pods", &[("fieldSelector", &format!("spec.nodeName={node}"))])?;
     pods.retain(|pod| !matches!(pod::workload_of(pod), Some(("DaemonSet" | "Node", _))));
     let (leaving, mut staying): (Vec<_>, Vec<_>) =
         pods.into_iter().partition(objects::is_terminating);
-    pod::of_many(facts, &leaving, answer);
+    pod::of_many(facts, &leaving, diagnosis);
     staying.retain(|pod| pod["status"]["phase"] == "Running");
     let label = |pod: &Value| format!("{}/{}", meta(pod, "namespace"), meta(pod, "name"));
     for held in budgets(facts, "")? {
         if let Some(pod) = staying.iter().find(|pod| covers(&held, pod)) {
             let name = format!("poddisruptionbudget/{}", meta(&held, "name"));
-            let part = budget(facts, &held).blaming(meta(&held, "namespace"), &name);
-            answer.mention(&format!("a drain waits for pod {}, because {name}", label(pod)), part);
+            let part = budget(facts, &held).or_root_cause(meta(&held, "namespace"), &name);
+            diagnosis
+                .mention(&format!("a drain waits for pod {}, because {name}", label(pod)), part);
         }
     }
     let bare: Vec<_> =
@@ -113,50 +117,51 @@ fn blockers(facts: &Facts, node: &str, answer: &mut Answer) -> anyhow::Result<()
         (local.map(label).collect(), "emptyDir data (--delete-emptydir-data)"),
     ] {
         if !names.is_empty() {
-            answer.reasons.push(Reason::new(format!(
+            diagnosis.reasons.push(Reason::new(format!(
                 "kubectl drain stops at pods with {why}: {}",
-                objects::some_of(&names)
+                objects::abbreviated_list(&names)
             )));
         }
     }
     // The workloads' changes did not cordon it.
-    answer.needs.clear();
+    diagnosis.needs.clear();
     Ok(())
 }
 
-pub(super) fn budget(facts: &Facts, budget: &Value) -> Answer {
+pub(super) fn budget(facts: &Facts, budget: &Value) -> Diagnosis {
     let (status, namespace, labels) =
         (&budget["status"], meta(budget, "namespace"), selector(budget).to_string());
     let mut pods =
         match facts.list(&core_path(namespace, "pods", ""), &[("labelSelector", &labels)]) {
             Ok(pods) => pods,
-            Err(error) => return Answer::unknown(&error.to_string(), Vec::new()),
+            Err(error) => return Diagnosis::unknown(&error.to_string(), Vec::new()),
         };
     pods.retain(|pod| covers(budget, pod));
     if pods.is_empty() {
-        return Answer::waiting(
+        return Diagnosis::unhealthy(
             "protects nothing",
             vec![Reason::new(format!("its selector {labels} matches no pod"))],
         )
         .intended();
     }
-    let mut answer =
-        Answer::fine(format!("allows evictions: {}", status.int("disruptionsAllowed")));
+    let mut diagnosis =
+        Diagnosis::healthy(format!("allows evictions: {}", status.int("disruptionsAllowed")));
     let mut all = budgets(facts, namespace).unwrap_or_default();
     all.retain(|other| pods.iter().any(|pod| covers(other, pod)));
     if all.len() > 1 {
-        let names = objects::some_of(&all.iter().map(|it| meta(it, "name")).collect::<Vec<_>>());
-        answer.fault(Reason::new(format!("budgets {names} select the same pods, and a pod with more than one cannot be evicted")).root(namespace));
+        let names =
+            objects::abbreviated_list(&all.iter().map(|it| meta(it, "name")).collect::<Vec<_>>());
+        diagnosis.fault(Reason::new(format!("budgets {names} select the same pods, and a pod with more than one cannot be evicted")).root(namespace));
     } else if status.int("disruptionsAllowed") > 0 {
-        return answer;
+        return diagnosis;
     } else if let Some(failed) =
         condition(status, "DisruptionAllowed", "False").filter(|it| it["reason"] == "SyncFailed")
     {
-        answer.fault(Reason::new(objects::reason(failed)));
+        diagnosis.fault(Reason::new(objects::reason(failed)));
     } else {
-        answer.fault(shortage(facts, budget, &pods));
-        pod::of_many(facts, &pods, &mut answer);
-        answer.excuse = Some(Excuse::Intended);
+        diagnosis.fault(shortage(facts, budget, &pods));
+        pod::of_many(facts, &pods, &mut diagnosis);
+        diagnosis.exemption = Some(Exemption::Intended);
     }
     for name in
         pods.iter().filter_map(|pod| pod["spec"]["nodeName"].as_str()).collect::<BTreeSet<_>>()
@@ -164,12 +169,12 @@ pub(super) fn budget(facts: &Facts, budget: &Value) -> Answer {
         if let Ok(Some(node)) = facts.find(&core_path("", "nodes", name))
             && node["spec"].flag("unschedulable")
         {
-            answer.fault(Reason::new(format!(
+            diagnosis.fault(Reason::new(format!(
                 "it keeps the cordoned node {name} from being drained"
             )));
         }
     }
-    Answer { summary: "allows no eviction".into(), ..answer }
+    Diagnosis { summary: "allows no eviction".into(), ..diagnosis }
 }
 
 fn shortage(facts: &Facts, budget: &Value, pods: &[Value]) -> Reason {

@@ -29,7 +29,7 @@ pub(super) enum Query {
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
-pub(super) struct Unread {
+pub(super) struct ReadError {
     /// The HTTP status, if the server answered.
     pub(super) code: Option<u16>,
     pub(super) message: String,
@@ -46,17 +46,17 @@ pub(crate) struct Facts {
     /// The namespace that is examined; empty for the cluster.
     pub(super) scope: String,
     pub(super) snapshot: Arc<Snapshot>,
-    pub(super) known: HashMap<Query, Result<Value, Unread>>,
+    pub(super) known: HashMap<Query, Result<Value, ReadError>>,
     pub(super) wanted: RefCell<BTreeSet<Query>>,
 }
 
 impl Facts {
-    pub(super) fn ask(&self, query: Query) -> Result<&Value, Unread> {
+    pub(super) fn ask(&self, query: Query) -> Result<&Value, ReadError> {
         if let Some(known) = self.known.get(&query) {
-            return known.as_ref().map_err(Unread::clone);
+            return known.as_ref().map_err(ReadError::clone);
         }
         self.wanted.borrow_mut().insert(query);
-        Err(Unread { code: None, message: "it takes too many requests".into() })
+        Err(ReadError { code: None, message: "it takes too many requests".into() })
     }
 
     /// Seconds since `time`.
@@ -64,12 +64,12 @@ impl Facts {
         time.map_or(i64::MAX, |time| self.now.duration_since(time).as_secs())
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<&Value, Unread> {
+    pub(super) fn get(&self, path: &str) -> Result<&Value, ReadError> {
         self.ask(Query::Json(path.into()))
     }
 
     /// The object, or none if it does not exist.
-    pub(super) fn find(&self, path: &str) -> Result<Option<Value>, Unread> {
+    pub(super) fn find(&self, path: &str) -> Result<Option<Value>, ReadError> {
         match self.snapshot.find(path) {
             Some(known) => Ok(known.first().cloned()),
             None => Ok(existing(self.get(path))?.cloned()),
@@ -77,7 +77,7 @@ impl Facts {
     }
 
     /// Like `find`, but only the metadata.
-    pub(super) fn metadata(&self, path: &str) -> Result<Option<&Value>, Unread> {
+    pub(super) fn metadata(&self, path: &str) -> Result<Option<&Value>, ReadError> {
         existing(self.ask(Query::Metadata(path.into())))
     }
 
@@ -105,7 +105,7 @@ impl Facts {
         Ok(self.select(path, parameters)?.into_iter().cloned().collect())
     }
 
-    pub(super) fn list_metadata(&self, path: &str) -> Result<&[Value], Unread> {
+    pub(super) fn list_metadata(&self, path: &str) -> Result<&[Value], ReadError> {
         Ok(self.ask(Query::MetadataList(path.into()))?.list("items"))
     }
 
@@ -151,7 +151,7 @@ impl Facts {
         pod: &Value,
         container: &str,
         previous: bool,
-    ) -> Result<Vec<(Timestamp, &str)>, Unread> {
+    ) -> Result<Vec<(Timestamp, &str)>, ReadError> {
         let parameters = [
             ("container", container),
             ("previous", if previous { "true" } else { "" }),
@@ -169,9 +169,9 @@ pub(super) fn pod_path(pod: &Value) -> String {
     core_path(meta(pod, "namespace"), "pods", meta(pod, "name"))
 }
 
-fn existing(found: Result<&Value, Unread>) -> Result<Option<&Value>, Unread> {
+fn existing(found: Result<&Value, ReadError>) -> Result<Option<&Value>, ReadError> {
     match found {
-        Err(Unread { code: Some(404), .. }) => Ok(None),
+        Err(ReadError { code: Some(404), .. }) => Ok(None),
         found => found.map(Some),
     }
 }

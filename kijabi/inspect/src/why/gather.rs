@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
-use super::facts::{Facts, Query, Unread};
+use super::facts::{Facts, Query, ReadError};
 use super::nodes;
 use crate::limits;
 use crate::session::{METADATA, Session, code_of};
 
-pub(super) struct Gatherer<'a> {
+pub(super) struct Fetcher<'a> {
     session: &'a Session,
     pub(super) facts: Facts,
 }
 
-impl<'a> Gatherer<'a> {
+impl<'a> Fetcher<'a> {
     pub(super) fn new(session: &'a Session, scope: &str) -> Self {
         let (now, is_past) = (session.now(), session.at.is_some());
         Self { session, facts: Facts { now, is_past, scope: scope.into(), ..Facts::default() } }
@@ -55,24 +55,28 @@ impl<'a> Gatherer<'a> {
             let read = self.read(&query).await;
             (
                 query,
-                read.map_err(|error| Unread { code: code_of(&error), message: error.to_string() }),
+                read.map_err(|error| ReadError {
+                    code: code_of(&error),
+                    message: error.to_string(),
+                }),
             )
         });
-        let all: Vec<_> = reads.buffer_unordered(limits::EXAMINED_AT_ONCE).collect().await;
+        let all: Vec<_> = reads.buffer_unordered(limits::CONCURRENCY).collect().await;
         self.facts.known.extend(all);
     }
 
     async fn read(&self, query: &Query) -> anyhow::Result<Value> {
         let session = self.session;
         // These reads go to a node, which may be unreachable.
-        let patience = if self.facts.is_brief { limits::LOG_TIME.1 } else { limits::LOG_TIME.0 };
+        let timeout =
+            if self.facts.is_brief { limits::LOG_TIMEOUT.1 } else { limits::LOG_TIMEOUT.0 };
         Ok(match query {
             Query::Log(path) => String::from_utf8_lossy(
-                &tokio::time::timeout(patience, session.bytes(path, "*/*")).await??,
+                &tokio::time::timeout(timeout, session.bytes(path, "*/*")).await??,
             )
             .into(),
             Query::Json(path) if path.starts_with("/apis/metrics.") => {
-                tokio::time::timeout(patience, session.get(path)).await??
+                tokio::time::timeout(timeout, session.get(path)).await??
             }
             Query::Json(path) => session.get(path).await?,
             Query::Metadata(path) => serde_json::from_slice(&session.bytes(path, METADATA).await?)?,

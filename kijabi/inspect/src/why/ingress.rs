@@ -6,7 +6,7 @@ use kijabi_model::look::Look as _;
 use kijabi_model::well_known::INGRESS_CLASS;
 use serde_json::Value;
 
-use super::{Answer, Excuse, Facts, Reason, all_of, is_recent, service, written};
+use super::{Diagnosis, Exemption, Facts, Reason, all_of, is_recent, service, written};
 use crate::objects::{self, meta};
 use crate::resources::{Catalog, Target};
 use crate::session::core_path;
@@ -20,33 +20,33 @@ pub(super) fn explain(
     catalog: &Catalog,
     target: &Target,
     ingress: &Value,
-) -> Answer {
+) -> Diagnosis {
     let (spec, namespace) = (&ingress["spec"], target.namespace.as_str());
-    let (mut answer, mut seen) = (Answer::fine("leads to ready pods"), BTreeSet::new());
+    let (mut diagnosis, mut seen) = (Diagnosis::healthy("leads to ready pods"), BTreeSet::new());
     let default = spec.get("defaultBackend").map(|it| ("its default backend".to_owned(), it));
     let paths = routes(ingress)
         .map(|(host, path)| (format!("{host}{}", path.text("path")), &path["backend"]));
     for (route, backend) in paths.chain(default).filter(|it| seen.insert(it.1.to_string())) {
         let (name, port) = (backend["service"].text("name"), &backend["service"]["port"]);
         if name.is_empty() || port["name"] == "use-annotation" {
-            answer.not_examined(&format!("{route}, which does not go to a Service"));
+            diagnosis.not_examined(&format!("{route}, which does not go to a Service"));
             continue;
         }
-        let part = service::behind(
+        let part = service::explain_port(
             facts,
             catalog,
             [namespace, name],
             port.get("number").unwrap_or(&port["name"]),
         );
-        answer.include(&format!("{route} goes to service/{name}, which"), part);
+        diagnosis.include(&format!("{route} goes to service/{name}, which"), part);
     }
     if seen.is_empty() {
-        answer.fault(Reason::new("it has no path and no default backend"));
+        diagnosis.fault(Reason::new("it has no path and no default backend"));
     }
     for rule in
         spec.list("rules").iter().filter(|it| !it.has("http") && !spec.has("defaultBackend"))
     {
-        answer.not_examined(&format!(
+        diagnosis.not_examined(&format!(
             "host {}, whose rule has no paths: is `http` a list item of its own?",
             rule.text("host")
         ));
@@ -54,45 +54,46 @@ pub(super) fn explain(
     for path in
         routes(ingress).map(|it| it.1.text("path")).filter(|it| it.contains(['*', '(', '[', '$']))
     {
-        answer.not_examined(&format!("whether path {path} is matched as a pattern or literally"));
+        diagnosis
+            .not_examined(&format!("whether path {path} is matched as a pattern or literally"));
     }
-    certificates(facts, ingress, &mut answer);
-    rivals(facts, ingress, &mut answer);
+    certificates(facts, ingress, &mut diagnosis);
+    check_conflicts(facts, ingress, &mut diagnosis);
     for event in facts.events(ingress).iter().filter(|it| it["type"] == "Warning") {
         match objects::event_time(event) >= written(ingress, false) {
             true if REFUSALS.contains(&event.text("reason")) => {
-                answer.fault(Reason::new(objects::reason(event)));
+                diagnosis.fault(Reason::new(objects::reason(event)));
             }
-            true => answer
+            true => diagnosis
                 .not_examined(&format!("whether this still holds: {}", objects::reason(event))),
             false => {}
         }
     }
-    controller(facts, catalog, target, ingress, &mut answer);
-    if answer.is_unhealthy() {
-        "does not serve all that it should".clone_into(&mut answer.summary);
+    controller(facts, catalog, target, ingress, &mut diagnosis);
+    if diagnosis.is_unhealthy() {
+        "does not serve all that it should".clone_into(&mut diagnosis.summary);
     }
-    answer
+    diagnosis
 }
 
-fn certificates(facts: &Facts, ingress: &Value, answer: &mut Answer) {
+fn certificates(facts: &Facts, ingress: &Value, diagnosis: &mut Diagnosis) {
     let namespace = meta(ingress, "namespace");
     for name in ingress["spec"].list("tls").iter().map(|it| it.text("secretName")) {
         if name.is_empty() {
-            answer.not_examined(
+            diagnosis.not_examined(
                 "whether the controller's default certificate is valid for its hosts",
             );
             continue;
         }
-        answer.need("secrets", namespace, name);
+        diagnosis.need("secrets", namespace, name);
         if facts.is_missing(&core_path(namespace, "secrets", name)) {
             let text = format!("Secret {name} does not exist");
-            answer.fault(
+            diagnosis.fault(
                 Reason::with(text, ["clients get the controller's default certificate".into()])
                     .root(namespace),
             );
         } else {
-            answer.not_examined(&format!(
+            diagnosis.not_examined(&format!(
                 "whether Secret {name} has a valid certificate for its hosts"
             ));
         }
@@ -111,10 +112,10 @@ fn class_of(ingress: &Value) -> &str {
 }
 
 /// Reports older Ingresses that claim one of its paths or, from another namespace, one of its hosts.
-fn rivals(facts: &Facts, ingress: &Value, answer: &mut Answer) {
+fn check_conflicts(facts: &Facts, ingress: &Value, diagnosis: &mut Diagnosis) {
     const ALL: &str = "/apis/networking.k8s.io/v1/ingresses";
     let Ok(all) = facts.select(ALL, &[]) else {
-        return answer.not_examined("whether another namespace has its hosts");
+        return diagnosis.not_examined("whether another namespace has its hosts");
     };
     let rank = |it| ["creationTimestamp", "namespace", "name"].map(|field| meta(it, field));
     let is_canary = ingress["metadata"]["annotations"].has("nginx.ingress.kubernetes.io/canary");
@@ -127,12 +128,12 @@ fn rivals(facts: &Facts, ingress: &Value, answer: &mut Answer) {
             let is_foreign = namespace != meta(ingress, "namespace");
             if routes(other).any(|it| it.0 == host && is_same(it.1) && (is_foreign || it.1 != path))
             {
-                answer.fault(Reason::new(format!(
+                diagnosis.fault(Reason::new(format!(
                     "the older ingress/{name} in namespace {namespace} has {host}{}, too",
                     path.text("path")
                 )));
             } else if is_foreign && !host.is_empty() && routes(other).any(|it| it.0 == host) {
-                answer.not_examined(&format!(
+                diagnosis.not_examined(&format!(
                     "whether the older ingress/{name} in namespace {namespace} shares host {host}"
                 ));
             }
@@ -145,17 +146,17 @@ fn controller(
     catalog: &Catalog,
     target: &Target,
     ingress: &Value,
-    answer: &mut Answer,
+    diagnosis: &mut Diagnosis,
 ) {
     let (class, has_address) =
         (class_of(ingress), !ingress["status"]["loadBalancer"].list("ingress").is_empty());
     let classes = match all_of(facts, catalog, CLASSES, "") {
         Ok(classes) => classes,
-        Err(error) => return answer.not_examined(&format!("its class: {error}")),
+        Err(error) => return diagnosis.not_examined(&format!("its class: {error}")),
     };
     let own =
         classes.iter().find(|it| it.0.name == class).map(|it| it.1["spec"].text("controller"));
-    answer.need(CLASSES, "", class);
+    diagnosis.need(CLASSES, "", class);
     match own {
         Some("kijabi/ingress") if has_address => {
             if ingress["metadata"]
@@ -163,18 +164,19 @@ fn controller(
                 .iter()
                 .any(|it| it.0.contains("ingress") && it.0 != INGRESS_CLASS)
             {
-                answer.not_examined("what its annotations do to a request");
+                diagnosis.not_examined("what its annotations do to a request");
             }
         }
-        _ if has_address => answer.not_examined("what its controller makes of it"),
-        Some(name) if answer.is_unhealthy() || name != "kijabi/ingress" => {
-            answer.not_examined(&format!(
+        _ if has_address => diagnosis.not_examined("what its controller makes of it"),
+        Some(name) if diagnosis.is_unhealthy() || name != "kijabi/ingress" => {
+            diagnosis.not_examined(&format!(
                 "whether controller {name} runs; it has given it no address"
             ));
         }
         Some(name) => {
-            answer.fault(Reason::new(format!("controller {name} has given it no address")));
-            answer.excuse = is_recent(facts, written(ingress, false)).then_some(Excuse::Passing);
+            diagnosis.fault(Reason::new(format!("controller {name} has given it no address")));
+            diagnosis.exemption =
+                is_recent(facts, written(ingress, false)).then_some(Exemption::Transient);
         }
         None => {
             let text = if class.is_empty() {
@@ -186,7 +188,7 @@ fn controller(
                 let patch = format!(r#"{{"spec":{{"ingressClassName":"{}"}},"metadata":{{"annotations":{{"{INGRESS_CLASS}":null}}}}}}"#, other.name);
                 format!("to use {}: kubectl patch {} -p '{patch}'", other.name, target.arguments())
             });
-            answer.fault(
+            diagnosis.fault(
                 Reason::with(text + ", so no controller serves it", others).root(&target.namespace),
             );
         }

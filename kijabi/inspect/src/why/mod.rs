@@ -5,12 +5,12 @@
 //! `status` has the rules for each kind; `signals` finds faults in pods that are Ready.
 
 mod addon;
-mod answer;
 mod autoscaler;
 mod change;
 mod claim;
 mod cron;
 mod deletion;
+mod diagnosis;
 mod drain;
 mod facts;
 mod gather;
@@ -33,44 +33,44 @@ use anyhow::bail;
 
 use serde_json::Value;
 
-pub(crate) use self::answer::{Answer, Reason};
-use self::answer::{Excuse, Verdict};
 use self::deletion::terminating;
+pub(crate) use self::diagnosis::{Diagnosis, Reason};
+use self::diagnosis::{Exemption, Verdict};
 pub(crate) use self::facts::Facts;
-use self::gather::Gatherer;
+use self::gather::Fetcher;
 pub(crate) use self::pod::{requires, workload_of};
 pub(crate) use self::signals::config::reads_once;
 use self::status::{WORKLOADS, all_of, any, is_recent, reported, warnings, written};
 pub(crate) use self::survey::{Finding, Survey};
 use crate::cli::Subject;
-use crate::essence::begins_deletion;
+use crate::desired::begins_deletion;
+use crate::history_api::{Changes, Filter};
 use crate::objects::{self, Health};
-use crate::past::{Changes, Filter};
 use crate::resources::{Catalog, Target};
 use crate::session::Session;
 use crate::terminal::{self, Screen, Tone};
-use crate::{limits, moment};
+use crate::{limits, times};
 
 pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
     let session = Session::open(&args.connection).await?;
     let catalog = Catalog::discover(&session).await?;
-    let (label, namespace, answer, causes) = if args.words.is_empty() {
+    let (label, namespace, diagnosis, causes) = if args.words.is_empty() {
         let namespace = if args.scope.all_namespaces { "" } else { session.namespace.as_str() };
         let label = if args.scope.all_namespaces {
             "the cluster".into()
         } else {
             format!("namespace/{namespace}")
         };
-        let survey = Survey::of(&session, &catalog, namespace).await?;
-        (label, namespace.to_owned(), survey.answer(), Some((survey.findings, survey.hints)))
+        let survey = Survey::run(&session, &catalog, namespace).await?;
+        (label, namespace.to_owned(), survey.diagnosis(), Some((survey.findings, survey.hints)))
     } else {
         let target = catalog.object(&session.namespace, &args.words)?;
         let object = session.find(&target.path()).await?;
-        let answer = of(&session, &catalog, &target, object.as_ref()).await?;
-        (target.to_string(), target.namespace, answer, None)
+        let diagnosis = diagnose(&session, &catalog, &target, object.as_ref()).await?;
+        (target.to_string(), target.namespace, diagnosis, None)
     };
     if args.display.is_json() {
-        let mut all = serde_json::to_value(&answer)?;
+        let mut all = serde_json::to_value(&diagnosis)?;
         (all["object"], all["namespace"]) = (label.into(), namespace.into());
         if let Some((causes, hints)) = causes {
             all["hints"] = serde_json::to_value(hints)?;
@@ -79,49 +79,56 @@ pub(crate) async fn run(args: Subject) -> anyhow::Result<()> {
         return terminal::print_json(&all);
     }
     let mut screen = Screen::new(&args.display);
-    let tone = match answer.health() {
+    let tone = match diagnosis.health() {
         Health::Bad => Tone::Red,
         Health::Waiting | Health::Done => Tone::Yellow,
         Health::Good => Tone::Green,
     };
-    screen.put(Tone::Bold, label + " ").line(tone, &answer.summary);
-    for reason in answer.all_reasons() {
-        screen.line(Tone::Plain, format!("- {}", terminal::aimed(&reason.text, &args.connection)));
+    screen.put(Tone::Bold, label + " ").line(tone, &diagnosis.summary);
+    for reason in diagnosis.all_reasons() {
+        screen.line(
+            Tone::Plain,
+            format!("- {}", terminal::with_connection_flags(&reason.text, &args.connection)),
+        );
         for detail in reason.first_details() {
-            screen.line(Tone::Faint, format!("    {}", terminal::aimed(&detail, &args.connection)));
+            screen.line(
+                Tone::Faint,
+                format!("    {}", terminal::with_connection_flags(&detail, &args.connection)),
+            );
         }
     }
-    if let Some(line) = answer.coverage() {
+    if let Some(line) = diagnosis.coverage() {
         screen.line(Tone::Faint, line);
     }
     screen.flush()
 }
 
 /// Diagnoses `target`, which is `object` or does not exist.
-pub(crate) async fn of(
+pub(crate) async fn diagnose(
     session: &Session,
     catalog: &Catalog,
     target: &Target,
     object: Option<&Value>,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<Diagnosis> {
     let Some(object) = object else { return deleted(session, target).await };
     if target.is("namespaces") && !objects::is_terminating(object) {
-        return Ok(Survey::of(session, catalog, &target.name).await?.answer());
+        return Ok(Survey::run(session, catalog, &target.name).await?.diagnosis());
     }
-    let mut answer = read(session, target, |facts| verdict(facts, catalog, target, object)).await;
-    if answer.is_unhealthy() && !objects::is_terminating(object) {
-        let inquiry = change::Inquiry::new(session, catalog, target, limits::RETROSPECT_TIME.0);
-        let past = inquiry.run(&answer).await;
-        answer.reasons.extend(past.reasons);
-        (answer.healthy_until, answer.last_change) = (past.healthy_until, past.last_change);
-        answer.way_back = past.way_back;
+    let mut diagnosis =
+        read(session, target, |facts| verdict(facts, catalog, target, object)).await;
+    if diagnosis.is_unhealthy() && !objects::is_terminating(object) {
+        let inquiry = change::Bisection::new(session, catalog, target, limits::BISECT_TIMEOUT.0);
+        let past = inquiry.run(&diagnosis).await;
+        diagnosis.reasons.extend(past.reasons);
+        (diagnosis.healthy_until, diagnosis.last_change) = (past.healthy_until, past.last_change);
+        diagnosis.way_back = past.way_back;
     }
-    Ok(answer)
+    Ok(diagnosis)
 }
 
 /// The result of one rule, or of one look-up in [`Facts`].
 pub(crate) async fn read<T>(session: &Session, target: &Target, rule: impl Fn(&Facts) -> T) -> T {
-    Gatherer::new(session, &target.namespace).run(rule).await
+    Fetcher::new(session, &target.namespace).run(rule).await
 }
 
 /// The verdict of the status rules alone. A container that has stopped crashing counts as healthy.
@@ -130,27 +137,27 @@ pub(crate) async fn examine(
     catalog: &Catalog,
     target: &Target,
     object: &Value,
-) -> Answer {
-    let mut gatherer = Gatherer::new(session, &target.namespace);
+) -> Diagnosis {
+    let mut gatherer = Fetcher::new(session, &target.namespace);
     gatherer.facts.is_recovering = true;
     gatherer.run(|facts| status::verdict(facts, catalog, target, object)).await
 }
 
 /// The verdict of the status rules and the signals.
-fn verdict(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -> Answer {
-    let mut answer = status::verdict(facts, catalog, target, object);
-    let reports = signals::around(facts, catalog, target, object, &answer);
-    signals::apply(&mut answer, target, reports.iter());
-    answer
+fn verdict(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -> Diagnosis {
+    let mut diagnosis = status::verdict(facts, catalog, target, object);
+    let reports = signals::around(facts, catalog, target, object, &diagnosis);
+    signals::apply(&mut diagnosis, target, reports.iter());
+    diagnosis
 }
 
-async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Answer> {
+async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Diagnosis> {
     let mut changes = Changes::new(session, Filter::of(target));
     changes.budget = limits::CHANGES_PAGE;
     let Ok(Some(change)) = changes.find(begins_deletion).await else {
         bail!("found no {}", target.in_full());
     };
-    let summary = format!("was deleted{} at {}", change.by(), moment::show(change.time));
+    let summary = format!("was deleted{} at {}", change.by(), times::show(change.time));
     let hint = match change.before.as_ref().map(objects::controller) {
         Some(Some(owner)) => format!("it belonged to {}", objects::referred(owner)),
         Some(None) => format!("to bring it back: kijabi undo {}", target.arguments()),
@@ -159,5 +166,5 @@ async fn deleted(session: &Session, target: &Target) -> anyhow::Result<Answer> {
         }
         None => "the history does not have its content".to_owned(),
     };
-    Ok(Answer::waiting(summary, vec![Reason::new(hint)]))
+    Ok(Diagnosis::unhealthy(summary, vec![Reason::new(hint)]))
 }

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::objects::some_of;
+use crate::objects::abbreviated_list;
 use crate::session::{Session, with_query};
 
 const MIB: i64 = 1 << 20;
@@ -86,7 +86,7 @@ pub(super) async fn refusals(session: &Session, pod: &Value) -> anyhow::Result<V
     }
     let line = |(text, mut names): (String, Vec<&str>)| {
         names.sort_unstable();
-        format!("{}: {text}", some_of(&names))
+        format!("{}: {text}", abbreviated_list(&names))
     };
     let mut lines: Vec<String> = groups.into_iter().map(line).collect();
     lines.sort_unstable();

@@ -8,7 +8,8 @@ use serde_json::Value;
 use super::facts::{Query, pod_path};
 use super::signals::logs::log_lines;
 use super::{
-    Answer, Excuse, Facts, Reason, claim, deletion, drain, is_recent, policy, terminating, warnings,
+    Diagnosis, Exemption, Facts, Reason, claim, deletion, drain, is_recent, policy, terminating,
+    warnings,
 };
 use crate::limits;
 use crate::objects::{self, Health, condition, ending, meta};
@@ -31,7 +32,7 @@ pub(super) fn has_workload(object: &Value) -> bool {
 
 fn loops(facts: &Facts, container: &Value) -> bool {
     let seconds = limits::STABLE_SECONDS[usize::from(facts.is_recovering)];
-    objects::loops_until(container, seconds).is_some_and(|end| facts.now < end)
+    objects::crash_loops_until(container, seconds).is_some_and(|end| facts.now < end)
 }
 
 /// The pod's state. A crash-looping pod is unhealthy even while it is briefly ready.
@@ -44,86 +45,92 @@ pub(super) fn state<'a>(facts: &Facts, pod: &'a Value) -> (&'a str, Health) {
 }
 
 /// Notes the Secrets, ConfigMaps and claims of a pod or a template as dependencies.
-pub(super) fn depend(answer: &mut Answer, namespace: &str, pod: &Value) {
+pub(super) fn depend(diagnosis: &mut Diagnosis, namespace: &str, pod: &Value) {
     for (kind, name, _) in needs(pod) {
-        answer.need(&format!("{}s", kind.to_lowercase()), namespace, &name);
+        diagnosis.need(&format!("{}s", kind.to_lowercase()), namespace, &name);
     }
     for name in objects::claims_of(pod) {
-        answer.need("persistentvolumeclaims", namespace, &name);
+        diagnosis.need("persistentvolumeclaims", namespace, &name);
     }
 }
 
-pub(super) fn explain(facts: &Facts, pod: &Value) -> Answer {
+pub(super) fn explain(facts: &Facts, pod: &Value) -> Diagnosis {
     let (namespace, name) = (meta(pod, "namespace"), meta(pod, "name"));
     let pod =
         if state(facts, pod).1 < Health::Good { facts.whole(pod).unwrap_or(pod) } else { pod };
     let (node, health) = (pod["spec"].text("nodeName"), state(facts, pod).1);
-    let mut answer = match health {
+    let mut diagnosis = match health {
         _ if objects::is_terminating(pod) => stopping(facts, pod),
-        Health::Done => return Answer::fine("has completed"),
+        Health::Done => return Diagnosis::healthy("has completed"),
         Health::Good => {
-            let mut answer = Answer::fine(format!("is running and ready on node {node}"));
-            answer.reasons.extend(objects::container_statuses(&pod["status"]).filter_map(restarts));
-            answer
+            let mut diagnosis = Diagnosis::healthy(format!("is running and ready on node {node}"));
+            diagnosis
+                .reasons
+                .extend(objects::container_statuses(&pod["status"]).filter_map(restarts));
+            diagnosis
         }
         _ if node.is_empty() && pod["status"]["phase"] != "Failed" => {
-            Answer::waiting("has no node", unscheduled(facts, pod))
+            Diagnosis::unhealthy("has no node", unscheduled(facts, pod))
         }
         _ => unready(facts, pod),
     };
     if let Some(trouble) = node_trouble(facts, node) {
-        answer.reasons.insert(0, trouble);
-        (answer.verdict, answer.acquits_change) = (super::Verdict::Unhealthy, true);
+        diagnosis.reasons.insert(0, trouble);
+        (diagnosis.verdict, diagnosis.undo_is_futile) = (super::Verdict::Unhealthy, true);
     }
     if health == Health::Waiting
         && is_recent(facts, objects::time(&pod["metadata"]["creationTimestamp"]))
     {
-        answer.excuse = Some(Excuse::Passing);
+        diagnosis.exemption = Some(Exemption::Transient);
     }
     if pod["status"].has("podIP") && !objects::is_terminating(pod) {
-        policy::egress(facts, pod, &mut answer);
+        policy::egress(facts, pod, &mut diagnosis);
     }
-    depend(&mut answer, namespace, pod);
+    depend(&mut diagnosis, namespace, pod);
     // The pods of one workload fail for one cause, in whichever phase of their back-off they are.
     let (kind, owner) = workload_of(pod).unwrap_or(("Pod", name));
     let label = format!("{}/{owner}", kind.to_lowercase());
-    if answer.health() == Health::Bad
-        && answer.causes().next().is_none()
-        && let Some(first) = answer.reasons.first()
+    if diagnosis.health() == Health::Bad
+        && diagnosis.causes().next().is_none()
+        && let Some(first) = diagnosis.reasons.first()
     {
-        let details =
-            first.details.iter().cloned().chain(answer.reasons[1..].iter().flat_map(Reason::lines));
+        let details = first
+            .details
+            .iter()
+            .cloned()
+            .chain(diagnosis.reasons[1..].iter().flat_map(Reason::lines));
         let (key, text) =
             (format!("{label} {}", node.is_empty()), format!("{label}: {}", first.text));
-        answer.reasons[0].causes = Reason::with("", details).root_as(namespace, key, text).causes;
+        diagnosis.reasons[0].causes =
+            Reason::with("", details).root_as(namespace, key, text).causes;
     }
-    answer
+    diagnosis
 }
 
-fn stopping(facts: &Facts, pod: &Value) -> Answer {
-    let mut answer = terminating(facts, pod);
+fn stopping(facts: &Facts, pod: &Value) -> Diagnosis {
+    let mut diagnosis = terminating(facts, pod);
     if objects::container_statuses(&pod["status"]).any(|it| it["state"].has("running")) {
         let (deadline, grace) =
             (meta(pod, "deletionTimestamp"), pod["metadata"].int("deletionGracePeriodSeconds"));
         let hooked = objects::containers(pod).filter(|it| it["lifecycle"].has("preStop"));
         let hooks =
             hooked.map(|it| format!("container {} first runs a preStop hook", it.text("name")));
-        answer.reasons.push(Reason::with(
+        diagnosis.reasons.push(Reason::with(
             format!("its containers have until {deadline} to stop (a grace period of {grace}s)"),
             hooks,
         ));
     }
-    answer.reasons.extend(deletion::release("it", "pod", pod));
+    diagnosis.reasons.extend(deletion::release("it", "pod", pod));
     let warnings = warnings(facts, pod).into_iter();
-    answer
+    diagnosis
         .reasons
         .extend(warnings.filter(|it| {
             it.text.starts_with("FailedKill") || it.text.starts_with("FailedPreStop")
         }));
-    answer
+    diagnosis
 }
 
-fn unready(facts: &Facts, pod: &Value) -> Answer {
+fn unready(facts: &Facts, pod: &Value) -> Diagnosis {
     let (status, node) = (&pod["status"], pod["spec"].text("nodeName"));
     let mut reasons = Vec::new();
     if status.has("reason") {
@@ -159,11 +166,11 @@ fn unready(facts: &Facts, pod: &Value) -> Answer {
         state if status["phase"] == "Failed" => format!("has failed: {state}"),
         state => format!("is not ready: {state}"),
     };
-    Answer::waiting(summary, reasons)
+    Diagnosis::unhealthy(summary, reasons)
 }
 
 /// Adds the reasons of unhealthy pods: one pod per state, worst first.
-pub(super) fn of_many(facts: &Facts, pods: &[Value], answer: &mut Answer) {
+pub(super) fn of_many(facts: &Facts, pods: &[Value], diagnosis: &mut Diagnosis) {
     let mut groups: BTreeMap<(Health, &str), Vec<&Value>> = BTreeMap::new();
     let mut owners = BTreeSet::new();
     for pod in pods {
@@ -173,10 +180,10 @@ pub(super) fn of_many(facts: &Facts, pods: &[Value], answer: &mut Answer) {
         }
     }
     for ((kind, name), namespace) in owners.into_iter().filter(|it| it.0.0 != "Job") {
-        answer.need(&format!("{}s.apps", kind.to_lowercase()), namespace, name);
+        diagnosis.need(&format!("{}s.apps", kind.to_lowercase()), namespace, name);
     }
     for pod in pods.iter().filter(|it| !has_workload(it)).take(limits::PODS_EXPLAINED) {
-        answer.need("pods", meta(pod, "namespace"), meta(pod, "name"));
+        diagnosis.need("pods", meta(pod, "namespace"), meta(pod, "name"));
     }
     for group in groups.values_mut().take(limits::PODS_EXPLAINED) {
         group.sort_by_key(|pod| meta(pod, "creationTimestamp"));
@@ -185,7 +192,7 @@ pub(super) fn of_many(facts: &Facts, pods: &[Value], answer: &mut Answer) {
             more => format!(" (and {more} more)"),
         };
         let label = format!("pod/{}{others}", meta(group[0], "name"));
-        answer.mention(&label, explain(facts, group[0]));
+        diagnosis.mention(&label, explain(facts, group[0]));
     }
 }
 
@@ -285,7 +292,7 @@ fn missing(facts: &Facts, pod: &Value) -> Vec<Reason> {
     for ((kind, name), users) in wanted {
         let path = core_path(meta(pod, "namespace"), &format!("{}s", kind.to_lowercase()), &name);
         if facts.is_missing(&path) {
-            let users = objects::some_of(&users);
+            let users = objects::abbreviated_list(&users);
             let cause = format!("{kind} {name} does not exist");
             let reason = Reason::new(format!("{cause}; needed for {users}"));
             reasons.push(reason.root_as(meta(pod, "namespace"), cause.clone(), cause));
@@ -295,7 +302,7 @@ fn missing(facts: &Facts, pod: &Value) -> Vec<Reason> {
 }
 
 fn claims(facts: &Facts, pod: &Value) -> Vec<Reason> {
-    let (mut all, namespace) = (Answer::default(), meta(pod, "namespace"));
+    let (mut all, namespace) = (Diagnosis::default(), meta(pod, "namespace"));
     for name in objects::claims_of(pod) {
         match facts.find(&core_path(namespace, "persistentvolumeclaims", &name)) {
             Ok(None) => {
@@ -305,7 +312,7 @@ fn claims(facts: &Facts, pod: &Value) -> Vec<Reason> {
                 let part = claim::explain(facts, &found);
                 all.mention(
                     &format!("claim {name}"),
-                    part.blaming(namespace, &format!("persistentvolumeclaim/{name}")),
+                    part.or_root_cause(namespace, &format!("persistentvolumeclaim/{name}")),
                 );
             }
             Err(_) => {}
@@ -329,7 +336,7 @@ fn left_running(pod: &Value) -> Option<Reason> {
         let statuses = pod["status"].list("containerStatuses").iter();
         let names: Vec<_> =
             statuses.filter(|it| holds(&it["state"])).map(|it| it.text("name")).collect();
-        (!names.is_empty()).then(|| objects::some_of(&names))
+        (!names.is_empty()).then(|| objects::abbreviated_list(&names))
     };
     let (done, running) =
         (names(|it| it["terminated"]["exitCode"] == 0)?, names(|it| it.has("running"))?);

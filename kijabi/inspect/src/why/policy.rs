@@ -4,7 +4,7 @@ use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Answer, Excuse, Facts, Reason};
+use super::{Diagnosis, Exemption, Facts, Reason};
 use crate::objects::{self, meta};
 use crate::session::{api_path, core_path};
 
@@ -25,7 +25,7 @@ fn isolating<'a>(policies: &'a [Value], pod: &Value, direction: &str) -> Vec<&'a
 }
 
 fn names(policies: &[&Value]) -> String {
-    objects::some_of(&policies.iter().map(|it| meta(it, "name")).collect::<Vec<_>>())
+    objects::abbreviated_list(&policies.iter().map(|it| meta(it, "name")).collect::<Vec<_>>())
 }
 
 /// Whether a rule is for a port of `pod`.
@@ -38,11 +38,11 @@ fn opens(rule: &Value, pod: &Value, protocol: &str, number: i64) -> bool {
     rule.list("ports").is_empty() || rule.list("ports").iter().any(covers)
 }
 
-pub(super) fn examine(facts: &Facts, service: &Value, pods: &[Value], answer: &mut Answer) {
+pub(super) fn examine(facts: &Facts, service: &Value, pods: &[Value], diagnosis: &mut Diagnosis) {
     let namespace = meta(service, "namespace");
     let policies = match list(facts, namespace) {
         Ok(policies) => policies,
-        Err(error) => return answer.not_examined(&format!("network policies: {error}")),
+        Err(error) => return diagnosis.not_examined(&format!("network policies: {error}")),
     };
     let mut groups: Vec<_> =
         pods.iter().map(|pod| (isolating(&policies, pod, "Ingress"), pod)).collect();
@@ -50,7 +50,7 @@ pub(super) fn examine(facts: &Facts, service: &Value, pods: &[Value], answer: &m
     let (mut closed, mut is_open) = (Vec::new(), false);
     for (policies, pod) in groups.iter().filter(|it| !it.0.is_empty()) {
         for it in policies {
-            answer.need(POLICIES, namespace, meta(it, "name"));
+            diagnosis.need(POLICIES, namespace, meta(it, "name"));
         }
         let (names, rules) =
             (names(policies), policies.iter().flat_map(|it| it["spec"].list("ingress")));
@@ -80,7 +80,7 @@ pub(super) fn examine(facts: &Facts, service: &Value, pods: &[Value], answer: &m
             } else {
                 is_open = true;
                 let peers: Vec<_> = peers.iter().map(|it| peer_text(it)).collect();
-                answer.not_examined(&format!(
+                diagnosis.not_examined(&format!(
                     "who needs port {number}; NetworkPolicy {names} admits only {}",
                     peers.join(", or ")
                 ));
@@ -88,12 +88,12 @@ pub(super) fn examine(facts: &Facts, service: &Value, pods: &[Value], answer: &m
         }
     }
     // A port for metrics is often closed on purpose.
-    let is_partial = is_open && !closed.is_empty() && !answer.is_unhealthy();
+    let is_partial = is_open && !closed.is_empty() && !diagnosis.is_unhealthy();
     for reason in closed {
-        answer.fault(reason);
+        diagnosis.fault(reason);
     }
     if is_partial {
-        answer.excuse = Some(Excuse::Intended);
+        diagnosis.exemption = Some(Exemption::Intended);
     }
 }
 
@@ -133,12 +133,12 @@ fn admits_nobody(facts: &Facts, namespace: &str, peers: &[&Value]) -> anyhow::Re
 }
 
 /// Blocked DNS may be intentional, so it is not a fault by itself.
-pub(super) fn egress(facts: &Facts, pod: &Value, answer: &mut Answer) {
+pub(super) fn egress(facts: &Facts, pod: &Value, diagnosis: &mut Diagnosis) {
     let namespace = meta(pod, "namespace");
     let policies = list(facts, namespace).unwrap_or_default();
     let policies = isolating(&policies, pod, "Egress");
     for it in &policies {
-        answer.need(POLICIES, namespace, meta(it, "name"));
+        diagnosis.need(POLICIES, namespace, meta(it, "name"));
     }
     let rules: Vec<_> = policies.iter().flat_map(|it| it["spec"].list("egress")).collect();
     if policies.is_empty()
@@ -147,7 +147,7 @@ pub(super) fn egress(facts: &Facts, pod: &Value, answer: &mut Answer) {
         return;
     }
     for reason in untranslated_ports(facts, namespace, &names(&policies), &rules) {
-        answer.fault(reason.root(namespace));
+        diagnosis.fault(reason.root(namespace));
     }
     let leaves = |rule: &Value| {
         rule.list("to").is_empty()
@@ -158,7 +158,7 @@ pub(super) fn egress(facts: &Facts, pod: &Value, answer: &mut Answer) {
         opens(rule, pod, "UDP", 53) || rule.list("ports").iter().any(|it| it["port"] == "dns")
     };
     if rules.iter().any(|it| leaves(it) && is_dns(it)) {
-        return answer.not_examined(&format!(
+        return diagnosis.not_examined(&format!(
             "whether NetworkPolicy {} lets it reach all that it needs",
             names(&policies)
         ));
@@ -167,10 +167,10 @@ pub(super) fn egress(facts: &Facts, pod: &Value, answer: &mut Answer) {
         "NetworkPolicy {} blocks DNS: no egress rule opens UDP port 53 of the cluster's DNS",
         names(&policies)
     );
-    if answer.is_unhealthy() {
-        answer.reasons.push(Reason::new(text));
+    if diagnosis.is_unhealthy() {
+        diagnosis.reasons.push(Reason::new(text));
     } else {
-        answer.not_examined(&format!("whether it needs to resolve names. {text}"));
+        diagnosis.not_examined(&format!("whether it needs to resolve names. {text}"));
     }
 }
 

@@ -9,27 +9,31 @@ use kijabi_model::well_known::SERVICE_LABEL;
 use serde_json::Value;
 
 use super::{
-    Answer, Excuse, Facts, Reason, Verdict, all_of, is_recent, pod, policy, warnings, workload,
-    written,
+    Diagnosis, Exemption, Facts, Reason, Verdict, all_of, is_recent, pod, policy, warnings,
+    workload, written,
 };
 use crate::objects::{self, Health, meta};
 use crate::resources::{Catalog, Target};
 use crate::session::{api_path, core_path};
 
 /// Diagnoses one Service port, which an Ingress or a webhook references by number or name.
-pub(super) fn behind(
+pub(super) fn explain_port(
     facts: &Facts,
     catalog: &Catalog,
     [namespace, name]: [&str; 2],
     port: &Value,
-) -> Answer {
+) -> Diagnosis {
     let examine = || {
         let target = catalog.named("services")?.target(namespace, name);
         let Some(mut service) = facts.find(&target.path())? else {
             let others = facts.list(&target.collection(), &[]).unwrap_or_default();
             let names: Vec<&str> = others.iter().map(|it| meta(it, "name")).collect();
-            let names = if names.is_empty() { "none".to_owned() } else { objects::some_of(&names) };
-            return Ok(Answer::waiting(
+            let names = if names.is_empty() {
+                "none".to_owned()
+            } else {
+                objects::abbreviated_list(&names)
+            };
+            return Ok(Diagnosis::unhealthy(
                 "does not exist",
                 vec![Reason::new(format!("Services in namespace {namespace}: {names}"))],
             ));
@@ -44,30 +48,31 @@ pub(super) fn behind(
                 .iter()
                 .map(|it| format!("{} {}", it["port"], it.text("name")).trim().to_owned());
             let all = Reason::new(format!("its ports: {}", all.collect::<Vec<_>>().join(", ")));
-            return Ok(Answer::waiting(format!("has no port {port}"), vec![all]));
+            return Ok(Diagnosis::unhealthy(format!("has no port {port}"), vec![all]));
         };
         // Its other ports and its external address do not matter here.
         (service["spec"]["ports"], service["spec"]["type"]) =
             (vec![own.clone()].into(), "ClusterIP".into());
-        let mut answer = explain(facts, catalog, &target, &service);
-        answer.excuse = answer.excuse.filter(|it| *it == Excuse::Passing);
-        if answer.is_healthy()
+        let mut diagnosis = explain(facts, catalog, &target, &service);
+        diagnosis.exemption = diagnosis.exemption.filter(|it| *it == Exemption::Transient);
+        if diagnosis.is_healthy()
             && !facts
                 .pods_of(&target, &service)?
                 .iter()
                 .flat_map(|it| probes(it, &own))
                 .any(|probe| probe["scheme"] == "HTTP")
         {
-            answer.not_examined(&format!(
+            diagnosis.not_examined(&format!(
                 "whether the pods speak plain HTTP on port {}: no readiness probe tries that",
                 own["targetPort"]
             ));
         }
-        anyhow::Ok(answer)
+        anyhow::Ok(diagnosis)
     };
-    let mut answer = examine().unwrap_or_else(|it| Answer::unknown(&it.to_string(), Vec::new()));
-    answer.need("services", namespace, name);
-    answer.blaming(namespace, &format!("service/{name}"))
+    let mut diagnosis =
+        examine().unwrap_or_else(|it| Diagnosis::unknown(&it.to_string(), Vec::new()));
+    diagnosis.need("services", namespace, name);
+    diagnosis.or_root_cause(namespace, &format!("service/{name}"))
 }
 
 /// The readiness probes that connect to a Service port's target port.
@@ -85,36 +90,38 @@ pub(super) fn explain(
     catalog: &Catalog,
     target: &Target,
     service: &Value,
-) -> Answer {
+) -> Diagnosis {
     let spec = &service["spec"];
     if spec.text("type") == "ExternalName" {
-        let mut answer = Answer::fine(format!("is an alias of {}", spec.text("externalName")));
-        answer.not_examined("whether that name resolves");
-        return answer;
+        let mut diagnosis =
+            Diagnosis::healthy(format!("is an alias of {}", spec.text("externalName")));
+        diagnosis.not_examined("whether that name resolves");
+        return diagnosis;
     }
     let found = if spec.size("selector") == 0 {
         manual(facts, target, spec)
     } else {
         selected(facts, catalog, target, service)
     };
-    let mut answer = found.unwrap_or_else(|error| Answer::unknown(&error.to_string(), Vec::new()));
+    let mut diagnosis =
+        found.unwrap_or_else(|error| Diagnosis::unknown(&error.to_string(), Vec::new()));
     let addresses = service["status"]["loadBalancer"].list("ingress");
     if spec.text("type") == "LoadBalancer" && addresses.is_empty() {
-        let may_wait = !answer.is_unhealthy() || answer.excuse.is_some();
-        answer.excuse =
-            (may_wait && is_recent(facts, written(service, false))).then_some(Excuse::Passing);
-        answer.verdict = Verdict::Unhealthy;
-        answer.summary.push_str("; it has no external address");
+        let may_wait = !diagnosis.is_unhealthy() || diagnosis.exemption.is_some();
+        diagnosis.exemption =
+            (may_wait && is_recent(facts, written(service, false))).then_some(Exemption::Transient);
+        diagnosis.verdict = Verdict::Unhealthy;
+        diagnosis.summary.push_str("; it has no external address");
         let unmet = service["status"].list("conditions").iter();
         let unmet = unmet.filter(|it| it.text("status") != "True").map(objects::reason);
         let warnings = warnings(facts, service).into_iter().map(|reason| reason.text);
         let text = "no load balancer controller has given it an address";
-        answer.reasons.push(Reason::with(text, unmet.chain(warnings)));
+        diagnosis.reasons.push(Reason::with(text, unmet.chain(warnings)));
     }
-    answer
+    diagnosis
 }
 
-fn manual(facts: &Facts, target: &Target, spec: &Value) -> anyhow::Result<Answer> {
+fn manual(facts: &Facts, target: &Target, spec: &Value) -> anyhow::Result<Diagnosis> {
     let path = api_path("discovery.k8s.io/v1", &target.namespace, "endpointslices", "");
     let label = format!("{SERVICE_LABEL}={}", target.name);
     let slices = facts.list(&path, &[("labelSelector", &label)])?;
@@ -122,14 +129,14 @@ fn manual(facts: &Facts, target: &Target, spec: &Value) -> anyhow::Result<Answer
     let count = endpoints.filter(|it| it["conditions"]["ready"] != false).count();
     if count == 0 {
         let text = "it has no selector, and no EndpointSlice names a ready address for it";
-        return Ok(Answer::waiting("has no endpoints", vec![Reason::new(text)]).intended());
+        return Ok(Diagnosis::unhealthy("has no endpoints", vec![Reason::new(text)]).intended());
     }
-    let mut answer = Answer::fine(format!("has ready endpoints: {count}"));
+    let mut diagnosis = Diagnosis::healthy(format!("has ready endpoints: {count}"));
     for port in spec.list("ports") {
         let (name, mut offered) =
             (port.text("name"), slices.iter().flat_map(|it| it.list("ports")));
         if spec["clusterIP"] != "None" && !offered.any(|it| it.text("name") == name) {
-            answer.fault(Reason::new(format!(
+            diagnosis.fault(Reason::new(format!(
                 "port {} is named {name:?}, and no port of its endpoints has that name",
                 port["port"]
             )));
@@ -137,9 +144,9 @@ fn manual(facts: &Facts, target: &Target, spec: &Value) -> anyhow::Result<Answer
     }
     // API servers keep their own endpoints, by leases.
     if (&*target.namespace, &*target.name) != ("default", "kubernetes") {
-        answer.not_examined("whether those addresses answer");
+        diagnosis.not_examined("whether those addresses answer");
     }
-    Ok(answer)
+    Ok(diagnosis)
 }
 
 /// No pod matches: its workloads have none, or the selector is wrong.
@@ -148,32 +155,33 @@ fn unselected(
     catalog: &Catalog,
     namespace: &str,
     service: &Value,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<Diagnosis> {
     let spec = &service["spec"];
     let selector = LabelSelector::from_labels(spec.get("selector"));
     let text = format!("its selector {selector} matches no running pod in {namespace}");
-    let mut answer = Answer::waiting("has no endpoints", vec![Reason::new(text)]);
+    let mut diagnosis = Diagnosis::unhealthy("has no endpoints", vec![Reason::new(text)]);
     for resource in ["deployments.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"] {
         for (owner, object) in all_of(facts, catalog, resource, namespace).unwrap_or_default() {
             if selector.matches_object(objects::pod_template(&object)) {
                 let part = workload::explain(facts, &owner, &object)
-                    .blaming(namespace, &owner.to_string());
-                answer.excuse = part.excuse.or(Some(Excuse::Intended));
-                answer.need(resource, namespace, &owner.name);
-                answer.mention(&owner.to_string(), Answer { verdict: Verdict::Unhealthy, ..part });
+                    .or_root_cause(namespace, &owner.to_string());
+                diagnosis.exemption = part.exemption.or(Some(Exemption::Intended));
+                diagnosis.need(resource, namespace, &owner.name);
+                diagnosis
+                    .mention(&owner.to_string(), Diagnosis { verdict: Verdict::Unhealthy, ..part });
             }
         }
     }
-    if answer.excuse.is_none() {
+    if diagnosis.exemption.is_none() {
         if namespace == "kube-system" && spec["selector"]["k8s-app"] == "kube-dns" {
-            return Ok(Answer::unknown(
+            return Ok(Diagnosis::unknown(
                 "it has no pods, and the nodes may answer for it",
                 Vec::new(),
             )
             .intended());
         }
         let pods = facts.list(&core_path(namespace, "pods", ""), &[])?;
-        answer.reasons[0].details = near(spec, &pods);
+        diagnosis.reasons[0].details = near(spec, &pods);
         // An operator keeps a Service for each role, also for one that no pod has, such as replica.
         let owner = |it: &Value| objects::controller(it).map(objects::referred);
         if owner(service).is_some()
@@ -181,19 +189,19 @@ fn unselected(
                 .iter()
                 .any(|it| owner(it) == owner(service) && objects::state_of(it).1 == Health::Good)
         {
-            answer.excuse = Some(Excuse::Intended);
+            diagnosis.exemption = Some(Exemption::Intended);
         }
     }
-    Ok(answer)
+    Ok(diagnosis)
 }
 
 /// A Service's address leads only to pods with an address of its family.
-fn check_families(spec: &Value, pods: &[Value], answer: &mut Answer) {
+fn check_families(spec: &Value, pods: &[Value], diagnosis: &mut Diagnosis) {
     let addresses = pods.iter().flat_map(|pod| pod["status"].list("podIPs"));
     let had: Vec<_> = addresses.map(|it| Family::of_text(it.text("ip")).name()).collect();
     for family in spec.list("ipFamilies").iter().filter_map(Value::as_str) {
         if !had.is_empty() && !had.contains(&family) {
-            answer.fault(Reason::new(format!(
+            diagnosis.fault(Reason::new(format!(
                 "it has the family {family}, and none of its pods has an {family} address"
             )));
         }
@@ -205,7 +213,7 @@ fn selected(
     catalog: &Catalog,
     target: &Target,
     service: &Value,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<Diagnosis> {
     let spec = &service["spec"];
     let mut pods = facts.pods_of(target, service)?;
     pods.retain(|pod| !matches!(pod["status"].text("phase"), "Succeeded" | "Failed"));
@@ -213,36 +221,36 @@ fn selected(
         return unselected(facts, catalog, &target.namespace, service);
     }
     let ready = pods.iter().filter(|pod| pod::state(facts, pod).1 == Health::Good).count();
-    let mut answer = Answer::fine(format!("has {ready} of {} pods ready", pods.len()));
+    let mut diagnosis = Diagnosis::healthy(format!("has {ready} of {} pods ready", pods.len()));
     if ready < pods.len()
         && spec.flag("publishNotReadyAddresses")
         && pods.iter().any(|pod| pod["status"].has("podIP"))
     {
-        answer.not_examined(
+        diagnosis.not_examined(
             "the pods that are not ready, to which it leads too (publishNotReadyAddresses)",
         );
     } else if ready == 0 {
-        (answer.verdict, answer.excuse) = (Verdict::Unhealthy, Some(Excuse::Passing));
+        (diagnosis.verdict, diagnosis.exemption) = (Verdict::Unhealthy, Some(Exemption::Transient));
     }
-    pod::of_many(facts, &pods, &mut answer);
-    check_families(spec, &pods, &mut answer);
+    pod::of_many(facts, &pods, &mut diagnosis);
+    check_families(spec, &pods, &mut diagnosis);
     for port in spec.list("ports") {
         let has_it = |pod: &Value| declares(pod, port) || probes(pod, port).next().is_some();
         if !facts.is_brief && !pods.iter().any(has_it) {
-            answer.reasons.extend(better_selector(facts, &target.namespace, port));
+            diagnosis.reasons.extend(better_selector(facts, &target.namespace, port));
         }
-        check_port(port, &pods, &mut answer);
+        check_port(port, &pods, &mut diagnosis);
     }
-    policy::examine(facts, service, &pods, &mut answer);
+    policy::examine(facts, service, &pods, &mut diagnosis);
     for field in ["externalTrafficPolicy", "internalTrafficPolicy"]
         .into_iter()
         .filter(|it| spec[it] == "Local")
     {
-        answer.reasons.push(Reason::new(format!(
+        diagnosis.reasons.push(Reason::new(format!(
             "{field} is Local: nodes without one of its pods drop that traffic"
         )));
     }
-    Ok(answer)
+    Ok(diagnosis)
 }
 
 fn declared(pod: &Value) -> impl Iterator<Item = &Value> {
@@ -261,13 +269,13 @@ fn better_selector(facts: &Facts, namespace: &str, port: &Value) -> Option<Reaso
     let all = facts.list(&core_path(namespace, "pods", ""), &[]).ok()?;
     let names: Vec<_> =
         all.iter().filter(|it| declares(it, port)).map(|it| meta(it, "name")).collect();
-    let (wanted, some) = (&port["targetPort"], objects::some_of(&names));
+    let (wanted, some) = (&port["targetPort"], objects::abbreviated_list(&names));
     let text =
         format!("its selector may be wrong: it leaves out the pods with port {wanted}: {some}");
     (!names.is_empty()).then(|| Reason::new(text))
 }
 
-fn check_port(port: &Value, pods: &[Value], answer: &mut Answer) {
+fn check_port(port: &Value, pods: &[Value], diagnosis: &mut Diagnosis) {
     let wanted = &port["targetPort"];
     let field = if wanted.is_string() { "name" } else { "containerPort" };
     let lacking: Vec<&str> =
@@ -286,7 +294,7 @@ fn check_port(port: &Value, pods: &[Value], answer: &mut Answer) {
         let reason =
             Reason::new(format!("{text} no pod declares{}", hint.as_deref().unwrap_or_default()));
         if wanted.is_string() {
-            return answer
+            return diagnosis
                 .fault(Reason { details: vec!["so it has no endpoints".into()], ..reason });
         }
         let owners = pods.iter().filter_map(pod::workload_of).take(1);
@@ -295,15 +303,15 @@ fn check_port(port: &Value, pods: &[Value], answer: &mut Answer) {
                 format!("or is its selector wrong? It picks the pods of {kind} {name}")
             })
             .collect();
-        answer.reasons.extend(hint.map(|_| Reason { details, ..reason }));
+        diagnosis.reasons.extend(hint.map(|_| Reason { details, ..reason }));
     } else if !lacking.is_empty() && !wanted.is_string() {
-        answer.reasons.push(Reason::new(format!(
+        diagnosis.reasons.push(Reason::new(format!(
             "{text} {} does not declare: is the selector too wide?",
-            objects::some_of(&lacking)
+            objects::abbreviated_list(&lacking)
         )));
     }
-    if !answer.is_unhealthy() && !pods.iter().all(|pod| probes(pod, port).next().is_some()) {
-        answer.not_examined(&format!("whether the pods listen on port {wanted}, and not only on 127.0.0.1: no readiness probe tries it"));
+    if !diagnosis.is_unhealthy() && !pods.iter().all(|pod| probes(pod, port).next().is_some()) {
+        diagnosis.not_examined(&format!("whether the pods listen on port {wanted}, and not only on 127.0.0.1: no readiness probe tries it"));
     }
 }
 
@@ -324,5 +332,7 @@ fn near(spec: &Value, pods: &[Value]) -> Vec<String> {
         }
     }
     let nearest = groups.iter().take(3);
-    nearest.map(|((_, has), names)| format!("with {has}: {}", objects::some_of(names))).collect()
+    nearest
+        .map(|((_, has), names)| format!("with {has}: {}", objects::abbreviated_list(names)))
+        .collect()
 }

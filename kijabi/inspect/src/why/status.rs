@@ -5,8 +5,8 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::{
-    Answer, Excuse, Facts, Reason, addon, autoscaler, claim, cron, deletion, drain, ingress, pod,
-    service, webhook, workload,
+    Diagnosis, Exemption, Facts, Reason, addon, autoscaler, claim, cron, deletion, drain, ingress,
+    pod, service, webhook, workload,
 };
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
 use crate::{limits, objects};
@@ -14,9 +14,14 @@ use crate::{limits, objects};
 pub(super) const WORKLOADS: [&str; 5] =
     ["deployments.apps", "replicasets.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
 
-pub(super) fn verdict(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -> Answer {
+pub(super) fn verdict(
+    facts: &Facts,
+    catalog: &Catalog,
+    target: &Target,
+    object: &Value,
+) -> Diagnosis {
     let id = target.resource.id();
-    let answer = match id.as_str() {
+    let diagnosis = match id.as_str() {
         "pods" => pod::explain(facts, object),
         _ if objects::is_terminating(object) => deletion::explain(facts, catalog, target, object),
         CLAIMS => claim::explain(facts, object),
@@ -40,10 +45,10 @@ pub(super) fn verdict(facts: &Facts, catalog: &Catalog, target: &Target, object:
         }
         _ => any(facts, object),
     };
-    let mut answer = answer.blaming(&target.namespace, &target.to_string());
-    answer.is_outage = answer.health() == objects::Health::Bad && is_down(&id, object);
-    answer.need(&id, &target.namespace, &target.name);
-    answer
+    let mut diagnosis = diagnosis.or_root_cause(&target.namespace, &target.to_string());
+    diagnosis.is_outage = diagnosis.health() == objects::Health::Bad && is_down(&id, object);
+    diagnosis.need(&id, &target.namespace, &target.name);
+    diagnosis
 }
 
 /// Whether an object with a fault serves nothing, unlike a stalled rollout or a failed Job.
@@ -106,7 +111,7 @@ pub(super) fn reported(condition: &Value) -> Reason {
 }
 
 /// A kind without rules of its own is never called healthy. Warnings may be old, so they decide nothing.
-pub(super) fn any(facts: &Facts, object: &Value) -> Answer {
+pub(super) fn any(facts: &Facts, object: &Value) -> Diagnosis {
     let kinds = ["Ready", "Available", "Established", "Accepted", "Programmed"];
     let conditions = object["status"].list("conditions");
     let is_unmet = |it: &&Value| match it.text("type") {
@@ -115,21 +120,21 @@ pub(super) fn any(facts: &Facts, object: &Value) -> Answer {
         kind => kinds.contains(&kind) && it["status"] != "True",
     };
     let unmet: Vec<_> = conditions.iter().filter(is_unmet).map(reported).collect();
-    let mut answer = if unmet.is_empty() {
+    let mut diagnosis = if unmet.is_empty() {
         let all = conditions.iter().take(limits::DETAILS).map(reported);
-        Answer::unknown("there is no rule for its kind", all.collect())
+        Diagnosis::unknown("there is no rule for its kind", all.collect())
     } else {
-        Answer::waiting("is not ready", unmet)
+        Diagnosis::unhealthy("is not ready", unmet)
     };
-    answer.reasons.extend(warnings(facts, object));
+    diagnosis.reasons.extend(warnings(facts, object));
     if object["status"]
         .int_opt("observedGeneration")
         .is_some_and(|it| it < object["metadata"].int("generation"))
     {
-        answer
+        diagnosis
             .reasons
             .push(Reason::new("its controller has not seen the last change: does it run?"));
     }
-    answer.excuse = is_recent(facts, written(object, false)).then_some(Excuse::Passing);
-    answer
+    diagnosis.exemption = is_recent(facts, written(object, false)).then_some(Exemption::Transient);
+    diagnosis
 }

@@ -9,13 +9,13 @@ use futures::{StreamExt as _, stream};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::answer::{Cause, Need};
-use super::change::Inquiry;
+use super::change::Bisection;
+use super::diagnosis::{Cause, Dependency};
 use super::signals::{self, Depth};
 use super::snapshot::Snapshot;
 use super::{
-    Answer, Excuse, Facts, Gatherer, Reason, Verdict, WORKLOADS, deleted, examine, pod, pruned,
-    status, webhook,
+    Diagnosis, Exemption, Facts, Fetcher, Reason, Verdict, WORKLOADS, deleted, examine, pod,
+    pruned, status, webhook,
 };
 use crate::limits;
 use crate::objects::{self, Health, meta};
@@ -95,7 +95,7 @@ pub(crate) struct Survey {
 
 impl Survey {
     /// Surveys a namespace, or the cluster if the namespace is empty.
-    pub(crate) async fn of(
+    pub(crate) async fn run(
         session: &Session,
         catalog: &Catalog,
         namespace: &str,
@@ -107,7 +107,7 @@ impl Survey {
         let resources: Vec<_> =
             resources.filter(|it| it.namespaced || namespace.is_empty()).collect();
         let snapshot = Arc::new(survey.list(session, catalog, &resources).await?);
-        let mut gatherer = Gatherer::new(session, namespace);
+        let mut gatherer = Fetcher::new(session, namespace);
         (gatherer.facts.snapshot, gatherer.facts.is_brief) = (snapshot.clone(), true);
         let mut subjects = Vec::new();
         for resource in resources {
@@ -117,39 +117,40 @@ impl Survey {
             subjects.extend(items.map(|it| (resource.locate(it), it)));
         }
         survey.bound(&mut subjects);
-        let mut answers = survey.examine(&mut gatherer, catalog, subjects).await;
+        let mut diagnoses = survey.examine(&mut gatherer, catalog, subjects).await;
         if !namespace.is_empty() {
             let own = catalog.named("namespaces")?.target("", namespace);
             match session.find(&own.path()).await {
-                Ok(None) => answers.push((
+                Ok(None) => diagnoses.push((
                     own.clone(),
-                    deleted(session, &own).await?.blaming("", &own.to_string()),
+                    deleted(session, &own).await?.or_root_cause("", &own.to_string()),
                 )),
                 Ok(Some(it)) if objects::is_terminating(&it) => {
-                    answers.push((own.clone(), examine(session, catalog, &own, &it).await));
+                    diagnoses.push((own.clone(), examine(session, catalog, &own, &it).await));
                 }
                 _ => {}
             }
         }
-        survey.group(&answers);
+        survey.group(&diagnoses);
         let traced = survey.findings.iter_mut().take(limits::CAUSES_TRACED).map(async |finding| {
-            let (target, answer) = &answers[finding.witness];
-            let past =
-                Inquiry::new(session, catalog, target, limits::RETROSPECT_TIME.1).run(answer).await;
+            let (target, diagnosis) = &diagnoses[finding.witness];
+            let past = Bisection::new(session, catalog, target, limits::BISECT_TIMEOUT.1)
+                .run(diagnosis)
+                .await;
             finding.past = past.all_reasons().cloned().collect();
         });
         join_all(traced).await;
         Ok(survey)
     }
 
-    /// The answers for the subjects, and for other objects that have signals.
+    /// The diagnoses for the subjects, and for other objects that have signals.
     async fn examine(
         &mut self,
-        gatherer: &mut Gatherer<'_>,
+        gatherer: &mut Fetcher<'_>,
         catalog: &Catalog,
         subjects: Vec<(Target, &Value)>,
-    ) -> Vec<(Target, Answer)> {
-        let mut answers = gatherer
+    ) -> Vec<(Target, Diagnosis)> {
+        let mut diagnoses = gatherer
             .run_each(&subjects, |facts, it| status::verdict(facts, catalog, &it.0, it.1))
             .await;
         let busy = gatherer.run(signals::writers::busiest).await;
@@ -160,8 +161,10 @@ impl Survey {
         );
         let mut others = gatherer.run(|facts| other_subjects(facts, catalog, &busy)).await;
         others.retain(|it| !known.contains(&it.0.key()));
-        answers.extend(
-            others.iter().map(|it| Answer { needs: [it.0.key()].into(), ..Answer::fine("exists") }),
+        diagnoses.extend(
+            others
+                .iter()
+                .map(|it| Diagnosis { needs: [it.0.key()].into(), ..Diagnosis::healthy("exists") }),
         );
         let (mut all, mut sampled, mut left) = (Vec::new(), 0, Vec::new());
         for (target, object) in
@@ -184,21 +187,23 @@ impl Survey {
             .run_each(&all, |facts, it| signals::of(facts, catalog, &it.0, it.1, it.2))
             .await;
         let reports: HashMap<_, _> = all.iter().map(|it| it.0.key()).zip(reports).collect();
-        for ((target, object, _), answer) in all.iter().zip(&mut answers) {
+        for ((target, object, _), diagnosis) in all.iter().zip(&mut diagnoses) {
             let needs = if signals::inherits(target) {
-                answer.needs.clone()
+                diagnosis.needs.clone()
             } else {
                 [target.key()].into()
             };
-            signals::apply(answer, target, needs.iter().filter_map(|it| reports.get(it)));
-            answer.note_sources(&self.sources);
-            self.sources.clone_from(&answer.sources);
-            if known.contains(&target.key()) || !answer.is_healthy() {
-                self.verdicts
-                    .insert(meta(object, "uid").into(), (answer.health(), answer.summary.clone()));
+            signals::apply(diagnosis, target, needs.iter().filter_map(|it| reports.get(it)));
+            diagnosis.note_sources(&self.sources);
+            self.sources.clone_from(&diagnosis.sources);
+            if known.contains(&target.key()) || !diagnosis.is_healthy() {
+                self.verdicts.insert(
+                    meta(object, "uid").into(),
+                    (diagnosis.health(), diagnosis.summary.clone()),
+                );
             }
         }
-        all.into_iter().map(|it| it.0).zip(answers).collect()
+        all.into_iter().map(|it| it.0).zip(diagnoses).collect()
     }
 
     async fn list(
@@ -234,7 +239,7 @@ impl Survey {
             _ => session.list(&all.path(), &[]).await,
         };
         let lists: Vec<_> =
-            stream::iter(&all).map(read).buffered(limits::EXAMINED_AT_ONCE).collect().await;
+            stream::iter(&all).map(read).buffered(limits::CONCURRENCY).collect().await;
         let (mut snapshot, mut unread) = (Snapshot::default(), Vec::new());
         for (index, (all, items)) in all.iter().zip(lists).enumerate() {
             match items {
@@ -253,7 +258,7 @@ impl Survey {
         let (mut pods, mut left) = (0, Vec::new());
         subjects.retain(|(target, _)| {
             pods += usize::from(target.is("pods"));
-            let is_kept = pods <= limits::LONE_PODS || !target.is("pods");
+            let is_kept = pods <= limits::STANDALONE_PODS || !target.is("pods");
             left.extend((!is_kept).then(|| self.label(target)));
             is_kept
         });
@@ -264,7 +269,7 @@ impl Survey {
     fn note(&mut self, text: &str, names: &[String]) {
         self.notes.extend(
             (!names.is_empty())
-                .then(|| Reason::new(format!("{text}: {}", objects::some_of(names)))),
+                .then(|| Reason::new(format!("{text}: {}", objects::abbreviated_list(names)))),
         );
     }
 
@@ -272,41 +277,42 @@ impl Survey {
         if self.namespace.is_empty() { target.arguments() } else { target.to_string() }
     }
 
-    fn group(&mut self, answers: &[(Target, Answer)]) {
+    fn group(&mut self, diagnoses: &[(Target, Diagnosis)]) {
         let [mut passing, mut intended, mut unknown] = [const { Vec::new() }; 3];
-        for (target, answer) in answers {
-            match (answer.health(), answer.excuse) {
-                (Health::Done, _) if !answer.hints.is_empty() => self.has_unknowns = true,
-                (Health::Waiting, Some(Excuse::Passing)) => passing.push(self.label(target)),
+        for (target, diagnosis) in diagnoses {
+            match (diagnosis.health(), diagnosis.exemption) {
+                (Health::Done, _) if !diagnosis.hints.is_empty() => self.has_unknowns = true,
+                (Health::Waiting, Some(Exemption::Transient)) => passing.push(self.label(target)),
                 (Health::Waiting, _) => intended.push(self.label(target)),
-                (Health::Done, excuse) => {
-                    self.has_unknowns |= excuse != Some(Excuse::Intended);
+                (Health::Done, exemption) => {
+                    self.has_unknowns |= exemption != Some(Exemption::Intended);
                     unknown.push(self.label(target));
                 }
                 _ => {}
             }
         }
-        self.findings = findings(answers, |it| it.causes().collect());
-        self.hints = findings(answers, |it| it.hints.iter().collect());
+        self.findings = findings(diagnoses, |it| it.causes().collect());
+        self.hints = findings(diagnoses, |it| it.hints.iter().collect());
         self.is_open |= !passing.is_empty();
         self.note("starting or ending", &passing);
         self.note("idle or restricted by their settings", &intended);
         self.note("not examined in full", &unknown);
     }
 
-    pub(crate) fn answer(&self) -> Answer {
-        let mut answer = match self.findings.len() {
-            0 if self.is_open => {
-                Answer { verdict: Verdict::NotExamined, ..Answer::fine("shows no fault so far") }
-            }
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        let mut diagnosis = match self.findings.len() {
+            0 if self.is_open => Diagnosis {
+                verdict: Verdict::NotExamined,
+                ..Diagnosis::healthy("shows no fault so far")
+            },
             0 if self.has_unknowns => {
-                Answer { verdict: Verdict::NotExamined, ..Answer::fine("shows no fault") }
+                Diagnosis { verdict: Verdict::NotExamined, ..Diagnosis::healthy("shows no fault") }
             }
-            0 => Answer::fine("shows no fault"),
-            1 => Answer::waiting("has 1 fault", Vec::new()),
-            count => Answer::waiting(format!("has {count} faults"), Vec::new()),
+            0 => Diagnosis::healthy("shows no fault"),
+            1 => Diagnosis::unhealthy("has 1 fault", Vec::new()),
+            count => Diagnosis::unhealthy(format!("has {count} faults"), Vec::new()),
         };
-        answer.note_sources(&self.sources);
+        diagnosis.note_sources(&self.sources);
         let all = self
             .findings
             .iter()
@@ -323,22 +329,26 @@ impl Survey {
                 .map(|it| if place.is_empty() { self.label(it) } else { it.to_string() })
                 .collect();
             let details = reason.details.iter().take(limits::DETAILS / 2).cloned();
-            let details = details.chain([format!("affects {}", objects::some_of(&affects))]);
-            answer.reasons.push(Reason::with(
+            let details =
+                details.chain([format!("affects {}", objects::abbreviated_list(&affects))]);
+            diagnosis.reasons.push(Reason::with(
                 format!("{mark}{place}{}", reason.text),
                 details.chain(past.iter().flat_map(Reason::lines)),
             ));
         }
-        answer.reasons.extend(self.notes.iter().cloned());
-        answer
+        diagnosis.reasons.extend(self.notes.iter().cloned());
+        diagnosis
     }
 }
 
-/// One finding for all answers with the same cause.
-fn findings(answers: &[(Target, Answer)], causes: fn(&Answer) -> Vec<&Cause>) -> Vec<Finding> {
+/// One finding for all diagnoses with the same cause.
+fn findings(
+    diagnoses: &[(Target, Diagnosis)],
+    causes: fn(&Diagnosis) -> Vec<&Cause>,
+) -> Vec<Finding> {
     let mut all = BTreeMap::new();
-    for (witness, (target, answer)) in answers.iter().enumerate() {
-        for cause in causes(answer) {
+    for (witness, (target, diagnosis)) in diagnoses.iter().enumerate() {
+        for cause in causes(diagnosis) {
             let finding = all.entry((&cause.namespace, &cause.key)).or_insert_with(|| {
                 let Cause { namespace, key, reason } = cause.clone();
                 Finding {
@@ -351,7 +361,7 @@ fn findings(answers: &[(Target, Answer)], causes: fn(&Answer) -> Vec<&Cause>) ->
                     witness,
                 }
             });
-            finding.outage |= answer.is_outage;
+            finding.outage |= diagnosis.is_outage;
             if finding.affects.last().is_none_or(|last| last.path() != target.path()) {
                 finding.affects.push(target.clone());
             }
@@ -364,7 +374,7 @@ fn findings(answers: &[(Target, Answer)], causes: fn(&Answer) -> Vec<&Cause>) ->
 
 /// What has no status to examine, but may have signals: Ready pods without a workload, Helm's
 /// records, and objects that are written often.
-fn other_subjects(facts: &Facts, catalog: &Catalog, busy: &[Need]) -> Vec<(Target, Value)> {
+fn other_subjects(facts: &Facts, catalog: &Catalog, busy: &[Dependency]) -> Vec<(Target, Value)> {
     let pods = facts.snapshot.items(&session::core_path(&facts.scope, "pods", "")).iter();
     let pods = pods.filter(|it| !pod::has_workload(it) && pod::state(facts, it).1 == Health::Good);
     // The logs of the control plane's own pods tell of other objects' faults.
@@ -375,7 +385,7 @@ fn other_subjects(facts: &Facts, catalog: &Catalog, busy: &[Need]) -> Vec<(Targe
         Some((resource.as_str(), facts.metadata(&path).ok()??))
     });
     let all = pods
-        .take(limits::LONE_PODS + 1)
+        .take(limits::STANDALONE_PODS + 1)
         .map(|it| ("pods", it))
         .chain(records.map(|it| ("secrets", it)))
         .chain(written);

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::facts::{Query, Unread};
+use super::facts::{Query, ReadError};
 use super::*;
 use crate::resources::Resource;
 
@@ -78,7 +78,7 @@ impl Cluster {
         self.list(FAILURES, [item])
     }
 
-    fn read(&self, path: &str) -> Result<Value, Unread> {
+    fn read(&self, path: &str) -> Result<Value, ReadError> {
         let found = self
             .0
             .iter()
@@ -86,7 +86,7 @@ impl Cluster {
         match found.map(|it| it.1.clone()) {
             Some(answer) if !answer.is_null() => Ok(answer),
             other => {
-                Err(Unread { code: Some(other.map_or(403, |_| 404)), message: "refused".into() })
+                Err(ReadError { code: Some(other.map_or(403, |_| 404)), message: "refused".into() })
             }
         }
     }

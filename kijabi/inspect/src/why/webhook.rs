@@ -3,7 +3,7 @@
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Answer, Facts, Reason, any, is_recent, reported, service};
+use super::{Diagnosis, Facts, Reason, any, is_recent, reported, service};
 use crate::objects::{self, condition, meta};
 use crate::resources::{Catalog, Target};
 use crate::session::api_path;
@@ -34,21 +34,21 @@ pub(super) fn configuration_of(facts: &Facts, hook: &str) -> Option<(&'static st
 }
 
 /// Whether the server of a `clientConfig`, or of an APIService's spec, can be reached.
-fn callee(facts: &Facts, catalog: &Catalog, config: &Value) -> Answer {
-    let mut answer = Answer::fine("cannot be called");
+fn check_backend(facts: &Facts, catalog: &Catalog, config: &Value) -> Diagnosis {
+    let mut diagnosis = Diagnosis::healthy("cannot be called");
     if let Some(service) = config.get("service") {
         let [namespace, name] = ["namespace", "name"].map(|it| service.text(it));
-        let part = service::behind(facts, catalog, [namespace, name], &service["port"]);
-        answer.include(&format!("service/{name} in namespace {namespace}"), part);
+        let part = service::explain_port(facts, catalog, [namespace, name], &service["port"]);
+        diagnosis.include(&format!("service/{name} in namespace {namespace}"), part);
         // A newline in base64, which generators leave for an injector to replace.
         if ["", "Cg=="].contains(&config.text("caBundle")) && !config.flag("insecureSkipTLSVerify")
         {
-            answer.fault(Reason::new(
+            diagnosis.fault(Reason::new(
                 "its caBundle is empty, so the API server trusts only the machine's own CAs",
             ));
         }
     }
-    answer
+    diagnosis
 }
 
 pub(super) fn explain(
@@ -56,8 +56,8 @@ pub(super) fn explain(
     catalog: &Catalog,
     target: &Target,
     configuration: &Value,
-) -> Answer {
-    let mut answer = Answer::unknown(
+) -> Diagnosis {
+    let mut diagnosis = Diagnosis::unknown(
         "no fault was found, but only a call tells that a webhook answers",
         Vec::new(),
     );
@@ -65,7 +65,8 @@ pub(super) fn explain(
         .list("/api/v1/events", &[("fieldSelector", "reason=FailedCreate")])
         .unwrap_or_default();
     for hook in configuration.list("webhooks").iter().filter(|it| !it.list("rules").is_empty()) {
-        let (name, mut part) = (hook.text("name"), callee(facts, catalog, &hook["clientConfig"]));
+        let (name, mut part) =
+            (hook.text("name"), check_backend(facts, catalog, &hook["clientConfig"]));
         let is_own = |it: &&Value| {
             named_in(it.text("message")) == Some(name) && is_recent(facts, objects::event_time(it))
         };
@@ -73,11 +74,12 @@ pub(super) fn explain(
             part.fault(Reason::new(event.text("message")));
         }
         if !part.is_unhealthy() {
-            answer.needs.append(&mut part.needs);
+            diagnosis.needs.append(&mut part.needs);
             continue;
         }
         let resources = hook.list("rules").iter().flat_map(|it| it.list("resources"));
-        let resources = objects::some_of(&resources.filter_map(Value::as_str).collect::<Vec<_>>());
+        let resources =
+            objects::abbreviated_list(&resources.filter_map(Value::as_str).collect::<Vec<_>>());
         part.reasons.push(if hook["failurePolicy"] == "Fail" {
             let patch = format!(r#"{{"webhooks":[{{"name":"{name}","failurePolicy":"Ignore"}}]}}"#);
             let text = format!("so writes of {resources} fail; to let them pass unchecked");
@@ -86,35 +88,38 @@ pub(super) fn explain(
             Reason::new(format!("so writes of {resources} pass without it (failurePolicy Ignore)"))
         });
         let (key, is_fault) = (format!("webhook {name}"), part.health() == objects::Health::Bad);
-        answer.include(&key, part);
-        if is_fault && let Some(last) = answer.reasons.pop() {
-            answer.reasons.push(last.clone().root_as("", key, last.text));
+        diagnosis.include(&key, part);
+        if is_fault && let Some(last) = diagnosis.reasons.pop() {
+            diagnosis.reasons.push(last.clone().root_as("", key, last.text));
         }
-        "has a webhook that cannot be called".clone_into(&mut answer.summary);
+        "has a webhook that cannot be called".clone_into(&mut diagnosis.summary);
     }
-    answer
+    diagnosis
 }
 
-pub(super) fn api_service(facts: &Facts, catalog: &Catalog, api: &Value) -> Answer {
+pub(super) fn api_service(facts: &Facts, catalog: &Catalog, api: &Value) -> Diagnosis {
     if !api["spec"].has("service") || condition(&api["status"], "Available", "True").is_some() {
-        return Answer::fine("is available");
+        return Diagnosis::healthy("is available");
     }
-    let mut answer = callee(facts, catalog, &api["spec"]);
-    answer.reasons.extend(api["status"].list("conditions").iter().map(reported));
+    let mut diagnosis = check_backend(facts, catalog, &api["spec"]);
+    diagnosis.reasons.extend(api["status"].list("conditions").iter().map(reported));
     let text = "no namespace can be deleted meanwhile; if its server is gone for good";
-    answer.fault(
+    diagnosis.fault(
         Reason::new(text).advising(format!("kubectl delete apiservice/{}", meta(api, "name"))),
     );
-    Answer { summary: "is not available".into(), ..answer }
+    Diagnosis { summary: "is not available".into(), ..diagnosis }
 }
 
-pub(super) fn definition(facts: &Facts, catalog: &Catalog, definition: &Value) -> Answer {
-    let mut answer = any(facts, definition);
-    answer.reasons.extend(condition(&definition["status"], "NamesAccepted", "False").map(reported));
-    let part = callee(facts, catalog, &definition["spec"]["conversion"]["webhook"]["clientConfig"]);
+pub(super) fn definition(facts: &Facts, catalog: &Catalog, definition: &Value) -> Diagnosis {
+    let mut diagnosis = any(facts, definition);
+    diagnosis
+        .reasons
+        .extend(condition(&definition["status"], "NamesAccepted", "False").map(reported));
+    let part =
+        check_backend(facts, catalog, &definition["spec"]["conversion"]["webhook"]["clientConfig"]);
     if part.is_unhealthy() && definition["spec"].list("versions").len() > 1 {
-        answer = Answer::fine("cannot convert between its versions");
-        answer.include("its conversion webhook", part);
+        diagnosis = Diagnosis::healthy("cannot convert between its versions");
+        diagnosis.include("its conversion webhook", part);
     }
-    answer
+    diagnosis
 }

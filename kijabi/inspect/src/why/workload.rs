@@ -3,58 +3,62 @@
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Answer, Excuse, Facts, Reason, Verdict, is_recent, pod, policy, webhook, written};
+use super::{
+    Diagnosis, Exemption, Facts, Reason, Verdict, is_recent, pod, policy, webhook, written,
+};
 use crate::objects::{self, Health, condition, meta};
 use crate::resources::Target;
 use crate::session::{core_path, with_query};
 
-pub(super) fn explain(facts: &Facts, target: &Target, object: &Value) -> Answer {
+pub(super) fn explain(facts: &Facts, target: &Target, object: &Value) -> Diagnosis {
     let is_job = target.is("jobs.batch");
-    let (mut answer, wanted) = if is_job { job(object) } else { replicas(target, object) };
+    let (mut diagnosis, wanted) = if is_job { job(object) } else { replicas(target, object) };
     if condition(&object["status"], "Complete", "True").is_some() {
-        return answer;
+        return diagnosis;
     }
     let mut pods = match facts.pods_of(target, object) {
         Ok(pods) => pods,
         Err(error) => {
-            answer.not_examined(&format!("its pods cannot be read: {error}"));
-            return answer;
+            diagnosis.not_examined(&format!("its pods cannot be read: {error}"));
+            return diagnosis;
         }
     };
     // The status stays as it was while the controller does not run.
     let ready = pods.iter().filter(|pod| objects::state_of(pod).1 == Health::Good).count() as i64;
-    if answer.is_healthy() && ready < wanted {
+    if diagnosis.is_healthy() && ready < wanted {
         let summary = format!("has {ready} of {wanted} pods ready, and an outdated status");
-        answer = Answer::waiting(summary, Vec::new());
+        diagnosis = Diagnosis::unhealthy(summary, Vec::new());
     }
     // Selectors may overlap, and evicted pods stay around.
     let is_own = |pod: &Value| {
         target.is("replicasets.apps") || pod::workload_of(pod).is_none_or(|it| it.1 == target.name)
     };
-    pods.retain(|pod| is_own(pod) && (answer.is_unhealthy() || pod["status"]["phase"] != "Failed"));
-    pod::depend(&mut answer, &target.namespace, objects::pod_template(object));
-    if answer.is_unhealthy() {
-        refusal(facts, target, object, (pods.len() as i64) < wanted, &mut answer);
-        pod::of_many(facts, &pods, &mut answer);
-        answer
+    pods.retain(|pod| {
+        is_own(pod) && (diagnosis.is_unhealthy() || pod["status"]["phase"] != "Failed")
+    });
+    pod::depend(&mut diagnosis, &target.namespace, objects::pod_template(object));
+    if diagnosis.is_unhealthy() {
+        refusal(facts, target, object, (pods.len() as i64) < wanted, &mut diagnosis);
+        pod::of_many(facts, &pods, &mut diagnosis);
+        diagnosis
             .reasons
             .extend((is_job && pods.is_empty()).then(|| lost_pod(facts, object)).flatten());
-        stuck(facts, target, object, &pods, &mut answer);
+        stuck(facts, target, object, &pods, &mut diagnosis);
     } else if pods.iter().any(|pod| pod::state(facts, pod).0 == "Restarting") {
-        answer.summary.push_str(", but they keep restarting");
-        answer.verdict = Verdict::Unhealthy;
-        pod::of_many(facts, &pods, &mut answer);
+        diagnosis.summary.push_str(", but they keep restarting");
+        diagnosis.verdict = Verdict::Unhealthy;
+        pod::of_many(facts, &pods, &mut diagnosis);
     } else if let Some(pod) = pods.first() {
-        policy::egress(facts, pod, &mut answer);
+        policy::egress(facts, pod, &mut diagnosis);
     }
-    answer
+    diagnosis
 }
 
 /// The termination reason of the pod that a failed Job deleted.
 fn lost_pod(facts: &Facts, job: &Value) -> Option<Reason> {
     let failed =
         objects::time(&condition(&job["status"], "FailureTarget", "True")?["lastTransitionTime"])?;
-    let [since, until] = [-5_000, 30_000].map(|it| crate::moment::shifted(failed, it).to_string());
+    let [since, until] = [-5_000, 30_000].map(|it| crate::times::shifted(failed, it).to_string());
     let query = [("namespace", meta(job, "namespace")), ("since", &since), ("until", &until)];
     let path = with_query("/history/changes", &query) + "&resource=pods&omit=edits&objects=true";
     let mut pods = facts.get(&path).ok()?.list("items").iter().map(|it| &it["before"]);
@@ -68,7 +72,13 @@ fn lost_pod(facts: &Facts, job: &Value) -> Option<Reason> {
 }
 
 /// Adds why admission refuses its pods, if it does.
-fn refusal(facts: &Facts, target: &Target, object: &Value, lacks_pods: bool, answer: &mut Answer) {
+fn refusal(
+    facts: &Facts,
+    target: &Target,
+    object: &Value,
+    lacks_pods: bool,
+    diagnosis: &mut Diagnosis,
+) {
     let mut failure = condition(&object["status"], "ReplicaFailure", "True").cloned();
     if failure.is_none() && lacks_pods {
         let events = facts.events(object).into_iter();
@@ -86,12 +96,12 @@ fn refusal(facts: &Facts, target: &Target, object: &Value, lacks_pods: bool, ans
         ("service account", ["serviceaccounts", namespace, account]),
     ] {
         if message.contains(word) {
-            answer.need(resource, namespace, name);
+            diagnosis.need(resource, namespace, name);
         }
     }
     let reason = if let Some(hook) = webhook::named_in(message) {
         if let Some((resource, name)) = webhook::configuration_of(facts, hook) {
-            answer.need(resource, "", &name);
+            diagnosis.need(resource, "", &name);
             reason.details.push(format!("its configuration: kijabi why {resource}/{name}"));
         }
         reason.root_as("", format!("webhook {hook}"), text)
@@ -103,48 +113,55 @@ fn refusal(facts: &Facts, target: &Target, object: &Value, lacks_pods: bool, ans
             format!("pods cannot be created: {rule}"),
         )
     };
-    answer.fault(reason);
+    diagnosis.fault(reason);
 }
 
 /// Adds what the controller waits for, and whether that is a fault.
-fn stuck(facts: &Facts, target: &Target, object: &Value, pods: &[Value], answer: &mut Answer) {
+fn stuck(
+    facts: &Facts,
+    target: &Target,
+    object: &Value,
+    pods: &[Value],
+    diagnosis: &mut Diagnosis,
+) {
     let (spec, status) = (&object["spec"], &object["status"]);
     let has_failed =
         ["Failed", "FailureTarget"].iter().any(|it| condition(status, it, "True").is_some());
-    let is_moving = !answer.reasons.is_empty()
+    let is_moving = !diagnosis.reasons.is_empty()
         || is_recent(facts, written(object, true))
         || spec.int("minReadySeconds") > 0;
-    answer.excuse = answer.excuse.or((is_moving && !has_failed).then_some(Excuse::Passing));
+    diagnosis.exemption =
+        diagnosis.exemption.or((is_moving && !has_failed).then_some(Exemption::Transient));
     if spec.flag("paused") {
-        answer.reasons.push(
+        diagnosis.reasons.push(
             Reason::new("it is paused")
                 .advising(format!("kubectl rollout resume {}", target.arguments())),
         );
-        answer.excuse = Some(Excuse::Intended);
+        diagnosis.exemption = Some(Exemption::Intended);
     }
     if spec["updateStrategy"].text("type") == "OnDelete" {
-        answer
+        diagnosis
             .reasons
             .push(Reason::new("its strategy is OnDelete: pods are updated when you delete them"));
-        answer.excuse = Some(Excuse::Intended);
+        diagnosis.exemption = Some(Exemption::Intended);
     }
     if let Some(blocker) =
-        outdated_pod(target, object, pods).or_else(|| no_room(target, object, pods))
+        outdated_pod(target, object, pods).or_else(|| rollout_deadlock(target, object, pods))
     {
-        answer
+        diagnosis
             .reasons
             .iter_mut()
             .flat_map(|it| &mut it.causes)
             .for_each(|it| it.reason.details.push(blocker.text.clone()));
-        answer.reasons.push(blocker);
-        answer.acquits_change = true;
+        diagnosis.reasons.push(blocker);
+        diagnosis.undo_is_futile = true;
     }
-    answer.reasons.extend(shared_claim(object, pods));
+    diagnosis.reasons.extend(shared_claim(object, pods));
     if let Some(stalled) = condition(status, "Progressing", "False") {
-        answer.fault(Reason::new(objects::reason(stalled)));
+        diagnosis.fault(Reason::new(objects::reason(stalled)));
     }
-    if answer.reasons.is_empty() {
-        answer.reasons.push(Reason::new(match spec.int("minReadySeconds") {
+    if diagnosis.reasons.is_empty() {
+        diagnosis.reasons.push(Reason::new(match spec.int("minReadySeconds") {
             _ if is_behind(object) => "its controller has not seen the last change yet".to_owned(),
             0 => "no pod has a problem: its controller has yet to take the next step".to_owned(),
             seconds => format!("new pods count after {seconds}s of readiness (minReadySeconds)"),
@@ -153,7 +170,7 @@ fn stuck(facts: &Facts, target: &Target, object: &Value, pods: &[Value], answer:
 }
 
 /// Detects a rollout deadlock: the new pod cannot be scheduled until an old one is gone.
-fn no_room(target: &Target, deployment: &Value, pods: &[Value]) -> Option<Reason> {
+fn rollout_deadlock(target: &Target, deployment: &Value, pods: &[Value]) -> Option<Reason> {
     let (spec, status) = (&deployment["spec"], &deployment["status"]);
     let refused = pods.iter().find_map(|pod| condition(&pod["status"], "PodScheduled", "False"))?;
     let is_taken = ["anti-affinity", "free ports", "ReadWriteOncePod"]
@@ -210,7 +227,7 @@ fn is_behind(object: &Value) -> bool {
 }
 
 /// The verdict on the counts, and how many pods there should be.
-fn replicas(target: &Target, object: &Value) -> (Answer, i64) {
+fn replicas(target: &Target, object: &Value) -> (Diagnosis, i64) {
     let (spec, status) = (&object["spec"], &object["status"]);
     let is_daemon_set = target.is("daemonsets.apps");
     let [wanted, ready, mut updated, all] = if is_daemon_set {
@@ -229,35 +246,35 @@ fn replicas(target: &Target, object: &Value) -> (Answer, i64) {
         updated = all;
     }
     let held_back = spec["updateStrategy"]["rollingUpdate"].int("partition");
-    let answer = match wanted {
-        _ if is_behind(object) => Answer::waiting("has just been changed", Vec::new()),
+    let diagnosis = match wanted {
+        _ if is_behind(object) => Diagnosis::unhealthy("has just been changed", Vec::new()),
         0 if is_daemon_set => {
             let selector = spec["template"]["spec"].entries("nodeSelector").into_iter();
             let labels = selector.map(|(key, value)| {
                 format!("nodeSelector: {key}={}", value.as_str().unwrap_or_default())
             });
             let text = "no node matches its node selector, affinity and tolerations";
-            Answer::waiting("has no pods", vec![Reason::with(text, labels)]).intended()
+            Diagnosis::unhealthy("has no pods", vec![Reason::with(text, labels)]).intended()
         }
-        0 if all == 0 => Answer::fine("is scaled to 0"),
+        0 if all == 0 => Diagnosis::healthy("is scaled to 0"),
         _ if updated + held_back < all => {
             let counts = format!("{updated} of {all} pods are up to date, {ready} ready");
-            Answer::waiting(format!("has not finished its rollout: {counts}"), Vec::new())
+            Diagnosis::unhealthy(format!("has not finished its rollout: {counts}"), Vec::new())
         }
-        _ if ready == wanted && all == wanted && updated < all => Answer::fine(format!(
+        _ if ready == wanted && all == wanted && updated < all => Diagnosis::healthy(format!(
             "has {ready} of {wanted} pods ready; partition {held_back} keeps {} at an earlier \
              template",
             all - updated
         )),
         _ if ready == wanted && all == wanted => {
-            Answer::fine(format!("has {ready} of {wanted} pods ready"))
+            Diagnosis::healthy(format!("has {ready} of {wanted} pods ready"))
         }
-        _ => Answer::waiting(format!("has {ready} of {wanted} pods ready"), Vec::new()),
+        _ => Diagnosis::unhealthy(format!("has {ready} of {wanted} pods ready"), Vec::new()),
     };
-    (answer, wanted)
+    (diagnosis, wanted)
 }
 
-fn job(job: &Value) -> (Answer, i64) {
+fn job(job: &Value) -> (Diagnosis, i64) {
     let (spec, status) = (&job["spec"], &job["status"]);
     let (active, done) = (status.int("active"), status.int("succeeded"));
     let left = spec.int_opt("completions").map_or(i64::MAX, |all| all - done);
@@ -265,16 +282,20 @@ fn job(job: &Value) -> (Answer, i64) {
     let counts = format!("{active} active, {done} succeeded, {} failed", status.int("failed"));
     let failed = condition(status, "Failed", "True").or(condition(status, "FailureTarget", "True"));
     if condition(status, "Complete", "True").is_some() {
-        (Answer::fine("has completed"), 0)
+        (Diagnosis::healthy("has completed"), 0)
     } else if let Some(failed) = failed {
-        (Answer::waiting("has failed", vec![Reason::new(objects::reason(failed))]), 0)
+        (Diagnosis::unhealthy("has failed", vec![Reason::new(objects::reason(failed))]), 0)
     } else if spec.flag("suspend") {
-        (Answer::waiting("is suspended", vec![Reason::new("spec.suspend is true")]).intended(), 0)
+        (
+            Diagnosis::unhealthy("is suspended", vec![Reason::new("spec.suspend is true")])
+                .intended(),
+            0,
+        )
     } else if active > 0 && status.int("ready") >= running {
-        (Answer::fine(format!("is running: {counts}")), 0)
+        (Diagnosis::healthy(format!("is running: {counts}")), 0)
     } else {
         let wanted = running + done + status.int("failed");
-        (Answer::waiting(format!("is waiting: {counts}"), Vec::new()), wanted)
+        (Diagnosis::unhealthy(format!("is waiting: {counts}"), Vec::new()), wanted)
     }
 }
 

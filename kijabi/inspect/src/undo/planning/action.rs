@@ -9,11 +9,11 @@ use super::earlier::Earlier;
 use super::plan::{ADMISSION, Plan, RBAC, names};
 use super::volumes::{RETENTION, mounts};
 use super::{Planner, secrets};
+use crate::history_api::{Change, Extent, Filter, Operation};
 use crate::objects::{self, is_terminating, meta};
-use crate::past::{Change, Extent, Filter, Operation};
 use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::session::core_path;
-use crate::{essence, moment, why};
+use crate::{desired, times, why};
 
 /// The API groups for which the effects of a deletion are known.
 const KNOWN_GROUPS: [&str; 11] = [
@@ -34,10 +34,10 @@ impl Planner<'_> {
     pub(super) fn of_action(mut self, extent: &Extent, changes: &[Change]) -> anyhow::Result<Plan> {
         let start = changes.first().context("the action changed nothing")?;
         let program = if start.client.is_empty() { "" } else { &format!(" with {}", start.client) };
-        let (id, by, at) = (&start.action_id, start.by(), moment::show(start.time));
+        let (id, by, at) = (&start.action_id, start.by(), times::show(start.time));
         self.plan.summary = format!("the state before action {id}{by}{program} at {at}");
-        (self.time, self.action) = (moment::shifted(start.time, -1), id.clone());
-        self.taken_back = changes.iter().map(Change::key).collect();
+        (self.time, self.action) = (times::shifted(start.time, -1), id.clone());
+        self.undone = changes.iter().map(Change::key).collect();
         if start.is_programs() {
             self.plan.notes.push(
                 "a program did this, and may do it again: correct its source, or suspend it".into(),
@@ -48,7 +48,7 @@ impl Planner<'_> {
         for first in changes {
             let Some(last) = lasts.remove(&first.key()) else { continue };
             if let Some(target) = self.target_of(first) {
-                self.take_back(target, first, last)?;
+                self.undo_object(target, first, last)?;
             }
         }
 
@@ -56,7 +56,7 @@ impl Planner<'_> {
     }
 
     /// Plans for one object, given the action's first and last change of it.
-    pub(super) fn take_back(
+    pub(super) fn undo_object(
         &mut self,
         target: Target,
         first: &Change,
@@ -80,7 +80,7 @@ impl Planner<'_> {
                 !(first.is_programs()
                     && last.is_deletion()
                     && current.as_ref().is_none_or(is_terminating)
-                    && first.after.as_ref().is_some_and(|it| !essence::is_generated(it))),
+                    && first.after.as_ref().is_some_and(|it| !desired::is_generated(it))),
                 "this program both created and deleted {target} without a pause, so it is unclear \
                  how far to go back; restore objects by name: kijabi undo {}",
                 target.arguments()
@@ -110,11 +110,11 @@ impl Planner<'_> {
         let mut is_deleted = last.is_deletion();
         if first.is_deletion() && !is_deleted {
             // An interrupted undo may have deleted the replacement.
-            let deletion = self.view.last_of(&target, essence::begins_deletion)?;
+            let deletion = self.view.last_of(&target, desired::begins_deletion)?;
             is_deleted = deletion.is_some_and(Change::is_undo);
         }
         let edited = after.filter(|_| !is_deleted);
-        let earlier = Earlier { time: moment::shifted(first.time, -1), object, edited };
+        let earlier = Earlier { time: times::shifted(first.time, -1), object, edited };
         self.restore(&target, current, earlier, is_deleted)
     }
 
@@ -129,12 +129,12 @@ impl Planner<'_> {
         let Earlier { object, edited, .. } = &earlier;
         let went = edited.as_ref().is_none_or(|it| meta(it, "uid") != meta(object, "uid"));
         let has_data = target.is(CLAIMS) || target.is("secrets");
-        if is_terminating(object) && (has_data || !essence::is_generated(object)) {
+        if is_terminating(object) && (has_data || !desired::is_generated(object)) {
             self.plan.advise(target, "was being deleted before");
         } else if went
             && !has_data
-            && essence::is_generated(object)
-            && !essence::holds_state(object)
+            && desired::is_generated(object)
+            && !desired::holds_state(object)
         {
             self.plan
                 .notes
@@ -161,10 +161,10 @@ impl Planner<'_> {
             let is_ours = meta(current, "uid") == meta(object, "uid")
                 || self
                     .view
-                    .last_of(target, essence::begins_deletion)?
+                    .last_of(target, desired::begins_deletion)?
                     .is_some_and(|it| it.is_undo() || it.action_id == self.action);
             if is_ours || target.is(CLAIMS) {
-                self.hanging(target, current, true)?;
+                self.terminating(target, current, true)?;
             } else {
                 self.plan.advise(target, "is being deleted by a newer action; to take that back");
             }
@@ -172,10 +172,10 @@ impl Planner<'_> {
             if is_deleted && current.is_some() && !target.is(CLAIMS) {
                 self.missing(target.clone(), earlier.object.clone())?;
             } else {
-                self.itself(target, current, &earlier)?;
+                self.restore_object(target, current, &earlier)?;
             }
             earlier.edited.take_if(|_| went);
-            self.belongings(target, earlier)?;
+            self.restore_contents(target, earlier)?;
         }
         Ok(())
     }
@@ -216,7 +216,7 @@ impl Planner<'_> {
         later
             .filter(|it| it.action_id != self.action && !it.is_undo())
             .filter(|it| {
-                it.after.as_ref().is_some_and(|it| !essence::is_generated(it) && needs(it))
+                it.after.as_ref().is_some_and(|it| !desired::is_generated(it) && needs(it))
             })
             .filter(|it| !it.before.as_ref().is_some_and(needs))
             .filter_map(|it| it.target(self.catalog).ok())
@@ -227,10 +227,10 @@ impl Planner<'_> {
     pub(super) fn remove(&mut self, target: Target, current: Value, created: Option<&Value>) {
         if self.may_hold_data(&target, &current) {
             self.plan.keep(target, current, "deleting it could delete data");
-        } else if essence::has_ended(&current) {
+        } else if desired::has_ended(&current) {
             self.plan.leave(format!("{target} has run, which cannot be taken back"));
         } else if created.is_none_or(|it| {
-            meta(it, "uid") != meta(&current, "uid") || essence::differs(&current, it)
+            meta(it, "uid") != meta(&current, "uid") || desired::differs(&current, it)
         }) {
             self.plan.keep(target, current, "it was changed since");
         } else if target.is("secrets")

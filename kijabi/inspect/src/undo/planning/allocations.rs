@@ -6,9 +6,9 @@ use serde_json::Value;
 use super::facts::View;
 use super::plan::{Plan, Write};
 use crate::objects::{self, meta};
-use crate::outline::remove;
 use crate::resources::Target;
 use crate::session::{code_of, core_path};
+use crate::yaml_lines::remove;
 
 fn creates(write: &Write, resource: &str) -> bool {
     write.current.is_none() && write.target.is(resource)
@@ -29,7 +29,7 @@ pub(crate) fn resolve(plan: &mut Plan, nodes: &[Value], services: &[Value]) {
     for mut write in std::mem::take(&mut plan.writes) {
         let (target, name) = (&write.target, &write.target.name);
         if creates(&write, "nodes")
-            && let Some((range, other)) = objects::range_conflict(&write.earlier, nodes)
+            && let Some((range, other)) = objects::cidr_conflict(&write.earlier, nodes)
         {
             plan.unresolved(format!(
                 "{target} gets a new pod range and is cordoned, because node/{other} uses {range} now. \
@@ -61,7 +61,7 @@ fn allocated(service: &Value) -> Vec<String> {
 }
 
 /// Whether `old` has the name, an address or a node port that a write needs.
-pub(crate) fn is_in_the_way((target, old): &(Target, Value), write: &Write) -> bool {
+pub(crate) fn conflicts_with((target, old): &(Target, Value), write: &Write) -> bool {
     target.name == write.target.name && target.path() == write.target.path()
         || target.is("services")
             && allocated(old).iter().any(|it| allocated(&write.earlier).contains(it))

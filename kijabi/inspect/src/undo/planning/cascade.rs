@@ -12,9 +12,9 @@ use super::earlier::Earlier;
 use super::ownership::Uids;
 use super::plan::{is_custom, is_left_out};
 use super::{schemas, secrets};
-use crate::essence::{self, begins_deletion};
+use crate::desired::{self, begins_deletion};
+use crate::history_api::{Change, Filter, Operation};
 use crate::objects::{self, meta};
-use crate::past::{Change, Filter, Operation};
 use crate::resources::{CLAIMS, Resource, Target};
 use crate::session::code_of;
 
@@ -25,7 +25,7 @@ pub(super) fn is_state_of(object: &Value, owners: &Uids) -> bool {
             || ["ConfigMap", "Secret", "Service", "PersistentVolumeClaim"]
                 .contains(&it.text("kind"))
     };
-    essence::holds_state(object) && objects::controller(object).is_some_and(comes_back)
+    desired::holds_state(object) && objects::controller(object).is_some_and(comes_back)
 }
 
 impl Planner<'_> {
@@ -77,7 +77,7 @@ impl Planner<'_> {
         let (mut controlled, mut ended, mut found) = (Vec::new(), Vec::new(), Vec::new());
         for (target, object) in all {
             let was_released = self.was_released(&target, &object)?;
-            if essence::is_generated(&object) && (target.is("pods") || !was_released) {
+            if desired::is_generated(&object) && (target.is("pods") || !was_released) {
                 self.plan.expect_ready(&target, &object);
                 controlled.push((target, object));
             } else if !self.has_finished(&target, &object)? {
@@ -101,8 +101,8 @@ impl Planner<'_> {
     /// that an undo has released does not count: it comes back with its status.
     pub(super) fn has_finished(&self, target: &Target, object: &Value) -> anyhow::Result<bool> {
         let is_pod = target.is("pods");
-        if essence::has_ended(object) || !is_pod && !target.is("jobs.batch") {
-            return Ok(essence::has_ended(object)
+        if desired::has_ended(object) || !is_pod && !target.is("jobs.batch") {
+            return Ok(desired::has_ended(object)
                 && !(is_custom(target) && self.was_released(target, object)?));
         }
         // A pod may also succeed because it is stopped.

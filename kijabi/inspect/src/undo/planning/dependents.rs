@@ -11,11 +11,11 @@ use super::ownership::{self, Uids};
 use super::plan::is_left_out;
 use super::survivors::Inventory;
 use super::{Planner, secrets};
-use crate::essence::{self, begins_deletion};
-use crate::moment::shifted;
+use crate::desired::{self, begins_deletion};
+use crate::history_api::{Change, Filter, Operation};
 use crate::objects::{self, meta};
-use crate::past::{Change, Filter, Operation};
 use crate::resources::{CLAIMS, Target};
+use crate::times::shifted;
 
 /// How long after their owner dependents are looked for, in milliseconds.
 pub(super) const COLLECTION_TIME: i64 = 600_000;
@@ -103,14 +103,14 @@ impl<'a> Planner<'a> {
                     && !self.whole_namespaces.contains(&change.namespace)
                     && !is_left_out(&change.resource)
                     && let Ok(target) = change.target(self.catalog)
-                    && self.taken_back.insert(change.key())
+                    && self.undone.insert(change.key())
                 {
                     self.plan.clean_ups.insert(change.action_id.clone());
                     self.plan.notes.push(format!(
                         "this includes what the controller of {} deleted with it",
                         owner.target
                     ));
-                    self.take_back(target, change, change)?;
+                    self.undo_object(target, change, change)?;
                     last = last.max(change.time);
                 }
             }
@@ -187,14 +187,14 @@ impl<'a> Planner<'a> {
                 self.restore_claim(target, object, shifted(change.time, -1))?;
             }
         } else if !is_secret
-            && essence::is_generated(&object)
+            && desired::is_generated(&object)
             && controller.is_none_or(|it| it["kind"] != "Namespace")
             && !is_state_of(&object, &self.plan.deleted)
         {
             if controller.is_some_and(|it| self.plan.deleted.contains(it.text("uid"))) {
                 self.plan.expect_ready(&target, &object);
             }
-        } else if essence::has_ended(&object) {
+        } else if desired::has_ended(&object) {
             self.plan.notes.push(format!("left out, so that it does not run again: {target}"));
         } else {
             self.plan.deleted.insert(uid.clone());
@@ -218,7 +218,7 @@ impl<'a> Planner<'a> {
             self.plan.is_unsettled = true;
             self.plan.unresolved(format!(
                 "the garbage collector may still delete {target}; after that: {}",
-                self.plan.again
+                self.plan.resume_command
             ));
         }
     }
@@ -233,7 +233,7 @@ impl<'a> Planner<'a> {
                 until = Some(shifted(*time, REACTION_TIME));
             } else if !self.plan.namespaces.contains(namespace) || !begins_deletion(change) {
             } else if !change.automatic {
-                until = until.filter(|_| self.taken_back.contains(&change.key()));
+                until = until.filter(|_| self.undone.contains(&change.key()));
             } else if change.resource == "secrets"
                 && self.plan.trash.secret_before(namespace, name, change.revision()).is_none()
             {

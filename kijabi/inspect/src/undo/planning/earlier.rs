@@ -10,11 +10,11 @@ use super::facts::View;
 use super::plan::is_left_out;
 use super::revert::revert;
 use super::{secrets, volumes};
-use crate::essence::{begins_deletion, essence, is_users_edit};
+use crate::desired::{begins_deletion, desired_state, is_users_edit};
+use crate::history_api::{Change, Extent, Filter, Operation};
 use crate::objects::{self, meta};
-use crate::past::{Change, Extent, Filter, Operation};
 use crate::resources::Target;
-use crate::{limits, moment};
+use crate::{limits, times};
 
 #[derive(Clone)]
 pub(super) struct Earlier {
@@ -42,13 +42,13 @@ impl Planner<'_> {
         }
     }
 
-    pub(super) fn as_it_was(
+    pub(super) fn version_at(
         &mut self,
         target: &Target,
         time: Timestamp,
     ) -> anyhow::Result<Earlier> {
-        self.plan.summary = format!("{target} as it was at {}", moment::show(time));
-        let absent = || format!("{} did not exist at {}", target.in_full(), moment::show(time));
+        self.plan.summary = format!("{target} as it was at {}", times::show(time));
+        let absent = || format!("{} did not exist at {}", target.in_full(), times::show(time));
         Ok(Earlier {
             time,
             object: self.state_at(target, time)?.with_context(absent)?,
@@ -64,18 +64,18 @@ impl Planner<'_> {
     ) -> anyhow::Result<Earlier> {
         let (view, plan) = (self.view, &mut self.plan);
         let mut change = last_change(view, target, extent)?.clone();
-        plan.notes.extend(way_forward(view, target, &change)?);
+        plan.notes.extend(already_undone_note(view, target, &change)?);
         let is_deletion = begins_deletion(&change);
         if target.is("secrets") {
             change.before = Some(secrets::before(view, &plan.trash, target, change.revision())?);
         }
         plan.notes.extend(wider_action(view, &change));
         let what = if is_deletion { "deletion" } else { "change" };
-        let (by, at) = (change.by(), moment::show(change.time));
+        let (by, at) = (change.by(), times::show(change.time));
         plan.summary = format!("{target} as it was before the {what}{by} at {at}");
         plan.notes.extend(change.gap());
         Ok(Earlier {
-            time: change.missing_since.unwrap_or_else(|| moment::shifted(change.time, -1)),
+            time: change.missing_since.unwrap_or_else(|| times::shifted(change.time, -1)),
             object: change.before.context("the history has no earlier state of it")?,
             edited: change.after.filter(|_| !is_deletion),
         })
@@ -94,7 +94,11 @@ impl Planner<'_> {
                 && meta(after, "uid") == meta(current, "uid")
         };
         if let Some(after) = earlier.edited.as_ref().filter(is_comparable) {
-            (wanted, kept) = revert(&essence(&earlier.object), &essence(after), &essence(current));
+            (wanted, kept) = revert(
+                &desired_state(&earlier.object),
+                &desired_state(after),
+                &desired_state(current),
+            );
             let [before, after, now] =
                 [&earlier.object, after, current].map(|it| &it["metadata"]["managedFields"]);
             wanted["metadata"]["managedFields"] = revert(before, after, now).0;
@@ -130,7 +134,7 @@ pub(super) fn replicas(object: &Value) -> Option<i64> {
 
 /// A note if the command that made a change also changed other objects.
 fn wider_action(view: View<'_>, change: &Change) -> Option<String> {
-    let line = change.undo_line()?;
+    let line = change.undo_command()?;
     let filter =
         Filter { action: change.action_id.clone(), without_objects: true, ..Filter::default() };
     let is_other = |it: &Change| !is_left_out(&it.resource) && it.object() != change.object();
@@ -142,7 +146,11 @@ fn wider_action(view: View<'_>, change: &Change) -> Option<String> {
 }
 
 /// A note if the edit has already been undone.
-fn way_forward(view: View<'_>, target: &Target, edit: &Change) -> anyhow::Result<Option<String>> {
+fn already_undone_note(
+    view: View<'_>,
+    target: &Target,
+    edit: &Change,
+) -> anyhow::Result<Option<String>> {
     if begins_deletion(edit) {
         return Ok(None);
     }
@@ -156,7 +164,7 @@ fn way_forward(view: View<'_>, target: &Target, edit: &Change) -> anyhow::Result
         let sides = undo.after.as_ref().zip(undo.before.clone());
         let caveat = sides.and_then(|(now, mut then)| volumes::spare_data(target, now, &mut then));
         let caveat = caveat.map(|it| format!(" ({it})")).unwrap_or_default();
-        let command = target.command_for(moment::shifted(undo.time, -1));
+        let command = target.command_for(times::shifted(undo.time, -1));
         format!("an undo has changed it since; to take that back{caveat}: {command}")
     }))
 }
@@ -181,7 +189,7 @@ fn last_change<'a>(view: View<'a>, target: &Target, extent: &Extent) -> anyhow::
     }
     match found {
         Some(change) if change.operation == Operation::Erased => {
-            bail!("the past of {target} was erased at {}", moment::show(change.time))
+            bail!("the past of {target} was erased at {}", times::show(change.time))
         }
         Some(change) => Ok(change),
         None if target.is("namespaces") => bail!(

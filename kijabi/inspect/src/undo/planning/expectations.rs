@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::Planner;
 use super::plan::{Plan, is_custom};
+use crate::history_api::{Filter, Operation};
 use crate::objects::{self, meta};
-use crate::past::{Filter, Operation};
 use crate::resources::Target;
 use crate::why::{reads_once, requires};
 
@@ -103,7 +103,7 @@ impl Planner<'_> {
         if !names.is_empty() {
             self.plan.notes.push(format!(
                 "pods that started since keep the values of {source} until they are restarted: {}",
-                objects::some_of(&names)
+                objects::abbreviated_list(&names)
             ));
         }
         Ok(())

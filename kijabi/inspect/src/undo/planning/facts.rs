@@ -11,9 +11,9 @@ use kijabi_model::look::Look as _;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::past::{Change, Filter};
+use crate::history_api::{Change, Filter};
 use crate::resources::{Resource, Target};
-use crate::session::{Refusal, code_of, with_query};
+use crate::session::{ApiError, code_of, with_query};
 use crate::{limits, trash};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ pub(crate) struct Answer {
     pub(crate) has_more: bool,
 }
 
-pub(crate) type Facts = BTreeMap<Read, Result<Answer, Refusal>>;
+pub(crate) type Facts = BTreeMap<Read, Result<Answer, ApiError>>;
 pub(crate) type Reads = BTreeSet<Read>;
 
 static NOTHING: Answer = Answer { value: Value::Null, changes: Vec::new(), has_more: false };
@@ -62,12 +62,12 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    fn answer(self, read: Read) -> Result<&'a Answer, Refusal> {
+    fn answer(self, read: Read) -> Result<&'a Answer, ApiError> {
         let Some(known) = self.facts.get(&read) else {
             self.unread.borrow_mut().insert(read);
             return Ok(&NOTHING);
         };
-        known.as_ref().map_err(Refusal::clone)
+        known.as_ref().map_err(ApiError::clone)
     }
 
     /// Aborts the pass if reads are outstanding, so that later reads are ordered after them.
@@ -158,7 +158,7 @@ impl<'a> View<'a> {
         after: i64,
     ) -> anyhow::Result<trash::Contents> {
         match self.answer(Read::Trash(with_query(trash::PATH, selection), after)) {
-            Ok(Answer { value: Value::Null, .. }) | Err(Refusal { code: 403 | 404, .. }) => {
+            Ok(Answer { value: Value::Null, .. }) | Err(ApiError { code: 403 | 404, .. }) => {
                 Ok(trash::Contents::default())
             }
             answer => Ok(trash::Contents::deserialize(&answer?.value)?),
@@ -166,13 +166,13 @@ impl<'a> View<'a> {
     }
 
     /// The validation error of a dry-run update, for example for an immutable field.
-    pub(super) fn invalid_update(self, target: &Target, object: &Value) -> Option<Refusal> {
+    pub(super) fn invalid_update(self, target: &Target, object: &Value) -> Option<ApiError> {
         let read = Read::DryRun { creates: false, path: target.path(), body: object.to_string() };
         self.answer(read).err().filter(|it| it.code == 422)
     }
 
     /// The error of a dry-run create, other than `AlreadyExists`.
-    pub(super) fn refused_creation(self, target: &Target, object: &Value) -> Option<Refusal> {
+    pub(super) fn refused_creation(self, target: &Target, object: &Value) -> Option<ApiError> {
         let read =
             Read::DryRun { creates: true, path: target.collection(), body: object.to_string() };
         self.answer(read).err().filter(|it| it.code != 409)

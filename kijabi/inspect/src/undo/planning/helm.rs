@@ -6,7 +6,7 @@ use anyhow::bail;
 use kijabi_model::look::Look as _;
 
 use super::Planner;
-use crate::past::{Change, Filter, Operation};
+use crate::history_api::{Change, Filter, Operation};
 use crate::resources::Target;
 
 /// The release and revision in the name of a record.
@@ -55,7 +55,7 @@ impl<'a> Planner<'a> {
         let current = self.view.find(&record.path())?.unwrap_or_default();
         if current["metadata"]["labels"].text("status").starts_with("pending-") {
             self.plan.notes.push(format!(
-                "Helm has not finished revision {number} of {release}: if it still runs, stop it, then: {}", self.plan.again
+                "Helm has not finished revision {number} of {release}: if it still runs, stop it, then: {}", self.plan.resume_command
             ));
         }
         Ok(())

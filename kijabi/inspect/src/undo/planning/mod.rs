@@ -7,10 +7,10 @@ mod dependents;
 mod earlier;
 pub(super) mod expectations;
 pub(super) mod facts;
+mod finalizers;
 mod helm;
 pub(super) mod ownership;
 pub(super) mod plan;
-mod releases;
 mod revert;
 mod rewind;
 mod schemas;
@@ -32,11 +32,11 @@ use self::earlier::Earlier;
 use self::facts::View;
 use self::plan::{Plan, Write, released_finalizers};
 use self::survivors::Inventory;
+use crate::history_api::{Change, Extent, Operation};
 use crate::objects::{self, meta};
-use crate::past::{Change, Extent, Operation};
 use crate::resources::{CLAIMS, Catalog, DEFINITIONS, Target, VOLUMES};
 use crate::session::core_path;
-use crate::{essence, moment, outline};
+use crate::{desired, times, yaml_lines};
 
 /// What to undo.
 pub(super) enum Subject {
@@ -53,34 +53,40 @@ pub(super) struct Request {
     pub(super) extent: Extent,
     pub(super) subject: Subject,
     /// The command that resumes this undo, regardless of later changes.
-    pub(super) again: String,
+    pub(super) resume_command: String,
 }
 
 pub(super) fn plan(view: View<'_>, request: &Request) -> anyhow::Result<Plan> {
-    let Request { catalog, extent, subject, again } = request;
+    let Request { catalog, extent, subject, resume_command } = request;
     let trash = view.trash(&[("resource", "secrets")], 0)?;
     let is_of_object = matches!(subject, Subject::Object(..));
     view.barrier()?;
     let rewinds = matches!(subject, Subject::Namespace(..));
-    let (action, owners, whole_namespaces, taken_back, trash_revision) = Default::default();
+    let (action, owners, whole_namespaces, undone, trash_revision) = Default::default();
     let planner = Planner {
         view,
         catalog,
-        plan: Plan { trash, is_of_object, rewinds, again: again.clone(), ..Plan::default() },
+        plan: Plan {
+            trash,
+            is_of_object,
+            rewinds,
+            resume_command: resume_command.clone(),
+            ..Plan::default()
+        },
         time: extent.now,
         to: None,
         newly_scaled: BTreeSet::new(),
         action,
         owners,
         whole_namespaces,
-        taken_back,
+        undone,
         trash_revision,
     };
     match subject {
         Subject::Object(target, to) => planner.of_object(extent, target, *to),
         Subject::Namespace(target, to) => {
             let mut plan = planner.of_object(extent, target, Some(*to))?;
-            let back = moment::rewind_command(&target.name, extent.now);
+            let back = times::rewind_command(&target.name, extent.now);
             if !plan.steps().is_empty() && view.at(extent.now).get(&target.path()).is_ok() {
                 plan.notes.push(format!("to take this undo back: {back}"));
             }
@@ -90,8 +96,10 @@ pub(super) fn plan(view: View<'_>, request: &Request) -> anyhow::Result<Plan> {
             let (mut plan, mut newer) = (planner.of_action(extent, changes)?, newer.clone());
             newer.retain(|it| !plan.clean_ups.contains(it.split(' ').next().unwrap_or_default()));
             if !newer.is_empty() {
-                plan.notes
-                    .push(format!("newer actions are not undone: {}", objects::some_of(&newer)));
+                plan.notes.push(format!(
+                    "newer actions are not undone: {}",
+                    objects::abbreviated_list(&newer)
+                ));
             }
             Ok(plan)
         }
@@ -114,7 +122,7 @@ struct Planner<'a> {
     /// Namespaces whose contents are restored regardless of owner.
     whole_namespaces: BTreeSet<String>,
     /// The keys of the changes that have been planned for.
-    taken_back: BTreeSet<[String; 3]>,
+    undone: BTreeSet<[String; 3]>,
     /// The newest write of a Secret that the plan's listing of the trash is known to include.
     trash_revision: i64,
 }
@@ -129,26 +137,26 @@ impl Planner<'_> {
         let current = self.view.find(&target.path())?;
         self.to = to;
         let earlier = match to {
-            Some(time) => self.as_it_was(target, time),
+            Some(time) => self.version_at(target, time),
             None => self.before_last_change(target, extent),
         };
         if let Some(current) = current.as_ref().filter(|it| objects::is_terminating(it)) {
             self.plan.summary = format!("{target} as it was before its deletion");
-            let is_restorable = !essence::is_generated(current) || essence::holds_state(current);
-            self.hanging(target, current, earlier.is_ok() && is_restorable)?;
+            let is_restorable = !desired::is_generated(current) || desired::holds_state(current);
+            self.terminating(target, current, earlier.is_ok() && is_restorable)?;
         } else {
             let earlier = earlier?;
             self.view.barrier()?;
             self.time = earlier.time;
-            self.taken_back.insert(target.key());
+            self.undone.insert(target.key());
             self.plan.notes.extend(extent.warnings(earlier.time));
             self.plan.has_ended =
                 target.is("jobs.batch") && self.has_finished(target, &earlier.object)?;
-            self.itself(target, current, &earlier)?;
+            self.restore_object(target, current, &earlier)?;
             if self.plan.rewinds {
                 self.rewind(&target.name)?;
             }
-            self.belongings(target, earlier)?;
+            self.restore_contents(target, earlier)?;
         }
         self.finish()
     }
@@ -164,7 +172,7 @@ impl Planner<'_> {
         self.dependents(&inventory)?;
         for write in self.plan.writes.iter().filter(|it| it.is_custom()) {
             let uid = meta(&write.earlier, "uid");
-            if (self.plan.deleted.contains(uid) || essence::has_ended(&write.earlier))
+            if (self.plan.deleted.contains(uid) || desired::has_ended(&write.earlier))
                 && self.was_released(&write.target, &write.earlier)?
             {
                 self.plan.with_status.insert(uid.into());
@@ -223,14 +231,14 @@ impl Planner<'_> {
 
     /// Plans for a terminating object. A deletion cannot be cancelled, so this retains the volumes
     /// and, if the object `comes_back`, lets the deletion finish without running finalizers.
-    fn hanging(
+    fn terminating(
         &mut self,
         target: &Target,
         current: &Value,
         comes_back: bool,
     ) -> anyhow::Result<()> {
         self.during_deletion(target, current)?;
-        self.plan.hanging.push((target.clone(), meta(current, "uid").to_owned()));
+        self.plan.terminating.push((target.clone(), meta(current, "uid").to_owned()));
         if !comes_back
             || target.is(CLAIMS)
             || target.is(VOLUMES) && current["status"]["phase"] != "Bound"
@@ -244,7 +252,7 @@ impl Planner<'_> {
         self.plan.waits = true;
         let mut held = Inventory::read(self.view, self.catalog.collections_in(target)).objects;
         // Objects that were already terminating are not restored, so their finalizers must run.
-        held.retain(|it| !self.went_before((&it.0, &it.1), (target, current)));
+        held.retain(|it| !self.was_terminating_before((&it.0, &it.1), (target, current)));
         held.push((target.clone(), current.clone()));
         // A namespace takes its contents with it, whoever owns them.
         let owners = held.iter().filter(|it| !target.is("namespaces") || it.0.is("namespaces"));
@@ -274,10 +282,10 @@ impl Planner<'_> {
         if meta(current, "uid") == meta(&earlier.object, "uid") && !is_frozen {
             return Ok(false);
         }
-        let mut update = essence::update(current, wanted);
+        let mut update = desired::update(current, wanted);
         if !target.resource.group.contains('.') {
             // A conflict with a status update would hide the validation error.
-            outline::remove(&mut update, "/metadata", &["resourceVersion"]);
+            yaml_lines::remove(&mut update, "/metadata", &["resourceVersion"]);
         }
         let Some(refusal) = self.view.invalid_update(target, &update) else { return Ok(false) };
         let step = if self.may_hold_data(target, current) {
@@ -286,12 +294,12 @@ impl Planner<'_> {
                 target.command_for(self.time)
             )
         } else if let Some(why) =
-            self.view.refused_creation(target, &essence::creation(&earlier.object))
+            self.view.refused_creation(target, &desired::creation(&earlier.object))
         {
             format!("Creating it again would be refused, too: {why}")
         } else if self.plan.rewinds
             || !self.plan.is_of_object
-                && earlier.edited.as_ref().is_some_and(|it| !essence::differs(current, it))
+                && earlier.edited.as_ref().is_some_and(|it| !desired::differs(current, it))
         {
             self.plan.notes.push(format!(
                 "{target} is deleted and created again, because an immutable field differs"
@@ -313,7 +321,7 @@ impl Planner<'_> {
     }
 
     /// Adds the write of an object. A missing claim is left to `restore_claim`.
-    fn itself(
+    fn restore_object(
         &mut self,
         target: &Target,
         current: Option<Value>,
@@ -325,7 +333,7 @@ impl Planner<'_> {
         if let Some(owner) = objects::controller(current.as_ref().unwrap_or(&earlier.object)) {
             let (owner, may_write) = (
                 objects::referred(owner),
-                current.is_some() || target.is("secrets") || essence::holds_state(&earlier.object),
+                current.is_some() || target.is("secrets") || desired::holds_state(&earlier.object),
             );
             ensure!(may_write, "{target} belonged to {owner}, which makes its own: undo that");
             self.plan.notes.push(format!("{owner} controls {target}, and may change it again"));
@@ -356,10 +364,10 @@ impl Planner<'_> {
         }
         self.stale_readers(target, earlier.time, &wanted)?;
         if let Some(current) = &current {
-            if !essence::differs(current, &wanted) {
+            if !desired::differs(current, &wanted) {
                 wanted["metadata"]["managedFields"] =
                     earlier.object["metadata"]["managedFields"].clone();
-                if !essence::is_unfinished(current, &wanted) {
+                if !desired::is_unfinished(current, &wanted) {
                     return Ok(());
                 }
             } else if self.replace(&versioned, current, earlier, &wanted)? {
@@ -371,7 +379,7 @@ impl Planner<'_> {
     }
 
     /// Restores what an object contained, owned or mounted.
-    fn belongings(&mut self, target: &Target, earlier: Earlier) -> anyhow::Result<()> {
+    fn restore_contents(&mut self, target: &Target, earlier: Earlier) -> anyhow::Result<()> {
         self.side_effects(target, &earlier)?;
         let (time, is_whole) = (earlier.time, earlier.edited.is_none());
         if is_whole && target.is("namespaces") {
@@ -398,18 +406,18 @@ impl Planner<'_> {
 
     /// Notes an object that exists and differs. If somebody else created it again, the undo is incomplete.
     fn leave_successor(&mut self, target: &Target, current: &Value) -> anyhow::Result<()> {
-        if self.plan.rewinds && self.taken_back.contains(&target.key()) {
+        if self.plan.rewinds && self.undone.contains(&target.key()) {
             return Ok(());
         } else if let Some(time) =
             self.to.filter(|_| !self.plan.rewinds && !target.namespace.is_empty())
         {
-            let command = moment::rewind_command(&target.namespace, time);
+            let command = times::rewind_command(&target.namespace, time);
             self.plan.notes.push(format!("to take back edits and creations, too: {command}"));
         }
         let note = format!("left as it is now, although it differs: {target}");
         let creation = self.view.last_of(target, |it| it.operation == Operation::Created)?;
         if creation.is_some_and(|it| it.time > self.time && !it.is_undo() && !it.automatic)
-            && (target.is("secrets") || !essence::is_generated(current))
+            && (target.is("secrets") || !desired::is_generated(current))
         {
             self.plan
                 .unresolved(format!("{note}; to overwrite it: {}", target.command_for(self.time)));
@@ -433,7 +441,7 @@ impl Planner<'_> {
                 || objects::foreign_finalizers(current).is_empty()
                     && meta(current, "uid") == meta(&earlier, "uid")
             {
-                return self.hanging(&target, current, true);
+                return self.terminating(&target, current, true);
             }
             self.plan.is_unsettled = true;
             self.plan.advise(&target, "is still being deleted; to bring it back");
@@ -441,14 +449,14 @@ impl Planner<'_> {
         }
         self.add_late_edits(&target, &mut earlier)?;
         self.plan.expect_ready(&target, &earlier);
-        if let Some(current) = current.as_ref().filter(|it| !essence::is_unfinished(it, &earlier)) {
+        if let Some(current) = current.as_ref().filter(|it| !desired::is_unfinished(it, &earlier)) {
             if target.is("nodes") {
-                earlier = essence::reregistered(current, &earlier);
+                earlier = desired::reregistered(current, &earlier);
             }
             // A new namespace gets this one automatically.
             let is_blank =
                 target.is("serviceaccounts") && !current["metadata"].has("managedFields");
-            if target.is("jobs.batch") || !essence::differs(current, &earlier) {
+            if target.is("jobs.batch") || !desired::differs(current, &earlier) {
                 return Ok(());
             } else if !is_blank && !target.is("nodes") {
                 return self.leave_successor(&target, current);

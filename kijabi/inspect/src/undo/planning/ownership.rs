@@ -8,10 +8,10 @@ use std::collections::{BTreeSet, HashMap};
 use kijabi_model::look::Look as _;
 use serde_json::{Value, json};
 
-use crate::essence::DETACHED;
+use crate::desired::DETACHED;
 use crate::objects::{self, is_terminating, meta};
-use crate::outline::{remove, remove_if_empty};
 use crate::resources::{CLAIMS, DEFINITIONS, Target, VOLUMES};
+use crate::yaml_lines::{remove, remove_if_empty};
 
 pub(crate) type Uids = BTreeSet<String>;
 

@@ -9,7 +9,7 @@ use super::expectations::StaleReader;
 use super::ownership::{Link, Uids};
 use super::secrets;
 use super::volumes::Rescue;
-use crate::essence::{self, essence};
+use crate::desired::{self, desired_state};
 use crate::resources::{CLAIMS, DEFINITIONS, Target, VOLUMES};
 use crate::{objects, trash};
 
@@ -57,7 +57,7 @@ pub(crate) fn is_custom(target: &Target) -> bool {
 }
 
 /// Whether it blocks admission: a new quota until its usage is calculated, a webhook until it runs.
-pub(super) fn is_gate(target: &Target) -> bool {
+pub(super) fn blocks_admission(target: &Target) -> bool {
     target.is("resourcequotas") || target.resource.group == ADMISSION
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct Plan {
     /// Whether all edits and creations since a time are undone as well.
     pub(crate) rewinds: bool,
     /// The command that resumes this undo.
-    pub(crate) again: String,
+    pub(crate) resume_command: String,
     pub(crate) trash: trash::Contents,
     /// These come first, and nothing else is written unless all succeed.
     pub(crate) rescues: Vec<Rescue>,
@@ -126,7 +126,7 @@ pub(crate) struct Plan {
     pub(crate) releases: Vec<(Target, Value)>,
     pub(crate) writes: Vec<Write>,
     /// Volumes to restore from the trash once their claims exist.
-    pub(crate) revivals: Vec<(Target, trash::Item)>,
+    pub(crate) from_trash: Vec<(Target, trash::Item)>,
     /// What the action created, as it is now.
     pub(crate) removals: Vec<(Target, Value)>,
     /// New objects that are kept, along with the objects they reference.
@@ -160,7 +160,7 @@ pub(crate) struct Plan {
     /// Whether a note names a difference that the writes leave.
     pub(crate) is_partial: bool,
     /// Objects that are still terminating, with their UIDs.
-    pub(crate) hanging: Vec<(Target, String)>,
+    pub(crate) terminating: Vec<(Target, String)>,
     /// Whether those deletions finish without intervention.
     pub(crate) waits: bool,
     /// The pods that block them through a claim whose data is safe, and whether each has a controller.
@@ -243,20 +243,23 @@ impl Plan {
     }
 
     /// Advice for a stuck deletion.
-    pub(crate) fn next(&self, hanging: &Target) -> String {
+    pub(crate) fn next(&self, terminating: &Target) -> String {
         if self.holders.is_empty() {
             return format!(
                 "Once it is gone (`kijabi why {}`): {}",
-                hanging.arguments(),
-                self.again
+                terminating.arguments(),
+                self.resume_command
             );
         }
         let deletions = self.holders.keys().map(|pod| format!("kubectl delete {pod}"));
-        let yes = if self.again.ends_with(" --yes") { " --yes" } else { "" };
+        let yes = if self.resume_command.ends_with(" --yes") { " --yes" } else { "" };
         let bare =
             self.holders.iter().filter(|it| !it.1).map(|it| format!("kijabi undo {}{yes}", it.0));
-        let line =
-            deletions.chain([self.again.clone()]).chain(bare).collect::<Vec<_>>().join(" && ");
+        let line = deletions
+            .chain([self.resume_command.clone()])
+            .chain(bare)
+            .collect::<Vec<_>>()
+            .join(" && ");
         format!(
             "Its data is kept for the next claim of this name; this one shows as Lost. Delete the pods that use it, and go on: {line}"
         )
@@ -276,7 +279,7 @@ impl Plan {
         unique(&mut self.rescues, |it| it.target.path());
         unique(&mut self.releases, |it| it.0.path());
         unique(&mut self.writes, |it| it.target.resource.id() + &it.target.in_full());
-        unique(&mut self.revivals, |it| it.0.path());
+        unique(&mut self.from_trash, |it| it.0.path());
         unique(&mut self.workloads, Target::path);
         unique(&mut self.lost_secrets, Target::path);
         unique(&mut self.unresolved, String::clone);
@@ -287,10 +290,10 @@ impl Plan {
             let first = FIRST.iter().position(|first| *first == id).unwrap_or(FIRST.len());
             // Owners come first, except owners of stateful objects, which would create new ones.
             let is_dependent = write.earlier["metadata"].has("ownerReferences")
-                && !write.is_foundation()
-                && !essence::holds_state(&write.earlier);
+                && !write.is_prerequisite()
+                && !desired::holds_state(&write.earlier);
             (
-                is_gate(&write.target) && write.current.is_none(),
+                blocks_admission(&write.target) && write.current.is_none(),
                 is_dependent,
                 first,
                 write.is_custom(),
@@ -315,36 +318,37 @@ impl Write {
     }
 
     /// Whether workloads must not start without it.
-    pub(crate) fn is_foundation(&self) -> bool {
+    pub(crate) fn is_prerequisite(&self) -> bool {
         [DEFINITIONS, "namespaces", CLAIMS, "secrets"].iter().any(|id| self.target.is(id))
     }
 
     /// Whether it gets its owners after all other writes.
     pub(crate) fn awaits_owners(&self) -> bool {
         self.earlier["metadata"].has("ownerReferences")
-            && self.current.as_ref().is_none_or(|it| essence::is_unfinished(it, &self.earlier))
+            && self.current.as_ref().is_none_or(|it| desired::is_unfinished(it, &self.earlier))
     }
 
     /// The two sides of the diff.
     pub(crate) fn sides(&self) -> (Option<Value>, Value) {
         let (before, after) = match &self.current {
-            Some(current) => {
-                (Some(essence(current)), essence(&essence::update(current, &self.earlier)))
-            }
-            None => (None, essence::creation(&self.earlier)),
+            Some(current) => (
+                Some(desired_state(current)),
+                desired_state(&desired::update(current, &self.earlier)),
+            ),
+            None => (None, desired::creation(&self.earlier)),
         };
         if !self.target.is("secrets") {
             return (before, after);
         }
-        let masked = before.as_ref().map(|it| essence::masked(it, Some(&after), "present"));
-        (masked, essence::masked(&after, before.as_ref(), "earlier"))
+        let masked = before.as_ref().map(|it| desired::masked(it, Some(&after), "present"));
+        (masked, desired::masked(&after, before.as_ref(), "earlier"))
     }
 
     /// A warning if the write grants permissions again or reruns finished work.
     fn warning(&self, has_ended: bool, with_status: &Uids) -> Option<String> {
         let Self { target, current, earlier } = self;
         if current.is_none()
-            && (essence::has_ended(earlier) || has_ended && target.is("jobs.batch"))
+            && (desired::has_ended(earlier) || has_ended && target.is("jobs.batch"))
         {
             if self.is_custom() && with_status.contains(objects::meta(earlier, "uid")) {
                 return Some(ended_with_status(target));

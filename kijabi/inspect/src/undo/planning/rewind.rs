@@ -11,12 +11,12 @@ use super::earlier::Earlier;
 use super::expectations::StaleReader;
 use super::plan::{AUTOSCALERS, Write, is_left_out};
 use super::{Planner, helm, volumes};
-use crate::essence::{differs, holds_state, is_generated};
-use crate::moment::shifted;
+use crate::desired::{differs, holds_state, is_generated};
+use crate::history_api::{Change, Filter, Operation};
 use crate::objects::{self, Health, is_terminating, meta};
-use crate::past::{Change, Filter, Operation};
 use crate::resources::{CLAIMS, Target, VOLUMES};
 use crate::session::core_path;
+use crate::times::shifted;
 
 impl Planner<'_> {
     pub(super) fn rewind(&mut self, namespace: &str) -> anyhow::Result<()> {
@@ -64,7 +64,7 @@ impl Planner<'_> {
         let Ok(all) = self.view.history(filter.omitting("status,events,automatic")) else { return };
         for change in all.changes.iter().filter(|it| actions.contains(&it.action_id)) {
             let Ok(target) = change.target(self.catalog) else { continue };
-            if !target.place().is_empty() || target.is(VOLUMES) || is_left_out(&change.resource) {
+            if !target.scope().is_empty() || target.is(VOLUMES) || is_left_out(&change.resource) {
                 continue;
             }
             let sides = [self.view.at(self.time), self.view].map(|it| it.find(&target.path()));
@@ -107,9 +107,9 @@ impl Planner<'_> {
     fn rewind_endpoints(&mut self, service: &Value, time: Timestamp) -> anyhow::Result<()> {
         let own = self.catalog.named("endpoints")?.locate(service);
         if let Some(object) = self.state_at(&own, self.time)? {
-            self.taken_back.insert(own.key());
+            self.undone.insert(own.key());
             let current = self.view.find(&own.path())?;
-            self.itself(&own, current, &Earlier { time, object, edited: None })?;
+            self.restore_object(&own, current, &Earlier { time, object, edited: None })?;
         }
         Ok(())
     }
@@ -123,7 +123,7 @@ impl Planner<'_> {
         if !target.is("secrets") && current.as_ref().is_some_and(is_left) {
             return Ok(());
         }
-        self.taken_back.insert(target.key());
+        self.undone.insert(target.key());
         let unknown = format!("{target} cannot be restored: its state at that time is not kept");
         if changes.iter().any(|it| {
             it.operation == Operation::Erased || it.missing_since.is_some_and(|it| it < self.time)
@@ -172,7 +172,11 @@ impl Planner<'_> {
                 {
                     self.rewind_endpoints(&current, time)?;
                 }
-                self.itself(&target, Some(current), &Earlier { time, object, edited: None })?;
+                self.restore_object(
+                    &target,
+                    Some(current),
+                    &Earlier { time, object, edited: None },
+                )?;
             }
             Ok(None) if !is_new || is_generated(&current) => {}
             Ok(None) if is_programs_key => {

@@ -6,8 +6,8 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::Planner;
-use crate::objects::some_of;
-use crate::past::Filter;
+use crate::history_api::Filter;
+use crate::objects::abbreviated_list;
 use crate::resources::{Resource, Target};
 
 /// JSON pointers to the fields that the CRD `from` keeps and `to` prunes, ignoring defaults and status.
@@ -94,7 +94,7 @@ impl Planner<'_> {
         if !fields.is_empty() {
             self.plan.unresolved(format!(
                 "{target} stays, because its earlier schema lacks {}. Once no object has such fields: {}",
- some_of(&fields), self.plan.again
+ abbreviated_list(&fields), self.plan.resume_command
             ));
         }
         Ok(!fields.is_empty())
@@ -121,7 +121,7 @@ impl Planner<'_> {
                 let command = target.command_for(self.time);
                 self.plan.unresolved(format!(
                     "{target} has lost {} under that schema: {command}",
-                    some_of(&lost)
+                    abbreviated_list(&lost)
                 ));
             }
         }

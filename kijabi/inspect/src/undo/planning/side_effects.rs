@@ -8,10 +8,10 @@ use super::dependents::COLLECTION_TIME;
 use super::earlier::Earlier;
 use super::expectations::StaleReader;
 use super::volumes::mounts;
+use crate::history_api::Filter;
 use crate::objects::{self, is_terminating, meta};
-use crate::past::Filter;
 use crate::resources::{CLAIMS, Target};
-use crate::{essence, moment, why};
+use crate::{desired, times, why};
 
 impl Planner<'_> {
     pub(super) fn side_effects(
@@ -54,7 +54,7 @@ impl Planner<'_> {
             return Ok(());
         }
         let end =
-            self.view.last_of(account, essence::begins_deletion)?.map_or(self.time, |it| it.time);
+            self.view.last_of(account, desired::begins_deletion)?.map_or(self.time, |it| it.time);
         let pods = self.view.at(end).objects(self.catalog.named("pods")?, &account.namespace);
         for (target, pod) in pods.unwrap_or_default() {
             let mut sources =
@@ -77,16 +77,16 @@ impl Planner<'_> {
         if !earlier.edited.as_ref().is_none_or(evicts) {
             return Ok(());
         }
-        let (since, until) = (Some(self.time), Some(moment::shifted(self.time, COLLECTION_TIME)));
+        let (since, until) = (Some(self.time), Some(times::shifted(self.time, COLLECTION_TIME)));
         let filter = Filter { resource: "pods".into(), since, until, ..Filter::default() };
         let Ok(deletions) = self.view.history(filter.omitting("edits")) else { return Ok(()) };
-        for change in deletions.changes.iter().filter(|it| essence::begins_deletion(it)) {
+        for change in deletions.changes.iter().filter(|it| desired::begins_deletion(it)) {
             let Some(pod) = &change.before else { continue };
             let target = self.catalog.named("pods")?.target(&change.namespace, &change.name);
             if pod["spec"]["nodeName"] == node.name
                 && objects::condition(&pod["status"], "DisruptionTarget", "True").is_some()
-                && !essence::is_generated(pod)
-                && !self.taken_back.contains(&change.key())
+                && !desired::is_generated(pod)
+                && !self.undone.contains(&change.key())
                 && self.view.find(&target.path())?.as_ref().is_none_or(is_terminating)
             {
                 self.plan
@@ -108,7 +108,7 @@ impl Planner<'_> {
         }
         let later = self.view.history(Filter::of(target).after(self.time).omitting("status"))?;
         let mut keeps = self.to.is_none();
-        for edit in later.changes.iter().filter(|it| essence::is_users_edit(it) && !it.is_undo()) {
+        for edit in later.changes.iter().filter(|it| desired::is_users_edit(it) && !it.is_undo()) {
             let after = match &edit.after {
                 None if !edit.is_deletion() => self.secret(target, edit.revision() + 1)?,
                 after => after.clone(),
@@ -120,8 +120,8 @@ impl Planner<'_> {
                 && edit.action_id != self.action
                 && after["apiVersion"] == object["apiVersion"];
             if keeps {
-                after = essence::update(object, &after);
-                *object = essence::with_managers(&after, object);
+                after = desired::update(object, &after);
+                *object = desired::with_managers(&after, object);
                 self.plan.notes.push(format!("{target} keeps {what}"));
             } else {
                 let command = target.command_for(edit.time);

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::allocations::is_in_the_way;
+use super::allocations::conflicts_with;
 use super::ownership::Link;
-use super::plan::{AUTOSCALERS, Plan, Write, is_gate, names, unique};
+use super::plan::{AUTOSCALERS, Plan, Write, blocks_admission, names, unique};
 use super::volumes::{Rescue, mounts};
 use crate::resources::{CLAIMS, Target};
 use crate::{objects, trash};
@@ -36,7 +36,7 @@ impl<'a> Step<'a> {
 
     /// Whether an object may be in use for as long as this step is not done.
     fn relies_on(self, (target, object): &(Target, Value)) -> bool {
-        let serves = object["spec"].has("template") && target.place() == self.target().place();
+        let serves = object["spec"].has("template") && target.scope() == self.target().scope();
         match self {
             Self::Write(Write { current: Some(now), .. }) | Self::Remove((_, now)) => {
                 names(now, target)
@@ -52,24 +52,26 @@ impl<'a> Step<'a> {
 
     /// Whether it is unsafe or futile while an earlier step is not done.
     pub(crate) fn needs(self, stuck: Self, plan: &'a Plan) -> bool {
-        let is_near = ["", self.target().place()].contains(&stuck.target().place());
+        let is_near = ["", self.target().scope()].contains(&stuck.target().scope());
         let is = |write: &Write, owner: &Value| write.earlier["metadata"]["uid"] == owner["uid"];
         match (stuck, self) {
             (_, Self::Rescue(_)) => false,
             (Self::Rescue(_), _) => true,
             (Self::Detach(_), _) => is_near,
             (_, Self::Remove(old)) => {
-                let mut successors = plan.writes.iter().filter(|it| is_in_the_way(old, it));
+                let mut successors = plan.writes.iter().filter(|it| conflicts_with(old, it));
                 stuck.relies_on(old) || successors.any(|it| Self::Write(it).needs(stuck, plan))
             }
-            (Self::Remove(old), Self::Write(new)) => is_in_the_way(old, new),
+            (Self::Remove(old), Self::Write(new)) => conflicts_with(old, new),
             (Self::Write(owner), Self::Attach(link)) => is(owner, &link.owner),
             (Self::Write(other), Self::Adopt(write)) => {
                 let own = &write.earlier["metadata"];
                 is(other, own) || own.list("ownerReferences").iter().any(|it| is(other, it))
             }
             (Self::Write(it), _) => {
-                it.current.is_none() && it.is_foundation() && (is_near || is_gate(self.target()))
+                it.current.is_none()
+                    && it.is_prerequisite()
+                    && (is_near || blocks_admission(self.target()))
             }
             _ => false,
         }
@@ -82,14 +84,14 @@ impl Plan {
         let mut steps: Vec<_> = self.rescues.iter().map(Step::Rescue).collect();
         steps.extend(self.detachments.iter().map(Step::Detach));
         steps.extend(self.releases.iter().map(Step::Release));
-        let first = removals.extract_if(.., |it| is_gate(&it.0) || it.0.is(AUTOSCALERS));
+        let first = removals.extract_if(.., |it| blocks_admission(&it.0) || it.0.is(AUTOSCALERS));
         steps.extend(first.map(Step::Remove));
         for write in &self.writes {
-            let replaced = removals.extract_if(.., |it| is_in_the_way(it, write));
+            let replaced = removals.extract_if(.., |it| conflicts_with(it, write));
             steps.extend(replaced.map(Step::Remove).chain([Step::Write(write)]));
         }
         steps.extend(self.attachments.iter().map(Step::Attach));
-        steps.extend(self.revivals.iter().map(Step::Revive));
+        steps.extend(self.from_trash.iter().map(Step::Revive));
         let mut orphans: Vec<_> = self.writes.iter().filter(|it| it.awaits_owners()).collect();
         orphans.sort_by_key(|it| it.target.is(CLAIMS));
         steps.extend(orphans.into_iter().map(Step::Adopt));
@@ -104,22 +106,23 @@ impl Plan {
 
     /// Leaves the namespaces in which a deletion is in progress to a later plan.
     pub(super) fn postpone(&mut self) {
-        if self.hanging.is_empty() {
+        if self.terminating.is_empty() {
             return;
         }
         self.summary.push_str(", step 1 of 2");
         // A claim goes with the pods of a workload that was deleted, too.
-        let uses = |it: &Write| self.hanging.iter().any(|held| mounts(&it.earlier, &held.0.name));
+        let uses =
+            |it: &Write| self.terminating.iter().any(|held| mounts(&it.earlier, &held.0.name));
         self.waits |= self.writes.iter().any(|it| uses(it) || it.is_custom());
-        let ending = self.hanging.iter().filter(|it| self.waits || !it.0.is(CLAIMS));
-        let held: BTreeSet<_> = ending.map(|it| it.0.place()).collect();
+        let ending = self.terminating.iter().filter(|it| self.waits || !it.0.is(CLAIMS));
+        let held: BTreeSet<_> = ending.map(|it| it.0.scope()).collect();
         // A refusal for lost data must not delay the rescues.
         let holds_all =
             held.contains("") || !self.emptied.is_empty() || !self.needed_secrets().is_empty();
         let is_free = |place: &str| !holds_all && !held.contains(place);
-        self.writes.retain(|it| is_free(it.target.place()) && !is_gate(&it.target));
-        self.revivals.retain(|it| is_free(&it.1.namespace));
-        self.removals.retain(|it| is_free(it.0.place()) && !it.0.place().is_empty());
+        self.writes.retain(|it| is_free(it.target.scope()) && !blocks_admission(&it.target));
+        self.from_trash.retain(|it| is_free(&it.1.namespace));
+        self.removals.retain(|it| is_free(it.0.scope()) && !it.0.scope().is_empty());
         if !holds_all && self.refusal.is_none() && !self.restarts.is_empty() {
             self.removals.append(&mut self.restarts);
             unique(&mut self.removals, |it| it.0.path());

@@ -81,10 +81,10 @@ impl Plan {
         self.doomed = inventory.doomed(owners);
         self.detachments.extend(links(all, owners, ownership::references));
         unique(&mut self.detachments, |it| it.uid.clone() + it.owner.text("uid"));
-        self.detachments.retain(|link| self.hanging.iter().all(|it| it.1 != link.uid));
+        self.detachments.retain(|link| self.terminating.iter().all(|it| it.1 != link.uid));
         if !inventory.unlisted.is_empty() && !self.leaving.is_empty() && !self.releases.is_empty() {
             self.orphans_the_rest = true;
-            let names = objects::some_of(&inventory.unlisted);
+            let names = objects::abbreviated_list(&inventory.unlisted);
             self.notes.push(format!(
                 "any dependents among {names}, which cannot be listed, stay without an owner"
             ));
@@ -96,7 +96,7 @@ impl Plan {
                     && it.resource.kind == link.owner.text("kind")
                     && ["", &link.target.namespace].contains(&it.namespace.as_str())
             };
-            let is_last = self.hanging.is_empty();
+            let is_last = self.terminating.is_empty();
             if created.contains(link.owner.text("uid")) || is_last && all.iter().any(is_successor) {
                 self.with_status.insert(link.owner.text("uid").into());
                 self.attachments.push(link);
@@ -124,7 +124,7 @@ impl Plan {
                     self.notes.retain(|it| !it.starts_with(&format!("{target} ")));
                     self.unresolved(format!(
                         "{target} is new, but stays: {why}. Remove that reference, then: {}",
-                        self.again
+                        self.resume_command
                     ));
                     self.kept.push((target, object));
                 } else {
@@ -154,7 +154,7 @@ impl Plan {
             self.unresolved(note + if is_safe { "" } else { " --cascade=orphan" });
         }
         if !self.removals.is_empty() && !inventory.unlisted.is_empty() {
-            let names = objects::some_of(&inventory.unlisted);
+            let names = objects::abbreviated_list(&inventory.unlisted);
             self.notes.push(format!("any dependents among {names}, which cannot be listed, are deleted with their owners"));
         }
     }

@@ -16,12 +16,12 @@ use super::earlier::replicas;
 use super::facts::View;
 use super::ownership::{self, Link};
 use super::plan::{AUTOSCALERS, Write};
-use crate::essence::{differs, has_ended, is_generated, is_unfinished};
+use crate::desired::{differs, has_ended, is_generated, is_unfinished};
+use crate::history_api::Filter;
 use crate::objects::{self, is_terminating, meta};
-use crate::past::Filter;
 use crate::resources::{CLAIMS, DEFINITIONS, Target, VOLUMES};
 use crate::session::{code_of, core_path};
-use crate::{limits, outline, trash};
+use crate::{limits, trash, yaml_lines};
 
 pub(crate) const POLICY: &str = "persistentVolumeReclaimPolicy";
 pub(super) const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
@@ -53,7 +53,7 @@ impl Rescue {
 }
 
 /// The current state of a claim's former volume.
-enum Fate {
+enum VolumeState {
     Kept(Value),
     Trashed(Box<trash::Item>),
     /// Its object was deleted under the policy `Retain`, so its data may still be there.
@@ -64,7 +64,7 @@ enum Fate {
     Lost(&'static str),
 }
 
-impl Fate {
+impl VolumeState {
     /// Whether the volume of a deleted claim may still be on its way to the trash.
     fn may_reach_trash(&self, name: &str) -> bool {
         match self {
@@ -176,12 +176,14 @@ impl Planner<'_> {
     /// Retains the volume of a claim that is about to be deleted. Returns whether it has one.
     fn save(&mut self, claim: &Target, object: &Value, reserves: bool) -> anyhow::Result<bool> {
         let name = object["spec"].text("volumeName");
-        let fate = self.fate(claim, name)?;
-        let is_kept = self.plan.trash.is_on() && fate.may_reach_trash(name);
-        match fate {
+        let volume_state = self.volume_state(claim, name)?;
+        let is_kept = self.plan.trash.is_on() && volume_state.may_reach_trash(name);
+        match volume_state {
             // The claim has gone since it was read, and the volume comes back from the trash.
-            Fate::Kept(volume) if is_kept && volume["status"]["phase"] == "Released" => Ok(false),
-            Fate::Kept(volume) => {
+            VolumeState::Kept(volume) if is_kept && volume["status"]["phase"] == "Released" => {
+                Ok(false)
+            }
+            VolumeState::Kept(volume) => {
                 // A volume that is being deleted stays only as long as it is bound.
                 let reserves = reserves && !is_terminating(&volume);
                 if is_terminating(&volume) {
@@ -190,18 +192,18 @@ impl Planner<'_> {
                 }
                 self.rescue(volume, reserves.then_some(claim)).map(|()| reserves)
             }
-            Fate::Unknown
+            VolumeState::Unknown
                 if self.plan.trash.is_on()
                     && object["metadata"]["annotations"][STORAGE_PROVISIONER] == LOCAL_PATH =>
             {
                 self.plan.notes.push(format!("the volume of {claim} goes to the trash"));
                 Ok(false)
             }
-            Fate::Unknown => bail!(
+            VolumeState::Unknown => bail!(
                 "the data of {claim} may be deleted with it, and you may not read its volume. Keep \
                  its pods until an administrator has run this undo, which sets {name} to Retain"
             ),
-            Fate::Deleted | Fate::Trashed(_) | Fate::Lost(_) => Ok(false),
+            VolumeState::Deleted | VolumeState::Trashed(_) | VolumeState::Lost(_) => Ok(false),
         }
     }
 
@@ -254,7 +256,7 @@ impl Planner<'_> {
             && (is_terminating(current) || self.is_garbage(current))
         {
             self.during_deletion(&claim, current)?;
-            self.plan.hanging.push((claim, meta(current, "uid").to_owned()));
+            self.plan.terminating.push((claim, meta(current, "uid").to_owned()));
             return Ok(());
         }
         // Planned from this read, so that a deletion in the next moment leads to a new plan.
@@ -269,8 +271,7 @@ impl Planner<'_> {
         let is_back =
             |it: &Value| it["spec"].text("volumeName") == name && it["status"]["phase"] == "Bound";
         if !name.is_empty() && !current.as_ref().is_some_and(is_back) {
-            let (note, is_resolved) =
-                self.lead_back(&claim, current.as_ref(), &mut earlier, time)?;
+            let (note, is_resolved) = self.rebind(&claim, current.as_ref(), &mut earlier, time)?;
             let note = format!("{claim} {note}");
             if is_resolved { self.plan.leave(note) } else { self.plan.unresolved(note) }
         }
@@ -301,7 +302,7 @@ impl Planner<'_> {
 
     /// Plans how to rebind a claim to its former volume. Returns an explanation, and whether the
     /// user has nothing left to do.
-    fn lead_back(
+    fn rebind(
         &mut self,
         claim: &Target,
         current: Option<&Value>,
@@ -310,20 +311,23 @@ impl Planner<'_> {
     ) -> anyhow::Result<(String, bool)> {
         let name = earlier["spec"].text("volumeName").to_owned();
         let present = current.map_or("", |it| it["spec"].text("volumeName"));
-        let fate = self.fate(claim, &name)?;
+        let volume_state = self.volume_state(claim, &name)?;
         self.plan.is_unsettled |=
-            current.is_none() && self.plan.trash.is_on() && fate.may_reach_trash(&name);
+            current.is_none() && self.plan.trash.is_on() && volume_state.may_reach_trash(&name);
         let is_elsewhere = present != name
-            && (!present.is_empty() || current.is_some() && matches!(fate, Fate::Trashed(_)));
-        let is_resolved = !is_elsewhere && fate.gives_a_volume(present.is_empty());
-        let note = match fate {
-            Fate::Lost(how) if is_elsewhere => format!("is on another volume now; {name} {how}"),
+            && (!present.is_empty()
+                || current.is_some() && matches!(volume_state, VolumeState::Trashed(_)));
+        let is_resolved = !is_elsewhere && volume_state.gives_a_volume(present.is_empty());
+        let note = match volume_state {
+            VolumeState::Lost(how) if is_elsewhere => {
+                format!("is on another volume now; {name} {how}")
+            }
             _ if is_elsewhere => format!(
                 "is on another volume now. To give that up for {name}, stop its pods, delete the \
                  claim and run: {}",
                 claim.command_for(time)
             ),
-            Fate::Kept(volume) if !is_terminating(&volume) => {
+            VolumeState::Kept(volume) if !is_terminating(&volume) => {
                 let is_due =
                     volume["spec"][POLICY] != "Retain" && volume["status"]["phase"] == "Released";
                 let doubt =
@@ -334,14 +338,14 @@ impl Planner<'_> {
                 }
                 format!("gets its old volume {name} back{doubt}")
             }
-            Fate::Trashed(item) => {
-                self.plan.revivals.push((self.catalog.named(VOLUMES)?.target("", &name), *item));
+            VolumeState::Trashed(item) => {
+                self.plan.from_trash.push((self.catalog.named(VOLUMES)?.target("", &name), *item));
                 format!("gets its old volume {name} back from the trash")
             }
-            Fate::Deleted => format!(
+            VolumeState::Deleted => format!(
                 "waits for its retained volume, whose object was deleted: kijabi undo pv/{name}"
             ),
-            Fate::Unknown => format!(
+            VolumeState::Unknown => format!(
                 "asks for its old volume {name}, which you may not read ({}). It stays pending until \
                  an administrator runs this undo; for an empty volume, replace the claim",
                 self.plan.trash.absence()
@@ -349,9 +353,13 @@ impl Planner<'_> {
             _ if !present.is_empty() => {
                 format!("cannot get its volume {name} back: replace the claim")
             }
-            fate => {
-                outline::remove(earlier, "/spec", &["volumeName"]);
-                let how = if let Fate::Lost(how) = fate { how } else { "is being deleted" };
+            volume_state => {
+                yaml_lines::remove(earlier, "/spec", &["volumeName"]);
+                let how = if let VolumeState::Lost(how) = volume_state {
+                    how
+                } else {
+                    "is being deleted"
+                };
                 self.plan.emptied.push(claim.to_string());
                 format!("gets a new, empty volume: {name} {how}")
             }
@@ -359,27 +367,32 @@ impl Planner<'_> {
         Ok((note, is_resolved))
     }
 
-    fn trashed_or(&self, claim: &Target, name: &str, otherwise: Fate) -> anyhow::Result<Fate> {
+    fn trashed_or(
+        &self,
+        claim: &Target,
+        name: &str,
+        otherwise: VolumeState,
+    ) -> anyhow::Result<VolumeState> {
         let selection = [("resource", VOLUMES), ("namespace", &claim.namespace), ("name", name)];
         let item = self.view.trash(&selection, 0)?.items.pop();
-        Ok(item.map_or(otherwise, |item| Fate::Trashed(item.into())))
+        Ok(item.map_or(otherwise, |item| VolumeState::Trashed(item.into())))
     }
 
-    fn fate(&self, claim: &Target, name: &str) -> anyhow::Result<Fate> {
+    fn volume_state(&self, claim: &Target, name: &str) -> anyhow::Result<VolumeState> {
         if name.is_empty() {
-            return Ok(Fate::Lost("was never bound"));
+            return Ok(VolumeState::Lost("was never bound"));
         }
         let path = self.catalog.named(VOLUMES)?.target("", name).path();
         let volume = match self.view.find(&path) {
             Err(error) if code_of(&error) == Some(403) => {
-                return self.trashed_or(claim, name, Fate::Unknown);
+                return self.trashed_or(claim, name, VolumeState::Unknown);
             }
             found => found?,
         };
         let Some(volume) = volume else {
             // The trash must be listed after the volume was found missing.
             if !self.view.has_read(&path) {
-                return Ok(Fate::Deleted);
+                return Ok(VolumeState::Deleted);
             }
             let filter =
                 Filter { resource: VOLUMES.into(), name: name.into(), ..Filter::default() };
@@ -395,16 +408,16 @@ impl Planner<'_> {
             return self.trashed_or(
                 claim,
                 name,
-                if was_retained { Fate::Deleted } else { Fate::Lost(gone) },
+                if was_retained { VolumeState::Deleted } else { VolumeState::Lost(gone) },
             );
         };
         let holder = &volume["spec"]["claimRef"];
         let is_own =
             holder.text("namespace") == claim.namespace && holder.text("name") == claim.name;
         Ok(if is_own || holder.is_null() {
-            Fate::Kept(volume)
+            VolumeState::Kept(volume)
         } else {
-            Fate::Lost("belongs to another claim")
+            VolumeState::Lost("belongs to another claim")
         })
     }
 
@@ -424,7 +437,7 @@ impl Planner<'_> {
         target: &Target,
         workload: Option<&Value>,
     ) -> anyhow::Result<Vec<(Target, Value)>> {
-        let mut found = view.objects(self.catalog.named(CLAIMS)?, target.place())?;
+        let mut found = view.objects(self.catalog.named(CLAIMS)?, target.scope())?;
         found.retain(|(claim, object)| {
             target.is("namespaces")
                 || workload.is_some_and(|it| mounts(it, &claim.name))
@@ -493,7 +506,7 @@ pub(super) fn spare_data(target: &Target, current: &Value, wanted: &mut Value) -
             || wanted["spec"]["ordinals"] != current["spec"]["ordinals"])
     {
         wanted["spec"]["ordinals"] = current["spec"]["ordinals"].clone();
-        outline::remove_if_empty(wanted, "/spec", "ordinals");
+        yaml_lines::remove_if_empty(wanted, "/spec", "ordinals");
         "replicas"
     } else {
         return None;

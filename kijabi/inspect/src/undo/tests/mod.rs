@@ -12,9 +12,9 @@ use super::planning::ownership::{self, Uids};
 use super::planning::plan::{Plan, Write};
 use super::planning::survivors::Inventory;
 use super::selection::{Impact, impact, may_be_accident};
-use crate::essence;
+use crate::desired;
+use crate::history_api::Change;
 use crate::objects::meta;
-use crate::past::Change;
 use crate::resources::{Resource, Target};
 
 fn target(group: &str, kind: &str, name: &str) -> Target {
@@ -44,7 +44,7 @@ fn replace_owner(cluster: &mut Inventory, budget: usize) -> bool {
         let (owner, mut earlier) = owned("Store", "a", &[]);
         if at.is_some_and(|at| meta(&cluster.objects[at].1, "uid") == "a") {
             plan.leaving.insert("a".into());
-            plan.hanging.push((owner.clone(), "a".into()));
+            plan.terminating.push((owner.clone(), "a".into()));
         } else {
             plan.deleted.insert("a".into());
             plan.writes.extend(at.is_none().then(|| creation(owner.clone(), earlier.clone())));
@@ -54,7 +54,7 @@ fn replace_owner(cluster: &mut Inventory, budget: usize) -> bool {
         if let Some(link) = plan.detachments.first() {
             let (_, object) = all.iter_mut().find(|it| it.0.name == link.uid).unwrap();
             *object = ownership::detach(object, &link.owner);
-        } else if !plan.hanging.is_empty() {
+        } else if !plan.terminating.is_empty() {
             all.remove(at.unwrap());
         } else if !plan.writes.is_empty() {
             earlier["metadata"]["uid"] = "new".into();
@@ -106,7 +106,7 @@ fn a_copied_annotation_and_an_adopted_dependent_get_no_second_controller() {
     let (_, object) = owned("Deployment", "web", &["a"]);
     let owner = &ownership::references(&object)[0];
     let mut detached = ownership::detach(&object, owner);
-    assert_eq!(essence::essence(&detached), essence::essence(&object));
+    assert_eq!(desired::desired_state(&detached), desired::desired_state(&object));
     let (_, adopted) = owned("Deployment", "web", &["b"]);
     detached["metadata"]["ownerReferences"] = ownership::references(&adopted).into();
     assert_eq!(ownership::attach(&detached, owner, "new"), adopted);
@@ -200,7 +200,7 @@ fn a_lost_secret_stops_only_what_needs_it() {
 fn a_restored_status_overwrites_nothing_and_claims_no_generation() {
     let old = json!({"id": 7, "phase": "Old", "observedGeneration": 9, "conditions": [{"observedGeneration": 9}]});
     let merged =
-        essence::with_status(&json!({"status": {"phase": "New"}}), &json!({"status": old}));
+        desired::with_status(&json!({"status": {"phase": "New"}}), &json!({"status": old}));
     assert_eq!(merged["status"], json!({"id": 7, "phase": "New", "conditions": [{}]}));
 }
 

@@ -107,7 +107,7 @@ impl Model {
         } else {
             self.objects.insert(name, after.clone());
         }
-        self.now = crate::moment::shifted(self.now, 2);
+        self.now = crate::times::shifted(self.now, 2);
         self.log.push(Arc::new(Entry { time: self.now, author, verb, before, after }));
     }
 

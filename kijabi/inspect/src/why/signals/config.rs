@@ -5,14 +5,14 @@ use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Facts, LATELY, Reason, Report, Weight, pod};
+use super::{Facts, RECENT_SECONDS, Reason, Report, Severity, pod};
 use crate::objects::{self, meta};
 use crate::resources::Target;
 use crate::session::{core_path, prefix_at};
-use crate::{limits, moment};
+use crate::{limits, times};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Consumption {
     Environment,
     SubPath,
     Volume,
@@ -24,7 +24,7 @@ struct Use<'a> {
     name: &'a str,
     /// None for all keys.
     key: Option<&'a str>,
-    way: Way,
+    way: Consumption,
     is_optional: bool,
 }
 
@@ -42,10 +42,15 @@ fn uses<'a>(pod: &'a Value, container: &'a Value) -> Vec<Use<'a>> {
         }
     };
     for source in container.list("envFrom") {
-        add(source, ["secretRef", "configMapRef"], Way::Environment, None);
+        add(source, ["secretRef", "configMapRef"], Consumption::Environment, None);
     }
     for variable in container.list("env") {
-        add(&variable["valueFrom"], ["secretKeyRef", "configMapKeyRef"], Way::Environment, None);
+        add(
+            &variable["valueFrom"],
+            ["secretKeyRef", "configMapKeyRef"],
+            Consumption::Environment,
+            None,
+        );
     }
     for mount in container.list("volumeMounts") {
         let Some(volume) =
@@ -54,8 +59,11 @@ fn uses<'a>(pod: &'a Value, container: &'a Value) -> Vec<Use<'a>> {
             continue;
         };
         let path = mount["subPath"].as_str().filter(|it| !it.is_empty());
-        let way =
-            if path.is_some() || mount.has("subPathExpr") { Way::SubPath } else { Way::Volume };
+        let way = if path.is_some() || mount.has("subPathExpr") {
+            Consumption::SubPath
+        } else {
+            Consumption::Volume
+        };
         add(volume, ["secret", "configMap"], way, path);
         for source in volume["projected"].list("sources") {
             add(source, ["secret", "configMap"], way, None);
@@ -73,7 +81,9 @@ pub(crate) fn reads_once(
     changed: impl Fn(&str) -> bool,
 ) -> bool {
     let mut all = uses(pod, container).into_iter().filter(|it| it.kind == source.resource.kind);
-    all.any(|it| it.name == source.name && it.way != Way::Volume && it.key.is_none_or(&changed))
+    all.any(|it| {
+        it.name == source.name && it.way != Consumption::Volume && it.key.is_none_or(&changed)
+    })
 }
 
 /// The pods that have an older state of this ConfigMap or Secret.
@@ -116,15 +126,17 @@ pub(super) fn check(facts: &Facts, pod: &Value, only: Option<&Target>, report: &
     let created = |it: &Value| objects::time(&it["metadata"]["creationTimestamp"]);
     match facts.metadata(&core_path(meta(pod, "namespace"), "serviceaccounts", account)) {
         Ok(None) => report.add(
-            Weight::Fault,
+            Severity::Fault,
             Reason::new(format!(
                 "ServiceAccount {account} does not exist, so its pods' tokens are refused"
             )),
         ),
         // Tokens are renewed within an hour.
-        Ok(Some(it)) if created(it) > created(pod) && facts.age(created(it)) < 4 * LATELY => {
+        Ok(Some(it))
+            if created(it) > created(pod) && facts.age(created(it)) < 4 * RECENT_SECONDS =>
+        {
             report.add(
-                Weight::Hint,
+                Severity::Hint,
                 Reason::with(
                     format!(
                         "ServiceAccount {account} was created again, so older tokens are refused"
@@ -191,10 +203,10 @@ impl Reader<'_> {
         let Some(object) = found else {
             let cause = format!("{kind} {name} does not exist");
             return if used.is_optional {
-                report.add(Weight::Note, Reason::new(format!("the optional {cause}")));
+                report.add(Severity::Note, Reason::new(format!("the optional {cause}")));
             } else {
                 report.add(
-                    Weight::Fault,
+                    Severity::Fault,
                     Reason::new(format!("{cause}, so no new pod can start")).root_as(
                         namespace,
                         cause.clone(),
@@ -209,25 +221,27 @@ impl Reader<'_> {
             let text =
                 format!("ConfigMap {name} has no key {key}, which container {container} asks for");
             return report
-                .add(Weight::Hint.when(!used.is_optional, Weight::Note), Reason::new(text));
+                .add(Severity::Hint.when(!used.is_optional, Severity::Note), Reason::new(text));
         }
         let Some((time, manager)) = last_write(object, *key).filter(|it| it.0 > self.started)
         else {
             return;
         };
         // Start times have whole seconds only.
-        let then = prefix_at(moment::shifted(self.started, 999)) + &path;
+        let then = prefix_at(times::shifted(self.started, 999)) + &path;
         let sides = if is_map { facts.get(&then).ok().zip(facts.get(&path).ok()) } else { None };
         if sides.is_some_and(|(then, now)| content(then, *key) == content(now, *key)) {
             return;
         }
-        let certain = Weight::Fault.when(sides.is_some(), Weight::Hint);
-        let (weight, why) = match used.way {
-            _ if self.has_ended => (Weight::Hint, "it runs only when the pod starts"),
-            Way::Environment => (certain, "environment variables are read only at the start"),
-            Way::SubPath => (certain, "a subPath mount is never updated"),
-            Way::Volume => (
-                self.weigh_files(time, is_map, manager),
+        let certain = Severity::Fault.when(sides.is_some(), Severity::Hint);
+        let (severity, why) = match used.way {
+            _ if self.has_ended => (Severity::Hint, "it runs only when the pod starts"),
+            Consumption::Environment => {
+                (certain, "environment variables are read only at the start")
+            }
+            Consumption::SubPath => (certain, "a subPath mount is never updated"),
+            Consumption::Volume => (
+                self.file_severity(time, is_map, manager),
                 "the files are updated, but the program may not reload them",
             ),
         };
@@ -238,23 +252,23 @@ impl Reader<'_> {
             meta(self.pod, "name")
         );
         report.add(
-            weight,
+            severity,
             Reason::with(
                 text,
-                [times].into_iter().chain(restart(self.pod).filter(|_| weight != Weight::Note)),
+                [times].into_iter().chain(restart(self.pod).filter(|_| severity != Severity::Note)),
             ),
         );
     }
 
     /// Many programs reload their files, above all certificates that a controller renews.
-    fn weigh_files(&self, written: Timestamp, is_map: bool, manager: &str) -> Weight {
+    fn file_severity(&self, written: Timestamp, is_map: bool, manager: &str) -> Severity {
         let is_edit = is_map || manager.starts_with("kubectl") || manager == "helm";
         let log = self.facts.log(self.pod, self.name, false).unwrap_or_default();
         let has_reloaded =
             log.iter().any(|it| it.0 >= written && it.1.to_lowercase().contains("load"));
-        Weight::Hint.when(
-            is_edit && !has_reloaded && self.facts.age(Some(written)) < 4 * LATELY,
-            Weight::Note,
+        Severity::Hint.when(
+            is_edit && !has_reloaded && self.facts.age(Some(written)) < 4 * RECENT_SECONDS,
+            Severity::Note,
         )
     }
 }

@@ -6,7 +6,7 @@ use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use super::{Answer, Facts, Report, Weight};
+use super::{Diagnosis, Facts, Report, Severity};
 use crate::objects::{self, meta};
 use crate::resources::Catalog;
 use crate::session::core_path;
@@ -94,22 +94,23 @@ pub(super) fn check(
         let part = match &found {
             Some(it) if is_own(&it["spec"]) || objects::is_terminating(it) => continue,
             Some(it) if port.is_none() || it["spec"]["clusterIP"] == "None" => {
-                service::explain(facts, catalog, &target, it).blaming(place, &target.to_string())
+                service::explain(facts, catalog, &target, it)
+                    .or_root_cause(place, &target.to_string())
             }
-            _ => service::behind(facts, catalog, [place, name], &port.into()),
+            _ => service::explain_port(facts, catalog, [place, name], &port.into()),
         };
-        let weight = match (is_error, part.health() == objects::Health::Bad) {
-            (true, true) => Weight::Fault,
+        let severity = match (is_error, part.health() == objects::Health::Bad) {
+            (true, true) => Severity::Fault,
             (false, false) if mentions.errors.is_empty() => continue,
-            (false, false) => Weight::Note,
-            _ => Weight::Hint,
+            (false, false) => Severity::Note,
+            _ => Severity::Hint,
         };
         let (mut holder, source) =
-            (Answer::default(), if is_error { "errors" } else { "settings" });
+            (Diagnosis::default(), if is_error { "errors" } else { "settings" });
         holder.mention(&format!("its {source} name {}, which", target.in_full()), part);
         for mut reason in holder.reasons {
-            reason.causes.retain(|_| weight == Weight::Fault);
-            report.add(weight, reason);
+            reason.causes.retain(|_| severity == Severity::Fault);
+            report.add(severity, reason);
         }
     }
 }

@@ -8,7 +8,7 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::dependencies::{Mentions, hosts, service_in};
-use super::{Facts, MINUTE, REPEATS, Reason, Report, Weight, how_often, ready_since};
+use super::{Facts, MINUTE, REPEATS, Reason, Report, Severity, how_often, ready_since};
 use crate::objects::{self, meta};
 use crate::resources::{Catalog, Target};
 use crate::session::core_path;
@@ -19,7 +19,7 @@ const SHOWN_MAX: usize = 3;
 const NXDOMAIN: i64 = 3;
 
 /// The sum of one kind of failure over all pods and API servers.
-struct Seen<'a> {
+struct FailureCount<'a> {
     latest: &'a Value,
     count: i64,
     successes: i64,
@@ -27,16 +27,16 @@ struct Seen<'a> {
     age: i64,
 }
 
-impl Seen<'_> {
+impl FailureCount<'_> {
     fn often(&self) -> String {
         how_often(self.count, self.age)
     }
 
     /// A fault if it is ongoing. Clients back off for up to a minute between attempts.
-    fn weight(&self) -> Weight {
-        Weight::Fault.when(
+    fn severity(&self) -> Severity {
+        Severity::Fault.when(
             self.count >= REPEATS && self.age < MINUTE * 3 / 2,
-            Weight::Hint.when(self.age < 5 * MINUTE, Weight::Note),
+            Severity::Hint.when(self.age < 5 * MINUTE, Severity::Note),
         )
     }
 }
@@ -46,7 +46,7 @@ fn seen<'a>(
     source: &'static str,
     report: &mut Report,
     wanted: impl Fn(&Value) -> bool,
-) -> Vec<Seen<'a>> {
+) -> Vec<FailureCount<'a>> {
     let list = if facts.is_past { None } else { facts.get("/history/failures").ok() };
     let Some(list) = report.read(source, list.ok_or(())) else { return Vec::new() };
     if list.int("unreached") > 0 {
@@ -61,15 +61,15 @@ fn seen<'a>(
         let [count, successes] = ["count", "successes"]
             .map(|field| group.iter().map(|it| it.int(field)).fold(0, i64::saturating_add));
         let time = Timestamp::from_millisecond(latest.int("last")).ok();
-        Some(Seen { latest, count, successes, time, age: facts.age(time) })
+        Some(FailureCount { latest, count, successes, time, age: facts.age(time) })
     };
     let mut all: Vec<_> = groups.into_values().filter_map(sum).collect();
-    all.sort_by_key(|it| (it.weight(), -it.count));
+    all.sort_by_key(|it| (it.severity(), -it.count));
     all
 }
 
 /// One signal for each source: a missing role refuses many requests.
-fn requests(all: &[Seen<'_>], strongest: Weight, report: &mut Report) {
+fn requests(all: &[FailureCount<'_>], strongest: Severity, report: &mut Report) {
     for (source, what) in [
         ("authorization", "authorization refused"),
         ("admission", "admission refused"),
@@ -78,12 +78,12 @@ fn requests(all: &[Seen<'_>], strongest: Weight, report: &mut Report) {
         let mut own = all.iter().filter(|it| it.latest["source"] == source);
         let Some(first) = own.next() else { continue };
         let request = &first.latest["request"];
-        let weight = match (source, request.text("verb")) {
+        let severity = match (source, request.text("verb")) {
             // That is how programs look for optional APIs.
-            ("unserved", _) if first.count < REPEATS => Weight::Note,
-            ("unserved", "get" | "delete") => Weight::Note,
-            ("unserved", _) => first.weight().max(Weight::Hint),
-            _ => first.weight(),
+            ("unserved", _) if first.count < REPEATS => Severity::Note,
+            ("unserved", "get" | "delete") => Severity::Note,
+            ("unserved", _) => first.severity().max(Severity::Hint),
+            _ => first.severity(),
         };
         let text = format!(
             "{what} service account {} {}: {}",
@@ -92,7 +92,7 @@ fn requests(all: &[Seen<'_>], strongest: Weight, report: &mut Report) {
             first.latest.text("message")
         );
         report.add(
-            weight.max(strongest),
+            severity.max(strongest),
             Reason::with(
                 text,
                 own.map(|it| format!("{}: {}", it.often(), it.latest.text("message"))),
@@ -105,7 +105,7 @@ pub(super) fn account(facts: &Facts, target: &Target, report: &mut Report) {
     let all = seen(facts, "failed API requests", report, |it| {
         it["namespace"] == target.namespace && it["request"]["account"] == target.name
     });
-    requests(&all, Weight::Fault, report);
+    requests(&all, Severity::Fault, report);
 }
 
 /// Refused requests for a custom resource may be those of its controller.
@@ -118,7 +118,7 @@ pub(super) fn controller(facts: &Facts, target: &Target, report: &mut Report) {
             && ["", &target.namespace].contains(&request.text("namespace"))
             && ["", &target.name].contains(&request.text("name"))
     });
-    requests(&all, Weight::Hint, report);
+    requests(&all, Severity::Hint, report);
 }
 
 pub(super) fn pods(facts: &Facts, live: &[&Value], mentions: &Mentions, report: &mut Report) {
@@ -128,16 +128,16 @@ pub(super) fn pods(facts: &Facts, live: &[&Value], mentions: &Mentions, report: 
     let own = seen(facts, OF_PODS, report, |it| {
         it["resource"] == "pods" && uids.contains(it.text("uid"))
     });
-    requests(&own, Weight::Fault, report);
+    requests(&own, Severity::Fault, report);
     let lookups = own.iter().filter(|it| it.latest["source"] == "dns");
     let mut lookups: Vec<_> = lookups.map(|it| lookup(facts, namespace, it, mentions)).collect();
     lookups.sort_by_key(|it| it.0);
-    lookups.into_iter().take(SHOWN_MAX).for_each(|(weight, reason)| report.add(weight, reason));
+    lookups.into_iter().take(SHOWN_MAX).for_each(|(severity, reason)| report.add(severity, reason));
     // A token that is bound to no pod may be anybody's.
     let shared = seen(facts, OF_PODS, report, |it| {
         it["resource"] == "serviceaccounts" && it["namespace"] == namespace && it["name"] == account
     });
-    requests(&shared, Weight::Hint.when(account != "default", Weight::Note), report);
+    requests(&shared, Severity::Hint.when(account != "default", Severity::Note), report);
     // The server leaves them out for those who may not read logs.
     if own.is_empty() && report.sources.get("logs") == Some(&false) {
         report.sources.insert(OF_PODS, false);
@@ -148,9 +148,9 @@ pub(super) fn pods(facts: &Facts, live: &[&Value], mentions: &Mentions, report: 
 fn lookup(
     facts: &Facts,
     namespace: &str,
-    seen: &Seen<'_>,
+    seen: &FailureCount<'_>,
     mentions: &Mentions,
-) -> (Weight, Reason) {
+) -> (Severity, Reason) {
     let (name, is_absent) = (seen.latest.text("key"), seen.latest.int("code") == NXDOMAIN);
     let [is_set, is_logged] =
         [&mentions.settings, &mentions.errors].map(|text| hosts(text).any(|it| it.0 == name));
@@ -167,15 +167,15 @@ fn lookup(
         _ if seen.count < REPEATS && !is_logged
             || services.iter().any(|it| written(it, false) > seen.time) =>
         {
-            Weight::Note
+            Severity::Note
         }
         // Members of a set look for peers that may not exist yet.
         (_, _, false) if services.iter().any(|it| it["spec"]["clusterIP"] == "None") => {
-            Weight::Hint
+            Severity::Hint
         }
-        (true, ..) | (_, true, true) => Weight::Fault,
-        (_, true, _) | (.., true) => Weight::Hint,
-        _ => Weight::Hint.when(!name.contains('.'), Weight::Note),
+        (true, ..) | (_, true, true) => Severity::Fault,
+        (_, true, _) | (.., true) => Severity::Hint,
+        _ => Severity::Hint.when(!name.contains('.'), Severity::Note),
     };
     let why = if is_absent {
         "no such name"
@@ -195,7 +195,7 @@ fn lookup(
         )
     });
     (
-        seen.weight().max(strongest),
+        seen.severity().max(strongest),
         Reason::with(format!("its DNS lookup of {name} failed {}: {why}", seen.often()), details),
     )
 }
@@ -262,20 +262,20 @@ pub(super) fn ingress(
             service,
         ));
         let (is_failing, recurs) = (!it.latest.flag("recovered"), it.count >= REPEATS);
-        let weight = match code {
+        let severity = match code {
             // The status tells whether it has endpoints now.
-            503 if !message.is_empty() && !message.contains("ExternalName") => Weight::Note,
-            _ if it.time < since || it.count < it.successes / 20 && !is_failing => Weight::Note,
+            503 if !message.is_empty() && !message.contains("ExternalName") => Severity::Note,
+            _ if it.time < since || it.count < it.successes / 20 && !is_failing => Severity::Note,
             500.. if is_failing && it.count > it.successes && (recurs || !message.is_empty()) => {
-                Weight::Outage
+                Severity::Outage
             }
-            300..400 if is_failing && recurs && it.count > it.successes => Weight::Outage,
-            413 => Weight::Hint,
-            500.. => Weight::Hint.when(
+            300..400 if is_failing && recurs && it.count > it.successes => Severity::Outage,
+            413 => Severity::Hint,
+            500.. => Severity::Hint.when(
                 recurs && it.age < 5 * MINUTE || is_failing && it.count >= it.successes / 20,
-                Weight::Note,
+                Severity::Note,
             ),
-            _ => Weight::Hint.when(it.successes == 0, Weight::Note),
+            _ => Severity::Hint.when(it.successes == 0, Severity::Note),
         };
         let why = match (message, code) {
             ("", 300..400) => format!(
@@ -293,7 +293,7 @@ pub(super) fn ingress(
         };
         let text = format!("requests for {route} got {code} ({}): {why}", it.often());
         report.add(
-            weight,
+            severity,
             Reason::with(
                 text,
                 (it.successes > 0).then(|| format!("{} succeeded meanwhile", it.successes)),
@@ -325,17 +325,17 @@ pub(super) fn webhooks(
             service.text("namespace"),
             service.text("name"),
         ));
-        let (weight, effect) = match hook.text("failurePolicy") {
-            _ if it.latest.flag("recovered") => (Weight::Note, "it has answered since"),
+        let (severity, effect) = match hook.text("failurePolicy") {
+            _ if it.latest.flag("recovered") => (Severity::Note, "it has answered since"),
             _ if it.time < since || message.contains("no endpoints") => {
-                (Weight::Note, "it has not been called since")
+                (Severity::Note, "it has not been called since")
             }
-            _ if it.age > 5 * MINUTE => (Weight::Hint, "it has not been called since"),
-            "Ignore" => (Weight::Fault, "those writes passed without it (failurePolicy Ignore)"),
-            _ => (Weight::Outage, "those writes were refused"),
+            _ if it.age > 5 * MINUTE => (Severity::Hint, "it has not been called since"),
+            "Ignore" => (Severity::Fault, "those writes passed without it (failurePolicy Ignore)"),
+            _ => (Severity::Outage, "those writes were refused"),
         };
         report.add(
-            weight,
+            severity,
             Reason::with(
                 format!("calls of webhook {name} failed {}: {message}", it.often()),
                 [effect.to_owned()],

@@ -7,7 +7,9 @@ use jiff::Timestamp;
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Facts, LATELY, MINUTE, REPEATS, Reason, Report, Weight, how_often, is_ready};
+use super::{
+    Facts, MINUTE, RECENT_SECONDS, REPEATS, Reason, Report, Severity, how_often, is_ready,
+};
 use crate::objects::{self, meta};
 
 const CONTAINERS_MAX: usize = 4;
@@ -75,7 +77,7 @@ pub(in crate::why) fn log_lines(facts: &Facts, pod: &Value, name: &str, last: bo
 fn errors<'a>(
     now: Timestamp,
     lines: &[(Timestamp, &'a str)],
-) -> Vec<(Weight, i64, (Timestamp, &'a str))> {
+) -> Vec<(Severity, i64, (Timestamp, &'a str))> {
     let classes: Vec<_> = lines.iter().map(|it| classify(it.1)).collect();
     let mut groups = BTreeMap::<_, Vec<usize>>::new();
     for at in (0..lines.len()).filter(|at| classes[*at].is_some()) {
@@ -85,14 +87,14 @@ fn errors<'a>(
     for group in groups.into_values() {
         let (first, last, count) = (group[0], group[group.len() - 1], group.len() as i64);
         let longest_pause = group.windows(2).map(|it| age(it[0]) - age(it[1])).max().unwrap_or(0);
-        let goes_on = count >= REPEATS && age(last) <= (3 * longest_pause + 3).min(LATELY);
+        let goes_on = count >= REPEATS && age(last) <= (3 * longest_pause + 3).min(RECENT_SECONDS);
         let is_last_word = last + 1 == lines.len() && age(last) < 5 * MINUTE;
         let dominates = 3 * classes[first..].iter().flatten().count() > 2 * (lines.len() - first);
         let is_blocked = classes[last] == Some(true);
         if goes_on && (is_blocked || dominates && count > REPEATS) || is_last_word && is_blocked {
-            found.push((Weight::Hint, count, lines[last]));
+            found.push((Severity::Hint, count, lines[last]));
         } else if goes_on || last + LAST_LINES >= lines.len() {
-            found.push((Weight::Note, count, lines[last]));
+            found.push((Severity::Note, count, lines[last]));
         }
     }
     found.sort_by_key(|it| (it.0, -it.1));
@@ -108,21 +110,21 @@ pub(super) fn check<'a>(facts: &'a Facts, pod: &Value, report: &mut Report) -> V
     for name in running.take(CONTAINERS_MAX).map(|it| it.text("name")) {
         let lines = report.read("logs", facts.log(pod, name, false)).unwrap_or_default();
         let end = lines.last().filter(|_| has_completed).map_or(facts.now, |it| it.0);
-        for (weight, count, (time, line)) in errors(end, &lines).into_iter().take(SHOWN_MAX) {
-            hints.extend((weight == Weight::Hint).then_some(line));
+        for (severity, count, (time, line)) in errors(end, &lines).into_iter().take(SHOWN_MAX) {
+            hints.extend((severity == Severity::Hint).then_some(line));
             let text = format!("container {name} logs: {line:.LINE_CHARS_MAX$}");
             if (has_completed || is_ready(pod))
                 && report
                     .signals
                     .iter()
-                    .all(|it| it.0 > weight || pattern(&it.2.text) != pattern(&text))
+                    .all(|it| it.0 > severity || pattern(&it.2.text) != pattern(&text))
             {
                 let detail = format!(
                     "in pod/{}, {}",
                     meta(pod, "name"),
                     how_often(count, facts.age(Some(time)))
                 );
-                report.add(weight, Reason::with(text, [detail]));
+                report.add(severity, Reason::with(text, [detail]));
             }
         }
     }
@@ -134,7 +136,7 @@ mod tests {
     use super::*;
 
     /// The highest severity for a log with one line a second, followed by `silence` seconds.
-    fn weigh(lines: &[&str], silence: i64) -> Option<Weight> {
+    fn weigh(lines: &[&str], silence: i64) -> Option<Severity> {
         let at = |second| Timestamp::from_second(second).unwrap();
         let lines: Vec<_> = (0..).map(at).zip(lines.iter().copied()).collect();
         errors(at(lines.len() as i64 + silence), &lines).first().map(|it| it.0)
@@ -143,11 +145,11 @@ mod tests {
     #[test]
     fn a_hint_takes_errors_that_go_on_and_block_or_dominate() {
         let refused = ["dial 10.0.0.1:5432: connection refused", "GET /"].repeat(5);
-        assert_eq!(weigh(&refused, 0), Some(Weight::Hint));
-        assert_eq!(weigh(&refused, 30), Some(Weight::Note));
+        assert_eq!(weigh(&refused, 0), Some(Severity::Hint));
+        assert_eq!(weigh(&refused, 30), Some(Severity::Note));
         assert_eq!(weigh(&[refused, vec!["GET /"; 30]].concat(), 0), None);
-        assert_eq!(weigh(&["ERROR no table users"; 5], 0), Some(Weight::Hint));
-        assert_eq!(weigh(&["ERROR unknown user 7", "GET /"].repeat(9), 0), Some(Weight::Note));
+        assert_eq!(weigh(&["ERROR no table users"; 5], 0), Some(Severity::Hint));
+        assert_eq!(weigh(&["ERROR unknown user 7", "GET /"].repeat(9), 0), Some(Severity::Note));
     }
 
     #[test]

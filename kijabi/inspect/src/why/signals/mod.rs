@@ -17,7 +17,7 @@ use kijabi_model::look::Look as _;
 use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
-use super::answer::{Answer, Cause, Reason, Verdict};
+use super::diagnosis::{Cause, Diagnosis, Reason, Verdict};
 use super::facts::Facts;
 use super::{WORKLOADS, all_of, pod, status, webhook};
 use crate::limits;
@@ -26,13 +26,13 @@ use crate::resources::{Catalog, Target};
 
 const MINUTE: i64 = 60;
 /// How long an event stays relevant, in seconds.
-const LATELY: i64 = 15 * MINUTE;
+const RECENT_SECONDS: i64 = 15 * MINUTE;
 /// The count at which a problem is considered recurring.
 const REPEATS: i64 = 3;
 
 /// Most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Weight {
+enum Severity {
     /// A fault that makes requests fail.
     Outage,
     Fault,
@@ -42,7 +42,7 @@ enum Weight {
     Note,
 }
 
-impl Weight {
+impl Severity {
     /// This severity if `holds`, and otherwise the lower one.
     fn when(self, holds: bool, otherwise: Self) -> Self {
         if holds { self } else { otherwise }
@@ -55,7 +55,7 @@ pub(super) struct Report {
     namespace: String,
     label: String,
     /// Each with what it is about.
-    signals: Vec<(Weight, String, Reason)>,
+    signals: Vec<(Severity, String, Reason)>,
     /// Whether each source of evidence could be read.
     sources: BTreeMap<&'static str, bool>,
 }
@@ -65,9 +65,9 @@ impl Report {
         Self { namespace: target.namespace.clone(), label: target.to_string(), ..Self::default() }
     }
 
-    fn add(&mut self, weight: Weight, reason: Reason) {
+    fn add(&mut self, severity: Severity, reason: Reason) {
         if self.signals.iter().all(|it| it.2.text != reason.text) {
-            self.signals.push((weight, self.label.clone(), reason));
+            self.signals.push((severity, self.label.clone(), reason));
         }
     }
 
@@ -175,17 +175,17 @@ pub(super) fn around(
     catalog: &Catalog,
     target: &Target,
     object: &Value,
-    answer: &Answer,
+    diagnosis: &Diagnosis,
 ) -> Vec<Report> {
     let depth = Depth { pods: limits::PODS_EXPLAINED, history: true };
     let mut reports = vec![of(facts, catalog, target, object, depth)];
     if target.is("configmaps") || target.is("secrets") {
         config::readers(facts, target, &mut reports[0]);
     }
-    if !answer.is_unhealthy() {
+    if !diagnosis.is_unhealthy() {
         reports.extend(in_front(facts, catalog, target, object));
     }
-    let needs = answer
+    let needs = diagnosis
         .needs
         .iter()
         .filter(|it| inherits(target) && it[0] != "secrets" && !it[2].is_empty());
@@ -218,12 +218,12 @@ fn in_front(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -
             .retain(|it| objects::referred(&it.1["spec"]["scaleTargetRef"]) == target.to_string());
         others.extend(all("services").into_iter().filter(|it| selects(&it.1["spec"])));
         for (other, found) in others {
-            let (answer, mut report) =
+            let (diagnosis, mut report) =
                 (status::verdict(facts, catalog, &other, &found), Report::new(&other));
-            if answer.health() == Health::Bad
-                && let Some(last) = answer.reasons.last()
+            if diagnosis.health() == Health::Bad
+                && let Some(last) = diagnosis.reasons.last()
             {
-                report.add(Weight::Hint, Reason::with(&last.text, last.details.clone()));
+                report.add(Severity::Hint, Reason::with(&last.text, last.details.clone()));
             }
             reports.push(report);
             names.extend(other.is("services").then_some(other.name));
@@ -233,7 +233,7 @@ fn in_front(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -
         for (ingress, found) in all("ingresses.networking.k8s.io") {
             let mut report = Report::new(&ingress);
             failures::ingress(facts, catalog, &found, Some(&names), &mut report);
-            report.signals.iter_mut().for_each(|it| it.0 = it.0.max(Weight::Hint));
+            report.signals.iter_mut().for_each(|it| it.0 = it.0.max(Severity::Hint));
             reports.push(report);
         }
     }
@@ -242,21 +242,21 @@ fn in_front(facts: &Facts, catalog: &Catalog, target: &Target, object: &Value) -
 
 /// Adds the signals to the status-based diagnosis. A root cause found there remains the only one.
 pub(super) fn apply<'a>(
-    answer: &mut Answer,
+    diagnosis: &mut Diagnosis,
     target: &Target,
     reports: impl Iterator<Item = &'a Report>,
 ) {
     let (before, has_cause, own) =
-        (answer.verdict, answer.causes().next().is_some(), target.to_string());
+        (diagnosis.verdict, diagnosis.causes().next().is_some(), target.to_string());
     let mut signals = Vec::new();
     for report in reports {
-        answer.note_sources(&report.sources);
+        diagnosis.note_sources(&report.sources);
         signals.extend(report.signals.iter().map(|it| (&report.namespace, it)));
     }
     signals.sort_by_key(|it| it.1.0);
     let (mut seen, mut at) =
-        (std::collections::BTreeSet::new(), if has_cause { answer.reasons.len() } else { 0 });
-    for (namespace, (weight, label, reason)) in signals {
+        (std::collections::BTreeSet::new(), if has_cause { diagnosis.reasons.len() } else { 0 });
+    for (namespace, (severity, label, reason)) in signals {
         let full = format!("{label}: {}", reason.text);
         if seen.len() == limits::DETAILS || !seen.insert(full.clone()) {
             continue;
@@ -269,39 +269,39 @@ pub(super) fn apply<'a>(
         // Without the counts, which grow.
         let key = format!("{label} {}", reason.text.replace(|it: char| it.is_ascii_digit(), ""));
         let cause = Cause { namespace: namespace.clone(), key, reason: listed };
-        let first = answer.reasons.iter_mut().flat_map(|it| &mut it.causes).next();
-        match (weight, first) {
-            (Weight::Note, _) => {}
-            (_, Some(first)) if has_cause || *weight == Weight::Hint => {
+        let first = diagnosis.reasons.iter_mut().flat_map(|it| &mut it.causes).next();
+        match (severity, first) {
+            (Severity::Note, _) => {}
+            (_, Some(first)) if has_cause || *severity == Severity::Hint => {
                 first.reason.details.push(cause.reason.text);
             }
-            (Weight::Hint, _) => match answer.hints.iter_mut().find(|it| it.key == *label) {
+            (Severity::Hint, _) => match diagnosis.hints.iter_mut().find(|it| it.key == *label) {
                 Some(first) => first.reason.details.extend(reason.lines()),
-                None => answer.hints.push(Cause { key: label.clone(), ..cause }),
+                None => diagnosis.hints.push(Cause { key: label.clone(), ..cause }),
             },
             _ if shown.causes.is_empty() => shown.causes.push(cause),
             _ => {}
         }
-        match weight {
-            Weight::Note => shown.text.insert_str(0, "note: "),
-            Weight::Hint => {
+        match severity {
+            Severity::Note => shown.text.insert_str(0, "note: "),
+            Severity::Hint => {
                 shown.text.insert_str(0, "hint: ");
-                answer.verdict = answer.verdict.min(Verdict::NotExamined);
+                diagnosis.verdict = diagnosis.verdict.min(Verdict::NotExamined);
             }
-            _ => (answer.verdict, answer.excuse) = (Verdict::Unhealthy, None),
+            _ => (diagnosis.verdict, diagnosis.exemption) = (Verdict::Unhealthy, None),
         }
-        answer.is_outage |= *weight == Weight::Outage;
-        answer
+        diagnosis.is_outage |= *severity == Severity::Outage;
+        diagnosis
             .reasons
-            .insert(if *weight <= Weight::Fault { at } else { answer.reasons.len() }, shown);
+            .insert(if *severity <= Severity::Fault { at } else { diagnosis.reasons.len() }, shown);
         at += 1;
     }
-    if before != Verdict::Unhealthy && (answer.is_unhealthy() || !answer.hints.is_empty()) {
-        let end = if answer.is_unhealthy() { "has a fault" } else { "may have a problem" };
-        answer.summary = if answer.summary.starts_with("was not examined") {
+    if before != Verdict::Unhealthy && (diagnosis.is_unhealthy() || !diagnosis.hints.is_empty()) {
+        let end = if diagnosis.is_unhealthy() { "has a fault" } else { "may have a problem" };
+        diagnosis.summary = if diagnosis.summary.starts_with("was not examined") {
             end.into()
         } else {
-            format!("{}, but {end}", answer.summary)
+            format!("{}, but {end}", diagnosis.summary)
         };
     }
 }
@@ -316,7 +316,6 @@ fn ready_since(pod: &Value) -> Option<Timestamp> {
 
 /// `5 times, last 12s ago`.
 fn how_often(count: i64, age: i64) -> String {
-    let age =
-        crate::moment::length(jiff::SignedDuration::from_secs(age.max(1))).replace(".0s", "s");
+    let age = crate::times::length(jiff::SignedDuration::from_secs(age.max(1))).replace(".0s", "s");
     if count == 1 { format!("once, {age} ago") } else { format!("{count} times, last {age} ago") }
 }

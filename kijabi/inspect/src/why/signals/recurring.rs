@@ -7,8 +7,8 @@ use kijabi_model::look::Look as _;
 use serde_json::Value;
 
 use super::{
-    Depth, Facts, LATELY, MINUTE, REPEATS, Reason, Report, Weight, how_often, is_ready, logs, pod,
-    ready_since, writers,
+    Depth, Facts, MINUTE, RECENT_SECONDS, REPEATS, Reason, Report, Severity, how_often, is_ready,
+    logs, pod, ready_since, writers,
 };
 use crate::objects::{self, Health, meta};
 use crate::resources::Target;
@@ -47,7 +47,8 @@ pub(super) fn check(
         it["type"] == "Warning" && well.contains_key(it["involvedObject"].text("uid"))
     });
     events.sort_by_cached_key(|it| objects::event_time(it));
-    for event in events.into_iter().filter(|it| facts.age(objects::event_time(it)) < LATELY) {
+    for event in events.into_iter().filter(|it| facts.age(objects::event_time(it)) < RECENT_SECONDS)
+    {
         latest.insert(event.text("reason"), event);
     }
     for event in latest.into_values() {
@@ -98,11 +99,12 @@ fn evictions(
         return;
     };
     // Pods evicted together count as one incident. The series is over once the next is long overdue.
-    let recurs =
-        (found.len() > live.len() || first - last > MINUTE) && *last < LATELY.max(first - last);
-    let weight = Weight::Fault.when(recurs, Weight::Hint.when(*last < LATELY, Weight::Note));
+    let recurs = (found.len() > live.len() || first - last > MINUTE)
+        && *last < RECENT_SECONDS.max(first - last);
+    let severity =
+        Severity::Fault.when(recurs, Severity::Hint.when(*last < RECENT_SECONDS, Severity::Note));
     report.add(
-        weight,
+        severity,
         Reason::new(format!(
             "its pods were evicted {}: {}",
             how_often(found.len() as i64, *last),
@@ -141,7 +143,7 @@ fn restarts<'a>(
             how_often(count, age),
             objects::ending(ended)
         );
-        report.add(Weight::Hint.when(is_telling, Weight::Note), Reason::with(text, log));
+        report.add(Severity::Hint.when(is_telling, Severity::Note), Reason::with(text, log));
     }
 }
 
@@ -164,9 +166,9 @@ fn warning(facts: &Facts, pod: &Value, event: &Value, depth: Depth, report: &mut
                 how_often(lost.len() as i64, age),
                 event.text("message").trim()
             );
-            let weight = Weight::Hint.when(lost.len() > 1 || age < 5 * MINUTE, Weight::Note);
+            let severity = Severity::Hint.when(lost.len() > 1 || age < 5 * MINUTE, Severity::Note);
             return report.add(
-                Weight::Fault.when(lost.len() > 1 && age < 5 * MINUTE, weight),
+                Severity::Fault.when(lost.len() > 1 && age < 5 * MINUTE, severity),
                 Reason::new(text),
             );
         }
@@ -181,7 +183,7 @@ fn warning(facts: &Facts, pod: &Value, event: &Value, depth: Depth, report: &mut
             how_often(count, facts.age(time)),
             objects::reason(event)
         );
-        report.add(Weight::Hint.when(recurs, Weight::Note), Reason::new(text));
+        report.add(Severity::Hint.when(recurs, Severity::Note), Reason::new(text));
     }
 }
 
@@ -195,11 +197,11 @@ fn deletions(facts: &Facts, live: &[&Value], report: &mut Report) {
     if let Some(last) = all.last().filter(|_| all.len() > 2 * live.len()) {
         let often = how_often(all.len() as i64, facts.age(Some(last.time)));
         report.add(
-            Weight::Hint,
+            Severity::Hint,
             Reason::new(format!(
                 "its pods were deleted or evicted {often}{} ({})",
                 last.by(),
-                last.means()
+                last.verb_and_agent()
             )),
         );
     }

@@ -3,7 +3,7 @@
 use kijabi_model::look::Look as _;
 use serde_json::Value;
 
-use super::{Facts, MINUTE, Reason, Report, Weight};
+use super::{Facts, MINUTE, Reason, Report, Severity};
 use crate::objects::{self, meta};
 use crate::session::{core_path, with_query};
 
@@ -35,15 +35,15 @@ pub(super) fn check(facts: &Facts, object: &Value, report: &mut Report) {
         return;
     };
     let (status, revision) = (label(latest, "status"), label(latest, "version"));
-    let (weight, text) = if status.starts_with("pending-") {
+    let (severity, text) = if status.starts_with("pending-") {
         let is_overdue =
             facts.age(objects::time(&latest["metadata"]["creationTimestamp"])) > TIMEOUT;
         (
-            Weight::Fault.when(is_overdue, Weight::Hint),
+            Severity::Fault.when(is_overdue, Severity::Hint),
             format!("revision {revision} is {status}, which blocks further upgrades"),
         )
     } else if ["failed", "uninstalling"].contains(&status) {
-        (Weight::Hint, format!("revision {revision} has the status {status}"))
+        (Severity::Hint, format!("revision {revision} has the status {status}"))
     } else {
         return;
     };
@@ -51,5 +51,5 @@ pub(super) fn check(facts: &Facts, object: &Value, report: &mut Report) {
         "it began at {}; see: helm history {name} -n {namespace}",
         meta(latest, "creationTimestamp")
     )];
-    report.signals.push((weight, format!("Helm release {name}"), Reason::with(text, details)));
+    report.signals.push((severity, format!("Helm release {name}"), Reason::with(text, details)));
 }

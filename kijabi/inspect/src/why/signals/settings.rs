@@ -8,7 +8,7 @@ use kijabi_model::selector::LabelSelector;
 use serde_json::Value;
 
 use super::dependencies::{Mentions, hosts, service_in};
-use super::{Facts, Reason, Report, Weight, is_ready, logs, pod};
+use super::{Facts, Reason, Report, Severity, is_ready, logs, pod};
 use crate::objects::{self, condition, meta};
 use crate::session::{api_path, core_path};
 
@@ -27,13 +27,13 @@ pub(super) fn pod(facts: &Facts, pod: &Value, mentions: &Mentions, report: &mut 
     };
     if let Some(setting) = setting.filter(|_| fails || needs) {
         report.add(
-            Weight::Fault.when(fails && needs, Weight::Hint),
+            Severity::Fault.when(fails && needs, Severity::Hint),
             Reason::new(format!("it has {setting}, so it does not get the cluster's DNS")),
         );
     }
     if let Some(pending) = condition(&pod["status"], "PodResizePending", "True") {
         report.add(
-            Weight::Hint,
+            Severity::Hint,
             Reason::new(format!("a resize is pending: {}", objects::reason(pending))),
         );
     }
@@ -60,7 +60,7 @@ pub(super) fn pod(facts: &Facts, pod: &Value, mentions: &Mentions, report: &mut 
                     container.text("name"),
                     limits.text(resource)
                 );
-                report.add(Weight::Hint, Reason::new(text));
+                report.add(Severity::Hint, Reason::new(text));
             }
         }
     }
@@ -82,7 +82,10 @@ pub(super) fn workload(facts: &Facts, workload: &Value, pods: &[&Value], report:
                 "its serviceName {name} is no headless Service of its pods, which they need for their DNS names"
             );
             let meant = all.iter().map(|it| format!("is {} meant?", meta(it, "name")));
-            report.add(Weight::Hint.when(!all.is_empty(), Weight::Note), Reason::with(text, meant));
+            report.add(
+                Severity::Hint.when(!all.is_empty(), Severity::Note),
+                Reason::with(text, meant),
+            );
         }
     }
     if !facts.is_brief && workload["status"].has("desiredNumberScheduled") {
@@ -99,8 +102,8 @@ pub(super) fn workload(facts: &Facts, workload: &Value, pods: &[&Value], report:
         });
         if let others @ [_, ..] = &others.collect::<Vec<_>>()[..] {
             report.add(
-                Weight::Note,
-                Reason::new(format!("it has no pod on node {}", objects::some_of(others))),
+                Severity::Note,
+                Reason::new(format!("it has no pod on node {}", objects::abbreviated_list(others))),
             );
         }
     }
@@ -131,8 +134,8 @@ pub(super) fn service(pods: &[&Value], report: &mut Report) {
             owners.keys().map(|(kind, name)| format!("{}/{name}", kind.to_lowercase())).collect();
         let text = format!(
             "its selector matches the pods of several workloads: {}",
-            objects::some_of(&names)
+            objects::abbreviated_list(&names)
         );
-        report.add(Weight::Hint.when(shapes.len() > 1, Weight::Note), Reason::new(text));
+        report.add(Severity::Hint.when(shapes.len() > 1, Severity::Note), Reason::new(text));
     }
 }

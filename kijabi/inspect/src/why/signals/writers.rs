@@ -7,13 +7,13 @@ use kijabi_model::look::Look as _;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{Facts, LATELY, MINUTE, REPEATS, Reason, Report, Weight, how_often};
-use crate::essence::essence;
-use crate::past::{Change, Operation};
+use super::{Facts, MINUTE, RECENT_SECONDS, REPEATS, Reason, Report, Severity, how_often};
+use crate::desired::desired_state;
+use crate::history_api::{Change, Operation};
 use crate::resources::Target;
 use crate::session::with_query;
-use crate::why::answer::Need;
-use crate::{diff, limits, moment, objects};
+use crate::why::diagnosis::Dependency;
+use crate::{diff, limits, objects, times};
 
 /// Changes of a field that make two round trips.
 const FLIPS: usize = 4;
@@ -33,7 +33,7 @@ pub(super) fn changes(
     [resource, namespace, name]: [&str; 3],
     omit: &str,
 ) -> anyhow::Result<Vec<Change>> {
-    let since = format!("{:.3}", moment::shifted(facts.now, -1_000 * LATELY));
+    let since = format!("{:.3}", times::shifted(facts.now, -1_000 * RECENT_SECONDS));
     let until = if facts.is_past { format!("{:.3}", facts.now) } else { String::new() };
     let (objects, limit) = if name.is_empty() { ("", "1000") } else { ("true", "30") };
     let parameters = [
@@ -51,8 +51,8 @@ pub(super) fn changes(
 }
 
 /// The objects written often enough to examine; `None` without the history.
-pub(in crate::why) fn busiest(facts: &Facts) -> Option<Vec<Need>> {
-    let mut counts = BTreeMap::<Need, usize>::new();
+pub(in crate::why) fn busiest(facts: &Facts) -> Option<Vec<Dependency>> {
+    let mut counts = BTreeMap::<Dependency, usize>::new();
     for change in changes(facts, ["", &facts.scope, ""], "status,events").ok()? {
         *counts.entry(change.key()).or_default() += 1;
     }
@@ -94,7 +94,7 @@ fn steps(changes: &[Change]) -> BTreeMap<Rc<str>, Vec<Step<'_>>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for change in changes {
         let (Some(before), Some(after)) = (&change.before, &change.after) else { continue };
-        let changed = diff::values([&essence(before), &essence(after)]).into_iter();
+        let changed = diff::values([&desired_state(before), &desired_state(after)]).into_iter();
         for (field, [old, new]) in changed.filter(|it| !it.0.starts_with("spec.taints")) {
             all.entry(field).or_default().push((change, old, new));
         }
@@ -103,7 +103,7 @@ fn steps(changes: &[Change]) -> BTreeMap<Rc<str>, Vec<Step<'_>>> {
 }
 
 /// Whether a field keeps returning to one value, and who moves it each way.
-fn flips(facts: &Facts, field: &str, steps: &[Step<'_>]) -> Option<(Weight, Reason)> {
+fn flips(facts: &Facts, field: &str, steps: &[Step<'_>]) -> Option<(Severity, Reason)> {
     let (last, old, new) = steps.last()?;
     let value = [old, new]
         .into_iter()
@@ -116,23 +116,24 @@ fn flips(facts: &Facts, field: &str, steps: &[Step<'_>]) -> Option<(Weight, Reas
         .map(|side| side.iter().rev().take(2).map(|it| writer(it.0)).collect::<BTreeSet<_>>());
     let (are_two, is_programs) =
         (setters.is_disjoint(&changers), last.automatic || last.is_programs());
-    let (weight, text) = match count {
+    let (severity, text) = match count {
         FLIPS.. if are_two => (
-            Weight::Fault.when(age < 5 * MINUTE, Weight::Hint),
+            Severity::Fault.when(age < 5 * MINUTE, Severity::Hint),
             format!("two writers keep changing {field}"),
         ),
         FLIPS.. => (
-            Weight::Hint.when(count > FLIPS + 1, Weight::Note),
+            Severity::Hint.when(count > FLIPS + 1, Severity::Note),
             format!("{field} goes back and forth"),
         ),
         2.. if are_two && is_programs && value == new && !away.last()?.0.automatic => {
-            (Weight::Hint, format!("a change of {field} was reverted"))
+            (Severity::Hint, format!("a change of {field} was reverted"))
         }
         _ => return None,
     };
-    let [setters, changers] = [setters, changers].map(|it| objects::some_of(&Vec::from_iter(it)));
+    let [setters, changers] =
+        [setters, changers].map(|it| objects::abbreviated_list(&Vec::from_iter(it)));
     let text = format!("{text}: {changers} sets it to {other:.60}, {setters} to {value:.60}");
-    Some((weight, Reason::with(text, [format!("it changed {}", how_often(count as i64, age))])))
+    Some((severity, Reason::with(text, [format!("it changed {}", how_often(count as i64, age))])))
 }
 
 pub(super) fn check(facts: &Facts, target: &Target, report: &mut Report) {
@@ -140,8 +141,8 @@ pub(super) fn check(facts: &Facts, target: &Target, report: &mut Report) {
     let mut all = report.read("recent changes", read).unwrap_or_default();
     all.retain(|it| !it.is_undo());
     let found = steps(&all).into_iter().filter_map(|(field, steps)| flips(facts, &field, &steps));
-    if let Some((weight, reason)) = found.min_by_key(|it| it.0) {
-        return report.add(weight, reason);
+    if let Some((severity, reason)) = found.min_by_key(|it| it.0) {
+        return report.add(severity, reason);
     }
     let sides = |it: &Change| {
         it.before
@@ -163,7 +164,7 @@ pub(super) fn check(facts: &Facts, target: &Target, report: &mut Report) {
             );
             let fields = sides(last).map(|[before, after]| diff::fields(&before, &after));
             report.add(
-                Weight::Hint.when(last.is_programs() || all.len() > FLIPS, Weight::Note),
+                Severity::Hint.when(last.is_programs() || all.len() > FLIPS, Severity::Note),
                 Reason::with(text, fields.unwrap_or_default()),
             );
         }

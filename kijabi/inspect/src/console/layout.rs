@@ -6,14 +6,14 @@ use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 
 use super::lists::Items;
-use super::place::Place;
+use super::route::Route;
 use super::{Console, changes, kinds, object, overview, tables, timeline, trash};
+use crate::history_api::Extent;
 use crate::objects::Health;
-use crate::past::Extent;
 use crate::resources::Catalog;
 use crate::session::{Session, api_path};
 use crate::why::Survey;
-use crate::{limits, moment};
+use crate::{limits, times};
 
 const VIEWS: [(&str, &str); 8] = [
     ("", "Overview"),
@@ -33,7 +33,7 @@ pub(super) struct Page<'a> {
     console: &'a Console,
     /// Reads the cluster as of the page's time.
     pub(super) session: Session,
-    pub(super) place: Place,
+    pub(super) route: Route,
     pub(super) extent: anyhow::Result<Extent>,
 }
 
@@ -47,7 +47,9 @@ impl Page<'_> {
         let path = api_path(api_version, namespace, plural, "");
         let (mut items, now) =
             (self.console.lists.get(&self.session, &path).await?, self.session.now());
-        for item in items.iter_mut().filter(|it| it.loops_until > Some(now)).map(Arc::make_mut) {
+        for item in
+            items.iter_mut().filter(|it| it.crash_loops_until > Some(now)).map(Arc::make_mut)
+        {
             (item.state, item.health) = ("Restarting".to_owned(), Health::Bad);
         }
         Ok(items)
@@ -71,15 +73,15 @@ impl Page<'_> {
     /// The time from `since` to the page's.
     pub(super) fn age(&self, since: Option<Timestamp>) -> String {
         let now = self.now();
-        since.map(|since| moment::length(now.duration_since(since))).unwrap_or_default()
+        since.map(|since| times::length(now.duration_since(since))).unwrap_or_default()
     }
 
     /// This page's share of the rows, and links to the other pages.
     pub(super) fn paged<'r, T>(&self, rows: &'r [T]) -> (&'r [T], Markup) {
         let last = rows.len().saturating_sub(1) / limits::ROWS;
-        let page = self.place.page.min(last);
+        let page = self.route.page.min(last);
         let (from, to) = (page * limits::ROWS, rows.len().min((page + 1) * limits::ROWS));
-        let link = |page: usize| Place { page, ..self.place.clone() }.link();
+        let link = |page: usize| Route { page, ..self.route.clone() }.link();
         let pager = html! {
             p.pager {
                 @if rows.is_empty() { "Nothing here." } @else {
@@ -120,18 +122,18 @@ pub(super) fn section(title: &str, content: anyhow::Result<Markup>) -> Markup {
     html! { section { h2 { (title) } (or_error(content)) } }
 }
 
-pub(super) async fn page(console: &Console, place: Place) -> Markup {
-    let extent = Extent::of(&console.session).await;
+pub(super) async fn page(console: &Console, route: Route) -> Markup {
+    let extent = Extent::fetch(&console.session).await;
     let at = match &extent {
-        _ if place.at.is_empty() => Ok(None),
-        Ok(extent) => extent.moment(&place.at).map(Some),
+        _ if route.at.is_empty() => Ok(None),
+        Ok(extent) => extent.moment(&route.at).map(Some),
         Err(error) => Err(anyhow::anyhow!("{error:#}")),
     };
     let session = console.session.at(at.as_ref().ok().copied().flatten());
     // Links use the absolute time, not "2h ago".
-    let place = if at.is_ok() { place.at(session.at) } else { place };
-    let page = Page { console, session, place, extent };
-    let content = match (at, page.place.view.as_str()) {
+    let route = if at.is_ok() { route.at(session.at) } else { route };
+    let page = Page { console, session, route, extent };
+    let content = match (at, page.route.view.as_str()) {
         (Err(error), _) => Err(error),
         (_, "workloads") => tables::workloads_view(&page).await,
         (_, "pods") => tables::pods_view(&page).await,
@@ -148,9 +150,9 @@ pub(super) async fn page(console: &Console, place: Place) -> Markup {
 }
 
 fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
-    let place = &page.place;
-    let is_past = !place.at.is_empty();
-    let is_listed = namespaces.iter().any(|it| it.name() == place.namespace);
+    let route = &page.route;
+    let is_past = !route.at.is_empty();
+    let is_listed = namespaces.iter().any(|it| it.name() == route.namespace);
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -162,25 +164,25 @@ fn frame(page: &Page<'_>, namespaces: &Items, content: &Markup) -> Markup {
                 link rel="stylesheet" href="console.css";
                 script type="module" src="console.js" {}
             }
-            body.past[is_past] data-link=(place.link()) {
+            body.past[is_past] data-link=(route.link()) {
                 header {
-                    a.brand href=(place.view("").link()) { img src="icon.svg" alt=""; "Kijabi" }
+                    a.brand href=(route.view("").link()) { img src="icon.svg" alt=""; "Kijabi" }
                     nav {
                         @for (view, title) in VIEWS {
-                            a.current[place.view == view] href=(place.view(view).link()) { (title) }
+                            a.current[route.view == view] href=(route.view(view).link()) { (title) }
                         }
                     }
-                    @if !["", "object"].contains(&place.view.as_str()) || place.tab == "log" {
-                        input name="search" type="search" value=(place.search) placeholder=(if place.tab == "log" { "Search the log" } else { "Filter" })
+                    @if !["", "object"].contains(&route.view.as_str()) || route.tab == "log" {
+                        input name="search" type="search" value=(route.search) placeholder=(if route.tab == "log" { "Search the log" } else { "Filter" })
                             aria-label="Filter";
                     }
                     select name="namespace" aria-label="Namespace" {
-                        option value="" selected[place.namespace.is_empty()] { "All namespaces" }
-                        @if !is_listed && !place.namespace.is_empty() {
-                            option value=(place.namespace) selected { (place.namespace) }
+                        option value="" selected[route.namespace.is_empty()] { "All namespaces" }
+                        @if !is_listed && !route.namespace.is_empty() {
+                            option value=(route.namespace) selected { (route.namespace) }
                         }
                         @for it in namespaces {
-                            option value=(it.name()) selected[it.name() == place.namespace] { (it.name()) }
+                            option value=(it.name()) selected[it.name() == route.namespace] { (it.name()) }
                         }
                     }
                 }
@@ -205,12 +207,12 @@ fn clock(page: &Page<'_>) -> Markup {
     };
     let at = page.session.at;
     html! {
-        @if page.place.at.is_empty() {
+        @if page.route.at.is_empty() {
             span.live { "Live" }
         } @else {
-            a.back href=(page.place.at(None).link()) { "Back to now" }
+            a.back href=(page.route.at(None).link()) { "Back to now" }
         }
-        span.faint { "from " (moment::local(extent.begins).strftime("%b %-d, %H:%M").to_string()) }
+        span.faint { "from " (times::local(extent.begins).strftime("%b %-d, %H:%M").to_string()) }
         div.slider {
             input name="slider" type="range" min="0" max=(POSITIONS) aria-label="Time"
                 value=(at.map_or(POSITIONS, position)) data-begins=(begins) data-now=(now);
@@ -221,7 +223,7 @@ fn clock(page: &Page<'_>) -> Markup {
                 }
             }
         }
-        input name="at" value=(at.map_or_else(|| page.place.at.clone(), moment::show))
+        input name="at" value=(at.map_or_else(|| page.route.at.clone(), times::show))
             placeholder="2h ago, 14:30, …" aria-label="Time";
         @for warning in extent.warnings(at.unwrap_or(extent.now)) { p.warning { (warning) } }
     }

@@ -9,9 +9,9 @@ use serde_json::Value;
 
 use super::Planner;
 use super::plan::{is_custom, released_finalizers};
-use crate::essence;
+use crate::desired;
+use crate::history_api::Change;
 use crate::objects::{self, is_terminating, meta};
-use crate::past::Change;
 use crate::resources::{DEFINITIONS, Target};
 use crate::session::core_path;
 
@@ -21,7 +21,7 @@ type Schemas = BTreeMap<String, Vec<Arc<Kind>>>;
 /// Why the API server would refuse to create a custom resource.
 fn violation(versions: &[Arc<Kind>], object: &Value) -> Option<String> {
     let rules = versions.iter().find(|it| object["apiVersion"] == it.api_version())?.rules();
-    let mut created = essence::with_status(&essence::creation(object), object);
+    let mut created = desired::with_status(&desired::creation(object), object);
     rules.prepare_create(&mut created);
     rules.validate_create(&created).into_iter().next().map(|it| it.to_string())
 }
@@ -37,14 +37,18 @@ impl Planner<'_> {
     /// Why an object that finalizers still hold could not be created once it is gone.
     pub(super) fn obstacle_to_creation(&self, target: &Target, current: &Value) -> Option<String> {
         released_finalizers(target, current).first()?;
-        let refusal = self.view.refused_creation(target, &essence::creation(current))?;
+        let refusal = self.view.refused_creation(target, &desired::creation(current))?;
         // These errors end with the deletion.
         let passing = ["being terminated", "is terminating", "exceeded quota", "already allocated"];
         Some(refusal.message).filter(|text| !passing.iter().any(|it| text.contains(it)))
     }
 
     /// Whether an object was terminating before its namespace or CRD was.
-    pub(super) fn went_before(&self, object: (&Target, &Value), parent: (&Target, &Value)) -> bool {
+    pub(super) fn was_terminating_before(
+        &self,
+        object: (&Target, &Value),
+        parent: (&Target, &Value),
+    ) -> bool {
         let [own, other] = [object, parent].map(|it| meta(it.1, "deletionTimestamp"));
         if own != other || objects::foreign_finalizers(object.1).is_empty() {
             return is_terminating(object.1) && own < other;
@@ -53,7 +57,7 @@ impl Planner<'_> {
         let revision = |(target, object): (&Target, &Value)| {
             let is_it = |it: &Value| meta(it, "uid") == meta(object, "uid");
             let begins =
-                |it: &Change| essence::begins_deletion(it) && it.before.as_ref().is_some_and(is_it);
+                |it: &Change| desired::begins_deletion(it) && it.before.as_ref().is_some_and(is_it);
             self.view.last_of(target, begins).ok().flatten().map(Change::revision)
         };
         revision(object).zip(revision(parent)).is_some_and(|(own, other)| own < other)
@@ -75,7 +79,8 @@ impl Planner<'_> {
         shown: &Value,
         schemas: &mut Schemas,
     ) -> anyhow::Result<()> {
-        let is_undone = |it: &Value| self.plan.hanging.iter().any(|own| own.1 == meta(it, "uid"));
+        let is_undone =
+            |it: &Value| self.plan.terminating.iter().any(|own| own.1 == meta(it, "uid"));
         let created = objects::time(&shown["metadata"]["creationTimestamp"]);
         let is_newer = self.to.zip(created).is_some_and(|it| it.0.as_second() <= it.1.as_second());
         anyhow::ensure!(
@@ -108,9 +113,12 @@ impl Planner<'_> {
         let Some(object) = self.view.find(&target.path())? else { return Ok(()) };
         let versions = schemas.entry(id).or_insert_with(|| kinds(&definition).unwrap_or_default());
         if let Some(why) = violation(versions, &object) {
-            anyhow::bail!("{why}. Correct the object or its schema, then: {}", self.plan.again);
+            anyhow::bail!(
+                "{why}. Correct the object or its schema, then: {}",
+                self.plan.resume_command
+            );
         }
-        if is_custom(target) && essence::has_ended(&object) {
+        if is_custom(target) && desired::has_ended(&object) {
             self.plan.notes.push(super::plan::ended_with_status(target));
         }
         Ok(())

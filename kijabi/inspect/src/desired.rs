@@ -4,9 +4,9 @@
 use kijabi_model::look::Look as _;
 use serde_json::{Map, Value};
 
+use crate::history_api::{Change, Operation};
 use crate::objects::{self, meta};
-use crate::outline::{remove, remove_if_empty};
-use crate::past::{Change, Operation};
+use crate::yaml_lines::{remove, remove_if_empty};
 
 /// Prefixes of the annotations in which controllers keep their state.
 const CONTROLLERS_ANNOTATIONS: [&str; 11] = [
@@ -36,7 +36,7 @@ fn is_controllers(annotation: &str) -> bool {
 }
 
 /// The object without its status, server-set metadata and controller-managed fields.
-pub(crate) fn essence(object: &Value) -> Value {
+pub(crate) fn desired_state(object: &Value) -> Value {
     let mut object = object.clone();
     remove(&mut object, "", &["status"]);
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -76,7 +76,9 @@ fn built_in_kind(object: &Value) -> String {
 pub(crate) fn is_users_edit(change: &Change) -> bool {
     match (&change.before, &change.after) {
         (Some(before), Some(after)) => {
-            !change.automatic && !change.is_status() && essence(before) != essence(after)
+            !change.automatic
+                && !change.is_status()
+                && desired_state(before) != desired_state(after)
         }
         _ => {
             change.resource == "secrets"
@@ -95,7 +97,7 @@ pub(crate) fn begins_deletion(change: &Change) -> bool {
 
 /// The body of an update that reverts `current` to `earlier`.
 pub(crate) fn update(current: &Value, earlier: &Value) -> Value {
-    let wanted = essence(earlier);
+    let wanted = desired_state(earlier);
     let mut annotations = Map::new();
     let noted = current["metadata"].entries("annotations").into_iter();
     let noted = noted.filter(|(key, _)| is_controllers(key));
@@ -141,7 +143,7 @@ pub(crate) fn update(current: &Value, earlier: &Value) -> Value {
 
 /// The body of a create request that restores a deleted object.
 pub(crate) fn creation(earlier: &Value) -> Value {
-    let mut object = essence(earlier);
+    let mut object = desired_state(earlier);
     let is_own = |name: &&Value| *name != "foregroundDeletion" && *name != "orphan";
     let finalizers = earlier["metadata"].list("finalizers").iter().filter(is_own);
     object["metadata"]["finalizers"] = finalizers.cloned().collect();
@@ -179,7 +181,7 @@ pub(crate) fn is_unfinished(current: &Value, earlier: &Value) -> bool {
 }
 
 pub(crate) fn differs(current: &Value, earlier: &Value) -> bool {
-    essence(&update(current, earlier)) != essence(current)
+    desired_state(&update(current, earlier)) != desired_state(current)
 }
 
 /// A redacted Secret: its keys, and whether each value is the same in `other`.

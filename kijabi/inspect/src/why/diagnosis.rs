@@ -91,19 +91,19 @@ impl From<Verdict> for Option<bool> {
 
 /// Why a survey does not count an unhealthy object as a fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Excuse {
+pub(super) enum Exemption {
     /// It is starting or terminating.
-    Passing,
+    Transient,
     /// Its spec asks for this state.
     Intended,
 }
 
 /// Resource, namespace and name. Without a name, all of the resource.
-pub(super) type Need = [String; 3];
+pub(super) type Dependency = [String; 3];
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Answer {
+pub(crate) struct Diagnosis {
     #[serde(rename = "healthy")]
     pub(crate) verdict: Verdict,
     /// Follows the object's name in a sentence.
@@ -117,11 +117,11 @@ pub(crate) struct Answer {
     pub(super) way_back: Option<Reason>,
     /// Whether undoing the last change is known not to help.
     #[serde(skip)]
-    pub(super) acquits_change: bool,
+    pub(super) undo_is_futile: bool,
     #[serde(skip)]
-    pub(super) excuse: Option<Excuse>,
+    pub(super) exemption: Option<Exemption>,
     #[serde(skip)]
-    pub(super) needs: BTreeSet<Need>,
+    pub(super) needs: BTreeSet<Dependency>,
     /// Evidence that is too weak for a fault.
     #[serde(skip)]
     pub(super) hints: Vec<Cause>,
@@ -132,13 +132,13 @@ pub(crate) struct Answer {
     pub(super) sources: BTreeMap<&'static str, bool>,
 }
 
-impl Answer {
-    pub(super) fn fine(summary: impl Into<String>) -> Self {
+impl Diagnosis {
+    pub(super) fn healthy(summary: impl Into<String>) -> Self {
         Self { verdict: Verdict::Healthy, summary: summary.into(), ..Self::default() }
     }
 
-    pub(super) fn waiting(summary: impl Into<String>, reasons: Vec<Reason>) -> Self {
-        Self { verdict: Verdict::Unhealthy, reasons, ..Self::fine(summary) }
+    pub(super) fn unhealthy(summary: impl Into<String>, reasons: Vec<Reason>) -> Self {
+        Self { verdict: Verdict::Unhealthy, reasons, ..Self::healthy(summary) }
     }
 
     pub(super) fn unknown(why: &str, reasons: Vec<Reason>) -> Self {
@@ -146,11 +146,11 @@ impl Answer {
     }
 
     pub(super) fn intended(self) -> Self {
-        Self { excuse: Some(Excuse::Intended), ..self }
+        Self { exemption: Some(Exemption::Intended), ..self }
     }
 
     pub(crate) fn is_intended(&self) -> bool {
-        self.excuse == Some(Excuse::Intended)
+        self.exemption == Some(Exemption::Intended)
     }
 
     /// Names something on which the object's health depends, and which is not known.
@@ -180,7 +180,7 @@ impl Answer {
     }
 
     pub(super) fn fault(&mut self, reason: Reason) {
-        (self.verdict, self.excuse) = (Verdict::Unhealthy, None);
+        (self.verdict, self.exemption) = (Verdict::Unhealthy, None);
         self.reasons.push(reason);
     }
 
@@ -191,7 +191,7 @@ impl Answer {
     /// Adds an unhealthy component's diagnosis as one reason, without changing the verdict.
     pub(super) fn mention(&mut self, label: &str, mut part: Self) {
         self.needs.append(&mut part.needs);
-        self.acquits_change |= part.acquits_change;
+        self.undo_is_futile |= part.undo_is_futile;
         if !part.is_healthy() {
             let details = part.reasons.iter().flat_map(Reason::lines);
             let reason = Reason::with(format!("{label} {}", part.summary), details);
@@ -201,16 +201,16 @@ impl Answer {
 
     /// Like `mention`, for a required component, whose verdict propagates.
     pub(super) fn include(&mut self, label: &str, part: Self) {
-        if part.is_unhealthy() && (!self.is_unhealthy() || part.excuse.is_none()) {
-            self.excuse = part.excuse;
+        if part.is_unhealthy() && (!self.is_unhealthy() || part.exemption.is_none()) {
+            self.exemption = part.exemption;
         }
         self.verdict = self.verdict.min(part.verdict);
         self.mention(label, part);
     }
 
     /// Makes the object itself the root cause of a fault that has no other cause and no exemption.
-    pub(super) fn blaming(mut self, namespace: &str, label: &str) -> Self {
-        if self.is_unhealthy() && self.excuse.is_none() && self.causes().next().is_none() {
+    pub(super) fn or_root_cause(mut self, namespace: &str, label: &str) -> Self {
+        if self.is_unhealthy() && self.exemption.is_none() && self.causes().next().is_none() {
             if self.reasons.is_empty() {
                 self.reasons.push(Reason::new("no rule found the cause"));
             }
@@ -240,7 +240,7 @@ impl Answer {
     /// Its colour, wherever it is shown.
     pub(crate) fn health(&self) -> Health {
         match self.verdict {
-            Verdict::Unhealthy if self.excuse.is_some() && self.causes().next().is_none() => {
+            Verdict::Unhealthy if self.exemption.is_some() && self.causes().next().is_none() => {
                 Health::Waiting
             }
             Verdict::Unhealthy => Health::Bad,

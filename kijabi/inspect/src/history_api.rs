@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::resources::{Catalog, Target};
 use crate::session::{Session, code_of, with_query};
-use crate::{limits, moment};
+use crate::{limits, times};
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Gap {
@@ -17,7 +17,7 @@ pub(crate) struct Gap {
 
 impl Gap {
     pub(crate) fn text(&self) -> String {
-        let (from, to) = (moment::show(self.from), moment::show(self.to));
+        let (from, to) = (times::show(self.from), times::show(self.to));
         format!("gap: changes from {from} to {to} are not in the history")
     }
 }
@@ -41,7 +41,7 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    pub(crate) async fn of(session: &Session) -> anyhow::Result<Self> {
+    pub(crate) async fn fetch(session: &Session) -> anyhow::Result<Self> {
         match session.read("/history").await {
             Err(error) if matches!(code_of(&error), Some(403 | 404)) => {
                 Err(error.context(format!("{} serves no history", session.server)))
@@ -51,22 +51,22 @@ impl Extent {
     }
 
     pub(crate) fn text(&self) -> String {
-        let (begins, now) = (moment::show_zoned(self.begins), moment::show_zoned(self.now));
+        let (begins, now) = (times::show_zoned(self.begins), times::show_zoned(self.now));
         format!("the history reaches from {begins} to {now}")
     }
 
     /// Parses a user-supplied time; "ago" is relative to the server's clock.
     pub(crate) fn parse(&self, text: &str) -> anyhow::Result<Timestamp> {
-        moment::parse(text, &moment::local(self.now)).with_context(|| self.text())
+        times::parse(text, &times::local(self.now)).with_context(|| self.text())
     }
 
     pub(crate) fn not_ahead(&self, time: Timestamp) -> anyhow::Result<Timestamp> {
-        ensure!(time <= self.now, "{} is in the future: {}", moment::show(time), self.text());
+        ensure!(time <= self.now, "{} is in the future: {}", times::show(time), self.text());
         Ok(time)
     }
 
     pub(crate) fn not_too_early(&self, time: Timestamp) -> anyhow::Result<Timestamp> {
-        ensure!(time >= self.begins, "{} is too early: {}", moment::show(time), self.text());
+        ensure!(time >= self.begins, "{} is too early: {}", times::show(time), self.text());
         Ok(time)
     }
 
@@ -215,19 +215,19 @@ impl Change {
     }
 
     /// The command that undoes this change's action.
-    pub(crate) fn undo_line(&self) -> Option<String> {
+    pub(crate) fn undo_command(&self) -> Option<String> {
         (!self.action_id.is_empty()).then(|| format!("kijabi undo --action={}", self.action_id))
     }
 
     /// The verb and user agent, such as `patch scale, kubectl/v1.34.3`.
-    pub(crate) fn means(&self) -> String {
+    pub(crate) fn verb_and_agent(&self) -> String {
         let request = format!("{} {}", self.verb, self.subresource);
         let parts = [request.trim(), &self.client];
         parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
     }
 
     pub(crate) fn gap(&self) -> Option<String> {
-        let since = moment::show(self.missing_since?);
+        let since = times::show(self.missing_since?);
         Some(format!(
             "gap: this is the sum of all changes since {since}; their authors are unknown"
         ))
@@ -261,7 +261,7 @@ impl Filter {
     }
 
     pub(crate) fn after(self, time: Timestamp) -> Self {
-        Self { since: Some(moment::shifted(time, 1)), ..self }
+        Self { since: Some(times::shifted(time, 1)), ..self }
     }
 
     pub(crate) fn omitting(self, omit: &str) -> Self {
@@ -364,5 +364,5 @@ pub(crate) async fn before_run(
     let next = Changes::new(session, later).rest().await.ok()?.into_iter().find(is_run)?;
     let run = Filter { action: Some(next.action_id).filter(|it| !it.is_empty())?, ..all };
     let start = Changes::new(session, run).rest().await.ok()?.first()?.time;
-    (start <= time).then(|| moment::shifted(start, -1))
+    (start <= time).then(|| times::shifted(start, -1))
 }

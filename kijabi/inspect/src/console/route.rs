@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use crate::session::with_query;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct Route {
     /// Empty for the overview.
     pub(super) view: String,
     /// Empty for all.
@@ -22,24 +22,24 @@ pub(super) struct Place {
     pub(super) log: String,
 }
 
-impl Place {
+impl Route {
     pub(super) fn parse(query: &str) -> Self {
-        let mut place = Self::default();
+        let mut route = Self::default();
         for (key, value) in form_urlencoded::parse(query.as_bytes()) {
             let value = value.trim().to_owned();
             match &*key {
-                "view" => place.view = value,
-                "namespace" => place.namespace = value,
-                "at" => place.at = value,
-                "search" => place.search = value,
-                "page" => place.page = value.parse().unwrap_or(0),
-                "object" => place.object = value,
-                "tab" => place.tab = value,
-                "log" => place.log = value,
+                "view" => route.view = value,
+                "namespace" => route.namespace = value,
+                "at" => route.at = value,
+                "search" => route.search = value,
+                "page" => route.page = value.parse().unwrap_or(0),
+                "object" => route.object = value,
+                "tab" => route.tab = value,
+                "log" => route.log = value,
                 _ => {}
             }
         }
-        place
+        route
     }
 
     pub(super) fn link(&self) -> String {
@@ -73,7 +73,7 @@ impl Place {
     }
 
     /// Whether each word of the search is in one of the texts.
-    pub(super) fn finds(&self, texts: &[&str]) -> bool {
+    pub(super) fn matches_search(&self, texts: &[&str]) -> bool {
         let has = |word: &str| texts.iter().any(|text| text.to_lowercase().contains(word));
         self.search.to_lowercase().split_whitespace().all(has)
     }
