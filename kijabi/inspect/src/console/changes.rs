@@ -110,7 +110,7 @@ pub(super) fn entry(page: &Page<'_>, change: &Change, with_undo: bool) -> Markup
                     @for (mark, text) in rows.iter().take(limits::LINES_SHOWN) {
                         span class=(class(*mark)) { (mark.sign()) (text) }
                     }
-                    @if rows.len() > limits::LINES_SHOWN { span.route { "…" } }
+                    @if rows.len() > limits::LINES_SHOWN { span.place { "…" } }
                 }
             }
         }

@@ -14,8 +14,21 @@ use crate::resources::Target;
 use crate::session::{Session, code_of};
 use crate::{desired, limits, objects, why};
 
-/// The fault that does not pass by waiting.
-const STOPPED: &str = "is scaled to 0";
+/// Why a restored workload is not ready.
+#[derive(Clone)]
+struct Fault {
+    summary: String,
+    /// The commands that `why` suggests.
+    advice: Vec<String>,
+    /// Whether waiting cannot help.
+    is_permanent: bool,
+}
+
+impl Fault {
+    fn new(summary: impl Into<String>) -> Self {
+        Self { summary: summary.into(), advice: Vec::new(), is_permanent: false }
+    }
+}
 
 /// One line, with a suggested next step, for each object that does not work within `limit`.
 pub(super) async fn faults(
@@ -35,7 +48,7 @@ pub(super) async fn faults(
     match tokio::time::timeout(limits::REQUEST_TIMEOUT, lines.collect::<Vec<_>>()).await {
         Ok(lines) => faults.extend(lines.into_iter().flatten()),
         Err(_) => {
-            faults.push(format!("the result could not be read in time: {}", plan.resume_command))
+            faults.push(format!("the result could not be read in time: {}", plan.resume_command));
         }
     }
     faults
@@ -89,45 +102,48 @@ fn reported_fault(object: &Value) -> Option<String> {
 }
 
 /// What is wrong with a workload, if anything.
-async fn examine(writer: &Writer<'_>, target: &Target) -> Option<Vec<String>> {
+async fn examine(writer: &Writer<'_>, target: &Target) -> Option<Fault> {
     let fault = match writer.session.get(&target.path()).await {
         Err(error) if code_of(&error) == Some(404) => "does not exist".to_owned(),
         Err(error) => format!("cannot be read: {error}"),
         Ok(object) if is_custom(target) => reported_fault(&object)?,
-        Ok(object) if object["spec"]["replicas"] == 0 => STOPPED.to_owned(),
+        Ok(object) if object["spec"]["replicas"] == 0 => {
+            return Some(Fault { is_permanent: true, ..Fault::new("is scaled to 0") });
+        }
         Ok(object) => {
             let answer = why::examine(writer.session, writer.catalog, target, &object).await;
             let is_well =
                 !answer.is_unhealthy() || answer.is_intended() && is_ready(target, &object);
             let advice = answer.reasons.into_iter().filter_map(|it| it.command.and(Some(it.text)));
-            return (!is_well).then(|| [answer.summary].into_iter().chain(advice).collect());
+            return (!is_well)
+                .then(|| Fault { advice: advice.collect(), ..Fault::new(answer.summary) });
         }
     };
-    Some(vec![fault])
+    Some(Fault::new(fault))
 }
 
 async fn unready(writer: &Writer<'_>, limit: Duration, report: &mut Report) -> Vec<String> {
     let all = &writer.plan.workloads;
     let names = objects::abbreviated_list(&all.iter().map(Target::to_string).collect::<Vec<_>>());
-    let mut faults = vec![Some(vec!["was not examined in time".to_owned()]); all.len()];
+    let mut faults = vec![Some(Fault::new("was not examined in time")); all.len()];
     let (mut pace, mut lines) = (Duration::ZERO, Vec::new());
     let polling = async {
-        while faults.iter().flatten().any(|it| it[0] != STOPPED) {
+        while faults.iter().flatten().any(|it| !it.is_permanent) {
             report.remark(&format!("Waiting up to {limit:?} for {names} to be ready."));
             tokio::time::sleep(std::mem::replace(&mut pace, limits::OUTCOME_PAUSE)).await;
             for (target, fault) in all.iter().zip(&mut faults).filter(|it| it.1.is_some()) {
                 *fault = examine(writer, target).await;
-                for advice in fault.iter().flatten().skip(1) {
+                for advice in fault.iter().flat_map(|it| &it.advice) {
                     report.remark(&format!("{target}: {advice}"));
                 }
             }
         }
     };
     _ = tokio::time::timeout(limit, polling).await;
-    for (target, mut fault) in all.iter().zip(faults).filter_map(|it| Some((it.0, it.1?))) {
-        fault[0] =
-            format!("{target} {}; for the cause: kijabi why {}", fault[0], target.arguments());
-        lines.extend(fault);
+    for (target, fault) in all.iter().zip(faults).filter_map(|it| Some((it.0, it.1?))) {
+        let (summary, arguments) = (fault.summary, target.arguments());
+        lines.push(format!("{target} {summary}; for the cause: kijabi why {arguments}"));
+        lines.extend(fault.advice);
     }
     lines
 }

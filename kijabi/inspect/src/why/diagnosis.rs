@@ -108,6 +108,9 @@ pub(crate) struct Diagnosis {
     pub(crate) verdict: Verdict,
     /// Follows the object's name in a sentence.
     pub(crate) summary: String,
+    /// Whether the summary only says that the object could not be examined.
+    #[serde(skip)]
+    pub(super) is_placeholder: bool,
     pub(crate) reasons: Vec<Reason>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) healthy_until: Option<Timestamp>,
@@ -142,7 +145,8 @@ impl Diagnosis {
     }
 
     pub(super) fn unknown(why: &str, reasons: Vec<Reason>) -> Self {
-        Self { reasons, summary: format!("was not examined: {why}"), ..Self::default() }
+        let summary = format!("was not examined: {why}");
+        Self { reasons, summary, is_placeholder: true, ..Self::default() }
     }
 
     pub(super) fn intended(self) -> Self {

@@ -298,7 +298,7 @@ pub(super) fn apply<'a>(
     }
     if before != Verdict::Unhealthy && (diagnosis.is_unhealthy() || !diagnosis.hints.is_empty()) {
         let end = if diagnosis.is_unhealthy() { "has a fault" } else { "may have a problem" };
-        diagnosis.summary = if diagnosis.summary.starts_with("was not examined") {
+        diagnosis.summary = if std::mem::take(&mut diagnosis.is_placeholder) {
             end.into()
         } else {
             format!("{}, but {end}", diagnosis.summary)
