@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use kijabi_store_flags::duration;
 
-use crate::load::args::duration;
+pub use crate::compat::run_compare as run;
 
 /// Compare this program's store with an etcd on this machine.
 #[derive(Args, Clone, Debug)]
@@ -65,22 +66,4 @@ impl Storage {
             Self::Disk => "disk",
         }
     }
-}
-
-/// Runs the whole comparison and writes `report.md` and its charts.
-///
-/// # Errors
-/// If a server does not start or a load cannot be made.
-pub async fn run(args: Compare) -> anyhow::Result<()> {
-    // Callers may spawn this future, but the suite's is not `Send`. Dropping `_alive` cancels it.
-    let (_alive, dropped) = tokio::sync::oneshot::channel::<()>();
-    let thread = kijabi_common::tasks::blocking(move || {
-        tokio::runtime::Handle::current().block_on(async {
-            tokio::select! {
-                result = crate::suite::compare::run(&args) => result,
-                _ = dropped => Ok(()),
-            }
-        })
-    });
-    thread.await?
 }

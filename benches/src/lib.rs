@@ -7,6 +7,7 @@ mod chart;
 pub mod cluster;
 mod command;
 pub mod compare;
+mod compat;
 mod interrupt;
 pub mod load;
 mod servers;

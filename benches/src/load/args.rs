@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{ArgMatches, Args, FromArgMatches, Subcommand, ValueEnum};
+use kijabi_store_flags::StoreFlags;
 pub(crate) use kijabi_store_flags::duration;
 
 /// Make load on an etcd endpoint and measure it.
@@ -22,7 +23,7 @@ impl Bench {
     pub(crate) fn parse(words: impl IntoIterator<Item: AsRef<str>>) -> Result<Self, clap::Error> {
         let command = Self::augment_args(clap::Command::new("bench").no_binary_name(true));
         let words = words.into_iter().map(|it| it.as_ref().to_owned());
-        clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(words)?)
+        Self::from_arg_matches(&command.try_get_matches_from(words)?)
     }
 }
 
@@ -92,6 +93,52 @@ impl Common {
     pub(super) fn threads(&self) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         self.threads.unwrap_or(cores / 2).max(1)
+    }
+}
+
+/// The options of all loads, with etcdctl's flags replacing their equivalents in [`Common`].
+/// `Common` reads no environment variables, so those do not affect the stores that a run starts.
+#[derive(Clone, Debug)]
+pub(crate) struct Shared {
+    pub(crate) common: Common,
+    pub(crate) store: StoreFlags,
+}
+
+impl Args for Shared {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let mut command = Common::augment_args(command);
+        for flag in StoreFlags::augment_args(clap::Command::new("bench")).get_arguments() {
+            let flag = flag.clone().help_heading("Options of the store to measure");
+            let id = flag.get_id().clone();
+            let is_known = command.get_arguments().any(|known| *known.get_id() == id);
+            command = if is_known { command.mut_arg(id, |_| flag) } else { command.arg(flag) };
+        }
+        command
+            .mut_arg("endpoints", |it| {
+                it.default_value("http://127.0.0.1:2379")
+                    .help("Endpoints, separated by commas; connections are spread over them")
+            })
+            .mut_arg("command_timeout", |it| {
+                it.help("Time for a request that is not measured, such as the login")
+            })
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Shared {
+    fn from_arg_matches(given: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self {
+            common: Common::from_arg_matches(given)?,
+            store: StoreFlags::from_arg_matches(given)?,
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, given: &ArgMatches) -> Result<(), clap::Error> {
+        self.common.update_from_arg_matches(given)?;
+        self.store.update_from_arg_matches(given)
     }
 }
 

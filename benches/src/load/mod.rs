@@ -33,29 +33,16 @@ use self::guest::Guest;
 pub use args::{Bench, Common, Workload};
 pub use report::Report;
 
-/// Runs one load and prints its report.
-///
-/// # Errors
-/// If the endpoint cannot be reached, or a request that prepares the load fails.
-pub async fn run(bench: Bench) -> anyhow::Result<()> {
-    run_as(bench, &StoreFlags::default()).await
-}
+pub use crate::compat::run_load as run;
 
 /// Runs a load with the credentials and timeouts of `store`, and prints its report.
-pub(crate) async fn run_as(bench: Bench, store: &StoreFlags) -> anyhow::Result<()> {
-    unused_flags::warn(bench.workload.name(), |flag| unused_flags::applies(&bench.workload, flag));
-    if let Workload::Compare(compare) = bench.workload {
-        return crate::interrupt::or_signal(crate::suite::compare::run(&compare)).await;
-    }
-    if let Workload::Cluster(options) = &bench.workload {
-        return crate::cluster::run(options, &bench.common).await;
-    }
+pub(crate) async fn run_single(bench: &Bench, store: &StoreFlags) -> anyhow::Result<()> {
     let common = &bench.common;
     let guest = crate::interrupt::or_signal(Guest::enter(common, store)).await?;
     if !common.json && !common.quiet {
         eprintln!("measuring {}, with keys under {}", common.endpoints.join(","), guest.prefix);
     }
-    let measured = crate::interrupt::or_signal(measure_as(&bench, store, Some(&guest))).await;
+    let measured = crate::interrupt::or_signal(measure_as(bench, store, Some(&guest))).await;
     let printed = measured.and_then(|report| print(&report, common.json));
     guest.leave(common, store, printed).await
 }
@@ -72,7 +59,7 @@ fn print(report: &Report, as_json: bool) -> anyhow::Result<()> {
 /// Runs one load and returns what was measured.
 ///
 /// # Errors
-/// As [`run`].
+/// If the endpoint cannot be reached, or a request that prepares the load fails.
 pub async fn measure(bench: &Bench) -> anyhow::Result<Report> {
     let store = StoreFlags::default();
     let guest = Guest::enter(&bench.common, &store).await?;

@@ -15,7 +15,7 @@ use super::args::Common;
 use super::budget::Budget;
 use super::dial::Dialer;
 use super::driver::WorkerPool;
-use super::wire::{Event, Messages, Method};
+use super::wire::{Event, Messages, Method, WireError};
 use super::worker::{Counters, Phase, Role, Schedule};
 use super::workload::Client;
 
@@ -85,13 +85,13 @@ impl Session {
         let mut message = Vec::new();
         Messages::new(&mut message).push(request);
         connection.open(0, method.path(), &message, true);
-        let mut ended = None;
+        let mut ended: Option<Result<(), WireError>> = None;
         let mut buffer = vec![0; 64 << 10];
         loop {
             socket.write_all(connection.pending()).await?;
             connection.wrote(connection.pending().len());
             if let Some(result) = ended {
-                return Result::map_err(result, |reason: String| anyhow!(reason));
+                return Ok(result?);
             }
             let read = socket.read(&mut buffer).await?;
             anyhow::ensure!(read > 0, "the server closed the connection");
@@ -99,7 +99,7 @@ impl Session {
                 Event::Message(message) => each(message),
                 Event::Ended(result) => ended = Some(result),
             };
-            connection.receive(&buffer[..read], &mut sink).map_err(|reason| anyhow!(reason))?;
+            connection.receive(&buffer[..read], &mut sink)?;
         }
     }
 

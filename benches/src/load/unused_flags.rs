@@ -2,10 +2,10 @@
 
 use clap::Args as _;
 
-use super::Workload;
+use super::args::{Shared, Workload};
 
 /// Whether the shared flag of this name has an effect on `workload`.
-pub(super) fn applies(workload: &Workload, flag: &str) -> bool {
+pub(crate) fn applies(workload: &Workload, flag: &str) -> bool {
     match workload {
         Workload::Compare(_) => false,
         Workload::Cluster(options) => {
@@ -57,7 +57,7 @@ fn has(arguments: &[String], flag: &str) -> bool {
 }
 
 fn flags(arguments: &[String], applies: impl Fn(&str) -> bool) -> Vec<String> {
-    let shared = crate::Line::augment_args(clap::Command::new("bench"));
+    let shared = Shared::augment_args(clap::Command::new("bench"));
     let names = shared.get_arguments().filter_map(clap::Arg::get_long);
     names.filter(|it| !applies(it) && has(arguments, it)).map(str::to_owned).collect()
 }

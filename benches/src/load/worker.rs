@@ -107,7 +107,7 @@ pub(super) struct Slot {
     /// When the request in flight was due.
     due: Option<Instant>,
     /// A validation error in the response so far.
-    invalid: Option<String>,
+    invalid: Option<anyhow::Error>,
 }
 
 impl Slot {
@@ -231,7 +231,7 @@ impl Worker {
                     Ok(bytes) => {
                         let now = clock::now();
                         let mut sink = |slot: usize, event: Event<'_>| self.event(slot, event, now);
-                        connection.receive(&buffer[..bytes], &mut sink).err()
+                        connection.receive(&buffer[..bytes], &mut sink).err().map(|it| it.to_string())
                     }
                     Err(error) => Some(error.to_string()),
                 },
@@ -365,12 +365,13 @@ impl Worker {
                 slot.stream = None;
                 let result = match slot.invalid.take() {
                     Some(reason) => Err(reason),
-                    None => result,
+                    None => result.map_err(anyhow::Error::from),
                 };
                 if slot.role == Role::Measured {
                     self.finished(at, result, now);
                 } else {
-                    let reason = result.err().unwrap_or_else(|| "it ended".into());
+                    let reason =
+                        result.err().map_or_else(|| "it ended".into(), |it| it.to_string());
                     self.counters.failed(format!("a watch: {reason}"));
                 }
             }
@@ -378,7 +379,7 @@ impl Worker {
     }
 
     /// Records the end of a measured operation.
-    fn finished(&mut self, at: usize, result: Result<(), String>, now: Instant) {
+    fn finished(&mut self, at: usize, result: anyhow::Result<()>, now: Instant) {
         // A stream may also end between two operations.
         let Some(due) = self.slots[at].due.take() else { return };
         self.in_flight -= 1;
@@ -398,7 +399,7 @@ impl Worker {
             Err(reason) => {
                 self.backing_off.push_back((now + ERROR_BACKOFF, at));
                 if recorded {
-                    self.counters.failed(reason);
+                    self.counters.failed(reason.to_string());
                 }
             }
         }

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Notify;
 
 use crate::load::dial::{Dialer, Socket};
-use crate::load::wire::{Connection, Event, Messages, Method};
+use crate::load::wire::{Connection, Event, Messages, Method, WireError};
 
 const READ_BYTES: usize = 64 << 10;
 
@@ -35,13 +35,13 @@ struct State {
     inboxes: BTreeMap<usize, Inbox>,
     next_slot: usize,
     framed: Vec<u8>,
-    failure: Option<String>,
+    failure: Option<WireError>,
 }
 
 #[derive(Default)]
 struct Inbox {
     messages: VecDeque<Bytes>,
-    status: Option<Result<(), String>>,
+    status: Option<Result<(), WireError>>,
     reader: Option<Waker>,
 }
 
@@ -126,7 +126,7 @@ impl Shared {
             loop {
                 let read = reader.read(&mut buffer).await?;
                 anyhow::ensure!(read > 0, "the server closed the connection");
-                self.receive(&buffer[..read]).map_err(|error| anyhow!(error))?;
+                self.receive(&buffer[..read])?;
                 if let Some(rate) = bytes_per_second {
                     tokio::time::sleep(Duration::from_secs_f64(read as f64 / rate)).await;
                 }
@@ -145,10 +145,10 @@ impl Shared {
         let error = ended.err().map(|error| error.to_string()).unwrap_or_default();
         let State { connection, inboxes, failure, .. } = &mut *self.state.borrow_mut();
         connection.fail(&error, &mut |slot, event| deliver(inboxes, slot, event));
-        *failure = Some(error);
+        *failure = Some(WireError::Disconnected(error));
     }
 
-    fn receive(&self, bytes: &[u8]) -> Result<(), String> {
+    fn receive(&self, bytes: &[u8]) -> Result<(), WireError> {
         let State { connection, inboxes, .. } = &mut *self.state.borrow_mut();
         connection.receive(bytes, &mut |slot, event| deliver(inboxes, slot, event))?;
         if !connection.pending().is_empty() {

@@ -17,13 +17,36 @@ const FRAME_BYTES: usize = 16_384;
 /// The length of a message's prefix: the compression flag and the length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
+/// Why a call or the whole connection failed.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(in crate::load) enum WireError {
+    #[error("a frame of kind {0} that is too short")]
+    ShortFrame(u8),
+    #[error("headers without a begin")]
+    UnexpectedContinuation,
+    #[error("{0}")]
+    Hpack(&'static str),
+    #[error("the server closes the connection: {0}")]
+    GoAway(String),
+    #[error("the server reset it: {0}")]
+    Reset(u8),
+    #[error("an answer without a status")]
+    MissingStatus,
+    #[error("HTTP status {0}")]
+    Http(String),
+    #[error("status {code}: {message}")]
+    Grpc { code: u32, message: String },
+    #[error("{0}")]
+    Disconnected(String),
+}
+
 /// What happens to a call.
 #[derive(Debug)]
 pub(in crate::load) enum Event<'a> {
     /// A message of the response.
     Message(&'a [u8]),
     /// The call has ended with this status.
-    Ended(Result<(), String>),
+    Ended(Result<(), WireError>),
 }
 
 /// A callback for events, with the slot that the call was opened for.
@@ -206,7 +229,11 @@ impl Connection {
     }
 
     /// Processes bytes read from the socket. An error ends the connection.
-    pub(in crate::load) fn receive(&mut self, bytes: &[u8], sink: Sink<'_>) -> Result<(), String> {
+    pub(in crate::load) fn receive(
+        &mut self,
+        bytes: &[u8],
+        sink: Sink<'_>,
+    ) -> Result<(), WireError> {
         if self.input.is_empty() {
             let taken = self.frames(bytes, sink)?;
             self.input.extend_from_slice(&bytes[taken..]);
@@ -221,7 +248,7 @@ impl Connection {
     }
 
     /// Processes all complete frames, and returns the number of bytes consumed.
-    fn frames(&mut self, bytes: &[u8], sink: Sink<'_>) -> Result<usize, String> {
+    fn frames(&mut self, bytes: &[u8], sink: Sink<'_>) -> Result<usize, WireError> {
         let mut at = 0;
         while let Some(header) = FrameHeader::read(&bytes[at..]) {
             let from = at + frame::HEADER_BYTES;
@@ -237,8 +264,8 @@ impl Connection {
         header: &FrameHeader,
         payload: &[u8],
         sink: Sink<'_>,
-    ) -> Result<(), String> {
-        let short = || format!("a frame of kind {} that is too short", header.kind);
+    ) -> Result<(), WireError> {
+        let short = || WireError::ShortFrame(header.kind);
         match header.kind {
             frame::DATA => {
                 let data = frame::content(header, payload).ok_or_else(short)?;
@@ -253,7 +280,8 @@ impl Connection {
                 }
             }
             frame::CONTINUATION => {
-                let (first, mut block) = self.headers.take().ok_or("headers without a begin")?;
+                let (first, mut block) =
+                    self.headers.take().ok_or(WireError::UnexpectedContinuation)?;
                 block.extend_from_slice(payload);
                 if header.flags & frame::END_HEADERS == 0 {
                     self.headers = Some((first, block));
@@ -264,7 +292,7 @@ impl Connection {
             frame::RST_STREAM => {
                 if let Some(stream) = self.streams.remove(&header.stream) {
                     let code = payload.last().copied().unwrap_or_default();
-                    sink(stream.slot, Event::Ended(Err(format!("the server reset it: {code}"))));
+                    sink(stream.slot, Event::Ended(Err(WireError::Reset(code))));
                 }
             }
             frame::SETTINGS if header.flags & frame::ACK == 0 => self.settings(payload),
@@ -274,7 +302,7 @@ impl Connection {
             }
             frame::GOAWAY => {
                 let text = String::from_utf8_lossy(payload.get(8..).unwrap_or_default());
-                return Err(format!("the server closes the connection: {text}"));
+                return Err(WireError::GoAway(text.into_owned()));
             }
             frame::WINDOW_UPDATE => {
                 let more: &[u8; 4] = payload.first_chunk().ok_or_else(short)?;
@@ -330,7 +358,7 @@ impl Connection {
         }
         if header.flags & frame::END_STREAM != 0 {
             self.streams.remove(&header.stream);
-            sink(slot, Event::Ended(Err("an answer without a status".into())));
+            sink(slot, Event::Ended(Err(WireError::MissingStatus)));
             return;
         }
         stream.received += length;
@@ -340,9 +368,14 @@ impl Connection {
         }
     }
 
-    fn status(&mut self, header: &FrameHeader, block: &[u8], sink: Sink<'_>) -> Result<(), String> {
+    fn status(
+        &mut self,
+        header: &FrameHeader,
+        block: &[u8],
+        sink: Sink<'_>,
+    ) -> Result<(), WireError> {
         // Also for closed streams: every block updates the dynamic table.
-        let status = self.decoder.read(block)?;
+        let status = self.decoder.read(block).map_err(WireError::Hpack)?;
         if header.flags & frame::END_STREAM == 0 {
             return Ok(());
         }
@@ -358,7 +391,7 @@ impl Connection {
     /// Tells all calls that the connection is lost.
     pub(in crate::load) fn fail(&mut self, reason: &str, sink: Sink<'_>) {
         for stream in std::mem::take(&mut self.streams).into_values() {
-            sink(stream.slot, Event::Ended(Err(reason.to_owned())));
+            sink(stream.slot, Event::Ended(Err(WireError::Disconnected(reason.to_owned()))));
         }
     }
 }
@@ -374,15 +407,15 @@ fn messages<'a>(mut data: &'a [u8], slot: usize, sink: Sink<'_>) -> &'a [u8] {
     data
 }
 
-fn call_result(status: Status) -> Result<(), String> {
+fn call_result(status: Status) -> Result<(), WireError> {
     match status {
-        Status { http: Some(http), .. } => Err(format!("HTTP status {http}")),
+        Status { http: Some(http), .. } => Err(WireError::Http(http)),
         Status { grpc: Some(0), .. } => Ok(()),
         Status { grpc: Some(code), message, .. } => {
             let message = message.unwrap_or_default();
-            Err(format!("status {code}: {}", message.replace("%20", " ")))
+            Err(WireError::Grpc { code, message: message.replace("%20", " ") })
         }
-        Status { grpc: None, .. } => Err("an answer without a status".into()),
+        Status { grpc: None, .. } => Err(WireError::MissingStatus),
     }
 }
 
@@ -452,7 +485,7 @@ mod tests {
         let mut sink = |_, event: Event<'_>| told.push(format!("{event:?}"));
         connection.receive(&reset, &mut sink).unwrap();
         connection.fail("cut", &mut sink);
-        let expected = ["Ended(Err(\"the server reset it: 8\"))", "Ended(Err(\"cut\"))"];
+        let expected = ["Ended(Err(Reset(8)))", "Ended(Err(Disconnected(\"cut\")))"];
         assert_eq!(told, expected);
         let mut away = Vec::new();
         frame::put_header(&mut away, 8, frame::GOAWAY, 0, 0);

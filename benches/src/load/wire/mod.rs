@@ -8,7 +8,7 @@ mod hpack;
 mod huffman;
 mod scan;
 
-pub(super) use connection::{Connection, Event};
+pub(super) use connection::{Connection, Event, WireError};
 pub(super) use scan::{Field, fields};
 
 use connection::PREFIX_BYTES;

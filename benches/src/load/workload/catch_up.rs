@@ -159,7 +159,7 @@ impl Client for LaggingWatcher {
         Some(Method::Watch)
     }
 
-    fn message(&mut self, bytes: &[u8], now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], now: Instant) -> anyhow::Result<Step> {
         let events = events::read(bytes, |_| ())?.events;
         if self.left > 0 {
             self.stats.events.fetch_add(events.min(self.left), Ordering::Relaxed);

@@ -25,7 +25,7 @@ pub(super) struct ResponseSummary {
 pub(super) fn read(
     response: &[u8],
     mut value: impl FnMut(&[u8]),
-) -> Result<ResponseSummary, String> {
+) -> anyhow::Result<ResponseSummary> {
     let mut summary = ResponseSummary::default();
     let mut canceled = false;
     let mut reason = &b"no reason given"[..];
@@ -41,11 +41,8 @@ pub(super) fn read(
             _ => {}
         }
     }
-    if canceled {
-        Err(format!("canceled: {}", String::from_utf8_lossy(reason)))
-    } else {
-        Ok(summary)
-    }
+    anyhow::ensure!(!canceled, "canceled: {}", String::from_utf8_lossy(reason));
+    Ok(summary)
 }
 
 fn bytes_of(message: &[u8], name: u32) -> &[u8] {
@@ -87,6 +84,9 @@ mod tests {
         assert!(read(&created.encode_to_vec(), |_| ()).unwrap().created);
         let canceled =
             WatchResponse { canceled: true, cancel_reason: "old".into(), ..Default::default() };
-        assert_eq!(read(&canceled.encode_to_vec(), |_| ()), Err("canceled: old".into()));
+        assert_eq!(
+            read(&canceled.encode_to_vec(), |_| ()).unwrap_err().to_string(),
+            "canceled: old"
+        );
     }
 }

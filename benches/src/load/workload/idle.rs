@@ -80,7 +80,7 @@ impl Client for Watcher {
         Some(Method::Watch)
     }
 
-    fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
         if events::read(bytes, |_| ())?.created {
             self.created.fetch_add(1, Ordering::Relaxed);
         }

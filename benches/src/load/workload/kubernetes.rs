@@ -197,7 +197,7 @@ impl Client for Watcher {
         Some(Method::Watch)
     }
 
-    fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
         let response = events::read(bytes, |_| ())?;
         if response.created {
             self.stats.created.fetch_add(1, Ordering::Relaxed);
@@ -251,7 +251,7 @@ impl Client for ApiServer {
         Some(Method::Range)
     }
 
-    fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
         if let Some(object) = self.current {
             self.revisions[object] = swapped(bytes)?;
         }
@@ -279,7 +279,7 @@ impl Client for Creator {
         Some(Method::Txn)
     }
 
-    fn message(&mut self, bytes: &[u8], now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], now: Instant) -> anyhow::Result<Step> {
         self.server.message(bytes, now)
     }
 }

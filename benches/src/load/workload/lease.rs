@@ -31,8 +31,8 @@ impl Client for Granter {
         Some(Method::LeaseGrant)
     }
 
-    fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
-        let granted = pb::LeaseGrantResponse::decode(bytes).map_err(|error| error.to_string())?;
+    fn message(&mut self, bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
+        let granted = pb::LeaseGrantResponse::decode(bytes)?;
         self.0.lock().push(granted.id);
         Ok(Step::More)
     }
@@ -77,14 +77,14 @@ impl Client for Renewer {
         Some(Method::LeaseKeepAlive)
     }
 
-    fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
-        let wrong = |error: prost::DecodeError| error.to_string();
+    fn message(&mut self, bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
         if self.id == 0 {
-            self.id = pb::LeaseGrantResponse::decode(bytes).map_err(wrong)?.id;
+            self.id = pb::LeaseGrantResponse::decode(bytes)?.id;
             self.leases.lock().push(self.id);
             return Ok(Step::More);
         }
-        let renewed = pb::LeaseKeepAliveResponse::decode(bytes).map_err(wrong)?;
-        if renewed.ttl > 0 { Ok(Step::Done) } else { Err("the lease has expired".into()) }
+        let renewed = pb::LeaseKeepAliveResponse::decode(bytes)?;
+        anyhow::ensure!(renewed.ttl > 0, "the lease has expired");
+        Ok(Step::Done)
     }
 }

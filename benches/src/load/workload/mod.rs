@@ -80,7 +80,7 @@ pub(super) trait Client: Send {
     fn request(&mut self, rng: &mut SmallRng, messages: &mut Messages<'_>) -> Option<Method>;
 
     /// Takes a message of the response.
-    fn message(&mut self, _bytes: &[u8], _now: Instant) -> Result<Step, String> {
+    fn message(&mut self, _bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
         Ok(Step::More)
     }
 }

@@ -83,7 +83,7 @@ impl Client for Reader {
         Some(if streamed { Method::RangeStream } else { Method::Range })
     }
 
-    fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
         // RangeResponse: kvs = 2, count = 4. The first key is enough: a server that found nothing
         // would be quick for the wrong reason.
         const KVS: u32 = 2;
@@ -96,7 +96,8 @@ impl Client for Reader {
                 }
                 _ => false,
             });
-        if found { Ok(Step::More) } else { Err("the keys are not found".into()) }
+        anyhow::ensure!(found, "the keys are not found");
+        Ok(Step::More)
     }
 }
 

@@ -97,7 +97,7 @@ impl Client for Watcher {
         Some(Method::Watch)
     }
 
-    fn message(&mut self, bytes: &[u8], now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], now: Instant) -> anyhow::Result<Step> {
         let stats = &self.stats;
         let now = now.duration_since(stats.origin).as_nanos() as u64;
         let from = stats.measured_from.load(Ordering::Relaxed);

@@ -75,7 +75,7 @@ impl Client for Updater {
         Some(Method::Txn)
     }
 
-    fn message(&mut self, bytes: &[u8], _now: Instant) -> Result<Step, String> {
+    fn message(&mut self, bytes: &[u8], _now: Instant) -> anyhow::Result<Step> {
         self.revisions[self.current] = swapped(bytes)?;
         Ok(Step::More)
     }
@@ -101,8 +101,8 @@ pub(super) fn swap(key: Bytes, value: Bytes, known: i64) -> pb::TxnRequest {
 }
 
 /// The key's current revision, which another client wrote if the compare failed.
-pub(super) fn swapped(response: &[u8]) -> Result<i64, String> {
-    let response = pb::TxnResponse::decode(response).map_err(|error| error.to_string())?;
+pub(super) fn swapped(response: &[u8]) -> anyhow::Result<i64> {
+    let response = pb::TxnResponse::decode(response)?;
     if response.succeeded {
         return Ok(response.header.map_or(0, |header| header.revision));
     }
