@@ -1,7 +1,5 @@
-//! The image to run this program from where containers are all there is: a store member, an API
-//! server, a scheduler or controllers. Nodes need more than a container has.
-//!
-//! Owns: the image's contents. How images are archived is the agent's.
+//! Builds Kijabi's container image, for running a store member, API server, scheduler or
+//! controllers. A node cannot run from it.
 
 use anyhow::Context as _;
 use kijabi_agent::image::{self, File, Spec};
@@ -17,7 +15,7 @@ const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The time zones, for CronJobs.
 const ZONES: &str = "/usr/share/zoneinfo";
 
-/// Adds this machine's `path` with all below it, in a fixed order.
+/// Adds the host's `path` recursively, in a deterministic order.
 fn add_tree(path: &str, files: &mut Vec<File>) -> std::io::Result<()> {
     let (name, kind) = (&path[1..], std::fs::symlink_metadata(path)?.file_type());
     if kind.is_symlink() {
@@ -56,7 +54,7 @@ pub(crate) fn write(args: &cli::ContainerImage) -> anyhow::Result<()> {
             File::folder("usr", 0o755),
             File::folder("usr/bin", 0o755),
             File::new("usr/bin/kijabi", 0o755, bytes),
-            // Manifests of etcd name their command.
+            // etcd manifests invoke the command by name.
             File::link("usr/bin/etcd", "kijabi"),
             File::folder("var", 0o755),
             File::folder("var/lib", 0o755),

@@ -1,15 +1,14 @@
 //! The demo image: a web server that answers with its host name and a version header.
 //!
-//! Owns: the image's contents. Must not know: how images are archived (that is the agent's). A
-//! newcomer's trap: the shell is PID 1 so that SIGTERM ends the container at once; busybox's httpd
-//! as PID 1 would ignore it and every deletion would take the whole grace period.
+//! A shell is PID 1 so that SIGTERM stops the container at once. As PID 1, busybox's httpd would
+//! ignore it, and every deletion would take the whole grace period.
 
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use kijabi_agent::image::{self, File, Spec};
 
-/// PID 1: serves until it is told to end.
+/// The entrypoint.
 const START: &str = "#!/bin/busybox sh\n\
     trap 'exit 0' TERM INT\n\
     /bin/busybox httpd -f -p 80 -h /www &\n\

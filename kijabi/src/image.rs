@@ -1,4 +1,4 @@
-//! `kijabi image`: the images of this machine's node, and where it pulls them from.
+//! `kijabi image`: manages this node's container images and shows its registries.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -41,7 +41,6 @@ fn paths(data: &DataDir) -> Paths {
     }
 }
 
-/// Runs the command.
 pub(crate) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Import { files, base_name, node } => {

@@ -1,8 +1,6 @@
-//! The one binary: its command line, and the joining of the roles.
+//! The `kijabi` binary: parses the command line and starts the requested roles.
 //!
-//! Owns: which role is started with which settings, logging, signals, exit codes. Must not know:
-//! how a role works. A newcomer's trap: linked as `etcd` the binary is `kijabi store`, and that
-//! role reads its own arguments, because etcd's flags are not this command line's.
+//! Invoked as `etcd`, it runs `kijabi store`, which has its own parser for etcd's flags.
 
 mod backup;
 mod cli;
@@ -79,7 +77,7 @@ pub fn main(commit: &'static str) -> ExitCode {
     match ran {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // One line: what could not be done, and why.
+            // One line, with the whole error chain.
             _ = writeln!(std::io::stderr(), "kijabi: {error:#}");
             ExitCode::from(1)
         }

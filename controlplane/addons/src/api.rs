@@ -1,4 +1,4 @@
-//! Requests for objects of any kind, by their paths. Errors are texts for events.
+//! An untyped API client that addresses objects by path. Its errors are shown in Events.
 
 use http::Method;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -7,7 +7,7 @@ use kijabi_client::events::{EventType, Recorder};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-/// Characters of an event's message.
+/// The maximum length of an Event's message, in characters.
 pub(crate) const MESSAGE_MAX: usize = 1_000;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 pub(crate) const JSON: &str = "application/json";
@@ -48,7 +48,7 @@ pub(crate) fn path(api_version: &str, plural: &str, namespace: &str, name: &str)
     format!("{}{scope}/{plural}/{}", root(api_version), utf8_percent_encode(name, ESCAPED))
 }
 
-/// The same for an object whose kind has a regular plural.
+/// The path of an object whose kind has a regular plural.
 pub(crate) fn path_of(object: &Value) -> String {
     let (kind, metadata) = (text(&object["kind"]).to_lowercase(), &object["metadata"]);
     let plural =
@@ -72,7 +72,7 @@ pub(crate) async fn send(
     client.request(request.body(bytes.into_bytes()).map_err(kube::Error::HttpError)?).await
 }
 
-/// `None` for an answer with one of these codes.
+/// Maps the given HTTP status codes to `None`.
 pub(crate) fn unless(codes: &[u16], answer: kube::Result<Value>) -> Result<Option<Value>, String> {
     match answer {
         Err(error) if codes.contains(&code_of(&error)) => Ok(None),
@@ -85,14 +85,14 @@ impl Api {
         unless(&[404], send(&self.client, Method::GET, path, None).await)
     }
 
-    /// The same with `managedFields`, which the client drops if only JSON is accepted.
+    /// Like `get`, with `managedFields`, which the client drops if only JSON is accepted.
     pub(crate) async fn get_whole(&self, path: &str) -> Result<Option<Value>, String> {
         let request = http::Request::get(path).header("accept", "application/json, */*");
         let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
         unless(&[404], self.client.request(request).await)
     }
 
-    /// Lists the metadata of objects, with the rights of `user` if given. `None` if they do not suffice.
+    /// Lists object metadata, impersonating `user` if given. `None` if that is forbidden.
     pub(crate) async fn list_metadata(
         &self,
         path: &str,
@@ -106,7 +106,7 @@ impl Api {
         unless(&[403], self.client.request(request).await)
     }
 
-    /// Creates an object unless there is one of its name.
+    /// Creates an object unless it already exists.
     pub(crate) async fn create(&self, object: &Value) -> Result<(), String> {
         let path = path_of(object);
         let collection = path.rsplit_once('/').unwrap_or_default().0;
@@ -138,7 +138,7 @@ impl Api {
         Ok((head.status.as_u16(), answer))
     }
 
-    /// Server-side apply, which wins conflicts.
+    /// Server-side apply with `force`.
     pub(crate) async fn apply(
         &self,
         path: &str,

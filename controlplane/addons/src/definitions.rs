@@ -1,4 +1,4 @@
-//! The CustomResourceDefinitions of k3s' kinds. One that exists already only gains the fields that it lacks.
+//! The CRDs of k3s' kinds. An existing CRD only gains the fields that it lacks.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use crate::api::{Api, path_of, text};
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(100), max: Duration::from_secs(10) };
-/// Where a definition has the fields of its kind's spec.
+/// The JSON pointer to a CRD's `spec` properties.
 pub(crate) const FIELDS: &str =
     "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
 /// On a HelmChart: an administrator accepts helm's records of its release, whoever wrote them.

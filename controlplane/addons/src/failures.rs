@@ -1,4 +1,4 @@
-//! The manifests and HelmCharts that fail, as their objects report it.
+//! Records and lists the failures of manifests and HelmCharts.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Installs add-ons as k3s does: from a directory of manifests, and from `HelmChart` objects.
 //!
-//! Both need the administrator's rights. Objects are JSON trees here, since they may be of any kind.
+//! Both need administrator credentials. Objects are untyped JSON, since they may be of any kind.
 
 mod api;
 mod definitions;

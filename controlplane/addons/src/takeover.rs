@@ -1,5 +1,5 @@
-//! Goes on with the manifests and HelmCharts of a k3s server. Its files are only read, and each step can
-//! be repeated.
+//! Takes over the manifests and HelmCharts of a k3s server. Its files are only read, and each step
+//! is idempotent.
 
 use std::path::{Component, Path, PathBuf};
 

@@ -26,14 +26,14 @@ pub(crate) struct Users {
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
     /// One hash at a time, so that guessing at one Ingress does not starve the others.
     turn: Arc<Mutex<()>>,
-    /// Why some entries admit nobody.
+    /// Why some entries cannot be used.
     pub(crate) unusable: Vec<String>,
 }
 
 #[derive(Debug)]
 struct User {
     hash: Hash,
-    /// SHA-256 of the password, once a client has given it. Spares the slow hash.
+    /// SHA-256 of the verified password, which avoids repeating the slow hash.
     verified: OnceLock<[u8; 32]>,
 }
 
@@ -78,7 +78,7 @@ impl Users {
         let turn = async { (self.turn.clone().lock_owned().await, HASHING.acquire().await) };
         let turn = tokio::time::timeout(HASH_WAIT_MAX, turn).await;
         let turn = turn.map_err(|_| Failure::AuthBusy)?;
-        // A browser's first requests come together.
+        // A browser's first requests arrive concurrently.
         if is_known(&user) {
             return Ok(true);
         }
@@ -103,7 +103,7 @@ fn credentials(headers: &HeaderMap) -> Option<(Vec<u8>, Vec<u8>)> {
         .then(|| (name.to_vec(), password.to_vec()))
 }
 
-/// Passes a client that the rules admit. A denied range counts before an allowed one.
+/// Checks a client against the rules. A denied range takes precedence over an allowed one.
 pub(crate) async fn check(
     settings: &Settings,
     users: Option<&Users>,

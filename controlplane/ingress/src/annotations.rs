@@ -1,6 +1,6 @@
-//! What an Ingress's annotations ask for. Those with ingress-nginx's prefix mean what they mean there.
+//! Parses an Ingress's annotations, with ingress-nginx's semantics for its prefix.
 //!
-//! An annotation that restricts access is either enforced or refuses the whole Ingress.
+//! An annotation that restricts access is either enforced or causes the whole Ingress to be refused.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -35,13 +35,13 @@ pub(crate) struct Settings {
     pub(crate) is_auth_map: bool,
     pub(crate) realm: String,
     pub(crate) external_auth: Option<ExternalAuth>,
-    /// Even an invalid one.
+    /// True even if the URL is invalid.
     pub(crate) has_auth_url: bool,
     pub(crate) always_sets_cookie: bool,
     pub(crate) snippet: Snippet,
     pub(crate) cors: Option<Cors>,
     pub(crate) is_passthrough: bool,
-    /// An allowed source needs no password, and a password no allowed source.
+    /// `satisfy: any`: either an allowed source or a password suffices.
     pub(crate) satisfies_any: bool,
     pub(crate) ssl_redirect: bool,
     pub(crate) force_ssl_redirect: bool,
@@ -55,7 +55,7 @@ pub(crate) struct Settings {
     pub(crate) forwarded_prefix: Option<HeaderValue>,
     pub(crate) upstream_host: Option<HeaderValue>,
     pub(crate) protocol: Option<Protocol>,
-    /// The backend is asked with TLS if the client came with it.
+    /// Use TLS to the backend if the client used it.
     pub(crate) follows_scheme: bool,
     pub(crate) connect_timeout: Option<Duration>,
     pub(crate) send_timeout: Option<Duration>,

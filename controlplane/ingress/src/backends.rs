@@ -1,7 +1,7 @@
-//! The pods behind a service's port.
+//! Resolves a Service port to its endpoints, from the watch caches.
 //!
-//! Owns: from names to addresses, by what the watches have told. Pods are asked directly, not through
-//! the service's address: so each request may go to another one, and one that refuses is passed over.
+//! Requests go directly to pods, not to the cluster IP, so that each is balanced separately and a
+//! pod that refuses the connection can be skipped.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::limits::{HOPS_MAX, KNOWN_ADDRESSES_MAX, TRIES_MAX};
 
 const BY_SERVICE: &str = "service";
-/// What a service's port says of a server that speaks HTTP/2 without TLS, such as for gRPC.
+/// The `appProtocol` for cleartext HTTP/2, such as gRPC.
 const HTTP2: &str = "kubernetes.io/h2c";
 
 /// Services and their endpoints.
@@ -36,7 +36,7 @@ pub(crate) struct Backends {
     pub(crate) cluster_domain: Option<Arc<str>>,
 }
 
-/// What has been found since the last change of a Service or a slice.
+/// Lookups cached since the last change of a Service or EndpointSlice.
 #[derive(Debug, Default)]
 struct Known {
     changes: u64,
@@ -58,7 +58,7 @@ pub(crate) enum Port {
     Number(i32),
 }
 
-/// Who answers for a target.
+/// The endpoints of a target.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Endpoints {
     /// Each `host:port`.
@@ -78,7 +78,7 @@ impl Endpoints {
         Self { addresses: vec![address.into()], speaks_http2: false, is_external: true }
     }
 
-    /// The addresses for one request, from any of them on.
+    /// The addresses to try for one request, from an arbitrary offset.
     pub(crate) fn to_try(&self) -> impl Iterator<Item = &Arc<str>> {
         let first = rng::below(self.addresses.len() as u64) as usize;
         let (last, first) = self.addresses.split_at(first);
@@ -105,10 +105,8 @@ impl fmt::Display for Port {
     }
 }
 
-// === impl Backends ===
-
 impl Backends {
-    /// Empty, until somebody fills the caches.
+    /// The caches start empty.
     pub(crate) fn new() -> Self {
         let (services, slices) = (Cache::new(&[]), Cache::new(&[(BY_SERVICE, service_of)]));
         let known: Arc<Mutex<Known>> = Arc::default();
@@ -118,7 +116,7 @@ impl Backends {
         Self { services, slices, known, cluster_domain: None }
     }
 
-    /// The ready endpoints of a target. They are remembered: a search takes longer with each pod.
+    /// The ready endpoints of a target. Results are cached, because a lookup is linear in the pods.
     pub(crate) fn find(&self, target: &Target) -> Result<Arc<Endpoints>, Failure> {
         let changes = {
             let known = self.known.lock();
@@ -209,7 +207,7 @@ impl Backends {
         Err(Failure::Loop)
     }
 
-    /// A pod is asked at one address, so the Service's `second` family counts only if it is alone.
+    /// Each pod is used at one address, so the `second` IP family counts only if there is no other.
     fn pods(
         &self,
         target: &Target,

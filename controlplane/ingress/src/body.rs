@@ -1,4 +1,4 @@
-//! Bodies on their way through: a request's progress and size, and a response's silence.
+//! Body wrappers that track a request's progress and size, and enforce a response's idle timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub(crate) fn upload(inner: Body, bytes_max: Option<u64>) -> (Body, Arc<Progress
     (Upload { inner, left, progress: progress.clone() }.boxed(), progress)
 }
 
-/// The body of a response, which fails after a silence of `patience`.
+/// A response body with an idle timeout.
 pub(crate) fn download(inner: Body, patience: Option<Duration>) -> Body {
     match patience {
         Some(patience) => Download { inner, patience, waiting: None }.boxed(),

@@ -1,7 +1,7 @@
-//! Reads a request's body before the backend is asked: first into memory, then into an unnamed file.
+//! Buffers a request body before proxying it: in memory first, then in an unlinked file.
 //!
-//! The backend then gets a length, without which WSGI applications see no body, and a slow client
-//! holds none of its workers.
+//! The backend then gets a `Content-Length`, without which WSGI applications see no body, and a
+//! slow client holds none of its workers.
 
 use std::io;
 use std::net::IpAddr;
@@ -26,13 +26,13 @@ use crate::limits::{
     BUFFERS_MEMORY_BYTES_MAX,
 };
 
-/// The units in which memory and disk space are given out.
+/// The allocation units for memory and disk space.
 const MEMORY_SLOT_BYTES: usize = 8 << 10;
 const DISK_SLOT_BYTES: usize = 1 << 20;
 /// What is read from a file or written to it at once.
 const BLOCK_BYTES: usize = 64 << 10;
 
-/// The room for all buffered bodies.
+/// The shared budget for all buffered bodies.
 #[derive(Debug)]
 pub(crate) struct Buffers {
     memory: Arc<Shares<IpAddr>>,
@@ -78,7 +78,7 @@ impl Buffers {
         }
     }
 
-    /// Returns the same data once all of it has come, or once there is no room for more.
+    /// Returns the body once it is fully buffered, or the budget is exhausted.
     pub(crate) async fn read(
         &self,
         mut body: Body,

@@ -1,7 +1,6 @@
-//! Which certificate a client is shown: those of the Secrets that Ingresses name, by host.
+//! Selects the TLS certificate by SNI, from the Secrets that Ingresses reference.
 //!
-//! Every other host gets a self-signed one. A Secret of any type will do if it has `tls.crt` and
-//! `tls.key`.
+//! Other hosts get a self-signed one. A Secret of any type works if it has `tls.crt` and `tls.key`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,24 +21,24 @@ use crate::routes::{Routes, wildcard};
 
 const OWN_NAME: &str = "Kijabi Ingress default certificate";
 
-/// Certificates by host name; those of `*.example.org` stand for one label more.
+/// Certificates by host name; `*.example.org` matches one label.
 type ByHost = BTreeMap<String, Arc<CertifiedKey>>;
 
-/// What was read of each Secret, with its version.
+/// Each parsed Secret, with its resource version.
 type Read = BTreeMap<Key, (String, Result<Arc<CertifiedKey>, String>)>;
 
-/// Why a certificate is for a host, from the best reason.
+/// Why a certificate applies to a host, in order of precedence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Claim {
     /// `tls.hosts` has the host.
     Listed,
-    /// It is of an Ingress with a rule for the host, and is valid for that or lists no hosts.
+    /// Its Ingress has a rule for the host, and it is valid for that host or lists none.
     OfIngress,
     /// It is listed for the host's wildcard in the namespace of such an Ingress.
     OfNamespace,
 }
 
-/// What is shown to clients.
+/// The certificate resolver.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     by_host: RwLock<Arc<ByHost>>,
@@ -48,8 +47,6 @@ pub(crate) struct Certificates {
     read: RwLock<Read>,
     own: Arc<CertifiedKey>,
 }
-
-// === impl Certificates ===
 
 impl Certificates {
     pub(crate) fn new() -> Result<Arc<Self>, crate::Error> {
@@ -66,8 +63,8 @@ impl Certificates {
         Ok(Arc::new(Self { by_host, tls_hosts, read, own }))
     }
 
-    /// Takes what the Ingresses name from now on. A host gets the certificate with the best [`Claim`],
-    /// and of several the first.
+    /// Rebuilds the table from the Ingresses. A host gets the first certificate with the best
+    /// [`Claim`].
     pub(crate) fn follow<'a>(
         &self,
         ingresses: impl IntoIterator<Item = &'a Ingress>,

@@ -1,4 +1,4 @@
-//! `enable-cors` and its companions, with ingress-nginx's defaults.
+//! `enable-cors` and related annotations, with ingress-nginx's defaults.
 
 use http::header::{self, HeaderName, HeaderValue};
 
@@ -65,7 +65,7 @@ impl Cors {
 
     /// The headers of a response to this origin, if it is allowed.
     pub(crate) fn edits(&self, origin: Option<&HeaderValue>) -> Option<Vec<Edit>> {
-        // A `*` is sent as it is, so that browsers give no credentials to strangers.
+        // A `*` is sent literally, so that browsers send no credentials from arbitrary origins.
         let allowed = if self.origins.iter().any(|it| it == "*") {
             HeaderValue::from_static("*")
         } else {

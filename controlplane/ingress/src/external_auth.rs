@@ -1,4 +1,4 @@
-//! The annotation `auth-url` and its companions, parsed.
+//! Parses `auth-url` and related annotations.
 
 use std::net::Ipv6Addr;
 
@@ -9,7 +9,7 @@ use crate::limits::EDITS_MAX;
 use crate::snippet::{Edit, How, Snippet, header_name};
 use crate::template::{Aliases, Invalid, Template};
 
-/// They count only beside `auth-url`.
+/// Annotations that apply only together with `auth-url`.
 pub(crate) const COMPANIONS: [&str; 7] = [
     "auth-always-set-cookie",
     "auth-method",
@@ -29,9 +29,9 @@ pub(crate) struct ExternalAuth {
     pub(crate) port: Option<u16>,
     pub(crate) path: Template,
     pub(crate) method: Method,
-    /// What the service is told of the request.
+    /// Headers sent to the authentication service.
     pub(crate) headers: Vec<Edit<Template>>,
-    /// What the backend is told of the answer.
+    /// Headers copied from its response to the backend request.
     pub(crate) passed: Vec<Edit<Template>>,
     pub(crate) sign_in: Option<Template>,
 }
@@ -90,7 +90,7 @@ impl ExternalAuth {
     }
 }
 
-/// No other variable is allowed here: a client must not choose who judges it.
+/// No other variable is allowed here: a client must not choose its authentication service.
 fn server(text: &str) -> Option<(Option<String>, Option<u16>)> {
     if matches!(text, "$host" | "$http_host" | "$best_http_host") {
         return Some((None, None));

@@ -1,4 +1,4 @@
-//! The answers that the controller gives in place of a backend, each with its cause.
+//! The error responses that the controller generates itself.
 
 use http::{HeaderValue, StatusCode};
 use kijabi_client::Key;

@@ -1,5 +1,4 @@
-//! One request: its rule, redirects, access rules, the backend's answer, and a change of protocol such
-//! as WebSocket.
+//! Handles one request: routing, redirects, access rules, proxying, and upgrades such as WebSocket.
 
 mod admit;
 mod passthrough;
@@ -47,7 +46,7 @@ const LOOP: &str = "cdn-loop";
 /// Certificate authorities fetch this over plain HTTP.
 const ACME: &str = "/.well-known/acme-challenge";
 
-/// The connection that a request came by.
+/// The client connection of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     pub(crate) client: IpAddr,
@@ -62,7 +61,7 @@ impl Origin {
     }
 }
 
-/// A request, as far as it is understood.
+/// A request's parsed host and path.
 struct Asked<'a> {
     host: Host,
     path: Path<'a>,
@@ -133,7 +132,7 @@ impl Asked<'_> {
 
 type Answer = Result<Response<Body>, Failure>;
 
-/// Finds and asks the pods.
+/// Routes requests and proxies them to backends.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     routes: RwLock<Arc<Routes>>,
@@ -164,7 +163,6 @@ impl Forwarder {
         *self.routes.write() = Arc::new(routes);
     }
 
-    /// The answer to a request.
     pub(crate) async fn answer(&self, request: Request<Incoming>, from: Origin) -> Response<Body> {
         let (began, routes) = (clock::now(), self.routes.read().clone());
         let (parts, body) = request.into_parts();
@@ -358,7 +356,7 @@ impl Forwarder {
         self.pass_on(response, client, asked, &target.service, settings)
     }
 
-    /// What the client gets of a backend's response. `client` is there if it has asked for an upgrade.
+    /// Prepares a backend's response for the client. `client` is set if it requested an upgrade.
     fn pass_on(
         &self,
         mut response: Response<Body>,
@@ -420,7 +418,7 @@ fn redirection(asked: &Asked<'_>, settings: &Settings) -> Option<(StatusCode, St
         })
 }
 
-/// Takes out of a request what is about its connection. Returns the client if it asks for an upgrade.
+/// Strips hop-by-hop headers. Returns the client's upgrade handle if it requests one.
 fn prepare(parts: &mut Parts) -> Option<OnUpgrade> {
     // After an upgrade to HTTP/2 the client could ask the backend for any path unchecked.
     let is_http2 = |it: &HeaderValue| {
@@ -437,7 +435,7 @@ fn prepare(parts: &mut Parts) -> Option<OnUpgrade> {
     client
 }
 
-/// What a backend gets.
+/// Builds the upstream request.
 fn outgoing(
     parts: &Parts,
     asked: &Asked<'_>,
@@ -461,7 +459,7 @@ fn outgoing(
     request
 }
 
-/// Passes on what both sides say, until one of them ends.
+/// Copies both ways until either side closes.
 async fn join(client: OnUpgrade, server: OnUpgrade, _place: Arc<Place>) {
     let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
     let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));

@@ -1,4 +1,4 @@
-//! The headers that the controller reads, removes and adds. What a client says of itself is not believed.
+//! Reads, strips and adds proxy headers. Forwarding headers from clients are not trusted.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -59,7 +59,7 @@ impl Host {
     }
 }
 
-/// Removes what is about the connection, be it named there.
+/// Removes hop-by-hop headers, including those named in `Connection`.
 pub(crate) fn strip(headers: &mut HeaderMap) {
     // The coding has overridden this length (RFC 9112, section 6.3).
     if headers.contains_key(header::TRANSFER_ENCODING) {
@@ -97,7 +97,7 @@ pub(crate) fn check_coding(headers: &HeaderMap) -> Result<(), Failure> {
     is_known.then_some(()).ok_or(Failure::TransferCoding)
 }
 
-/// Says where the body of an HTTP/1.1 request ends. Left to itself, hyper drops that of a GET.
+/// Sets the framing headers of an HTTP/1.1 request. Without them hyper drops the body of a GET.
 pub(crate) fn frame(headers: &mut HeaderMap, length: Option<u64>) {
     match length {
         Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
@@ -137,9 +137,9 @@ pub(crate) fn request_id() -> HeaderValue {
     format!("{:032x}", u128::from_ne_bytes(bytes)).try_into().expect("they are digits")
 }
 
-/// A client's headers, with who asked in those that other ingress controllers use.
+/// The client's headers, plus the forwarding headers that other ingress controllers set.
 pub(crate) fn identified(asked: &HeaderMap, host: &str, from: &Origin) -> HeaderMap {
-    // CGI and its heirs do not tell `_` from `-`.
+    // CGI-style servers do not distinguish `_` from `-`.
     let is_forged = |name: &str| {
         OF_PROXIES.contains(&name)
             || (name.contains('_') && OF_PROXIES.contains(&name.replace('_', "-").as_str()))

@@ -1,15 +1,15 @@
-//! The ingress controller: HTTP and HTTPS from outside of the cluster reach its services.
+//! The built-in ingress controller, which serves the IngressClass `kijabi` on each control plane
+//! machine. It is an ordinary API client, so another controller can replace it.
 //!
-//! Owns: two ports of each machine that carries the control plane, and the IngressClass `kijabi`. It is
-//! a client of the Kubernetes API like any other, so another controller can take its place. The ports
-//! are open only while there is an Ingress of its class, and no load balancer had one of them first.
+//! Its ports are open only while there is an Ingress of its class, and no load balancer Service
+//! claimed one of them first.
 //!
 //! ```text
 //! annotations.rs, foreign.rs   what an Ingress asks for, and what is refused or ignored
 //! snippet.rs, external_auth.rs headers and auth-url, with the variables of template.rs
 //! site.rs, routes.rs           one Ingress compiled; all of them as a routing table
 //! certificates.rs              the certificate for each host
-//! serve.rs, places.rs          connections of clients, and each client's share
+//! serve.rs, connection.rs      connections of clients, and each client's share
 //! request_line.rs              request lines that only nginx would take
 //! forward.rs                   one request: path.rs, access.rs, rewrite.rs, headers.rs, buffer.rs
 //! backends.rs, upstream.rs     a service's port → its pods; the request to one of them
@@ -75,13 +75,13 @@ use self::routes::Routes;
 use self::serve::Server;
 use self::site::Compiled;
 
-/// The class that is made if it is not there.
+/// The IngressClass that is created if missing.
 const CLASS: &str = "kijabi";
-/// What classes say whose Ingresses are served here.
+/// The `spec.controller` of the IngressClasses served here.
 const CONTROLLER: &str = "kijabi/ingress";
-/// Between two looks at what has changed.
+/// The minimum time between reconciliations.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How soon a port is tried again that somebody else has.
+/// The retry interval for a port that is in use.
 const PORT_AGAIN: Duration = Duration::from_secs(10);
 const PORT_OF_SERVICE: &str = "a LoadBalancer Service had a port of the built-in ingress first; \
     if that is another ingress controller, name its class in ingressClassName";
@@ -91,9 +91,9 @@ const PORT_OF_SERVICE: &str = "a LoadBalancer Service had a port of the built-in
 pub struct Options {
     /// The client to reach the API with.
     pub client: kube::Client,
-    /// This machine's address, which Ingresses show.
+    /// This machine's address, for the status of Ingresses.
     pub address: IpAddr,
-    /// Ports for HTTP and HTTPS; 0 leaves one out.
+    /// Ports for HTTP and HTTPS; 0 disables one.
     pub ports: (u16, u16),
 }
 
@@ -109,7 +109,7 @@ impl std::fmt::Debug for Options {
 /// Why the controller could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The certificate for clients that ask for an unknown host could not be made.
+    /// The default certificate could not be generated.
     #[error("cannot create a certificate: {0}")]
     Certificate(String),
 }
@@ -234,7 +234,7 @@ async fn listen(server: &Server, (http, https): (u16, u16)) -> Result<(), String
     Ok(())
 }
 
-/// Makes the class. Ingresses that name none get it, unless there was another default class before.
+/// Creates the IngressClass, as the default unless there already is one.
 async fn ensure_class(client: &kube::Client) {
     let api: Api<IngressClass> = Api::all(client.clone());
     let annotation = "ingressclass.kubernetes.io/is-default-class";
@@ -244,7 +244,7 @@ async fn ensure_class(client: &kube::Client) {
     };
     loop {
         let made = async {
-            // Of several defaults the youngest counts: this one must not displace another.
+            // The newest default class wins, and this one must not displace another.
             let is_first = !api.list(&ListParams::default()).await?.items.iter().any(is_default);
             // Browsers remember HSTS for a year, so no upgrade adds it to an existing class.
             let notes = json!({annotation: is_first.to_string(), annotations::HSTS: "true"});
@@ -264,8 +264,6 @@ async fn ensure_class(client: &kube::Client) {
         }
     }
 }
-
-// === impl Watched ===
 
 impl Watched {
     fn new(cluster_domain: Option<String>) -> Self {
@@ -289,7 +287,7 @@ impl Watched {
         let ours: BTreeSet<&str> = ours.filter_map(|it| it.metadata.name.as_deref()).collect();
         let mut all = self.ingresses.all();
         all.retain(|ingress| class_of(ingress).is_some_and(|class| ours.contains(class)));
-        // The oldest has a host, its certificate, too.
+        // The oldest Ingress wins a host and its certificate.
         all.sort_by_key(|it| it.metadata.creation_timestamp.as_ref().map(|at| at.0));
         all
     }
@@ -346,7 +344,7 @@ impl Watched {
         self.ingresses.wait_synced().await;
     }
 
-    /// What only matters once there is an Ingress.
+    /// Starts the watches that are needed only once there is an Ingress.
     async fn follow_others(&self, client: &kube::Client, shutdown: &Shutdown) {
         let wake = self.wake.clone();
         self.secrets.subscribe(move |_| wake.notify_one());

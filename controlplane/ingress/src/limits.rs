@@ -1,48 +1,48 @@
-//! Every bound of the ingress controller by name.
+//! Limits and timeouts of the ingress controller.
 
 use std::time::Duration;
 
-/// Connections of clients at a time. A client gets another while it holds fewer than are free.
+/// Concurrent client connections. One client can use at most half of the remaining ones.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
-/// How long a client may take to send the head of a request, and to be silent between two.
+/// The timeout for request headers, and the keep-alive timeout.
 pub(crate) const HEADER_MAX: Duration = Duration::from_secs(60);
 /// Header fields of a message over HTTP/1.1, and their size in a request over HTTP/2.
 pub(crate) const HEADERS_MAX: usize = 1_000;
 pub(crate) const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// How long a TLS handshake may take.
 pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// How long a pod may take to begin its answer.
+/// How long a backend may take to start its response.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(60);
 /// How long a connection to a pod may take.
 pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// Idle connections that are kept to each pod, and for how long. With fewer than requests at a time,
-/// many of those would open a connection; ingress-nginx keeps as many.
+/// Idle connections kept per pod, and for how long. Fewer than the concurrent requests would cause
+/// connection churn; ingress-nginx keeps as many.
 pub(crate) const IDLE_MAX: usize = 320;
 pub(crate) const IDLE_TIME: Duration = Duration::from_secs(60);
-/// The same for a pod that speaks HTTP/2, whose clients send many requests at a time.
+/// Idle connections kept per HTTP/2 pod, whose clients send many concurrent requests.
 pub(crate) const HTTP2_IDLE_MAX: usize = 256;
-/// Requests to such pods at a time, shared like connections. Each has a connection to its pod.
+/// Concurrent HTTP/2 backend requests, shared like connections. Each has its own connection.
 pub(crate) const HTTP2_REQUESTS_MAX: usize = 16_384;
-/// What is held of such a pod's response while the client does not read.
+/// The HTTP/2 receive window, which bounds buffering while the client does not read.
 pub(crate) const HTTP2_WINDOW_BYTES: u32 = 128 * 1024;
 /// Addresses of endpoints that are remembered between requests.
 pub(crate) const KNOWN_ADDRESSES_MAX: usize = 100_000;
 /// Pods that are tried for one request.
 pub(crate) const TRIES_MAX: usize = 3;
-/// What is kept of a request's body to send it again, and of all of them together.
+/// The bytes kept for retrying a request body: per request, and in total.
 pub(crate) const REPLAY_BYTES_MAX: usize = 1 << 20;
 pub(crate) const REPLAY_TOTAL_BYTES_MAX: usize = 64 << 20;
-/// How much of a request's body is read before the backend is asked, and how much of that into memory.
+/// The bytes buffered per request body: in all, and in memory.
 pub(crate) const BUFFER_BYTES_MAX: usize = 256 << 20;
 pub(crate) const BUFFER_MEMORY_BYTES_MAX: usize = 1 << 20;
 /// Memory and disk space of all such bodies, shared like connections.
 pub(crate) const BUFFERS_MEMORY_BYTES_MAX: usize = 64 << 20;
 pub(crate) const BUFFERS_DISK_BYTES_MAX: usize = 1 << 30;
-/// How long a client may be silent within such a body, unless the send timeout is longer.
+/// The idle timeout while buffering a body, unless the send timeout is longer.
 pub(crate) const BODY_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Requests of one HTTP/2 connection at a time.
 pub(crate) const STREAMS_MAX: u32 = 256;
-/// How long requests may go on when the controller stops.
+/// How long in-flight requests may continue at shutdown.
 pub(crate) const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// The longest `proxy-connect-timeout`, as in nginx.
 pub(crate) const CONNECT_SECONDS_MAX: u64 = 75;
@@ -75,5 +75,5 @@ pub(crate) const EDITS_MAX: usize = 64;
 pub(crate) const EDITS_BYTES_MAX: usize = 64 * 1024;
 /// How long the unused body of an authentication service's answer is awaited.
 pub(crate) const AUTH_BODY_WAIT_MAX: Duration = Duration::from_millis(50);
-/// What is read of a connection to find its server name.
+/// The maximum size of a ClientHello.
 pub(crate) const HELLO_BYTES_MAX: usize = 64 * 1024;

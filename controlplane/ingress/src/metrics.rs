@@ -1,4 +1,4 @@
-//! The controller's metrics, in Prometheus' default registry. An Ingress's series go when it does.
+//! The controller's metrics, in Prometheus' default registry. An Ingress's series are removed with it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};

@@ -1,5 +1,4 @@
-//! Counts how the requests of each rule end, and tells the API server of rules that fail, for
-//! `kijabi why`. Nothing that a client sent is kept.
+//! Reports failing rules to the API server, for `kijabi why`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,7 +15,7 @@ use crate::site::{Compiled, Rule};
 
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 const REPORT_ITEMS_MAX: usize = 64;
-/// The pause after a report has failed: the API server may be one that takes none.
+/// The delay after a failed report: the API server may not accept reports at all.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// For how long after a failure successes are reported, too.
 const FOLLOW_TIME: Duration = Duration::from_secs(15 * 60);

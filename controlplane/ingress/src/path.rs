@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 
-/// What cannot stand in a path as it is.
+/// Characters that must be percent-encoded in a path.
 pub(crate) const ILLEGAL: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -20,7 +20,7 @@ pub(crate) const ILLEGAL: &AsciiSet = &CONTROLS
     .add(b'{')
     .add(b'|')
     .add(b'}');
-/// What a decoded path has to have encoded again.
+/// Characters to encode again in a decoded path.
 pub(crate) const ESCAPED: &AsciiSet = &ILLEGAL.add(b'%').add(b'?');
 
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! Shares the bounded number of connections among clients, and counts them.
+//! Shares the connection limit among clients, and counts open connections.
 //!
 //! A proxy in front of the cluster can use half of them, and no client can use up the rest.
 
@@ -9,7 +9,7 @@ use kijabi_net::shares::{Shares, Slot, host};
 
 use crate::metrics::{CONNECTIONS, CONNECTIONS_REFUSED};
 
-/// One connection's place, which is free again when dropped.
+/// One connection's share of the limit, released on drop.
 #[derive(Debug)]
 pub(crate) struct Place {
     _slot: Slot<IpAddr>,

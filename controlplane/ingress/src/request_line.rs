@@ -1,5 +1,5 @@
-//! Request lines that nginx takes and hyper refuses: with `"`, `<`, `>` or a backtick in the target,
-//! or with repeated spaces. They are corrected before hyper reads them.
+//! Repairs request lines that nginx accepts and hyper rejects: those with `"`, `<`, `>` or a
+//! backtick in the target, or with repeated spaces.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

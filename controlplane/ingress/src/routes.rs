@@ -1,7 +1,7 @@
-//! The routing table: the rules of all Ingresses, and who wins where several say something.
+//! The routing table, which merges the rules of all Ingresses and resolves conflicts.
 //!
 //! A host belongs to the namespace of the oldest Ingress that names it. Its requests go to no other
-//! namespace unless the owner shares it. Of two equal paths the older Ingress's counts.
+//! namespace unless the owner shares it. For equal paths the older Ingress wins.
 // Differs from Kubernetes: the built-in ingress controller knows no backends but services.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use crate::site::{Compiled, Kind, Pattern, Rule, Site};
 
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    /// By host in lower case; `*.example.org` stands for one label more, and nothing for any host.
+    /// By lower-case host. `*.example.org` matches one label, and the empty key any host.
     hosts: BTreeMap<String, Paths>,
     owners: BTreeMap<String, Owner>,
     fallback: Option<Arc<Rule>>,
@@ -27,7 +27,7 @@ pub(crate) struct Routes {
 #[derive(Clone, Debug)]
 struct Owner {
     namespace: String,
-    /// The place of its Ingress among all, from the oldest.
+    /// Its Ingress's index, oldest first.
     age: usize,
     shared_with: Vec<String>,
 }
@@ -44,7 +44,7 @@ struct Paths {
     has_guard: bool,
 }
 
-/// Who answers a request.
+/// The rule that matches a request.
 #[derive(Debug)]
 pub(crate) struct Found<'a> {
     pub(crate) rule: &'a Rule,

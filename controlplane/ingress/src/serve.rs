@@ -1,6 +1,4 @@
-//! The sockets to which clients from outside come.
-//!
-//! Owns: connections, TLS, and their bounds. Must not know: where requests go.
+//! Accepts client connections, terminates TLS and enforces the connection limits.
 
 use std::convert::Infallible;
 use std::net::Ipv6Addr;
@@ -29,7 +27,7 @@ use crate::limits::{
 use crate::places::Place;
 use crate::request_line::{BodyWasRead, Lenient};
 
-/// What each connection needs.
+/// The state shared by all connections.
 #[derive(Clone)]
 pub(crate) struct Server {
     forwarder: Arc<Forwarder>,
@@ -37,8 +35,6 @@ pub(crate) struct Server {
     places: Arc<Shares<std::net::IpAddr>>,
     shutdown: Shutdown,
 }
-
-// === impl Server ===
 
 impl Server {
     pub(crate) fn new(
@@ -55,7 +51,7 @@ impl Server {
         }
     }
 
-    /// Listens at a port of all addresses, IPv4 and IPv6.
+    /// Listens on all IPv4 and IPv6 addresses.
     pub(crate) async fn listen(port: u16) -> std::io::Result<TcpListener> {
         match kijabi_net::listen::tcp((Ipv6Addr::UNSPECIFIED, port).into()).await {
             // Without IPv6.
@@ -66,7 +62,7 @@ impl Server {
         }
     }
 
-    /// Serves who comes until the shutdown.
+    /// Accepts connections until shutdown.
     pub(crate) async fn serve(self, listener: TcpListener, is_tls: bool) {
         let port = listener.local_addr().map_or(0, |address| address.port());
         loop {

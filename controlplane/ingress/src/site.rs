@@ -1,4 +1,4 @@
-//! One Ingress compiled: its settings, users and path rules, and what is wrong with it.
+//! Compiles an Ingress into its settings, users, path rules and problems.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Site {
         !self.settings.refusals.is_empty()
     }
 
-    /// Whether some clients are kept out.
+    /// Whether it has any access restriction.
     pub(crate) fn is_guarded(&self) -> bool {
         let Settings { allowed, denied, external_auth, .. } = &self.settings;
         self.is_refused()
@@ -80,7 +80,7 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    /// `may_compile` is false once the Ingress has all the regular expressions that it may have.
+    /// `may_compile` is false once the Ingress has reached its limit of regular expressions.
     fn new(rule: &HTTPIngressPath, settings: &mut Settings, may_compile: bool) -> Self {
         let text = rule.path.clone().filter(|it| !it.is_empty()).unwrap_or_else(|| "/".to_owned());
         let rewrites = settings.rewrite.as_ref().is_some_and(|it| it.target != text);
@@ -158,7 +158,7 @@ fn compile(path: &str) -> Result<Regex, String> {
         .size_limit(REGEX_BYTES_MAX)
         .dfa_size_limit(REGEX_BYTES_MAX)
         .build()
-        // The lines before the last one draw the place of the error.
+        // The earlier lines only point at the error's position.
         .map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
 }
 
@@ -253,7 +253,7 @@ impl Compiled {
     }
 }
 
-/// The backend may rely on clients' certificates, so TLS never ends here instead.
+/// The backend may rely on client certificates, so this never falls back to terminating TLS.
 fn check_passthrough(settings: &mut Settings, may_pass: bool, has_roots: bool) {
     let why = if !may_pass {
         format!("is off until the IngressClass kijabi has the annotation {PASSTHROUGH}: \"true\"")

@@ -155,7 +155,7 @@ pub(crate) fn expand(edits: &[Edit<Template>], values: &Values<'_>) -> Option<Ve
 
 /// `status` is that of a response.
 pub(crate) fn apply(edits: &[Edit], headers: &mut HeaderMap, status: Option<StatusCode>) {
-    // CGI and its heirs do not tell `_` from `-`.
+    // CGI-style servers do not distinguish `_` from `-`.
     fn folded(name: &HeaderName) -> impl Iterator<Item = u8> {
         name.as_str().bytes().map(|it| if it == b'_' { b'-' } else { it })
     }

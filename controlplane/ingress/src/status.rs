@@ -1,7 +1,7 @@
-//! Where an Ingress says that it can be reached.
+//! Maintains `status.loadBalancer` of the served Ingresses.
 //!
-//! Owns: this machine's address in the status of the Ingresses that it serves. Each machine adds its
-//! own, and takes out those of machines that carry no API server any more; nobody has to lead.
+//! Each machine adds its own address and removes those of machines without an API server, so no
+//! leader election is needed.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,8 +11,7 @@ use kijabi_client::{Key, message_of};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 
-/// The addresses that an Ingress should show, if those are others than it does. `machines`: all that
-/// may serve it, as far as that is known.
+/// The addresses that the status should have, if they differ. `machines` are all known to serve it.
 pub(crate) fn addresses(
     ingress: &Ingress,
     own: IpAddr,
@@ -21,7 +20,7 @@ pub(crate) fn addresses(
     let status = ingress.status.as_ref().and_then(|it| it.load_balancer.as_ref());
     let shown = status.into_iter().flat_map(|it| it.ingress.iter().flatten());
     let shown: Vec<Option<IpAddr>> = shown.map(|it| it.ip.as_ref()?.parse().ok()).collect();
-    // One that runs apart from the API servers cannot tell who is gone.
+    // A standalone controller cannot tell which machines are gone.
     let is_apart = !machines.contains(&own);
     let others = shown.iter().flatten().filter(|it| is_apart || machines.contains(*it)).copied();
     let wanted: BTreeSet<IpAddr> = others.chain([own]).collect();
@@ -30,7 +29,7 @@ pub(crate) fn addresses(
     (!is_right).then_some(wanted)
 }
 
-/// The addresses that remain if it shows that of a machine which does not serve it.
+/// The addresses without `own`, if the status lists it.
 pub(crate) fn without(ingress: &Ingress, own: IpAddr) -> Option<BTreeSet<IpAddr>> {
     let shown = ingress.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?;
     let mut shown: BTreeSet<IpAddr> =
@@ -38,7 +37,7 @@ pub(crate) fn without(ingress: &Ingress, own: IpAddr) -> Option<BTreeSet<IpAddr>
     shown.remove(&own).then_some(shown)
 }
 
-/// Writes them, in place of the state that was looked at: who comes second looks again.
+/// Updates the status with optimistic concurrency; after a conflict the next pass retries.
 pub(crate) async fn write(client: &kube::Client, ingress: &Ingress, addresses: &BTreeSet<IpAddr>) {
     let key = Key::of(ingress);
     let api: Api<Ingress> = Api::namespaced(client.clone(), &key.namespace);

@@ -1,4 +1,4 @@
-//! Texts with nginx's variables. A variable's value is inserted as it is, and never read again.
+//! Templates with nginx's variables. Values are inserted verbatim and never expanded again.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -158,7 +158,7 @@ fn variable(name: &str) -> Option<Part> {
         "request_uri" => Part::Uri,
         "escaped_request_uri" => Part::EscapedUri,
         "request_method" => Part::Method,
-        // A client's own X-Forwarded-For is not believed.
+        // A client's own X-Forwarded-For is not trusted.
         "remote_addr" | "proxy_add_x_forwarded_for" => Part::Client,
         "msec" => Part::Time,
         "namespace" => Part::Namespace,

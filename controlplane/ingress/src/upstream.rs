@@ -1,4 +1,4 @@
-//! Sends a request to a backend: connection pools, TLS, external names, and why it failed.
+//! Sends a request to a backend, with connection pools, TLS, retries and ExternalName resolution.
 
 mod dial;
 mod http1;
@@ -38,7 +38,7 @@ static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 /// which a backend may refuse to read.
 type PoolKey = (Protocol, Duration, u64);
 
-/// How a backend is spoken to.
+/// The protocol used to a backend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Protocol {
     pub(crate) is_tls: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Waits for the head of the response. Silence counts, not how long an upload takes.
+    /// Waits for the response head. The timeout is for inactivity, not for the whole upload.
     async fn patiently<T>(&self, asking: impl Future<Output = T>) -> Result<T, Unanswered> {
         let mut asking = std::pin::pin!(asking);
         loop {
@@ -84,7 +84,7 @@ impl Call<'_> {
 
 /// Why an endpoint gave no response.
 enum Unanswered {
-    /// The client has its share of requests.
+    /// The client has reached its limit of concurrent requests.
     TooMany,
     /// Nothing was sent.
     Connect(BoxError),
@@ -130,15 +130,15 @@ impl Upstream {
         pool.clone()
     }
 
-    /// Asks one endpoint after the other. As in nginx, only an idempotent request is sent twice.
+    /// Tries the endpoints in turn. As in nginx, only an idempotent request is sent twice.
     pub(crate) async fn ask(&self, call: &Call<'_>, body: Body) -> Result<Response<Body>, Failure> {
         let is_idempotent = call.is_idempotent;
         let body = Replay::new(body, is_idempotent);
         let mut failure = Failure::NotReady(call.service.clone());
         let mut addresses = call.endpoints.to_try();
         let pool = self.pool(call);
-        // A kept connection may have been closed by a backend that is well. After that, only new
-        // connections are used, and that backend is asked once more at the end.
+        // A healthy backend may have closed a pooled connection. After that only new connections
+        // are used, and that backend is retried last.
         let (mut is_fresh, mut again) = (false, None);
         while let Some(address) = addresses.next().or_else(|| again.take()) {
             let Some(body) = body.next() else { break };
@@ -201,7 +201,7 @@ impl Upstream {
     }
 }
 
-/// Whether an external name was refused for where it leads.
+/// Whether an external name was rejected for resolving into the cluster.
 pub(crate) fn leads_inside(failure: &Failure) -> bool {
     matches!(failure, Failure::ExternalName(_, why) if *why == Unresolved::Inside.to_string())
 }

@@ -1,9 +1,6 @@
-//! `kijabi backup`, `kijabi import` and `kijabi export`: from flags to the store's backups, and
-//! from results to text.
+//! `kijabi backup`, `kijabi import` and `kijabi export`.
 //!
-//! Owns: what is printed. Must not know: files and formats. A newcomer's trap: results go to
-//! standard output in etcdutl's forms, because scripts read them; everything else goes to standard
-//! error.
+//! Scripts parse the results, so those go to stdout in etcdutl's formats, and all else to stderr.
 
 pub(crate) mod cluster;
 mod offline;
@@ -63,7 +60,7 @@ fn restore(args: &flags::Restore) -> anyhow::Result<()> {
     let mut member = args.target.member(bump, args.mark_compacted)?;
     let import = Import { path: args.file.clone(), wal_dir: None, check: args.target.check() };
     let source = import.open()?;
-    // Several members must come to the same revision, whenever each is restored.
+    // All members must reach the same revision, whenever each is restored.
     if args.bump_revision.is_none() && !member.initial_cluster.contains(',') {
         member.bump_revision =
             store_bump(revision_of(&args.file)?, kijabi_common::clock::wall_ms());
@@ -77,8 +74,8 @@ pub(crate) fn bump_by_clock(snapshot: &std::path::Path) -> anyhow::Result<u64> {
     Ok(bump_to(revision_of(snapshot)?, kijabi_common::clock::wall_ms().saturating_mul(1_000)))
 }
 
-/// The same for a store alone, by a slower clock: clients in Lua, such as APISIX, round numbers to
-/// 14 digits. A revision that is longer already stays with the microseconds that made it so.
+/// The bump for a standalone store uses a slower clock: Lua clients such as APISIX round numbers to
+/// 14 digits. A revision that is already longer keeps using microseconds.
 fn store_bump(revision: u64, now_ms: u64) -> u64 {
     /// The start of 2025. From then on, 14 digits last until 2056.
     const EPOCH_MS: u64 = 1_735_689_600_000;

@@ -1,4 +1,4 @@
-//! `kijabi export --data-dir`: all of a stopped member, or what is left of a damaged one.
+//! `kijabi export --data-dir`: exports a stopped member, or what is readable of a damaged one.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ pub(super) fn export(data_dir: &Path, wal_dir: Option<&Path>, to: &Path) -> anyh
     let wal_dir = || wal_dir.map(Path::to_owned);
     let error = match backup::export(data_dir, wal_dir(), to) {
         Ok(saved) => return Ok(saved),
-        // It may be the last whole backup.
+        // The existing file may be the last complete backup.
         Err(error) if to.exists() => {
             let hint = "if the only member is damaged, name a new file to export what is readable";
             return Err(anyhow!("{error} ({hint})"));

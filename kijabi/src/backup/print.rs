@@ -1,7 +1,4 @@
-//! Results as text: one line, a table, or JSON, as etcdutl prints them.
-//!
-//! Owns: these forms. Must not know: how results came about. A newcomer's trap: sizes are in
-//! powers of ten, as etcdutl's.
+//! Prints results as etcdutl does: as one line, a table or JSON, with sizes in decimal units.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -11,7 +8,6 @@ use kijabi_server::backup::{EndpointHash, FileStatus, Restored};
 
 use crate::cli::backup::Format;
 
-/// A snapshot's numbers.
 pub(super) fn status(status: &FileStatus, format: Format) -> anyhow::Result<()> {
     let row = vec![
         format!("{:x}", status.hash),
@@ -24,13 +20,11 @@ pub(super) fn status(status: &FileStatus, format: Format) -> anyhow::Result<()> 
     print(&heads, &[row], &serde_json::to_value(status)?, format)
 }
 
-/// What a cluster backup says of itself.
 pub(super) fn cluster(backup: &super::cluster::Description, format: Format) -> anyhow::Result<()> {
     let row = vec![backup.time.clone(), backup.node_name.clone(), backup.kijabi.clone()];
     print(&["TIME", "NODE", "VERSION"], &[row], &serde_json::to_value(backup)?, format)
 }
 
-/// A new member.
 pub(super) fn restored(restored: &Restored, data_dir: &Path, format: Format) -> anyhow::Result<()> {
     let row = vec![
         data_dir.display().to_string(),
@@ -45,7 +39,6 @@ pub(super) fn restored(restored: &Restored, data_dir: &Path, format: Format) -> 
     print(&heads, &[row], &serde_json::to_value(restored)?, format)
 }
 
-/// Hashes of key spaces.
 pub(super) fn hashes(hashes: &[(String, EndpointHash)], format: Format) -> anyhow::Result<()> {
     let rows: Vec<Vec<String>> = hashes
         .iter()
@@ -98,7 +91,7 @@ fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
     format!("{line}{}{line}{body}{line}", row(&heads))
 }
 
-/// Bytes in powers of ten, with one digit behind the point below ten.
+/// Formats bytes in decimal units, with one decimal place below ten.
 fn size(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     if bytes < 10 {

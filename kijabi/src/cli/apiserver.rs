@@ -1,4 +1,4 @@
-//! The flags that only a standalone API server has, and its settings from all of its flags.
+//! The flags specific to a standalone API server, and the conversion of all its flags to a `Config`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -158,7 +158,6 @@ impl StandaloneFlags {
 }
 
 impl Apiserver {
-    /// The server's settings.
     pub(crate) fn config(&self) -> anyhow::Result<Config> {
         let own = &self.standalone;
         ensure!(!own.request_timeout.is_zero(), "--request-timeout must be longer than 0s");
@@ -197,7 +196,8 @@ impl Apiserver {
             admission.enable = names.split_terminator(',').map(str::to_owned).collect();
         }
         if own.test_controllers == Controllers::Gc {
-            // Nothing would take its finalizers off again, and a namespace with a claim would stay.
+            // No controller would remove its finalizers, so a namespace with a claim could not be
+            // deleted.
             admission.disable.push("StorageObjectInUseProtection".into());
         }
         if own.as_kube_apiserver {

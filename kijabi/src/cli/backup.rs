@@ -1,8 +1,6 @@
-//! The flags of `kijabi backup`, `kijabi import` and `kijabi export`.
+//! The flags of `kijabi backup`, `import` and `export`, named as in etcdctl and etcdutl.
 //!
-//! Owns: names and defaults, which are those of etcdctl and etcdutl. Must not know: what is done
-//! with them. A newcomer's trap: a restore raises the revision and compacts what was before unless
-//! told not to, while an import keeps revisions as they are.
+//! By default a restore bumps the revision and compacts earlier ones; an import keeps revisions.
 
 use std::path::PathBuf;
 
@@ -12,7 +10,7 @@ use kijabi_store_flags::StoreFlags;
 
 use super::machine;
 
-/// How much a restore raises the revision where the clock cannot decide it.
+/// The revision bump when it cannot be derived from the clock.
 pub(crate) const BUMP: u64 = 1_000_000_000;
 
 #[derive(Debug, Subcommand)]
@@ -188,10 +186,8 @@ pub(crate) struct Export {
     pub(crate) output: Output,
 }
 
-// === impl Target ===
-
 impl Target {
-    /// What is asked of the snapshot's hash.
+    /// How to verify the snapshot's hash.
     pub(crate) fn check(&self) -> HashCheck {
         if self.skip_hash_check { HashCheck::Skipped } else { HashCheck::Required }
     }

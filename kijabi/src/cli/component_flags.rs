@@ -73,7 +73,7 @@ fn split(argument: &str) -> (&str, &str) {
 }
 
 impl ComponentFlags {
-    /// Checks the flags and lays them over `settings`.
+    /// Validates the flags and applies them to `settings`.
     pub(crate) fn resolve(&mut self) -> anyhow::Result<()> {
         let given = self.kubelet_fields().context("--kubelet-arg")?;
         let kubelet = &mut self.settings.kubelet;
@@ -137,7 +137,7 @@ impl ComponentFlags {
         Ok(of_file)
     }
 
-    /// Takes a flag of the `controller-manager` or the `scheduler`. Returns warnings if it has no effect.
+    /// Applies a `controller-manager` or `scheduler` flag. Returns warnings if it has no effect.
     pub(crate) fn set(
         &mut self,
         command: &str,

@@ -1,6 +1,5 @@
-//! `--config FILE` of `init` and `join`: a YAML file with the same names as the flags.
-//!
-//! Owns: turning the file into flags, so that each setting is checked in one place.
+//! `--config FILE` of `init` and `join`: a YAML file whose keys are flag names. It is expanded into
+//! arguments, so that each setting is validated in one place.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,8 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use clap::CommandFactory as _;
 use serde_json::Value;
 
-/// The arguments with those of the file that `--config` names behind them. What the command line
-/// has itself is not taken from the file.
+/// Appends the arguments from the `--config` file. Flags on the command line take precedence.
 pub(crate) fn expand(arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
     let Some(file) = named_file(&arguments) else { return Ok(arguments) };
     let path = Path::new(&file);
@@ -59,7 +57,7 @@ fn named_file(arguments: &[OsString]) -> Option<OsString> {
     None
 }
 
-/// Names and values, lists joined by commas. What is false is left out.
+/// Flag names and values. Lists are joined by commas, and false values are omitted.
 fn flags(text: &str) -> anyhow::Result<Vec<(String, String)>> {
     ensure!(
         !text.lines().any(|line| line.starts_with("apiVersion:")),
@@ -99,7 +97,7 @@ fn flags(text: &str) -> anyhow::Result<Vec<(String, String)>> {
     Ok(found)
 }
 
-/// By their names and aliases. One file may serve both `init` and `join`.
+/// The flags by name and alias. One file may serve both `init` and `join`.
 fn known_flags(parser: &clap::Command) -> std::collections::BTreeMap<&str, &clap::Arg> {
     let commands = ["init", "join"].into_iter().filter_map(|it| parser.find_subcommand(it));
     let mut known = std::collections::BTreeMap::new();

@@ -1,4 +1,4 @@
-//! The flags of the history of objects.
+//! The flags that configure the object history.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) struct HistoryFlags {
 }
 
 impl HistoryFlags {
-    /// The settings with what these flags name.
+    /// `config` with these flags applied.
     pub(super) fn apply(&self, config: &HistoryConfig) -> HistoryConfig {
         HistoryConfig {
             directory: self.history_dir.clone().or_else(|| config.directory.clone()),

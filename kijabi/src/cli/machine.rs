@@ -1,4 +1,4 @@
-//! Flags of the commands that make, join and take out machines: kubeadm's where it has them.
+//! Flags of the commands that set up and remove machines. Names follow kubeadm's.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -15,9 +15,9 @@ use crate::machine::node_flags;
 /// How often node agents renew their Leases.
 const NODE_REPORTS_EVERY: Duration = Duration::from_secs(10);
 
-/// By then a node that lives has renewed its Lease since it came under suspicion.
+/// By then a suspected node that is alive has renewed its Lease.
 pub(crate) const EVICTION_DELAY_MIN: Duration = Duration::from_secs(20);
-/// Range of all pods' addresses, unless somebody says otherwise.
+/// The default pod CIDR.
 pub(crate) const POD_NETWORK_CIDR: &str = "172.16.0.0/16";
 pub(crate) const SERVICE_CIDR: &str = "10.96.0.0/16";
 pub(crate) const SERVICE_DNS_DOMAIN: &str = "cluster.local";
@@ -192,7 +192,7 @@ pub(crate) struct Init {
     pub(crate) etcd_snapshot: Option<PathBuf>,
 }
 
-/// A duration that no node that is well exceeds.
+/// Parses a grace period, which must be long enough for a healthy node.
 pub(crate) fn grace_period(text: &str) -> Result<String, String> {
     match crate::cli::duration(text)? {
         period if period > NODE_REPORTS_EVERY => Ok(text.to_owned()),

@@ -1,8 +1,5 @@
-//! The command line.
-//!
-//! Owns: names, defaults and help of every flag but the store's. Must not know: what the roles do
-//! with them. A newcomer's trap: flag names follow the Kubernetes component of the same role where
-//! it has one (`--secure-port`, `--advertise-address`, `--etcd-servers`, …).
+//! The command line, except for the store's. Flag names follow the equivalent Kubernetes component
+//! (`--secure-port`, `--advertise-address`, `--etcd-servers`, …).
 
 mod apiserver;
 pub(crate) mod backup;
@@ -42,8 +39,8 @@ const OTHER_FLAGS: &str = "The other flags of the Kubernetes program of this nam
 const LOG_VARIABLE: &str = "KIJABI_LOG";
 const LOG_DEFAULT: &str = "info";
 
-/// Parses `test-cluster …` without describing all other commands to the parser, which takes a
-/// twentieth of such a cluster's start. Help and errors are left to [`Cli`].
+/// Parses `test-cluster …` without building the full parser, which takes 5% of such a cluster's
+/// startup. Help and errors are left to [`Cli`].
 pub(crate) fn test_cluster(arguments: &[OsString]) -> Option<Cli> {
     #[derive(Parser)]
     struct Alone {
@@ -216,8 +213,7 @@ impl ApiFlags {
         ranges.map_err(|why: String| anyhow::anyhow!("--service-cluster-ip-range: {why}"))
     }
 
-    /// The API server's settings that these flags name, but for its ranges; the others have their
-    /// defaults.
+    /// The API server configuration from these flags, except for the service CIDRs.
     pub(crate) fn config(&self) -> anyhow::Result<kijabi_apiserver::Config> {
         self.service_ranges()?;
         Ok(self.security.apply(kijabi_apiserver::Config {
@@ -482,7 +478,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     kijabi_common::duration::parse(text).or_else(|error| released().ok_or(error.to_string()))
 }
 
-/// A range in CIDR notation, or one of each family, checked before any role starts.
+/// Validates a CIDR, or one per IP family.
 pub(crate) fn ranges(text: &str) -> Result<String, String> {
     text.parse::<Dual<IpNet>>().map(|_| text.replace(' ', ""))
 }

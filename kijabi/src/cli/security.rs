@@ -1,6 +1,4 @@
-//! Flags of kube-apiserver about users, admission, the audit log and storage.
-//!
-//! Owns: their names and how they become settings.
+//! kube-apiserver's flags for authentication, admission, audit logging and storage.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -193,7 +191,7 @@ impl SecurityFlags {
         Ok(Alone::try_parse_from(arguments)?.flags)
     }
 
-    /// Settings with what these flags name.
+    /// `config` with these flags applied.
     pub(crate) fn apply(&self, config: Config) -> Config {
         let (audit, proxies) = (&self.audit, &self.proxies);
         Config {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Simulated nodes, unless a flag says otherwise.
+/// The default number of hollow nodes.
 pub(crate) const NODES: u32 = 1;
 
 /// What runs beside the API server.

@@ -10,11 +10,11 @@ use kijabi_store_flags::StoreFlags;
 use super::store::Client;
 use crate::machine::layout;
 
-/// How long the member that is to go may take to show that it is alive.
+/// How long a member that is about to be removed has to show that it is alive.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How the store is reached.
+/// The store's endpoints and client credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Access(pub(crate) StoreFlags);
 
@@ -36,8 +36,7 @@ impl Access {
         Self(flags)
     }
 
-    /// The member of the machine with this data directory, with the certificates that the other
-    /// members accept.
+    /// Access to this machine's member, with certificates that the other members also accept.
     pub(crate) fn of_machine(data: &Path) -> Self {
         let pki = StorePki::at(&data.join(layout::PKI_FOLDER));
         let (cert, key) = pki.client();
@@ -53,7 +52,7 @@ impl Access {
     }
 }
 
-/// The members as `--initial-cluster` takes them; `name` is the one that has not told its own yet.
+/// Formats `--initial-cluster`. `name` is for the added member, which has not published its own yet.
 pub(crate) fn initial_cluster(name: &str, added: u64, members: &[pb::Member]) -> String {
     let pairs = members.iter().flat_map(|member| {
         let name = if member.id == added { name } else { &member.name };

@@ -1,4 +1,4 @@
-//! Bootstrap tokens as `kijabi` makes them: random ones, their end, and the Secret that holds one.
+//! Generates bootstrap tokens and their Secrets.
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -6,22 +6,22 @@ use kijabi_common::rng;
 use kijabi_credentials::BootstrapToken;
 use kijabi_credentials::token::{SECRET_NAMESPACE, SECRET_TYPE};
 
-/// Who joins with a token is of this group, which has the rights for it.
+/// The group that authorizes token holders to join.
 const NODE_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// A new token, by the system's randomness.
+/// Generates a token from the system's random source.
 pub(crate) fn random() -> BootstrapToken {
     let text = format!("{}.{}", random_text(6), random_text(16));
     text.parse().expect("it has the form of a token")
 }
 
-/// The token as it is handed over.
+/// The token as users type it.
 pub(crate) fn text(token: &BootstrapToken) -> String {
     format!("{}.{}", token.id(), token.secret())
 }
 
-/// The Secret that makes the token count. `expires` is in seconds since 1970.
+/// The token's Secret. `expires` is a Unix time in seconds.
 pub(crate) fn to_secret(token: &BootstrapToken, expires: Option<u64>, description: &str) -> Secret {
     let mut data = vec![
         ("token-id", token.id().to_owned()),
@@ -57,7 +57,7 @@ fn rfc3339(seconds: u64) -> String {
     jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 
-/// A time to live as Go writes it, such as `24h0m0s` or `0`: seconds, `None` for ever.
+/// Parses a TTL such as `24h0m0s` into seconds. `0` never expires, and gives `None`.
 pub(crate) fn ttl(text: &str) -> anyhow::Result<Option<u64>> {
     let seconds = kijabi_common::duration::parse(text.trim())?.as_secs_f64().ceil() as u64;
     Ok((seconds > 0).then_some(seconds))

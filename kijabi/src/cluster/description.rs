@@ -1,7 +1,7 @@
-//! Keeps what the cluster says of its CA and its address in line with the control plane.
+//! Keeps the cluster's published CA and address in sync with the control plane.
 //!
-//! Machines that join read `kube-public/cluster-info`. Workers follow `kube-system/kijabi-ca`, which
-//! exists from the first rotation on.
+//! Joining machines read `kube-public/cluster-info`. Workers watch `kube-system/kijabi-ca`, which
+//! the first CA rotation creates.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ pub(crate) fn fingerprint(ca_pem: &str) -> String {
     STANDARD.encode(digest::digest(&digest::SHA256, ca_pem.as_bytes()))
 }
 
-/// Tells the workers and those who join of this bundle.
+/// Publishes a CA bundle to workers and joining machines.
 pub(crate) async fn publish_ca(client: &Client, ca_pem: &str) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     if maps.get_opt(CA_MAP).await?.is_none() {
@@ -44,7 +44,7 @@ pub(crate) async fn publish_ca(client: &Client, ca_pem: &str) -> anyhow::Result<
     update_ca(client, ca_pem).await
 }
 
-/// The same where a bundle is published already, such as one from a restored backup.
+/// Updates the bundle where one is already published, for example by a restored backup.
 pub(crate) async fn update_ca(client: &Client, ca_pem: &str) -> anyhow::Result<()> {
     edit(client, ("kube-system", CA_MAP, CA_KEY), |_| Some(ca_pem.to_owned())).await?;
     let wanted = STANDARD.encode(ca_pem);
@@ -56,7 +56,7 @@ pub(crate) async fn update_ca(client: &Client, ca_pem: &str) -> anyhow::Result<(
     edit(client, ("kube-public", "cluster-info", "kubeconfig"), change).await
 }
 
-/// A problem if the workers are told of a CA that this control plane machine does not have.
+/// Reports if workers are given a CA that this control plane machine does not have.
 pub(crate) async fn unknown_ca(data: &Path) -> anyhow::Result<Option<String>> {
     let maps: Api<ConfigMap> = Api::namespaced(api::client(data).await?, "kube-system");
     let told = maps.get_opt(CA_MAP).await?.and_then(|map| map.data?.remove(CA_KEY));
@@ -79,7 +79,7 @@ pub(crate) async fn update_address(
     new: SocketAddr,
 ) -> anyhow::Result<()> {
     let change = |text: &str| {
-        // An address may be the end of another one.
+        // One address may be a suffix of another.
         let forms = former.iter().flat_map(|old| ["//", " ", "\""].map(|before| (before, old)));
         Some(forms.fold(text.to_owned(), |text, (before, old)| {
             text.replace(&format!("{before}{old}"), &format!("{before}{new}"))
@@ -89,7 +89,7 @@ pub(crate) async fn update_address(
     edit(client, ("kube-system", "kubeadm-config", "ClusterConfiguration"), change).await
 }
 
-/// Tells those who join of a second family that these settings have gained.
+/// Publishes a newly added second IP family to joining machines.
 pub(crate) async fn add_second_ranges(client: &Client, cluster: &Cluster) -> anyhow::Result<()> {
     let change = |text: &str| {
         let before: Value = serde_saphyr::from_str(text).ok()?;
@@ -107,8 +107,8 @@ pub(crate) async fn add_second_ranges(client: &Client, cluster: &Cluster) -> any
     edit(client, ("kube-system", "kubeadm-config", "ClusterConfiguration"), change).await
 }
 
-/// Names the API server `stays` in place of those on the machines with these store peer URLs, which
-/// have left. No worker gets a serving certificate for an address that is named as an API server's.
+/// Replaces the API servers of removed machines, identified by their peer URLs, with `stays`. A
+/// worker cannot get a serving certificate for an address that is listed as an API server's.
 pub(crate) async fn forget_machines(client: &Client, peer_urls: &[String], stays: SocketAddr) {
     let peers = peer_urls.iter().filter_map(|url| url.strip_prefix("https://")?.parse().ok());
     let former: Vec<_> =
@@ -140,7 +140,7 @@ async fn sign(
     Ok(())
 }
 
-/// Changes one value of a ConfigMap, if it is there.
+/// Edits one value of a ConfigMap, if it exists.
 async fn edit(
     client: &Client,
     (namespace, name, key): (&str, &str, &str),

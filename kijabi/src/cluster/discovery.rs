@@ -1,8 +1,7 @@
-//! Whether the cluster at an address is the one that is meant.
+//! Token-based cluster discovery, as in `kubeadm join`.
 //!
-//! Owns: reading the ConfigMap `cluster-info` without credentials, and judging it: by the token,
-//! which signs it, and by the hash of the authority's public key, if one is given. Until then
-//! nothing that came over the network is believed.
+//! `cluster-info` is fetched anonymously, and is untrusted until the token's signature and, if
+//! given, the CA's public key hash have been verified.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -20,10 +19,10 @@ use super::bootstrap_token;
 use crate::machine::api::api_client;
 use crate::machine::pem;
 
-/// How the authority's certificate is known to be the right one.
+/// How to verify the discovered CA.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trust {
-    /// Hashes of public keys as `sha256:<hex>`; one of them must fit.
+    /// Public key pins as `sha256:<hex>`; one must match.
     pub(crate) ca_cert_hashes: Vec<String>,
     /// Whether the token's signature alone is enough.
     pub(crate) skip_ca_verification: bool,
@@ -32,7 +31,7 @@ pub(crate) struct Trust {
 /// How long after `cluster-info` its first signature may come.
 const FIRST_SIGNATURE_SECONDS: u64 = 300;
 
-/// The context of an error that ends when the first machine's `init` does.
+/// Marks an error that clears once the first machine's `init` has finished.
 #[derive(Debug)]
 pub(crate) struct Unfinished;
 
@@ -49,7 +48,7 @@ fn awaits_first_signature(info: &ConfigMap) -> bool {
         && !info.data.iter().flatten().any(|(key, _)| key.starts_with("jws-kubeconfig-"))
 }
 
-/// Finds out the authority of the cluster at `server`, which must know `token`.
+/// Discovers the CA of the cluster at `server`, which must know `token`.
 pub(crate) async fn discover(
     server: &str,
     token: &BootstrapToken,
@@ -74,7 +73,7 @@ pub(crate) async fn discover(
     if !trust.ca_cert_hashes.is_empty() {
         check_hashes(&ca_pem, &trust.ca_cert_hashes)?;
     }
-    // Once more, with TLS verified: the one who answered has the authority's word.
+    // Fetch again with TLS verification, to prove that the server has a certificate from this CA.
     let client = api_client(server, Some(&ca_pem), AuthInfo::default())?;
     let maps: Api<ConfigMap> = Api::namespaced(client, "kube-public");
     maps.get("cluster-info").await.with_context(|| {
@@ -100,8 +99,8 @@ pub(crate) fn bootstrap_client(
     api_client(server, Some(ca_pem), auth)
 }
 
-/// The CAs in the API server's own files; `None` if it is too old to tell. One that can tell answers
-/// every authenticated user.
+/// The CAs in the API server's own files, which any authenticated user may read; `None` from an
+/// older server.
 pub(crate) async fn servers_ca(client: &Client) -> anyhow::Result<Option<String>> {
     match client.request_text(http::Request::get("/kijabi/ca.crt").body(Vec::new())?).await {
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
@@ -109,7 +108,7 @@ pub(crate) async fn servers_ca(client: &Client) -> anyhow::Result<Option<String>
     }
 }
 
-/// An error unless `server` has a certificate that leads to one of these CAs.
+/// Fails unless the certificate of `server` chains to one of these CAs.
 pub(crate) async fn verify_server(server: &str, ca_pem: &str) -> anyhow::Result<()> {
     match api_client(server, Some(ca_pem), AuthInfo::default())?.apiserver_version().await {
         Ok(_) | Err(kube::Error::Api(_)) => Ok(()),
@@ -123,7 +122,7 @@ pub(crate) async fn is_signed(client: &Client, token: &BootstrapToken) -> anyhow
     verified(&maps.get("cluster-info").await?.data.unwrap_or_default(), token).map(|_| ())
 }
 
-/// The authority in the description, which the token must have signed.
+/// Verifies the token's signature of `cluster-info`, and returns its CA.
 fn verified(data: &BTreeMap<String, String>, token: &BootstrapToken) -> anyhow::Result<String> {
     let kubeconfig = data.get("kubeconfig").context("cluster-info is empty")?;
     let signature = data.get(&format!("jws-kubeconfig-{}", token.id())).with_context(|| {
@@ -140,7 +139,7 @@ fn verified(data: &BTreeMap<String, String>, token: &BootstrapToken) -> anyhow::
     ca_in(kubeconfig)
 }
 
-/// The CAs that the cluster at `server` publishes. Its certificate must lead to one of `known`.
+/// The CAs that the cluster at `server` publishes. Its certificate must chain to one of `known`.
 pub(crate) async fn published_ca(
     server: std::net::SocketAddr,
     known: &str,

@@ -17,9 +17,9 @@ pub(crate) const NAME: &str = "settings.json";
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Handover {
-    /// As the machine that hands them over runs with them, so with the edits of its files.
+    /// The effective values on the exporting machine, including local edits.
     pub(crate) values: Values,
-    /// The version that they stem from.
+    /// The version that they derive from.
     pub(crate) document: Option<Document>,
     /// The names of that machine's own settings.
     pub(crate) left_out: Vec<String>,

@@ -1,10 +1,9 @@
-//! Brings the encryption configuration to a machine that has lost it, or whose disk was rolled back.
+//! Restores the encryption configuration on a machine that lost it, or whose disk was rolled back.
 //!
-//! Each machine notes the digest of its configuration in a file beside it, and then in the store. If
-//! the store has a digest that the machine has never seen, the disk is older than the machine's last
-//! run. Its API server would write Secrets that no other can read, so it does not start until a peer
-//! has handed its configuration over. That passes through the store for a few seconds, sealed like
-//! the record of a rotation.
+//! Each machine records its configuration's digest in a local file, and then in the store. If the
+//! store has a digest that the file lacks, the disk is older than the machine's last run. Its API
+//! server would write Secrets that no other can read, so it waits for a peer's configuration. That
+//! passes through the store for a few seconds, encrypted like the rotation record.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -22,7 +21,7 @@ use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::Settings;
 use crate::machine::{encryption, layout};
 
-/// The member's id follows, which is new after a join or a restore.
+/// Key prefix, followed by the member ID, which changes on a join or restore.
 const DIGESTS: &str = "/kijabi/encryption/digests/";
 /// An empty value is a request, which a peer replaces by its answer.
 const HANDOVERS: &str = "/kijabi/encryption/handovers/";
@@ -57,8 +56,8 @@ pub(crate) async fn catch_up(data: &Path, settings: &Settings) {
     }
 }
 
-/// Answers peers and notes changes. Resolves if this machine is behind, as after it was resumed from
-/// a snapshot with its memory.
+/// Answers peers and records changes. Resolves if this machine is stale, for example after resuming
+/// from a VM snapshot.
 pub(crate) async fn serve(data: &Path, settings: &Settings) {
     let attempt = async || {
         let Some(keys) = Keys::open(data, settings).await? else {
@@ -99,7 +98,7 @@ fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 impl Keys {
-    /// `None` on a worker, and if the API server has a configuration of the user's.
+    /// `None` on a worker, or if the API server has a user-supplied configuration.
     async fn open(data: &Path, settings: &Settings) -> anyhow::Result<Option<Self>> {
         let pki = data.join(layout::PKI_FOLDER);
         let Ok(file) = encryption::own_file(&pki, settings) else { return Ok(None) };

@@ -1,7 +1,6 @@
-//! What `init` leaves in the cluster for machines that join, where kubeadm leaves it.
-//!
-//! Owns: the ConfigMaps `cluster-info`, `kubeadm-config` and `kubelet-config` and the Secret
-//! `kubeadm-certs`. The third one is for kubelets alone, which `kubeadm join` starts with it.
+//! The kubeadm objects that joining machines read: the ConfigMaps `cluster-info`, `kubeadm-config`
+//! and `kubelet-config`, and the Secret `kubeadm-certs`. `kubelet-config` is only for real kubelets
+//! that are added with `kubeadm join`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -30,22 +29,21 @@ use crate::machine::node_flags::host_of;
 use crate::machine::sealed::{self, CertificateKey};
 use crate::machine::settings::{Cluster, Settings};
 
-/// Who writes these objects.
+/// The field manager of these objects.
 const MANAGER: &str = "kijabi-init";
 /// The controller manager's flag that machines of the control plane have in common.
 const GRACE_PERIOD: &str = "node-monitor-grace-period";
 /// The flag of kube-apiserver that names an issuer of tokens.
 const ISSUER: &str = "service-account-issuer";
-/// The key in `kubeadm-config` for what kubeadm does not have.
+/// Kijabi's additional keys in `kubeadm-config`.
 const FLOATING_ADDRESS: &str = "floatingAddress";
-/// Where the cluster's DNS stands among the addresses of services.
 const BACKEND: &str = "podNetworkBackend";
 /// The key in `kubeadm-certs` for the settings in the form of 0.3.0.
 const SETTINGS: &str = "kijabi-settings";
 /// How long uploaded keys stay in the cluster, as with kubeadm.
 const UPLOAD_SECONDS: u64 = 2 * 3_600;
 
-/// `ClusterConfiguration` of `kubeadm.k8s.io/v1beta4`, as far as machines need it.
+/// The subset of `kubeadm.k8s.io/v1beta4` `ClusterConfiguration` that machines need.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ClusterConfiguration {
@@ -86,8 +84,6 @@ struct Networking {
     service_subnet: String,
 }
 
-// === impl Component ===
-
 impl Component {
     fn is_as_usual(&self) -> bool {
         self.extra_args.is_empty() && self.cert_sans.is_empty()
@@ -118,7 +114,7 @@ where
     applied.with_context(|| format!("cannot write {name}")).map(|_| ())
 }
 
-/// Describes the cluster to those who do not know it yet.
+/// Publishes the cluster's description for joining machines.
 pub(crate) async fn publish(
     client: &Client,
     server: SocketAddr,
@@ -212,7 +208,7 @@ fn configuration(cluster: &Cluster, server: String) -> ClusterConfiguration {
     }
 }
 
-/// How a kubelet of this cluster is set up: what `kubeadm init` writes.
+/// The KubeletConfiguration that `kubeadm init` would write.
 fn kubelet(cluster: &Cluster) -> anyhow::Result<Value> {
     let dns = cluster
         .service_ranges()?
@@ -239,7 +235,7 @@ fn kubelet(cluster: &Cluster) -> anyhow::Result<Value> {
     }))
 }
 
-/// What all machines have in common, as `publish` has left it.
+/// Reads the cluster-wide settings that `publish` wrote.
 pub(crate) async fn cluster(client: &Client) -> anyhow::Result<Cluster> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-system");
     let config = maps.get("kubeadm-config").await.context("cannot read kubeadm-config")?;
@@ -271,7 +267,7 @@ pub(crate) async fn cluster(client: &Client) -> anyhow::Result<Cluster> {
     })
 }
 
-/// Makes a token count until `expires`, in seconds since 1970.
+/// Stores a bootstrap token. `expires` is a Unix time in seconds.
 pub(crate) async fn put_token(
     client: &Client,
     token: &BootstrapToken,
@@ -282,7 +278,7 @@ pub(crate) async fn put_token(
     apply(Api::namespaced(client.clone(), "kube-system"), &secret).await
 }
 
-/// Puts the control plane's keys and settings, sealed, where a joining machine finds them for two hours.
+/// Uploads the control plane's keys and settings, encrypted, for two hours.
 pub(crate) async fn upload_certs(
     client: &Client,
     data: &Path,
@@ -297,7 +293,7 @@ pub(crate) async fn upload_certs(
             sealed.insert(name.to_owned(), k8s_openapi::ByteString(text));
         }
     }
-    // Deleting the token's Secret deletes its dependant, too.
+    // The token's Secret owns the upload, so both are deleted when it expires.
     let expires = clock::wall_ms() / 1_000 + UPLOAD_SECONDS;
     let guard = bootstrap_token::random();
     let mut secret = bootstrap_token::to_secret(
@@ -306,7 +302,7 @@ pub(crate) async fn upload_certs(
         "Proxy for managing TTL for the kubeadm-certs secret",
     );
     if let Some(data) = &mut secret.string_data {
-        // It lets nobody in.
+        // This token must not authenticate anybody.
         data.retain(|name, _| !name.starts_with("usage-") && name != "auth-extra-groups");
     }
     let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
@@ -349,7 +345,7 @@ pub(crate) async fn handover(client: &Client, key: &CertificateKey) -> anyhow::R
     read.context("in the uploaded settings")
 }
 
-/// Fetches those keys into `pki`.
+/// Downloads the uploaded keys into `pki`.
 pub(crate) async fn download_certs(
     client: &Client,
     pki: &Path,
@@ -358,8 +354,8 @@ pub(crate) async fn download_certs(
     sealed::unseal(&uploaded(client).await?.data.unwrap_or_default(), key, pki)
 }
 
-/// Before the first start of a restored API server. With the backup's upload, a machine could join
-/// before the old ones are forgotten, and get older settings.
+/// Deletes the upload before a restored API server first starts. Otherwise a machine could join
+/// before the old ones are removed, and get stale settings.
 pub(crate) async fn withdraw_upload(data: &Path) -> anyhow::Result<()> {
     let store = StoreClient::connect(&Access::of_machine(data)).await?;
     store.delete("/registry/secrets/kube-system/kubeadm-certs").await

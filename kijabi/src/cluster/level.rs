@@ -1,8 +1,8 @@
-//! The cluster's level: the release that every control plane machine has, with no way back.
+//! The cluster level: the oldest release that any control plane machine may run. It never decreases.
 //!
 //! `kijabi init` sets it and `kijabi upgrade --finish` raises it. Nothing may be written that this
-//! release cannot read. It is a key of the store, so that API servers can watch it, backups have it
-//! and no client of the API can change it. A cluster without the key is at 0.2.0.
+//! release cannot read. It is a store key, so that API servers can watch it, backups include it and
+//! API clients cannot change it. A cluster without the key is at 0.2.0.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use super::store::Client as StoreClient;
 use crate::machine::layout;
 
 const KEY: &str = "/kijabi/level";
-/// In a store's directory. It lies among the member's files, so that it comes and goes with that data.
+/// A marker among the member's files, so that it is created and removed with that data.
 const PENDING: &str = "member/level.pending";
 
 /// The value of the key. `kijabi program-versions` prints it, too, for the release before to read.

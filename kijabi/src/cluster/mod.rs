@@ -1,4 +1,4 @@
-//! What machines ask and tell each other, through the store and the API.
+//! Coordination between machines, through the store and the Kubernetes API.
 
 pub(crate) mod access;
 pub(crate) mod bootstrap_token;

@@ -1,4 +1,4 @@
-//! The cluster's settings in the forms that machines of 0.3.0 send and expect.
+//! Converts cluster settings to and from the formats of 0.3.0.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Questions to a store member on its peer port, none of which changes anything.
+//! Read-only queries to a store member's peer port.
 //!
 //! A member that starts without a quorum serves no clients, but it answers here.
 
@@ -28,7 +28,7 @@ const ACCEPT_MAX: Duration = Duration::from_millis(1_500);
 pub(crate) struct Peer {
     channel: Channel,
     cluster_id: u64,
-    /// As it knows them.
+    /// Its view of the membership.
     pub(crate) members: Vec<pb::Member>,
 }
 
@@ -49,8 +49,8 @@ pub(crate) async fn runs_at(data: &Path, at: SocketAddr, id: u64) -> bool {
 }
 
 impl Peer {
-    /// `None` if nothing listens there. An error is a sign of life: a process has the port, but it
-    /// hangs, or one side refuses the other's certificate.
+    /// `None` if nothing listens. An error means that a process has the port, but it hangs or the
+    /// TLS handshake fails.
     pub(crate) async fn ask(data: &Path, at: SocketAddr) -> anyhow::Result<Option<Self>> {
         let pki = StorePki::at(&data.join(layout::PKI_FOLDER));
         let tls = TlsFiles { ca_file: Some(pki.ca()), identity_files: Some(pki.peer()) };

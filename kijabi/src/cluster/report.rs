@@ -1,5 +1,5 @@
-//! What a machine says of itself when the administrator asks at its node's port: its roles, its
-//! settings, and which of the given ports it reaches. Nothing is probed or stored unasked.
+//! The status report that a machine serves to administrators on its kubelet port: its roles, its
+//! settings, and which of the requested ports it can reach. Probes run only on request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,7 +27,7 @@ use crate::machine::{api, layout, public};
 use crate::process::component;
 
 const PATH: &str = "/kijabi/report";
-/// Of a request. An answer may be twice as long as its request, plus `SLACK_BYTES`.
+/// The maximum request size. A response may be twice its request's size, plus `SLACK_BYTES`.
 const BYTES_MAX: usize = 4 << 20;
 const SLACK_BYTES: usize = 64 << 10;
 const CAUSE_CHARS_MAX: usize = 500;
@@ -40,15 +40,15 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Report {
-    /// Each with the cause of its failure, unless it runs.
+    /// Each role, with its error if it is not running.
     pub(crate) roles: BTreeMap<String, Option<String>>,
     pub(crate) paths: Vec<Probed>,
-    /// Those that control plane machines should share.
+    /// The settings that control plane machines should share.
     pub(crate) settings: Reported,
     /// All settings of a control plane machine; `None` from 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) in_force: Option<Values>,
-    /// Those of its public interfaces that do not exist.
+    /// Configured public interfaces that do not exist.
     pub(crate) missing_interfaces: Vec<String>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Probed {
     pub(crate) round_trip_ms: Option<u64>,
 }
 
-/// Answers for a machine that has started with these settings, and leaves other paths to `rest`.
+/// Serves the report, and passes other paths to `rest`.
 pub(crate) fn handler(data: &Path, settings: &Settings, rest: AdminHandler) -> AdminHandler {
     let (data, settings) = (data.to_owned(), settings.clone());
     let started =
@@ -116,7 +116,7 @@ pub(crate) async fn probe(targets: Vec<Target>) -> Vec<Probed> {
     probes.take_until(tokio::time::sleep(PROBING_MAX)).collect().await
 }
 
-/// Asks a node from a control plane machine. `None` if it runs a program that gives no reports.
+/// Fetches a node's report. `None` if its version serves none.
 pub(crate) async fn ask(
     data: &Path,
     node: &Node,
@@ -141,7 +141,7 @@ pub(crate) async fn ask(
         anyhow::ensure!(head.status.is_success(), "{}", head.status);
         let body = Limited::new(body, limit).collect().await.map_err(anyhow::Error::from_boxed)?;
         let mut report: Report = serde_json::from_slice(&body.to_bytes())?;
-        // A worker must not speak for the paths of others.
+        // Accept results only for the requested targets: a worker is not trusted beyond that.
         let mut open = BTreeSet::from_iter(targets);
         report.paths.retain(|it| open.remove(&it.to));
         Ok(Some(report))

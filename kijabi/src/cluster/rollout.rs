@@ -1,8 +1,8 @@
-//! The cluster's settings in the store, and the order in which its machines restart for a change.
+//! The cluster's settings in the store, and the state of the rolling restart that applies a change.
 //!
-//! Both are one value, which is only written by compare-and-swap. The machines take their turns by
-//! themselves, so a change ends or goes back whatever becomes of the command. The key is outside the
-//! Kubernetes API, and sealed with a key that only control plane machines have.
+//! Both are one value, written by compare-and-swap. Machines take their turns on their own, so a
+//! change completes or rolls back even if the command dies. The key is outside the Kubernetes API,
+//! and encrypted with a key that only control plane machines have.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,15 +23,15 @@ pub(crate) const TURN_MAX: Duration = Duration::from_secs(220);
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Rollout {
     pub(crate) settings: Document,
-    /// What replaces them once it works on all machines in the queue.
+    /// The new settings, committed once they work on all machines in the queue.
     pub(crate) next: Option<Document>,
     /// Only the first machine may restart.
     pub(crate) queue: Vec<String>,
     /// The machines that have `next`.
     done: Vec<String>,
-    /// Why the last change was taken back.
+    /// Why the last change was rolled back.
     pub(crate) failure: Option<String>,
-    /// The store whose machines are meant.
+    /// The store that this rollout belongs to.
     cluster_id: u64,
 }
 
@@ -45,7 +45,7 @@ impl Rollout {
         self.next.as_ref().unwrap_or(&self.settings)
     }
 
-    /// After a failure, the machines that have the change get a turn to go back.
+    /// After a failure, the machines that have the change are queued to roll back.
     pub(crate) fn end_turn(&mut self, failure: Option<&str>) {
         let machine = self.queue.remove(0);
         let Some(next) = self.next.take() else { return };
@@ -61,12 +61,12 @@ impl Rollout {
     }
 }
 
-/// The key, at this machine's member.
+/// A handle on the rollout's key, through this machine's member.
 pub(crate) struct Slot {
     pub(crate) store: StoreClient,
     key: CertificateKey,
     cluster_id: u64,
-    /// That of the value that was last read or written; 0 if there is none.
+    /// The revision last read or written; 0 if the key does not exist.
     pub(crate) revision: i64,
 }
 

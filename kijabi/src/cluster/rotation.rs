@@ -32,7 +32,7 @@ pub(crate) struct Record {
     pub(crate) stage: Stage,
     /// The control plane machines that may go to `stage`.
     pub(crate) turns: BTreeSet<String>,
-    /// Of the Secret, if it exists.
+    /// The Secret's `resourceVersion`, if it exists.
     #[serde(skip)]
     version: Option<String>,
 }

@@ -1,7 +1,5 @@
-//! Which versions may work together in one cluster, as Kubernetes' version skew policy has it.
-//!
-//! Owns: the policy, and looking whether this machine keeps it while it runs. What counts is the
-//! version of Kubernetes whose API is spoken, not this program's own.
+//! Checks Kubernetes' version skew policy. It applies to the Kubernetes version that each machine
+//! implements, not to Kijabi's release.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,13 +10,12 @@ use kube::config::AuthInfo;
 const NODE_BEHIND_MAX: u32 = 3;
 /// How many minor versions API servers of one cluster may be apart.
 const SERVERS_APART_MAX: u32 = 1;
-/// Between two looks at servers that did not answer.
+/// The retry interval for servers that did not answer.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// Whether a machine of version `own` may be part of a cluster with an API server of version
-/// `server`; an error says why not and what to do.
+/// Checks that a machine of version `own` may work with an API server of version `server`.
 pub(crate) fn check(own: &str, server: &str, carries_control_plane: bool) -> Result<(), String> {
-    // What is no version of Kubernetes cannot be judged.
+    // Unparsable versions are not checked.
     let (Some((major, minor)), Some((other_major, other))) = (parse(own), parse(server)) else {
         return Ok(());
     };
@@ -56,7 +53,7 @@ pub(crate) fn parse(version: &str) -> Option<(u32, u32)> {
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
 
-/// Looks at each API server once and warns of those that this machine does not fit.
+/// Checks each API server once, and warns of unsupported skew.
 pub(crate) async fn look(servers: Vec<SocketAddr>, ca_pem: String, carries_control_plane: bool) {
     let own = kijabi_agent::KUBELET_VERSION;
     let mut left = servers;

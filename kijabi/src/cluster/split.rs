@@ -1,6 +1,6 @@
-//! Finds a split cluster: two stores with the same keys, one of them from a recovery or a restore.
+//! Detects split brain: two stores with the same credentials, one of them from a recovery or restore.
 //!
-//! Only the older store has the other's machine among its members. It writes a notice into the newer
+//! Only the older store lists the other's machine as a member. It writes a notice into the newer
 //! one, so that both sides can report the split.
 
 use std::collections::BTreeSet;
@@ -18,13 +18,13 @@ use super::store::Client as StoreClient;
 use crate::machine::place::{KnownStore, OtherSide, Place};
 use crate::machine::settings::Settings;
 
-/// The ids of the newer and the older store follow; the value is a client URL of the older one.
+/// Key prefix, followed by the newer and the older store's ID. The value is a client URL of the older.
 const NOTICES: &str = "/kijabi/claims/";
 const NOTICE_TTL_SECONDS: i64 = 30;
 /// A peer that is off delays a machine's start by this much.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// What the store member of another machine says of itself.
+/// The status of another machine's store member.
 pub(crate) struct Answer {
     address: IpAddr,
     store: StoreClient,
@@ -40,7 +40,7 @@ pub(crate) async fn find(data: &Path, settings: &Settings) -> Vec<OtherSide> {
     sides.into_iter().flatten().collect()
 }
 
-/// Asks the other members' machines, and those that a notice or an earlier look has named.
+/// Queries the other members' machines, and those known from a notice or an earlier check.
 pub(crate) async fn ask_all(data: &Path, settings: &Settings, known: &KnownStore) -> Vec<Answer> {
     let (own, Ok(plane)) = (Access::of_machine(data), settings.plane()) else { return Vec::new() };
     let port = plane.store_client_port;

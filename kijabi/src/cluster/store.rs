@@ -1,8 +1,7 @@
-//! The store's Cluster service, as a client.
+//! A client for the store's membership, key-value and maintenance calls.
 //!
-//! Owns: endpoints, TLS and the token. Must not know: what is asked for. A newcomer's trap: a
-//! request goes to the next endpoint only if the one before was never reached; one whose answer was
-//! lost may have been carried out.
+//! It moves to the next endpoint only if the previous one was never reached: a request whose
+//! response was lost may have been applied.
 
 use anyhow::bail;
 use bytes::Bytes;
@@ -23,8 +22,6 @@ pub(crate) struct Client {
     channel: Channel,
     connection: Connection,
 }
-
-// === impl Client ===
 
 impl Client {
     /// Connects to the first endpoint that answers.
@@ -57,7 +54,7 @@ impl Client {
         self.members(true).await
     }
 
-    /// The members; unless `linearizable`, as this one knows them, which needs no quorum.
+    /// Lists the members. Unless `linearizable`, this is the local view and needs no quorum.
     pub(crate) async fn members(&self, linearizable: bool) -> anyhow::Result<Vec<pb::Member>> {
         let request = self.request(pb::MemberListRequest { linearizable });
         Ok(done(self.cluster().member_list(request).await)?.members)
@@ -81,7 +78,7 @@ impl Client {
         done(self.try_promote(id).await)
     }
 
-    /// Promotes, or says in etcd's own words why not.
+    /// Promotes a learner, returning etcd's own error on failure.
     pub(crate) async fn try_promote(
         &self,
         id: u64,
@@ -99,7 +96,7 @@ impl Client {
         done(self.cluster().member_update(request).await)
     }
 
-    /// The first `limit` keys from `from` to before `end`, with their values.
+    /// The first `limit` keys in `[from, end)`, with their values.
     pub(crate) async fn range(
         &self,
         from: Vec<u8>,
@@ -113,7 +110,7 @@ impl Client {
         done(store.range(request).await)
     }
 
-    /// The keys that begin with `prefix`, as this member has them, which needs no quorum.
+    /// A serializable read of a prefix, which needs no quorum.
     pub(crate) async fn below(&self, prefix: &str) -> anyhow::Result<Vec<KeyValue>> {
         let request = self.request(pb::RangeRequest {
             key: prefix.to_owned().into(),
@@ -124,19 +121,19 @@ impl Client {
         Ok(done(KvClient::new(self.channel.clone()).range(request).await)?.kvs)
     }
 
-    /// The same for the value of one key.
+    /// A serializable read of one key.
     pub(crate) async fn get(&self, key: &str) -> anyhow::Result<Option<Bytes>> {
         Ok(self.below(key).await?.into_iter().find(|pair| pair.key == key).map(|pair| pair.value))
     }
 
-    /// `lease` is 0 for a key that stays.
+    /// `lease` is 0 for a key without one.
     pub(crate) async fn put(&self, key: &[u8], value: Vec<u8>, lease: i64) -> anyhow::Result<()> {
         let (key, value) = (Bytes::copy_from_slice(key), value.into());
         let request = self.request(pb::PutRequest { key, value, lease, ..Default::default() });
         done(KvClient::new(self.channel.clone()).put(request).await).map(drop)
     }
 
-    /// Writes a key if it was last changed at `revision`, which is 0 for one that does not exist.
+    /// Compare-and-swap on the mod revision, which is 0 for a missing key.
     pub(crate) async fn replace(
         &self,
         key: &'static str,

@@ -1,4 +1,4 @@
-//! The state of a cluster's store as one machine can see it, with or without a quorum.
+//! Collects the status of all store members, with or without a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ pub(crate) struct Survey {
     pub(crate) has_quorum: bool,
     /// Empty if no member answers.
     pub(crate) members: Vec<Member>,
-    /// Other machines whose peer port is open but tells of no member, each with the reason.
+    /// Machines whose peer port is open but identifies no member, each with the reason.
     pub(crate) unidentified: BTreeMap<SocketAddr, String>,
 }
 
@@ -74,7 +74,7 @@ impl Member {
 pub(crate) struct Status {
     pub(crate) is_leader: bool,
     pub(crate) applied_index: u64,
-    /// Log entries that it has applied less than the most advanced member.
+    /// How many applied entries it is behind the most advanced member.
     pub(crate) lag: u64,
     pub(crate) revision: i64,
     pub(crate) size_bytes: i64,
@@ -97,7 +97,7 @@ impl Survey {
         let served = agreed.into_iter().chain(local).flatten().next();
         let mut found = served.unwrap_or_default();
         if !has_quorum {
-            // One that was off for long does not know the newer members.
+            // A member that was down for long does not know the newer ones.
             for member in peers.values().flatten().flatten().flat_map(|peer| &peer.members) {
                 if found.iter().all(|known| known.id != member.id) {
                     found.push(member.clone());

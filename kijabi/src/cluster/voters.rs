@@ -1,5 +1,5 @@
-//! Whether the store can do without one of its voters. Commands ask here before they restart, remove
-//! or erase one, and no flag waives the answer.
+//! The quorum check that commands run before they restart, remove or erase a voter. No flag
+//! overrides it.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ pub(crate) fn check(survey: &Survey, name: &str, effect: Effect) -> anyhow::Resu
     Ok(())
 }
 
-/// The same for a restart of this machine, which may be a worker.
+/// Checks a restart of this machine, which may be a worker.
 pub(crate) async fn check_restart(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     if settings.control_plane.is_none() {
         return Ok(());

@@ -55,8 +55,8 @@ async fn serve(args: cli::Apiserver, assembly: &Assembly) -> anyhow::Result<()> 
     }
 }
 
-/// `apiserver.crt` and `apiserver.key` in `--cert-dir`. If neither is there, they are made, with the CA
-/// that signed the certificate appended to it.
+/// Returns `apiserver.crt` and `apiserver.key` in `--cert-dir`. If neither exists they are
+/// generated, with the signing CA appended to the certificate.
 fn serving_pair(
     config: &Config,
     ranges: kijabi_apiserver::ServiceRanges,
@@ -82,7 +82,7 @@ fn serving_pair(
     Ok((cert, key))
 }
 
-/// A kubeconfig that asks for the certificate of the server's own CA, whichever others are shown.
+/// Sets the TLS server name that selects the loopback certificate, whichever others are configured.
 fn with_loopback_name(kubeconfig: &str) -> anyhow::Result<String> {
     let mut parsed = Kubeconfig::from_yaml(kubeconfig)
         .map_err(|error| kijabi_inspect::without_content(error.into()))?;

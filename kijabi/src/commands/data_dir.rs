@@ -28,7 +28,7 @@ fn needs_control_plane(command: &Command) -> bool {
     )
 }
 
-/// There is no wildcard, so that a new command has to be listed.
+/// The match has no wildcard, so that a new command must be listed.
 fn used_by(command: &Command) -> Option<(&Path, Purpose)> {
     let (data, purpose) = match command {
         Command::Up(args) => (&args.data, Purpose::Up),

@@ -1,8 +1,7 @@
-//! The command line as shells and `man` want it.
+//! Generates shell completions and man pages.
 //!
-//! Owns: the tree of all commands, and what is written from it. The store, its members' commands and
-//! its proxies read their own arguments (`main.rs`), so the parser's tree ends where they begin; here
-//! they are in their places.
+//! The store, its member commands and its proxies have their own parsers, so they are grafted onto
+//! the main command tree here.
 
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
@@ -17,10 +16,10 @@ use crate::member;
 
 const PROGRAM: &str = "kijabi";
 
-/// Prints the script that `shell` completes commands and flags with.
+/// Prints the completion script for `shell`.
 pub(crate) fn print_completion(shell: Shell) -> anyhow::Result<()> {
     match std::io::stdout().write_all(&completion(shell)) {
-        // Whoever closed the pipe has read enough.
+        // A closed pipe is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         written => written.context("cannot write to standard output"),
     }
@@ -50,8 +49,8 @@ fn commands() -> Command {
     })
 }
 
-/// `command` and all below it with `flag`: what the parser does with one that is global, but that the
-/// store does not take it.
+/// Adds `flag` to `command` and its subcommands. It cannot be a global flag: the store does not
+/// take it.
 fn with_flag(command: Command, flag: &Arg) -> Command {
     command.arg(flag.clone()).mut_subcommands(|below| with_flag(below, flag))
 }

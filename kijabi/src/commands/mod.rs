@@ -1,4 +1,4 @@
-//! Runs what the command line asks for. The store reads its own arguments, in `run::store`.
+//! Dispatches the parsed command line. The store parses its own arguments, in `run::store`.
 
 mod agent;
 mod apiserver;
@@ -21,11 +21,10 @@ use crate::run::assembly::Assembly;
 use crate::run::{down, serving, up};
 use crate::{backup, cli, container_image, demo, operate, process, program, setup, testing, tour};
 
-/// Runs what the command line asks for.
 pub(crate) fn run(cli: Cli) -> anyhow::Result<()> {
     data_dir::check(&cli.command)?;
     match cli.command {
-        // main hands it its arguments unread, unless something stands before it.
+        // `main` dispatches `store` itself, unless other arguments precede it.
         Command::Store => {
             bail!("`store` has to come first: it takes etcd's flags, such as --log-level")
         }
@@ -205,7 +204,7 @@ async fn controllers(
         .await
 }
 
-/// The CA that pods are given: that of the file, or else the one of the kubeconfig's cluster.
+/// The CA to publish to pods: from `file`, or else from the kubeconfig.
 fn root_ca(file: Option<&Path>, kubeconfig: &Path) -> anyhow::Result<String> {
     let read = |path: &Path| {
         kijabi_common::config_text::read(path)
@@ -228,9 +227,9 @@ fn root_ca(file: Option<&Path>, kubeconfig: &Path) -> anyhow::Result<String> {
     }
 }
 
-/// Who this process is in a leader election: two on one host must not be taken for one. (A whole
-/// `kijabi up` uses its node's name: its data folder is locked, so there is only one, and after a
-/// crash it need not wait for its own Lease to expire.)
+/// A leader election identity that is unique among processes on one host. `kijabi up` uses its node
+/// name instead: its data directory is locked, and after a crash it need not wait for its own
+/// Lease.
 fn election_identity() -> String {
     format!("{}_{:016x}", component::host_name(), kijabi_common::rng::positive_i64())
 }

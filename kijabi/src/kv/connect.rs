@@ -15,7 +15,7 @@ use super::flags::Target;
 pub(super) const RETRY: Duration = Duration::from_millis(200);
 
 impl Target {
-    /// A connection to the first voter that answers and has a leader. An election is waited for.
+    /// Connects to the first voter that answers and has a leader, waiting out an election.
     pub(super) async fn any(&self) -> anyhow::Result<Connection> {
         let attempts = self.flags.endpoints.iter().map(|url| async move {
             self.ready(url).await.map_err(|error| format!("{url}: {error:#}"))
@@ -61,7 +61,7 @@ pub(super) async fn status(to: &Connection) -> Result<Response<pb::StatusRespons
     MaintenanceClient::new(to.channel()).status(to.request(pb::StatusRequest {})).await
 }
 
-/// The member's words, or the transport's innermost cause.
+/// The server's message, or the root cause of a transport error.
 pub(super) fn plain(status: Status) -> anyhow::Error {
     let cause = anyhow::Chain::new(&status).skip(1).last();
     anyhow!(cause.map_or_else(|| status.message().to_owned(), ToString::to_string))

@@ -1,4 +1,4 @@
-//! `kijabi kv`: the few commands of etcdctl that a first look at a store needs.
+//! `kijabi kv`: a basic subset of etcdctl.
 
 mod connect;
 mod flags;
@@ -36,7 +36,7 @@ pub(crate) fn run(kv: &Kv) -> anyhow::Result<()> {
     // The lookup of another endpoint's name may still hang.
     runtime.shutdown_background();
     done.or_else(|error| match error.downcast_ref::<io::Error>() {
-        // Whoever closed the pipe has read enough.
+        // A closed pipe is not an error.
         Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         _ => Err(anyhow!(print::visible(format!("{error:#}").as_bytes()))),
     })

@@ -23,7 +23,7 @@ pub(super) fn line(text: impl ToString) -> io::Result<()> {
     lines([text.to_string().as_bytes()])
 }
 
-/// A pipe gets these bytes and no others.
+/// Writes a value; to a pipe, byte for byte.
 pub(super) fn value(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout();
     if out.is_terminal() { lines([bytes]) } else { out.write_all(bytes).and_then(|()| out.flush()) }

@@ -1,8 +1,8 @@
-//! This machine's address, and what happens when it changes.
+//! Detects this machine's IP address and follows changes to it.
 //!
-//! A machine that loses its address moves to one that has newly appeared on the same device. A worker
-//! that was not given an address also moves to another device, if an API server answers through that,
-//! and returns as soon as one answers through the first device again.
+//! A machine that loses its address moves to one that newly appears on the same interface. A worker
+//! without a configured address also moves to another interface if it reaches an API server there,
+//! and returns as soon as the first interface works again.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -23,7 +23,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// How long a running worker waits for its address before it tries another device.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The address that this machine reaches `server` from. Nothing is sent.
+/// The source address for reaching `server`. Nothing is sent.
 pub(crate) fn toward(server: SocketAddr) -> Option<IpAddr> {
     let family = server.ip().family();
     let socket = UdpSocket::bind((family.unspecified(), 0)).ok()?;
@@ -33,13 +33,13 @@ pub(crate) fn toward(server: SocketAddr) -> Option<IpAddr> {
     if own.is_ipv4() { Some(own) } else { place::companion(own, family, &place::assigned()) }
 }
 
-/// The address of this family that the default route leaves from.
+/// The source address of this family's default route.
 pub(crate) fn by_default(family: Family) -> Option<IpAddr> {
     let far = family.pick("192.0.2.1:9", "[2001:db8::1]:9");
     toward(far.parse().ok()?)
 }
 
-/// The address that pods in these ranges need beside `first`: from its device, if that has one.
+/// The second-family address that dual-stack pods need, preferably from the interface of `first`.
 pub(crate) fn second(first: IpAddr, pods: Dual<IpNet>) -> Option<IpAddr> {
     let family = Some(first.family().other()).filter(|it| pods.has(*it))?;
     place::companion(first, family, &place::assigned()).or_else(|| by_default(family))
@@ -62,7 +62,7 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An error unless the neighbours of a machine at `own` would look for `floating` beside it.
+/// Fails unless `floating` is on-link for the neighbours of a machine at `own`.
 pub(crate) fn check_floating(floating: IpAddr, own: Dual<IpAddr>) -> anyhow::Result<()> {
     let own = own.led_by(floating.family()).first();
     let all = place::assigned();
@@ -75,7 +75,7 @@ pub(crate) fn check_floating(floating: IpAddr, own: Dual<IpAddr>) -> anyhow::Res
     Ok(())
 }
 
-/// The address to move to. Unless the machine `may_leave`, it is on its device or the one that it has left.
+/// The address to move to. Unless `may_leave`, only its current or original interface is considered.
 async fn successor(data: &Path, settings: &Settings, may_leave: bool) -> Option<IpAddr> {
     let (place, own) = (Place::load(data), settings.node_ip);
     let (is_lost, home) = (is_gone(own), place.home(own));
@@ -125,7 +125,7 @@ fn second_successor(
 pub(crate) async fn settle(data: &Path, settings: &mut Settings) -> anyhow::Result<()> {
     let mut is_logged = false;
     loop {
-        // Asked first: an address that comes just now is taken in the next round.
+        // Checked first, so that an address that appears just now is picked up in the next round.
         let is_late = is_gone(settings.node_ip)
             && Place::load(data).is_awaited(settings.node_ip, &place::assigned());
         take_successors(data, settings).await?;
@@ -160,7 +160,7 @@ async fn take_successors(data: &Path, settings: &mut Settings) -> anyhow::Result
             let beside = |old: IpAddr| place::companion(new, old.family(), &all).unwrap_or(old);
             settings.second_node_ip = settings.second_node_ip.map(beside);
         }
-        // The way back is saved first.
+        // Record the old address first.
         place.save(data)?;
         settings.node_ip = new;
         settings.save(data)?;

@@ -1,4 +1,4 @@
-//! This machine's clients of the API server, and waiting for it.
+//! Builds this machine's API clients, and waits for the API server to be ready.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -23,17 +23,17 @@ use crate::process::component;
 /// How long the roles may take to come up.
 const READY_MAX: Duration = Duration::from_secs(180);
 const READY_POLL: Duration = Duration::from_millis(200);
-/// How long the cluster may take until it answers, and its store until it takes one more member: it
-/// takes one at a time.
+/// How long to wait for the cluster to answer, or for its store to accept another member, which it
+/// does one at a time.
 pub(crate) const CLUSTER_MAX: Duration = Duration::from_secs(60);
 pub(crate) const CLUSTER_POLL: Duration = Duration::from_millis(500);
-/// How long a server may take to show that it is one of this cluster.
+/// The timeout for verifying that a server belongs to this cluster.
 pub(crate) const VERIFY_MAX: Duration = Duration::from_secs(5);
 /// Nodes have certificates of the same CA for their addresses, but none for this name.
 pub(super) const API_NAME: &str = "kubernetes.default.svc";
 
-/// A client of the API server at `server`. Without an authority it believes whoever answers: what
-/// it reads has to be verified by other means.
+/// A client of the API server at `server`. Without a CA it skips TLS verification, so the caller
+/// must verify responses by other means.
 pub(crate) fn api_client(
     server: impl std::fmt::Display,
     ca_pem: Option<&str>,
@@ -150,7 +150,7 @@ pub(crate) fn ready(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tries until it succeeds; an error names the last reason and the log.
+/// Retries until success or timeout. The error has the last failure and points to the log.
 pub(crate) async fn until<T>(
     what: &str,
     data: &Path,
@@ -172,7 +172,7 @@ pub(crate) async fn until<T>(
     }
 }
 
-/// Asks the store again: another machine may be joining, or a leader being elected.
+/// Retries a store operation: another machine may be joining, or an election may be in progress.
 pub(crate) async fn until_done<T>(
     attempt: impl AsyncFn() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {

@@ -1,7 +1,7 @@
-//! Which version of the cluster's settings a machine has applied, and what it was started with.
+//! Tracks which version of the cluster's settings a machine has applied, and what it started with.
 //!
-//! Each setting carries the version that last set it. A machine takes only those whose version is
-//! new to it, so a value of its own lasts until that setting is changed for the cluster.
+//! Each setting carries the version that last set it. A machine applies only versions that are new
+//! to it, so a local override lasts until that setting is changed for the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,7 +19,7 @@ pub(crate) struct Document {
     pub(crate) id: i64,
     pub(crate) version: i64,
     pub(crate) values: Values,
-    /// The version that last set or unset each; none for those that it began with.
+    /// The version that last set or unset each setting; absent for initial values.
     pub(crate) versions: BTreeMap<String, i64>,
 }
 
@@ -28,10 +28,10 @@ pub(crate) struct Document {
 pub(crate) struct Applied {
     /// Without the files' contents.
     pub(crate) document: Option<Document>,
-    /// This machine's values that the last version has replaced, in case it is taken back.
+    /// The local values that the last version replaced, for a rollback.
     replaced: Document,
     pub(crate) started_with: Option<Values>,
-    /// The version that does not work here, or none for a change of this machine alone, and why.
+    /// The version that failed here (`None` for a local change), and why.
     pub(crate) failure: Option<(Option<i64>, String)>,
 }
 
@@ -68,14 +68,14 @@ impl Applied {
         Ok(())
     }
 
-    /// Counts the document as applied. Where the machine differs, it has values of its own.
+    /// Marks the document as applied. Differing local values become overrides.
     pub(crate) fn adopt(&mut self, document: &Document) {
         self.document =
             Some(Document { values: values::shown(&document.values), ..document.clone() });
         (self.replaced, self.failure) = (Document::default(), None);
     }
 
-    /// Moves on to `wanted`, and returns the edits that this takes on a machine with `saved`.
+    /// Advances to `wanted`, and returns the edits needed on a machine with `saved`.
     pub(crate) fn merge(&mut self, wanted: &Document, saved: &Values) -> Values {
         let (old, own) = (self.document.take().unwrap_or_default(), self.working(saved));
         let (mut edits, mut replaced) = (Values::new(), Values::new());
@@ -99,7 +99,7 @@ impl Applied {
         self.unmet(&edits, saved)
     }
 
-    /// Those of the edits that the machine has not saved, or does not run with yet.
+    /// The edits that are not yet saved, or not yet in effect.
     pub(crate) fn unmet(&self, edits: &Values, saved: &Values) -> Values {
         let both = [saved, self.started_with.as_ref().unwrap_or(saved)];
         let mut edits = edits.clone();

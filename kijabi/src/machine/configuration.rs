@@ -1,7 +1,7 @@
-//! All settings of a machine, read and written by the [table](super::table).
+//! Reads and writes all of a machine's settings, as laid out by the [table](super::table).
 //!
-//! The files always have every setting that is in force, the cluster's too, in the form of 0.3.0. So
-//! a start needs no quorum, people can edit them, and the previous release runs with them.
+//! The files always hold every effective setting, including the cluster's, in the format of 0.3.0.
+//! So startup needs no quorum, users can edit them, and the previous release can run with them.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -19,7 +19,7 @@ use super::settings::{Cluster, ControlPlane, FILE, Settings};
 use super::table::{self, Form, TABLE};
 use super::values::{self, File, Values, items};
 
-/// Of all files that are copied. They travel in one Secret, and in one value of the store.
+/// The total size of copied files, which must fit into one Secret and one store value.
 const FILES_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone, Debug)]
@@ -80,7 +80,7 @@ impl Configuration {
         self.settings.control_plane.is_some()
     }
 
-    /// What the table's pointers refer to.
+    /// The JSON tree that the table's pointers refer to.
     fn tree(&self) -> Value {
         let (own, mut machine) = (&self.settings, json!(self.settings));
         // The file leaves these out while they have their defaults.
@@ -167,7 +167,7 @@ impl Configuration {
         format!("--{flag}={}", path.display())
     }
 
-    /// The same with these settings. Nothing is written.
+    /// Applies the edits in memory.
     pub(crate) fn changed(mut self, edits: &Values) -> anyhow::Result<Self> {
         let (mut tree, defaults) = (self.tree(), Self::defaults());
         for (name, value) in edits {

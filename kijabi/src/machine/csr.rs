@@ -1,6 +1,4 @@
-//! Certificates by CertificateSigningRequest, as a kubelet gets its own.
-//!
-//! Owns: the key, the request and the wait for its answer. Must not know: who approves.
+//! Obtains node certificates through CertificateSigningRequests, as in kubelet TLS bootstrapping.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -19,7 +17,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 
 /// Attempts while the API server is busy or its store elects a leader.
 const CREATE_TRIES_MAX: usize = 15;
-/// How long an answer may take.
+/// How long to wait for the certificate.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// A certificate with its key, both in PEM.
@@ -31,9 +29,9 @@ pub(crate) struct Signed {
 /// What a node asks a certificate for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// To be known to the API servers as `system:node:<name>`.
+    /// Authenticates to the API servers as `system:node:<name>`.
     Client,
-    /// To serve its own API at these addresses.
+    /// Serves the kubelet API at these addresses.
     Serving(Dual<IpAddr>),
 }
 
@@ -75,7 +73,7 @@ pub(crate) async fn sign(client: &Client, node: &str, purpose: Purpose) -> anyho
     let mut changes = kijabi_client::watch::object_paced(requests, &name);
     let answer = async {
         while let Some(change) = changes.next().await {
-            // Errors of the watch pass: it is tried again.
+            // The watch retries after errors.
             let Ok(Some(request)) = change else { continue };
             if let Some(cert_pem) = verdict(request.status.as_ref())? {
                 return Ok(cert_pem);
@@ -118,7 +116,7 @@ fn request(
     })
 }
 
-/// The certificate if there is one; an error if there will be none.
+/// The issued certificate, or `None` while pending. Fails if the request will not be signed.
 fn verdict(status: Option<&CertificateSigningRequestStatus>) -> anyhow::Result<Option<String>> {
     let Some(status) = status else { return Ok(None) };
     for condition in status.conditions.iter().flatten() {

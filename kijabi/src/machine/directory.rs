@@ -1,4 +1,4 @@
-//! What kind of data directory a path is, and which commands may use it. The check changes nothing.
+//! Classifies a data directory and checks, without changing it, whether a command may use it.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ const EVIDENCE: [&str; 6] = [
     "agent/log/pods",
 ];
 
-/// What a command wants with its data directory.
+/// How a command uses its data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Up,
@@ -84,7 +84,7 @@ fn kind(data: &Path) -> Kind {
     }
 }
 
-/// An error on a worker. One that was given a copy of `admin.conf` can use that.
+/// Fails on a worker, unless it was given a copy of `admin.conf`.
 pub(crate) fn check_control_plane(data: &Path) -> anyhow::Result<()> {
     match Settings::load(data) {
         Ok(Some(settings))
@@ -97,7 +97,7 @@ pub(crate) fn check_control_plane(data: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// An error that says what the directory is and what to type, unless it suits `purpose`.
+/// Fails, with advice, unless the directory suits `purpose`.
 pub(crate) fn check(data: &Path, purpose: Purpose) -> anyhow::Result<()> {
     use Purpose::{Agent, Files, Init, Join, Machine, Remove, Status, Store, Up};
 

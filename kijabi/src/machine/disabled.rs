@@ -1,4 +1,4 @@
-//! The values of `--disable`: built-in parts, by k3s' names, too, and manifests.
+//! The values of `--disable`: built-in components (also by their k3s names) and manifests.
 
 use kijabi_agent::{AddOns, Config};
 use serde::{Deserialize, Serialize};
@@ -35,7 +35,7 @@ impl Disabled {
         if INGRESS.iter().any(|name| self.has(name)) { IngressPorts(0, 0) } else { given }
     }
 
-    /// Turns the agent's parts off.
+    /// Disables the agent's components.
     pub(crate) fn apply(&self, config: &mut Config) -> AddOns {
         config.network.disable_servicelb |= self.has(BALANCER);
         if INGRESS.iter().any(|name| self.has(name)) {
@@ -54,7 +54,7 @@ impl Disabled {
     }
 }
 
-/// Refuses k3s' names of parts that have no switch here.
+/// Rejects k3s components that cannot be disabled here.
 fn name(text: &str) -> Result<String, &'static str> {
     match text.trim() {
         "metrics-server" => Err("leave it out: a metrics-server takes over once it is installed"),

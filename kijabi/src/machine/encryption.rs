@@ -22,7 +22,7 @@ pub(crate) const FILE: &str = "encryption-config.yaml";
 /// The providers whose keys are in the file.
 const CIPHERS: [&str; 3] = ["secretbox", "aescbc", "aesgcm"];
 
-/// The key that a rotation brings.
+/// The new key of a rotation.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct NewKey {
     cipher: String,
@@ -63,7 +63,7 @@ fn plain() -> Value {
     })
 }
 
-/// Where the configuration is or would be; an error if the machine's API server has another one.
+/// The path of the managed configuration. Fails if the API server uses another one.
 pub(crate) fn own_file(pki: &Path, settings: &Settings) -> anyhow::Result<PathBuf> {
     let flags = &settings.plane()?.apiserver_args;
     ensure!(
@@ -73,7 +73,7 @@ pub(crate) fn own_file(pki: &Path, settings: &Settings) -> anyhow::Result<PathBu
     Ok(pki.join(FILE))
 }
 
-/// The file's text if it exists, and what it says.
+/// The file's text, if it exists, and its parsed form.
 fn read(file: &Path) -> anyhow::Result<(Option<String>, Value)> {
     let text = match std::fs::read_to_string(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok((None, plain())),
@@ -84,7 +84,7 @@ fn read(file: &Path) -> anyhow::Result<(Option<String>, Value)> {
     Ok((Some(text), config.with_context(|| format!("{} is not YAML", file.display()))?))
 }
 
-/// The providers for Secrets. They must have a rule of their own: nothing else is written anew.
+/// The providers for Secrets. They must have their own rule, because no other resource is re-encrypted.
 fn providers(config: &mut Value) -> anyhow::Result<&mut Vec<Value>> {
     let covers = |rule: &&mut Value| {
         let mut names = rule["resources"].as_array().into_iter().flatten();
@@ -105,7 +105,7 @@ fn keys(provider: &Value) -> impl Iterator<Item = (&'static str, &str)> {
     })
 }
 
-/// What new Secrets are encrypted with, as [`label_of`] says it.
+/// The provider and key for new Secrets, in the format of [`label_of`].
 pub(crate) fn active(file: &Path) -> anyhow::Result<Option<String>> {
     let mut config = read(file)?.1;
     let Some(first) = providers(&mut config)?.first() else { return Ok(None) };
@@ -154,8 +154,8 @@ impl NewKey {
         format!("{} {}", self.cipher, self.name)
     }
 
-    /// The files to write to bring the configuration to `stage`; none if it is there or beyond. What
-    /// it was before is kept beside it.
+    /// The files to write to reach `stage`, including a backup of the old configuration; none if it
+    /// is already reached.
     pub(crate) fn writes(
         &self,
         file: &Path,
@@ -182,7 +182,7 @@ impl NewKey {
         Ok(copy.into_iter().chain((config != before).then(|| (file.to_owned(), new))).collect())
     }
 
-    /// Takes the old keys out of a provider, and says whether it is still of use.
+    /// Removes the old keys from a provider, and returns whether it is still needed.
     fn drop_old(&self, provider: &mut Value) -> bool {
         let cipher = CIPHERS.into_iter().find(|cipher| provider.get(cipher).is_some());
         let keys = cipher.and_then(|it| provider.get_mut(it)?.get_mut("keys")?.as_array_mut());

@@ -1,7 +1,5 @@
-//! When certificates end.
-//!
-//! Owns: reading their last day, and the rule by which they are made anew: with less than a twelfth
-//! of a year left, as at a start, or when they were issued while the clock was ahead.
+//! Tracks certificate expiry. A certificate is renewed when it has less than 30 days left, or was
+//! issued while the clock was ahead.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -11,11 +9,11 @@ use anyhow::Context as _;
 use kijabi_common::clock;
 use x509_parser::extensions::GeneralName;
 
-/// How often the files are looked at.
+/// How often the certificate files are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(3_600);
-/// How often the clock is read, which may have been set.
+/// How often the clock is checked, because it may jump.
 const CLOCK_EVERY: Duration = Duration::from_secs(5);
-/// Life that a certificate must have left.
+/// The remaining validity below which a certificate is renewed.
 const LEFT_MIN_SECONDS: u64 = 30 * 86_400;
 
 /// A certificate on this machine.
@@ -34,14 +32,14 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
-    /// Whether it renews itself: it is no CA, and one of the machine's CAs has signed it.
+    /// Whether it is renewed automatically: a leaf signed by one of the machine's CAs.
     pub(crate) fn is_renewed(&self, all: &[Self]) -> bool {
         let is_issuer = |ca: &Self| ca.is_authority && ca.subject == self.issuer;
         !self.is_authority && (self.is_generated || all.iter().any(is_issuer))
     }
 }
 
-/// Resolves once one of the machine's certificates has to be made anew.
+/// Resolves once one of the machine's certificates needs renewal.
 pub(crate) async fn due(data: &Path) {
     let mut looked = clock::wall_ms() / 1_000;
     loop {
@@ -64,14 +62,14 @@ fn not_yet_valid(all: &[Certificate]) -> impl Iterator<Item = &Certificate> {
     all.iter().filter(move |it| it.not_before > now)
 }
 
-/// What was issued here while the clock was ahead. If not even the CAs are valid yet, the clock is
-/// behind instead, and new certificates would be of no use.
+/// The certificates issued here while the clock was ahead. If not even the CAs are valid yet, the
+/// clock is behind instead, and reissuing would not help.
 fn postdated(all: &[Certificate]) -> impl Iterator<Item = &Certificate> {
     let is_plausible = check_clock(all).is_ok();
     not_yet_valid(all).filter(move |it| is_plausible && it.is_generated)
 }
 
-/// Removes those certificates, so that the start that follows issues them again.
+/// Removes postdated certificates, so that startup issues them again.
 pub(crate) fn remove_postdated(data: &Path) -> anyhow::Result<()> {
     for Certificate { path, .. } in postdated(&all(data)) {
         tracing::warn!(path = %path.display(), "replacing a certificate that is not yet valid");
@@ -104,7 +102,7 @@ fn too_early(certificate: &Certificate, remedy: &str) -> String {
     )
 }
 
-/// Whether the certificate in this file is missing, unreadable or near its end.
+/// Whether the certificate in this file is missing, unreadable or about to expire.
 pub(crate) fn is_due(path: &Path, now_seconds: u64) -> bool {
     read(path).is_none_or(|certificate| certificate.not_after < now_seconds + LEFT_MIN_SECONDS)
 }
@@ -120,7 +118,7 @@ pub(crate) fn has_address(path: &Path, address: IpAddr) -> bool {
     read(path).is_some_and(|certificate| certificate.addresses.contains(&bytes))
 }
 
-/// The certificates of the machine with this data folder.
+/// All certificates in the data directory.
 pub(crate) fn all(data: &Path) -> Vec<Certificate> {
     let folders = ["pki", "pki/etcd", "node"].map(|folder| data.join(folder));
     let entries = folders.iter().flat_map(std::fs::read_dir).flatten().flatten();

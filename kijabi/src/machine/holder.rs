@@ -1,9 +1,8 @@
-//! Who this machine is when it takes an office that one machine at a time has.
+//! This machine's `holderIdentity` for leader election.
 //!
-//! Owns: a name that no other machine has, nor had. It is kept in the data folder, which one process
-//! at a time runs: one that comes back after a crash goes on with its offices at once. The node's
-//! name alone would not do, since a machine that takes the place of a lost one may get its name,
-//! while the lost one is only cut off and still at work.
+//! It is persisted in the locked data directory, so a process that restarts after a crash resumes
+//! its Leases at once. The node name would not do: a replacement machine may reuse it while the old
+//! one is only partitioned.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -14,9 +13,9 @@ use kijabi_pki::write_private;
 
 const FILE: &str = "holder";
 
-// Differs from Kubernetes: there each process has a name of its own, and waits until the Lease of the
-// one before is over.
-/// The name for the Leases of offices, such as `m1_5f0c2a9e41d7b386`.
+// Differs from Kubernetes: there each process has a new identity, and waits for its predecessor's
+// Lease to expire.
+/// Returns the identity, such as `m1_5f0c2a9e41d7b386`.
 pub(crate) fn name(data: &Path, node_name: &str) -> anyhow::Result<String> {
     let path = data.join(FILE);
     let own = match std::fs::read_to_string(&path) {

@@ -1,7 +1,6 @@
-//! Who this machine's node agent is: its certificates, in the folder `node`.
+//! Stores and renews the node agent's client and serving certificates, in the `node` directory.
 //!
-//! Owns: the files and when they are made anew. A machine with the control plane has the cluster's
-//! authority and puts its own certificates here; a worker asks for them.
+//! A control plane machine signs its own with the cluster CA; a worker submits CSRs.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,7 +21,7 @@ use super::csr::{self, Purpose};
 use super::settings::Settings;
 use super::{expiry, vitals};
 
-/// What a node says whose certificate the API servers do not accept.
+/// The message for a node whose certificate the API servers reject.
 pub(crate) const REFUSED: &str = "the cluster refuses this node's certificate, as after a rotation of \
     its CA: run here what `kijabi token create --print-join-command` prints; its pods stay";
 
@@ -33,8 +32,6 @@ const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::fro
 pub(crate) struct NodeIdentity {
     folder: PathBuf,
 }
-
-// === impl NodeIdentity ===
 
 impl NodeIdentity {
     pub(crate) fn new(data: &Path) -> Self {
@@ -56,7 +53,7 @@ impl NodeIdentity {
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     }
 
-    /// The cluster's authority.
+    /// The cluster's CA bundle.
     pub(crate) fn ca_pem(&self) -> anyhow::Result<String> {
         let lost = || {
             format!(
@@ -73,25 +70,25 @@ impl NodeIdentity {
         self.put("ca.crt", ca_pem)
     }
 
-    /// Whether the CA that signs now, the first of the bundle, has issued the certificate.
+    /// Whether the current signing CA, the first in the bundle, issued the certificate.
     fn is_of_current_ca(&self, name: &str) -> bool {
         let read = |name| self.read(name).unwrap_or_default();
         is_issued_by(&read(name), &read("ca.crt"))
     }
 
-    /// Whether that holds for both certificates.
+    /// Whether the current CA issued both certificates.
     pub(crate) fn is_current(&self) -> bool {
         self.is_of_current_ca("client.pem") && self.is_of_current_ca("serving.crt")
     }
 
-    /// Whether the API at `server` answers that it does not know this node's certificate.
+    /// Whether the API server rejects this node's certificate.
     pub(crate) async fn is_refused(&self, server: SocketAddr) -> bool {
         let Ok(client) = self.client(server) else { return false };
         let asked = client.list_core_api_versions().await;
         matches!(asked, Err(kube::Error::Api(status)) if status.code == 401)
     }
 
-    /// Keeps what a join has brought: the authority, and the certificate for the API servers.
+    /// Saves the CA and the client certificate.
     pub(crate) fn put_client(&self, signed: &csr::Signed, ca_pem: &str) -> anyhow::Result<()> {
         self.put("ca.crt", ca_pem)?;
         // One file, as the kubelet keeps it: a crash leaves the old pair or the new one.
@@ -119,14 +116,14 @@ impl NodeIdentity {
         expiry::is_valid(&self.path("serving.crt")) && self.is_pair("serving.crt", "serving.key")
     }
 
-    /// Keeps the certificate of the node's own server.
+    /// Saves the serving certificate.
     pub(crate) fn put_serving(&self, cert: &str, key: &str, ca_pem: &str) -> anyhow::Result<()> {
         self.put("ca.crt", ca_pem)?;
         self.put("serving.key", key)?;
         self.put("serving.crt", cert)
     }
 
-    /// The node agent's server at `bind`.
+    /// The configuration of the node agent's server.
     pub(crate) fn server(&self, bind: SocketAddr) -> kijabi_agent::ServerConfig {
         kijabi_agent::ServerConfig {
             bind,
@@ -136,7 +133,7 @@ impl NodeIdentity {
         }
     }
 
-    /// A client of the API at `server` that is this node.
+    /// An API client that authenticates as this node.
     pub(crate) fn client(&self, server: SocketAddr) -> anyhow::Result<Client> {
         crate::process::component::connect(self.config(server)?, Some(Component::Kubelet))
     }
@@ -151,10 +148,11 @@ impl NodeIdentity {
         crate::machine::api::api_config(server, Some(&self.ca_pem()?), auth)
     }
 
-    /// Asks for the certificates that are missing or near their end, through the API at `server`.
+    /// Requests the certificates that are missing or about to expire, waiting for the cluster if it
+    /// is unavailable.
     ///
-    /// A failure is an error only if the node cannot work with the certificates it has; otherwise
-    /// the next check of their expiry tries again. A cluster that cannot answer is waited for.
+    /// Fails only if the node cannot work with its current certificates; otherwise the next expiry
+    /// check retries.
     pub(crate) async fn renew(
         &self,
         settings: &Settings,
@@ -211,7 +209,7 @@ impl NodeIdentity {
     }
 }
 
-/// Whether the API could not be reached or could not work, as opposed to a refusal.
+/// Whether the API was unreachable or unavailable, as opposed to rejecting the request.
 fn is_passing(error: &anyhow::Error) -> bool {
     match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) => status.code == 429 || status.code >= 500,
@@ -219,8 +217,8 @@ fn is_passing(error: &anyhow::Error) -> bool {
     }
 }
 
-/// Tells the cluster that the node has this address, which it must know before it signs a certificate
-/// for it. The agent says the rest once it runs.
+/// Writes the address to the Node, because a serving certificate is signed only for addresses
+/// listed there. The agent reports the rest of the status later.
 async fn announce(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let (name, address) = (settings.node_name.as_str(), settings.node_ip);
     let nodes: Api<Node> = Api::all(client.clone());

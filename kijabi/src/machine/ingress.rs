@@ -1,19 +1,17 @@
-//! The ports at which Ingresses are served, as flags and settings have them.
+//! The ingress controller's ports, as written in flags and settings.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// HTTP and HTTPS; 0 leaves one out.
+/// HTTP and HTTPS; 0 disables one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct IngressPorts(pub(crate) u16, pub(crate) u16);
 
 /// Turns the ingress controller off.
 const NONE: &str = "none";
-
-// === impl IngressPorts ===
 
 impl IngressPorts {
     #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes fields like this")]

@@ -1,7 +1,7 @@
-//! Which files of a data directory are Kijabi's.
+//! The layout of a data directory.
 //!
-//! The directory may be a mount point, and may hold what its owner put there: backups, static pods,
-//! configuration. Only what is listed here is ever deleted.
+//! It may be a mount point, and may hold the user's own files: backups, static pods, configuration.
+//! Only the entries listed here are ever deleted.
 
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -10,21 +10,15 @@ use anyhow::{Context as _, ensure};
 
 use super::lock;
 
-/// The administrator's kubeconfig in the cluster's folder.
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.conf";
-/// The agent's folder in the cluster's folder.
 pub(crate) const AGENT_FOLDER: &str = "agent";
-/// The history's directory in the data directory.
 pub(crate) const HISTORY_FOLDER: &str = "history";
-/// The directory of manifests, which is the administrator's.
+/// Add-on manifests, managed by the administrator.
 pub(crate) const MANIFESTS_FOLDER: &str = "manifests";
 /// Copies of the files that the cluster's settings name.
 pub(crate) const INHERITED_FOLDER: &str = "inherited";
-/// The store's folder in the cluster's folder.
 pub(crate) const STORE_FOLDER: &str = "store";
-/// The folder of certificates and keys in the cluster's folder.
 pub(crate) const PKI_FOLDER: &str = "pki";
-/// Names the running process.
 pub(crate) const PID_FILE: &str = "kijabi.pid";
 /// Why the last run has failed, for `kijabi status`.
 pub(crate) const LAST_ERROR: &str = "last-error";
@@ -108,7 +102,7 @@ pub(crate) fn remove(data: &Path, with_volumes: bool) -> anyhow::Result<()> {
     let _ = std::fs::remove_dir(data.join(VOLUMES));
     let _ = std::fs::remove_dir(data.join("agent/manifests"));
     for (directory, names) in OWN {
-        // Keys behind a link are their owner's, such as those in /etc/kubernetes/pki.
+        // Symlinked keys, such as those in /etc/kubernetes/pki, belong to the user.
         let is_linked = [directory, PKI_FOLDER].iter().any(|it| data.join(it).is_symlink());
         if directory.starts_with(PKI_FOLDER) && is_linked {
             continue;
@@ -135,7 +129,7 @@ pub(crate) fn remove_tree(path: &Path) -> anyhow::Result<()> {
     kijabi_files::remove_tree(path).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// The entries with one of these names, and what interrupted writes of them have left.
+/// The entries with one of these names, and their leftover temporary files.
 fn matching(directory: &Path, names: &[&str]) -> Vec<PathBuf> {
     let is_named = |found: &str| {
         names.iter().any(|name| match name.split_once('*') {
@@ -173,7 +167,7 @@ pub(crate) fn check_keys(data: &Path, has_members: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The cluster's folder, for root only.
+/// Creates the data directory, accessible only to root.
 pub(crate) fn folder(path: &Path) -> anyhow::Result<PathBuf> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.with_context(|| format!("cannot create the data directory {}", path.display()))?;
@@ -185,7 +179,7 @@ pub(crate) fn folder(path: &Path) -> anyhow::Result<PathBuf> {
         .with_context(|| format!("cannot read the data directory {}", path.display()))
 }
 
-/// Where the roles of this machine reach its store.
+/// The socket of this machine's store member.
 pub(crate) fn store_socket(data: &Path) -> String {
     format!("unix://{}", data.join("store.sock").display())
 }

@@ -1,4 +1,4 @@
-//! Where backups are: files on this machine, or objects in an S3-compatible store.
+//! The location of a backup: a local path, or an object in an S3-compatible bucket.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,10 +10,9 @@ use serde::{Deserialize, Serialize};
 /// Names of `AWS_…` variables and their values.
 pub(crate) type Variables = BTreeMap<String, String>;
 
-/// How the name of an object in a bucket begins.
 pub(crate) const SCHEME: &str = "s3://";
 
-/// A file or folder, or `s3://BUCKET/KEY`, where the key of a folder is what its objects begin with.
+/// A file or directory, or `s3://BUCKET/KEY`, where a directory is a key prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) enum Location {
@@ -28,10 +27,8 @@ pub(crate) enum Location {
     },
 }
 
-// === impl Location ===
-
 impl Location {
-    /// The same place for a process with another working directory.
+    /// Makes a local path absolute.
     pub(crate) fn absolute(self) -> anyhow::Result<Self> {
         match self {
             Self::File(path) => Ok(Self::File(std::path::absolute(path)?)),
@@ -39,7 +36,6 @@ impl Location {
         }
     }
 
-    /// What has this name in a folder.
     pub(crate) fn join(&self, name: &str) -> Self {
         match self {
             Self::File(folder) => Self::File(folder.join(name)),

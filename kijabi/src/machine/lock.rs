@@ -1,4 +1,4 @@
-//! One process a data folder, and one backup at a time.
+//! File locks that allow one process per data directory, and one backup at a time.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,13 +9,13 @@ use rustix::fs::FlockOperation;
 /// The lock of a data directory. It also marks the directory as Kijabi's.
 pub(crate) const FILE: &str = "machine.lock";
 
-/// Holds the folder until it is dropped; an error if another process does.
+/// Locks the data directory until the file is dropped. Fails if another process holds the lock.
 pub(crate) fn hold(data: &Path) -> anyhow::Result<File> {
     let taken = format!("another process runs the machine of {}", data.display());
     hold_file(&data.join(FILE), &taken)
 }
 
-/// Holds a file until it is dropped; the error is `taken` if another process does.
+/// Locks a file until it is dropped. Fails with the message `taken` if another process holds the lock.
 pub(crate) fn hold_file(path: &Path, taken: &str) -> anyhow::Result<File> {
     let file = File::options().create(true).truncate(false).write(true).open(path);
     let file = file.with_context(|| format!("cannot open {}", path.display()))?;

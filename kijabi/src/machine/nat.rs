@@ -1,5 +1,5 @@
-//! API servers behind 1:1 NAT. The Service `kubernetes` lists their private addresses, and a worker that
-//! finds none of its cluster there uses their Nodes' `ExternalIP`.
+//! Reaches API servers behind 1:1 NAT. The `kubernetes` Service lists their private addresses; a
+//! worker that does not find its cluster there uses their Nodes' `ExternalIP`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,7 +25,7 @@ const HEAD_START: Duration = Duration::from_secs(1);
 const CHECK_EVERY: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
-/// Each state of the list of API servers.
+/// Successive versions of the API server list.
 pub(super) type Lists = BoxStream<'static, Vec<SocketAddr>>;
 
 /// The private and the external address of a control plane machine. No node can give itself that label.
@@ -63,7 +63,8 @@ struct Translator {
     due: Instant,
 }
 
-/// The lists as the worker `node` has to use them. It has used `in_use` so far.
+/// Translates the lists to the addresses that the worker `node` can reach. `in_use` is its current
+/// list.
 pub(super) fn translated(
     lists: Lists,
     client: Client,
@@ -119,7 +120,7 @@ pub(super) fn translated(
 }
 
 impl Translator {
-    /// Returns whether that is news.
+    /// Returns whether anything changed.
     fn note(&mut self, node: &Node) -> bool {
         match mapping(node) {
             Some((private, external)) => self.mappings.insert(private, external) != Some(external),
@@ -142,7 +143,7 @@ impl Translator {
         self.in_use.clone()
     }
 
-    /// Tells the node's service proxy and its tunnel, through its Node.
+    /// Publishes the mapping on the Node, for the service proxy and the tunnel.
     async fn publish(&mut self) -> bool {
         let external = self.in_use.iter().filter(|it| !self.listed.contains(it));
         let text = external.map(|it| it.ip().to_string()).collect::<Vec<_>>().join(",");

@@ -3,9 +3,9 @@
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_meta::name::{label_key, label_value};
 
-/// By which kubeadm keeps ordinary pods off the control plane.
+/// kubeadm's taint for control plane nodes.
 pub(crate) const CONTROL_PLANE_TAINT: &str = "node-role.kubernetes.io/control-plane:NoSchedule";
-/// Labels below Kubernetes' own domains that a node may give itself.
+/// Labels in Kubernetes' reserved domains that a node may set on itself.
 const OWN_LABELS: [&str; 5] = [
     "topology.kubernetes.io/region",
     "topology.kubernetes.io/zone",

@@ -1,5 +1,5 @@
-//! While its interface has no address, the only control plane machine keeps its own on a device without
-//! a link. So its roles and its pods still reach the API.
+//! Keeps a sole control plane machine's address on a local device while its interface has none, so
+//! that its roles and pods still reach the API.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,13 +13,13 @@ fn device(data: &Path) -> String {
     format!("{OFFLINE_DEVICE}{}", layout::network_names(data).id)
 }
 
-/// Whether a device's name begins like this.
+/// Whether any device has this name prefix.
 pub(super) fn has_device(start: &str) -> bool {
     let all = std::fs::read_to_string("/proc/net/dev").unwrap_or_default();
     all.lines().any(|line| line.trim_start().starts_with(start))
 }
 
-/// Holds the `lost` address if that is safe, and else lets it go. Returns whether it is held.
+/// Holds the `lost` address if that is safe, and otherwise releases it. Returns whether it is held.
 pub(super) async fn hold(data: &Path, lost: IpAddr) -> bool {
     let (place, all, name) = (Place::load(data), place::assigned(), device(data));
     let is_alone = place.store.as_ref().is_some_and(|it| it.peers.len() <= 1);

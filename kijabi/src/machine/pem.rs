@@ -1,4 +1,4 @@
-//! Certificates as PEM text.
+//! Parses PEM certificates.
 
 use anyhow::Context as _;
 use rustls::pki_types::CertificateDer;

@@ -13,7 +13,7 @@ use super::{layout, lock};
 /// How long a running cluster may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
-/// The lock and the pid file of a data directory that this process runs. Dropping it gives both up.
+/// The data directory's lock and PID file, both released on drop.
 pub(crate) struct Claim {
     pid_file: PathBuf,
     _lock: File,
@@ -33,8 +33,8 @@ impl Drop for Claim {
     }
 }
 
-/// The process that runs this folder's cluster. The pid file alone does not tell: the number may
-/// have passed to another program, so what it was started as must be a `kijabi up` or `kijabi run`.
+/// The process that runs this data directory. PIDs are reused, so its command line must be
+/// `kijabi up` or `kijabi run`.
 pub(crate) fn running(data: &Path) -> Option<Pid> {
     let text = std::fs::read_to_string(data.join(layout::PID_FILE)).unwrap_or_default();
     text.trim().parse().ok().and_then(as_cluster).or_else(|| lock_holder(data))
@@ -63,7 +63,7 @@ fn as_cluster(pid: i32) -> Option<Pid> {
     (is_kijabi && is_cluster).then(|| Pid::from_raw(pid)).flatten()
 }
 
-/// Stops the process that runs this folder's cluster, if there is one; pods stay.
+/// Stops the process that runs this data directory, if any. Pods keep running.
 pub(crate) async fn stop_running(data: &Path) -> anyhow::Result<()> {
     let Some(pid) = running(data) else { return Ok(()) };
     stop(pid).await

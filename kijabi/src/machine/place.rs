@@ -1,7 +1,7 @@
-//! Where this machine's address was when it last had it, kept in `address.json`.
+//! `address.json`: the last known addresses of this machine and its peers.
 //!
-//! It tells a new address from one that the machine had all along: a machine that loses its address
-//! for a moment must not move to its second interface.
+//! It distinguishes a new address from one that the machine had all along: a machine that briefly
+//! loses its address must not move to its second interface.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -10,7 +10,7 @@ use kijabi_common::ip::{self, Family, IpNet, OfFamily as _};
 use serde::{Deserialize, Serialize};
 
 pub(super) const FILE: &str = "address.json";
-/// How the name of the device begins that holds a lost address. That does not count as assigned.
+/// The name prefix of the device that holds a lost address, which does not count as assigned.
 pub(super) const OFFLINE_DEVICE: &str = "kjh";
 const FORMER_MAX: usize = 8;
 
@@ -32,9 +32,9 @@ pub(crate) struct Place {
     pub(super) unlisted_servers: Vec<SocketAddr>,
     /// On a worker, the control plane's addresses, each with its Node's creation in microseconds.
     pub(crate) masters: std::collections::BTreeMap<IpAddr, i64>,
-    /// Those that it has given up, the latest first.
+    /// Addresses that the control plane has given up, the latest first.
     pub(crate) retired: Vec<IpAddr>,
-    /// On a worker, roughly the revision of the store that it has last used.
+    /// On a worker, the approximate revision of the store that it last used.
     pub(super) revision: i64,
     /// The revision of a newer store that it has seen running beside that one.
     pub(super) copy: Option<i64>,
@@ -43,7 +43,7 @@ pub(crate) struct Place {
     detour: Option<Detour>,
 }
 
-/// A worker has moved to another device by itself.
+/// Records that a worker moved to another interface automatically.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Detour {
     /// The device that it has left.
@@ -52,7 +52,7 @@ struct Detour {
     address: IpAddr,
 }
 
-/// What a machine remembers of its store for the times when its member does not answer.
+/// The last known state of the store, for when the local member does not answer.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct KnownStore {
@@ -64,7 +64,7 @@ pub(crate) struct KnownStore {
     /// When it last had a quorum while a member was absent, in milliseconds since 1970.
     #[serde(default)]
     pub(crate) quorum_ms: u64,
-    /// What the last look has found.
+    /// The result of the last split-brain check.
     #[serde(default)]
     pub(crate) other_side: Vec<OtherSide>,
 }
@@ -96,7 +96,7 @@ impl std::fmt::Display for OtherSide {
 pub(crate) struct Assigned {
     pub(crate) device: String,
     pub(crate) net: IpNet,
-    /// Not so an IPv6 address that is temporary, deprecated or another machine's.
+    /// False for an IPv6 address that is temporary, deprecated or a duplicate.
     is_lasting: bool,
 }
 
@@ -113,7 +113,7 @@ pub(super) fn device_of(address: IpAddr, all: &[Assigned]) -> Option<&str> {
     all.iter().find(|it| it.net.addr() == address).map(|it| it.device.as_str())
 }
 
-/// A lasting address of this family on the device that has `beside`.
+/// A stable address of this family on the interface that has `beside`.
 pub(super) fn companion(beside: IpAddr, family: Family, all: &[Assigned]) -> Option<IpAddr> {
     let device = device_of(beside, all)?;
     let same = all.iter().filter(|it| it.device == device && it.net.family() == family);
@@ -123,7 +123,7 @@ pub(super) fn companion(beside: IpAddr, family: Family, all: &[Assigned]) -> Opt
 }
 
 impl Place {
-    /// Nothing is known if the file is missing or damaged; the next start writes it anew.
+    /// A missing or damaged file reads as empty; the next start rewrites it.
     pub(crate) fn load(data: &Path) -> Self {
         let bytes = std::fs::read(data.join(FILE)).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
@@ -157,12 +157,12 @@ impl Place {
         self.address == Some(lost) && !all.iter().any(|it| it.device == self.device && is_other(it))
     }
 
-    /// The device that a machine at `address` has left by itself.
+    /// The original interface, if the machine moved to `address` automatically.
     pub(super) fn home(&self, address: IpAddr) -> Option<&str> {
         self.detour.as_ref().filter(|it| it.address == address).map(|it| it.home.as_str())
     }
 
-    /// Notes a move that nobody has asked for. Returns whether it leaves the second address' device.
+    /// Records an automatic move. Returns whether it leaves the second address's interface.
     pub(super) fn note_move(&mut self, old: IpAddr, new: IpAddr, all: &[Assigned]) -> bool {
         let (home, to) = (self.home(old).unwrap_or(&self.device).to_owned(), device_of(new, all));
         self.detour = (to != Some(&home)).then_some(Detour { home, address: new });

@@ -48,7 +48,7 @@ pub(crate) fn load(data: &Path) -> anyhow::Result<Vec<String>> {
     Ok(lines.flat_map(str::split_whitespace).map(str::to_owned).collect())
 }
 
-/// Those that the machine does not have, as after a typo or a change of hardware.
+/// The configured interfaces that do not exist, for example after a typo or a hardware change.
 pub(crate) fn missing(data: &Path) -> Vec<String> {
     let all = load(data).unwrap_or_default().into_iter();
     all.filter(|name| !super::offline::has_device(&format!("{name}:"))).collect()

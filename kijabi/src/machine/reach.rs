@@ -1,4 +1,4 @@
-//! Where other machines listen, and whether this one gets there.
+//! Probes whether other machines' ports are reachable from this one.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +23,7 @@ const ATTEMPT_EVERY: Duration = Duration::from_secs(1);
 const ANSWER_MAX: Duration = Duration::from_secs(4);
 /// A longer round trip may be this machine's own load, so it is measured again.
 const NEAR: Duration = Duration::from_millis(50);
-/// How much earlier an address is tried than the next one of the same machine.
+/// The delay before trying a machine's next address, as in Happy Eyeballs.
 const HEAD_START: Duration = Duration::from_millis(250);
 const ADDRESSES_MAX: u32 = 2;
 const DISCARD_PORT: u16 = 9;
@@ -47,7 +47,7 @@ pub(crate) enum Port {
     ApiServer,
     FloatingAddress,
     Agent,
-    /// The machine's end of the tunnel. A refusal has come through it, too.
+    /// The machine's tunnel endpoint. A refused connection also proves that the tunnel works.
     PodNetwork,
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn external_address(node: &Node) -> Option<IpAddr> {
     all.find(|it| *it != own && it.family() == own.family() && is_remote(*it))
 }
 
-/// Where this machine gets to a Node's agent.
+/// The address at which this machine reaches a Node's agent.
 pub(crate) async fn agent(node: &Node) -> Option<SocketAddr> {
     if let Some(target) = Target::agent(node).filter(|it| it.addresses.len() > 1)
         && let Some((at, _)) = target.first_answer().await
@@ -164,7 +164,7 @@ pub(crate) async fn agent(node: &Node) -> Option<SocketAddr> {
     api::agent_of(node)
 }
 
-/// Whether a Node is ready, and no suspect of the failure detector.
+/// Whether a Node is Ready and not suspected by the failure detector.
 pub(crate) fn is_up(node: &Node) -> bool {
     api::ready(node).is_ok() && !kijabi_controllers::suspects::is_suspected(node)
 }

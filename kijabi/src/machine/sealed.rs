@@ -1,7 +1,7 @@
-//! Keys of the control plane on their way to another machine: the Secret `kubeadm-certs`.
+//! Encrypts the control plane's keys for the `kubeadm-certs` Secret.
 //!
-//! Owns: what is in it and how it is sealed: AES-256-GCM, the nonce before the text, by a key that
-//! is shown once and never kept in the cluster, as kubeadm does it.
+//! The format is kubeadm's: AES-256-GCM with the nonce prepended, under a key that is printed once
+//! and never stored in the cluster.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,8 +13,7 @@ use kijabi_pki::write_private;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 
-/// The files that every machine of the control plane must have the same, and their names in the
-/// Secret.
+/// The files that all control plane machines share, and their keys in the Secret.
 const FILES: [(&str, &str); 6] = [
     ("ca.crt", "ca.crt"),
     ("ca.key", "ca.key"),
@@ -36,8 +35,6 @@ const OPTIONAL_FILES: [&str; 5] = [
 /// The key of one upload: 64 hexadecimal digits.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CertificateKey([u8; 32]);
-
-// === impl CertificateKey ===
 
 impl CertificateKey {
     pub(crate) fn random() -> Self {
@@ -119,7 +116,7 @@ pub(crate) fn seal(
     Ok(sealed)
 }
 
-/// The files that every machine of the control plane must have the same, by their path in `pki`.
+/// Reads the shared files, keyed by their path in `pki`.
 pub(crate) fn read_files(pki: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let one = |file: &str| {
         let path = pki.join(file);
@@ -178,7 +175,7 @@ pub(crate) fn check_free(pki: &Path, file: &str, text: &[u8]) -> anyhow::Result<
     Ok(())
 }
 
-/// Writes one of them, unless a different file is there.
+/// Writes one shared file, unless a different one exists.
 pub(crate) fn write_file(pki: &Path, file: &str, text: &[u8]) -> anyhow::Result<()> {
     check_free(pki, file, text)?;
     let path = pki.join(file);

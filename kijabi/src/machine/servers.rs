@@ -1,7 +1,5 @@
-//! Which API servers the cluster has: kept up to date while the machine runs, and over restarts.
-//!
-//! Owns: the list and its file. The cluster says it by the endpoints of the service `kubernetes`,
-//! which the API servers keep. Must not know: which of them is in use.
+//! The list of API servers, taken from the endpoints of the `kubernetes` Service and persisted
+//! across restarts.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -29,7 +27,7 @@ pub(crate) struct Servers {
     data: PathBuf,
     /// This machine's own server, which comes first.
     own: Option<SocketAddr>,
-    /// Puts the others into an order that differs between machines.
+    /// Seeds the order of the other servers, so that it differs between machines.
     node_name: String,
 }
 
@@ -46,17 +44,17 @@ impl Servers {
         self.in_order(kept.filter(|kept| !kept.is_empty()).unwrap_or_else(|| joined.to_vec()))
     }
 
-    /// Each state of the cluster's list, with the addresses that lead there from this machine.
+    /// Watches the list, translated to addresses that this machine can reach.
     pub(crate) fn lists(&self, client: Client) -> Lists {
         let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), "default");
-        // Its waits after an outage are short: the one server that is known may soon be replaced.
+        // The backoff is short, because the only known server may soon be replaced.
         let only = Config::default().fields("metadata.name=kubernetes");
         let lists = kijabi_client::watch::events("api-servers", slices, only).filter_map(
             |event| async move {
                 let (Event::InitApply(Ok(slice)) | Event::Apply(Ok(slice))) = event else {
                     return None;
                 };
-                // A cluster always has API servers: one of them is answering.
+                // An empty list cannot be right: an API server sent it.
                 Some(addresses(&slice)).filter(|it| !it.is_empty())
             },
         );
@@ -102,7 +100,7 @@ impl Servers {
         Ok(write_private(&self.data.join(FILE), &serde_json::to_vec(listed)?)?)
     }
 
-    /// Knows this server alone from the next start on.
+    /// Makes this the only known server from the next start on.
     pub(crate) fn forget_all_but(&self, server: SocketAddr) -> anyhow::Result<()> {
         self.replace(&[server])?;
         let mut place = Place::load(&self.data);
@@ -110,7 +108,7 @@ impl Servers {
         place.save(&self.data)
     }
 
-    /// The own server first; the others as a hash says, so that workers spread over them.
+    /// The local server first, then the others in hash order, so that workers spread over them.
     pub(crate) fn in_order(&self, mut servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
         servers.extend(self.own);
         servers.sort_unstable();

@@ -1,4 +1,4 @@
-//! How `kijabi run` is started for good and stopped again: by systemd, or in the background.
+//! Starts and stops `kijabi run` as a systemd unit or a background process.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, ensure};
 
 const UNIT: &str = "kijabi.service";
-/// Units written on this machine; they come before those of packages.
+/// Local units, which override packaged ones.
 const LOCAL: &str = "/etc/systemd/system";
 /// Units of packages.
 const PACKAGED: &str = "/usr/lib/systemd/system";
-/// What the package installs, for the package's program and the default data folder.
+/// The packaged unit, with the default binary and data directory.
 const TEMPLATE: &str = include_str!("../../../packaging/kijabi.service");
 
 /// Starts the machine of `data`, now and, with systemd, after each reboot.
@@ -28,7 +28,7 @@ pub(crate) fn start(data: &Path, detached: bool) -> anyhow::Result<()> {
     systemctl(&["enable", "--now", UNIT])
 }
 
-/// Where a machine that runs in the background logs to.
+/// The log file of a background process.
 pub(crate) fn log(data: &Path) -> PathBuf {
     data.join("kijabi.log")
 }
@@ -46,7 +46,7 @@ pub(crate) fn resume(data: &Path) -> anyhow::Result<()> {
     resume_with(data, &std::env::current_exe().context("this program's own path")?)
 }
 
-/// The same with this program, where no unit names one.
+/// Like `resume`, with this binary unless a unit names one.
 pub(crate) fn resume_with(data: &Path, program: &Path) -> anyhow::Result<()> {
     if has_unit(data) { systemctl(&["start", UNIT]) } else { start_detached(data, program) }
 }
@@ -70,7 +70,7 @@ pub(crate) fn restarts() -> Option<u64> {
     value("NRestarts=")?.parse().ok()
 }
 
-/// Whether this process logs as a machine does that runs in the background.
+/// Whether this process writes to the background log file.
 pub(crate) fn is_own_log(data: &Path) -> bool {
     let own = std::fs::read_link("/proc/self/fd/2");
     log(data).canonicalize().is_ok_and(|log| own.is_ok_and(|own| own == log))
@@ -85,7 +85,7 @@ pub(crate) fn has_unit(data: &Path) -> bool {
     has_systemd() && known.is_some_and(|unit| command(&unit).ends_with(&own))
 }
 
-/// Stops the unit for good, if it is this data folder's.
+/// Disables the unit, if it belongs to this data directory.
 pub(crate) fn remove_unit(data: &Path) -> anyhow::Result<()> {
     if !has_unit(data) {
         return Ok(());
@@ -97,12 +97,12 @@ pub(crate) fn remove_unit(data: &Path) -> anyhow::Result<()> {
 }
 
 pub(crate) fn has_systemd() -> bool {
-    // As sd_booted(3) tells it.
+    // The same check as sd_booted(3).
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// Sees to it that systemd finds `unit`. A package's unit that does the same serves as it is, and is
-/// not to be hidden by a local one from before.
+/// Installs `unit`. If the packaged unit is equivalent it is used instead, and must not be shadowed
+/// by an old local one.
 fn place(unit: &str, local: &Path, packaged: &Path) -> std::io::Result<()> {
     let installed = std::fs::read_to_string(packaged);
     if installed.is_ok_and(|installed| command(&installed) == command(unit)) {
@@ -119,7 +119,7 @@ fn remove(file: &Path) -> std::io::Result<()> {
     }
 }
 
-/// What a unit starts.
+/// A unit's command line.
 fn command(unit: &str) -> &str {
     unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap_or_default()
 }

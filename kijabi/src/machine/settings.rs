@@ -1,7 +1,6 @@
-//! What a machine of a cluster is, kept in its data folder.
+//! `machine.yaml`, which `kijabi init` and `kijabi join` write and `kijabi run` reads.
 //!
-//! Owns: the file `machine.yaml`, which `kijabi init` and `kijabi join` write and `kijabi run`
-//! reads. People may edit it; unknown keys are an error, because a misspelled one would be ignored.
+//! Users may edit it. Unknown keys are an error, so that a typo is not silently ignored.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,9 +17,9 @@ use super::ingress::IngressPorts;
 use super::location::{Location, Variables};
 
 pub(super) const FILE: &str = "machine.yaml";
-/// The form of the file.
+/// The format version.
 const VERSION: u32 = 1;
-/// Port on loopback where each machine has all API servers behind one address.
+/// The default port of the local API server load balancer.
 pub(crate) const LOCAL_API_PORT: u16 = 6444;
 
 /// One machine of a cluster.
@@ -30,12 +29,12 @@ pub(crate) struct Settings {
     version: u32,
     /// The name of the Node.
     pub(crate) node_name: String,
-    /// The machine's address for the others.
+    /// The advertised address.
     pub(crate) node_ip: IpAddr,
     /// Its address of the other IP family.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) second_node_ip: Option<IpAddr>,
-    /// Whether a worker that loses the first one may also move to another interface.
+    /// Whether a worker that loses `node_ip` may move to another interface.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) follow_node_ip: bool,
     /// Whether `kijabi upgrade` has to leave this machine out.
@@ -49,10 +48,10 @@ pub(crate) struct Settings {
     pub(crate) node_taints: Vec<String>,
     /// Port of the node agent's server.
     pub(crate) kubelet_port: u16,
-    /// Port on loopback that leads to whichever API server is ready.
+    /// The loopback port of the API server load balancer.
     #[serde(default = "local_api_port")]
     pub(crate) local_api_port: u16,
-    /// CRI socket of a container runtime to use instead of an own containerd.
+    /// The CRI socket of an external runtime, instead of the managed containerd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) container_runtime_endpoint: Option<PathBuf>,
     /// A CNI plugin to use instead of the built-in pod network.
@@ -61,10 +60,10 @@ pub(crate) struct Settings {
     /// Backend, MTU and the other choices for the network.
     #[serde(default, skip_serializing_if = "kijabi_network::Options::are_default")]
     pub(crate) network: kijabi_network::Options,
-    /// Built-in parts and manifests that are turned off.
+    /// Disabled built-in components and manifests.
     #[serde(default, skip_serializing_if = "Disabled::is_empty")]
     pub(crate) disable: Disabled,
-    /// The node's place in a cloud.
+    /// Cloud provider settings.
     #[serde(default, skip_serializing_if = "kijabi_agent::Cloud::is_default")]
     pub(crate) cloud: kijabi_agent::Cloud,
     /// The kubelet's root directory, if it is not the default one.
@@ -73,36 +72,35 @@ pub(crate) struct Settings {
     /// The API servers known when the machine joined.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) api_servers: Vec<SocketAddr>,
-    /// When the backup was made that this machine has brought the cluster back from.
+    /// The creation time of the backup that this machine restored the cluster from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restored_from: Option<String>,
-    /// What is the same on all machines.
     pub(crate) cluster: Cluster,
-    /// Only on machines that carry the control plane.
+    /// `None` on a worker.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) control_plane: Option<ControlPlane>,
 }
 
-/// What all machines of a cluster have in common.
+/// The settings that all machines of a cluster share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Cluster {
-    /// Range of all pods' addresses, or one of each family as `A,B`.
+    /// The pod CIDR, or one per IP family as `A,B`.
     pub(crate) pod_network_cidr: String,
-    /// The same for services. The first one's family is the cluster's primary one.
+    /// The service CIDRs. The first determines the cluster's primary IP family.
     pub(crate) service_cidr: String,
     /// The cluster's DNS domain.
     pub(crate) service_dns_domain: String,
-    /// How long a node may be silent until it counts as lost, if not as long as usual.
+    /// Overrides how long a node may miss heartbeats before it counts as lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) node_monitor_grace_period: Option<String>,
-    /// Issuers of service-account tokens, if they are not the usual ones; the first one issues them.
+    /// Overrides the service account token issuers; the first signs new tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) service_account_issuers: Vec<String>,
     /// `HOST:PORT` of a load balancer or DNS name for all API servers, which `admin.conf` names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) control_plane_endpoint: Option<String>,
-    /// An address that one control plane machine at a time answers for.
+    /// A virtual IP that one control plane machine at a time holds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) floating_address: Option<IpAddr>,
     /// Whether machines that join use WireGuard for the pod network.
@@ -110,13 +108,13 @@ pub(crate) struct Cluster {
     pub(crate) wireguard: bool,
 }
 
-/// A machine's part of the control plane.
+/// The settings of a control plane machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct ControlPlane {
     /// Port of the API server.
     pub(crate) bind_port: u16,
-    /// More names and addresses for the API server's certificate.
+    /// Extra SANs for the API server's certificate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) cert_extra_sans: Vec<String>,
     /// More flags of this API server, such as `--audit-log-path=/var/log/audit.log`.
@@ -135,21 +133,21 @@ pub(crate) struct ControlPlane {
     /// Ports at which Ingresses are served, once there are any, or `none`.
     #[serde(default, skip_serializing_if = "IngressPorts::are_usual")]
     pub(crate) ingress_ports: IngressPorts,
-    /// Backups of the cluster that this machine makes when no other one does.
+    /// This machine's backup schedule, used while it holds the backup Lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup: Option<Schedule>,
 }
 
-/// Backups that are made without being asked for.
+/// A backup schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Schedule {
-    /// Where they go: a folder, or `s3://BUCKET/KEY`.
+    /// The destination: a directory, or `s3://BUCKET/KEY`.
     pub(crate) folder: Location,
-    /// The `AWS_…` variables that the store of the bucket is reached with.
+    /// The `AWS_…` variables for the bucket.
     #[serde(default, skip_serializing_if = "Variables::is_empty")]
     pub(crate) s3: Variables,
-    /// The time between two of them, such as 12h.
+    /// The interval, such as 12h.
     pub(crate) every: String,
     /// How many are kept.
     pub(crate) keep: u32,
@@ -175,8 +173,6 @@ impl Default for ControlPlane {
     }
 }
 
-// === impl Cluster ===
-
 impl Cluster {
     pub(crate) fn pod_ranges(&self) -> anyhow::Result<Dual<IpNet>> {
         self.pod_network_cidr.parse().map_err(|why: String| anyhow!("pod-network-cidr: {why}"))
@@ -186,8 +182,6 @@ impl Cluster {
         self.service_cidr.parse().map_err(|why: String| anyhow!("service-cidr: {why}"))
     }
 }
-
-// === impl Settings ===
 
 impl Settings {
     /// Settings of a machine without a control plane.
@@ -221,7 +215,6 @@ impl Settings {
         Dual::new(self.node_ip, self.second_node_ip)
     }
 
-    /// Where the settings of the machine with this data folder are.
     pub(crate) fn path(data: &Path) -> PathBuf {
         data.join(FILE)
     }
@@ -244,7 +237,7 @@ impl Settings {
         Ok((data.canonicalize().context("cannot read the data directory")?, settings))
     }
 
-    /// The machine's part of the control plane; an error on a worker.
+    /// The control plane settings. Fails on a worker.
     pub(crate) fn plane(&self) -> anyhow::Result<&ControlPlane> {
         self.control_plane.as_ref().context("run this on a control plane machine")
     }
@@ -308,7 +301,7 @@ impl Settings {
             .map_err(|error| anyhow!(kijabi_common::spelling::explain(error)))
     }
 
-    /// Writes the settings, whole or not at all.
+    /// Writes the settings atomically.
     pub(crate) fn save(&self, data: &Path) -> anyhow::Result<()> {
         let text = serde_saphyr::to_string(self).context("the settings cannot be written")?;
         Ok(write_private(&Self::path(data), text.as_bytes())?)

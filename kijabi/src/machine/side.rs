@@ -1,7 +1,7 @@
-//! Keeps a worker on its side of a split cluster: the other side lacks its pods, and would end them.
+//! Keeps a worker on its side of a split cluster: the other side lacks its pods, and would kill them.
 //!
-//! Both sides have the same CA, so they are told apart by their revisions. A recovery or a restore
-//! raises the revision to the time in microseconds.
+//! Both sides have the same CA, so they are told apart by revision. A recovery or a restore bumps
+//! the revision to the time in microseconds.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -65,8 +65,8 @@ impl Side<'_> {
         answers.filter_map(std::future::ready).next().await
     }
 
-    /// Records the revision of the server in use, and of a newer store on one of its absent masters.
-    /// Returns whether the former has gone back, or `None` if it does not answer.
+    /// Records the revision of the server in use, and of any newer store on an absent master.
+    /// Returns whether the former went backwards, or `None` if it does not answer.
     pub(crate) async fn note(&self, used: SocketAddr) -> Option<bool> {
         let Place { unlisted_servers: mut absent, masters, .. } = Place::load(self.data);
         absent.retain(|it| *it != used && masters.contains_key(&it.ip()));

@@ -8,7 +8,7 @@ use kijabi_server::config::{self, Parsed};
 
 /// Round trips that must fit into an election timeout.
 const ROUND_TRIPS_MIN: u32 = 5;
-/// Addresses, certificates, membership and logging are the machine's affair.
+/// Kijabi manages addresses, certificates, membership and logging itself.
 const ALLOWED: [&str; 25] = [
     "auto-compaction-mode",
     "auto-compaction-retention",
@@ -53,7 +53,7 @@ pub(crate) fn config(flags: &[String]) -> anyhow::Result<Config> {
     }
 }
 
-/// What to do if members with these flags would hold needless elections at this distance.
+/// Advice if these flags would cause spurious elections at this round-trip time.
 pub(crate) fn for_round_trip(flags: &[String], round_trip: Duration) -> Option<String> {
     let heartbeat = round_trip.as_millis().next_multiple_of(100);
     (config(flags).ok()?.election_timeout < round_trip * ROUND_TRIPS_MIN).then(|| {

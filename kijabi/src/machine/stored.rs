@@ -1,8 +1,8 @@
-//! Whether the data of this machine's store is where it was.
+//! A marker file that detects the loss of this machine's store data.
 //!
-//! Owns: a mark beside the store's folder. Without its data a member would begin anew: the first
-//! machine of a cluster as a cluster of its own, whose empty API server tells nodes that they were
-//! deleted, and any other as a voter that has forgotten what it has agreed to.
+//! Without its data the first machine would bootstrap a new cluster, whose empty API server tells
+//! nodes that they were deleted. Any other would rejoin as a voter that has forgotten its votes and
+//! log.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ pub(super) const MARK: &str = "store.begun";
 const REMEDY: &str = "run `kijabi reset` and then `kijabi join`, or on the only control plane \
                       machine `kijabi recover --from-backup FILE`";
 
-/// An error if the store had data here that is gone.
+/// Fails if the marker exists but the store's data does not.
 pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
     let store = data.join(layout::STORE_FOLDER);
     // A member restores its identity from the other file, or refuses to start.
@@ -31,7 +31,7 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An error if a machine that is to run as a worker has had a store: its settings were cut short.
+/// Fails if a supposed worker has had a store, which means that its settings were truncated.
 pub(crate) fn check_worker(data: &Path) -> anyhow::Result<()> {
     ensure!(
         !data.join(MARK).exists() || !data.join(layout::STORE_FOLDER).exists(),
@@ -42,7 +42,7 @@ pub(crate) fn check_worker(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Adds what to type to the reason why the member did not start.
+/// Adds advice to a member's startup error.
 pub(crate) fn with_remedy(error: StartError) -> anyhow::Error {
     if error.is_farewell() {
         anyhow!("{error}; to bring this machine back, run `kijabi reset` and then `kijabi join`")
@@ -53,7 +53,7 @@ pub(crate) fn with_remedy(error: StartError) -> anyhow::Error {
     }
 }
 
-/// Notes that the store has data from now on.
+/// Writes the marker.
 pub(crate) fn note(data: &Path) -> anyhow::Result<()> {
     Ok(write_private(&data.join(MARK), b"")?)
 }

@@ -1,7 +1,7 @@
-//! The table of settings: whose each one is, whether it can change, and where a machine keeps it.
+//! The table of settings: each one's scope, whether it is mutable, and where it is stored.
 //!
-//! A setting has the name of its flag. Each entry of a flag that may be repeated is a setting of its
-//! own, such as `apiserver-arg:audit-log-path` or `tls-san:api.example.org`.
+//! A setting is named after its flag. Each entry of a repeatable flag is a separate setting, such
+//! as `apiserver-arg:audit-log-path` or `tls-san:api.example.org`.
 
 use anyhow::Context as _;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use self::Scope::{Cluster, Machine};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Scope {
-    /// The same on all control plane machines, unless one has a value of its own.
+    /// Shared by all control plane machines, unless one overrides it.
     Cluster,
     Machine,
 }
@@ -31,7 +31,7 @@ pub(crate) enum Form {
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
     pub(crate) scope: Scope,
-    /// If no command changes it: why, or what to do instead.
+    /// For an immutable setting: why, or what to do instead.
     pub(crate) fixed: Option<&'static str>,
     #[serde(skip)]
     pub(crate) form: Form,
@@ -86,7 +86,7 @@ pub(crate) const TABLE: [Setting; 36] = [
     row("provider-id", Machine, Single, "/machine.yaml/cloud/provider-id").fixed(REJOIN),
 ];
 
-/// Entries that differ from their flag's row, by how their names begin.
+/// Entries that differ from their flag's row, by name prefix.
 const EXCEPTIONS: [(&str, Scope, Option<&str>); 6] = [
     ("apiserver-arg:history-dir", Machine, None),
     ("etcd-arg:listen-metrics-urls", Machine, None),
@@ -117,7 +117,7 @@ impl Setting {
     }
 }
 
-/// A setting's flag, and its entry or nothing.
+/// Splits a name into its flag and its entry, which may be empty.
 pub(crate) fn split(name: &str) -> (&str, &str) {
     name.split_once(':').unwrap_or((name, ""))
 }

@@ -1,7 +1,7 @@
-//! New settings on trial. As with a new program, the machine restarts with them, and any further
-//! start before they have proved to work brings the old ones back.
+//! Tries out new settings. The machine restarts with them, and rolls back if it starts again before
+//! they have proved to work.
 //!
-//! A trial is ordered by writing one file, so a crash cannot leave half of a change.
+//! A trial is scheduled by writing one file, so a crash cannot leave half of a change.
 
 use std::fs::File;
 use std::path::Path;
@@ -20,7 +20,7 @@ pub(crate) const LOCK: &str = "settings.lock";
 struct Trial {
     edits: Values,
     undo: Values,
-    /// What the machine has applied if they work, for a change of the cluster.
+    /// For a cluster-wide change, the state to record on success.
     applied: Option<Applied>,
     has_begun: bool,
     failure: Option<String>,
@@ -45,7 +45,7 @@ pub(crate) fn is_ordered(data: &Path) -> bool {
     Trial::load(data).is_some_and(|it| !it.has_begun)
 }
 
-/// The right to [`order`] one.
+/// The lock required for [`order`].
 pub(crate) fn lock(data: &Path) -> anyhow::Result<File> {
     let busy = "this machine is trying other settings";
     let held = super::lock::hold_file(&data.join(LOCK), busy)?;
@@ -66,7 +66,7 @@ pub(crate) fn order(
     Trial { edits, undo, applied, has_begun: false, failure: None }.save(&now.data)
 }
 
-/// At each start, before the settings are read: begins a trial, or takes one back that has begun.
+/// Runs before the settings are read: begins a pending trial, or rolls back one that had begun.
 pub(crate) fn at_start(data: &Path) -> anyhow::Result<()> {
     let mut applied = Applied::load(data);
     applied.failure = None;
@@ -98,7 +98,7 @@ pub(crate) fn at_start(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps the settings.
+/// Commits the new settings.
 pub(crate) fn pass(data: &Path) -> anyhow::Result<()> {
     let now = Applied::load(data);
     let mut applied = Trial::load(data).and_then(|it| it.applied).unwrap_or_else(|| now.clone());
@@ -106,7 +106,7 @@ pub(crate) fn pass(data: &Path) -> anyhow::Result<()> {
     end(data, &applied)
 }
 
-/// Notes the first failure of a trial that has begun, and returns whether this is that one.
+/// Records the failure of a running trial, and returns whether it is the first.
 pub(crate) fn fail(data: &Path, why: &anyhow::Error) -> bool {
     let trial = Trial::load(data).filter(|it| it.has_begun && it.failure.is_none());
     trial.is_some_and(|it| Trial { failure: Some(format!("{why:#}")), ..it }.save(data).is_ok())

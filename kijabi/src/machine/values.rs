@@ -1,7 +1,7 @@
-//! Settings by name, in the form in which they pass between machines.
+//! Settings by name, in the format that machines exchange.
 //!
-//! An argument's value is the list of its occurrences. One that names a file is a [`File`], and two
-//! files are the same if their contents are.
+//! An argument's value is the list of its occurrences. One that names a file is a [`File`], and
+//! files are compared by content.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// What is missing or null has its default.
+/// A missing or null value means the default.
 pub(crate) type Values = BTreeMap<String, Value>;
 
 /// Stands for a machine's data directory at the start of a path.
@@ -42,7 +42,7 @@ fn digest(text: &str) -> String {
     STANDARD.encode(sum)[..DIGEST_CHARS].to_owned()
 }
 
-/// The same for any machine, if the value is a path below `data`.
+/// Replaces the `data` prefix of a path with a placeholder.
 pub(crate) fn portable(value: &str, data: &Path) -> String {
     let below = Path::new(value).strip_prefix(data).ok().filter(|_| data.is_absolute());
     below.map_or_else(|| value.to_owned(), |it| format!("{DATA}/{}", it.display()))
@@ -61,7 +61,7 @@ pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// One line without secrets: files and a bucket's credentials stand as their digests.
+/// Formats a value on one line, with files and S3 credentials replaced by digests.
 pub(crate) fn show(value: &Value) -> String {
     if let Some(file) = File::of(value) {
         return format!("file {}", file.digest);
@@ -81,7 +81,7 @@ pub(crate) fn show(value: &Value) -> String {
     }
 }
 
-/// The same settings, fit to be shown and compared but not applied.
+/// The redacted settings, for display and comparison only.
 pub(crate) fn shown(values: &Values) -> Values {
     values.iter().map(|(name, value)| (name.clone(), show(value).into())).collect()
 }

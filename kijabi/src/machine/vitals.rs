@@ -1,5 +1,5 @@
-//! The metrics of a machine that belong to no role: its store member and its certificates. The shipped
-//! alerts read them, so that one token suffices and the store's own port can stay closed.
+//! Machine-level metrics for the store member and certificates. The bundled alerts use these, so
+//! that one token suffices and the store's metrics port can stay closed.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ static STORE: LazyLock<[IntGaugeVec; 4]> = LazyLock::new(|| {
     .map(|(name, help)| ApiServer.gauge(name, help, NONE))
 });
 
-/// Named as at the store's own port, so that the same alerts serve a store without Kubernetes.
+/// Named as on the store's own port, so that the same alerts work for a standalone store.
 static TROUBLES: LazyLock<[IntGaugeVec; 3]> = LazyLock::new(|| {
     [
         ("kijabi_store_damaged", "1 while this machine's store member is damaged or in repair."),

@@ -1,7 +1,5 @@
-//! `kijabi store member`: the members of a store, over the etcd API.
-//!
-//! Owns: the subcommands and what they print. Must not know: how a change is made. A newcomer's
-//! trap: ids are hexadecimal on the command line and in what is printed, as with etcdctl.
+//! `kijabi store member`: manages store membership over the etcd API. Member IDs are hexadecimal,
+//! as in etcdctl.
 
 mod replace;
 
@@ -174,7 +172,7 @@ async fn list(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How the added member is to be started, as etcdctl prints it.
+/// The environment for starting the added member, as etcdctl prints it.
 fn environment(name: &str, member: &pb::Member, members: &[pb::Member]) -> String {
     let cluster = initial_cluster(name, member.id, members);
     let urls = member.peer_ur_ls.join(",");
@@ -187,7 +185,7 @@ fn environment(name: &str, member: &pb::Member, members: &[pb::Member]) -> Strin
     .join("\n")
 }
 
-/// A line for whoever runs the command. If nobody reads it, the change still stands.
+/// Prints a line, ignoring write errors: the change has already been made.
 fn say(line: std::fmt::Arguments<'_>) {
     use std::io::Write as _;
 

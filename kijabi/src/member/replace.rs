@@ -1,8 +1,7 @@
-//! Replacing a member whose data is lost, in one command.
+//! `kijabi store member replace`: replaces a member that has lost its data.
 //!
-//! Owns: the steps and their order. Must not know: how the store carries them out. A newcomer's
-//! trap: the old id goes for good before the new one comes, because a member without its votes and
-//! its log must never speak under its old id; each step is skipped if an earlier run did it.
+//! The old ID is removed before the new one is added, because a member without its votes and log
+//! must never rejoin under its old ID. Each step is skipped if an earlier run completed it.
 
 use std::time::Duration;
 
@@ -19,11 +18,10 @@ use crate::machine::directory::{self, Purpose};
 use crate::process::component;
 use crate::run;
 
-/// Between two tries to promote.
 const PROMOTE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a change waits until the other members have been connected for long enough.
 const SETTLE_LIMIT: Duration = Duration::from_secs(15);
-/// What the leader says until then.
+/// The leader's error during that time.
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
 #[derive(Args, Debug)]
@@ -42,7 +40,7 @@ pub(crate) struct Replace {
     pub(crate) flags: Vec<String>,
 }
 
-/// The member that takes the place.
+/// The replacement member.
 struct Successor {
     name: String,
     id: u64,
@@ -61,7 +59,6 @@ impl Successor {
     }
 }
 
-/// Runs the command.
 pub(crate) fn run(access: Access, replace: Replace) -> anyhow::Result<()> {
     if replace.flags.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -72,7 +69,7 @@ pub(crate) fn run(access: Access, replace: Replace) -> anyhow::Result<()> {
             promote(&access, &successor).await
         });
     }
-    // Before anything is changed: a wrong flag or a folder with data ends it here.
+    // Reject bad flags or a non-empty data directory before changing anything.
     check_folder(&parse(&replace.flags, &[])?.0)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let successor = runtime.block_on(exchange(&access, &replace))?;
@@ -115,7 +112,7 @@ fn check_folder(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Takes the old member out and the new one in.
+/// Removes the old member and adds the new one.
 async fn exchange(access: &Access, replace: &Replace) -> anyhow::Result<Successor> {
     let client = Client::connect(access).await?;
     let members = client.list().await?;
@@ -157,8 +154,8 @@ async fn exchange(access: &Access, replace: &Replace) -> anyhow::Result<Successo
     Ok(successor(name, urls, id, &added.members))
 }
 
-/// Makes a change, again while the leader is not sure yet that the others are there: a member often
-/// loses its disk together with the machine that was just restarted.
+/// Retries a membership change while the leader reports an unhealthy cluster, which is common: a
+/// disk is often lost in a restart that has only just happened.
 async fn patiently<T, F>(change: impl Fn() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,
@@ -191,7 +188,7 @@ async fn promote(access: &Access, successor: &Successor) -> anyhow::Result<()> {
     loop {
         let tried = match Client::connect(access).await {
             Ok(client) => client.try_promote(id).await,
-            // Whoever was asked so far may be down for a moment.
+            // The endpoint may be down briefly.
             Err(_) => Err(tonic::Status::unavailable("no endpoint")),
         };
         match tried {

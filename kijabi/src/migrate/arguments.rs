@@ -1,4 +1,4 @@
-//! Flags of a program that runs, or ran, on this machine.
+//! The parsed command-line flags of a kubeadm or k3s component.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,8 +20,6 @@ pub(super) fn is_unset(value: &Value) -> bool {
         || value.as_object().is_some_and(serde_json::Map::is_empty)
 }
 
-// === impl Arguments ===
-
 impl Arguments {
     /// Reads words such as `--name=value`, `--name value` and `--name`.
     pub(super) fn parse<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
@@ -38,7 +36,7 @@ impl Arguments {
         found
     }
 
-    /// Those of the first container of a static pod.
+    /// The flags of a static pod's first container.
     pub(super) fn of_manifest(path: &Path) -> anyhow::Result<Self> {
         let text = kijabi_common::config_text::read(path)
             .with_context(|| format!("cannot read {}", path.display()))?;
@@ -64,7 +62,7 @@ impl Arguments {
         }
     }
 
-    /// Adds the fields of a configuration as `KIND:a.b`, without those that Go writes for "not set".
+    /// Adds a configuration's fields as `KIND:a.b`, skipping the values that Go writes for unset ones.
     pub(super) fn add_fields(&mut self, name: &str, value: &Value) {
         match value {
             Value::Object(fields) => {
@@ -86,12 +84,12 @@ impl Arguments {
         }
     }
 
-    /// The last value of a flag, which is the one that counts.
+    /// The flag's last value, which takes effect.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name)?.last().map(String::as_str)
     }
 
-    /// All values of a flag, also those that commas separate.
+    /// All values of a flag, with comma-separated lists split.
     pub(super) fn all(&self, name: &str) -> Vec<String> {
         let parts = self.values(name).iter().flat_map(|value| value.split(',')).map(str::trim);
         parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()

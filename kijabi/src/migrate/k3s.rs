@@ -1,7 +1,7 @@
-//! A server of k3s: its folder `/var/lib/rancher/k3s/server`.
+//! Reads a k3s server's state from `/var/lib/rancher/k3s/server`.
 //!
-//! Owns: where the things are. A newcomer's trap: k3s has one authority for servers and one for clients;
-//! ours does both, so the servers' goes on, and the clients' is trusted besides.
+//! k3s has separate server and client CAs, while Kijabi has one. The server CA becomes the cluster
+//! CA, and the client CA stays trusted.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(super) fn read(folder: &Path, root: &Path, snapshot: Option<&Path>) -> anyho
         let read = super::read(&tls.join(file));
         files.insert(name.to_owned(), read.context("this is not the directory of a k3s server")?);
     }
-    // Of several keys this one signs; the others are from before.
+    // This is the signing key; any others are from earlier rotations.
     let current = tls.join("service.current.key");
     let signer = if current.exists() { current } else { tls.join("service.key") };
     files.insert("sa.key".into(), super::read(&signer)?);
@@ -93,8 +93,7 @@ pub(super) fn read(folder: &Path, root: &Path, snapshot: Option<&Path>) -> anyho
     })
 }
 
-/// The names in the certificate that k3s shows its clients. It has those of all servers, and any
-/// that `tls-san` once had.
+/// The SANs of k3s' serving certificate: those of all servers, and any that `tls-san` ever had.
 fn listener_names(file: &Path) -> anyhow::Result<Vec<String>> {
     if !file.metadata().is_ok_and(|it| it.len() > 0) {
         return Ok(Vec::new());
@@ -105,8 +104,8 @@ fn listener_names(file: &Path) -> anyhow::Result<Vec<String>> {
     pem.map_or(Ok(Vec::new()), |pem| Ok(names_in_pem(&pem.0, file)?.0))
 }
 
-/// Takes the Nodes, and the load balancers on them, from k3s' own controllers. With their finalizers
-/// they could never be deleted. Returns whether all are released.
+/// Takes over Nodes and their load balancers from k3s' controllers, whose finalizers would block
+/// deletion forever. Returns whether all are released.
 pub(crate) async fn release_nodes(client: &Client) -> anyhow::Result<bool> {
     let nodes: Api<Node> = Api::all(client.clone());
     let all = nodes.list(&ListParams::default()).await.context("cannot list the nodes")?.items;

@@ -1,4 +1,4 @@
-//! What k3s was started with on this machine: its service's command line and variables, and `config.yaml`.
+//! Reads k3s' configuration: its service's command line and environment, and `config.yaml`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -53,8 +53,8 @@ pub(super) fn row(name: &str) -> Option<&'static Row> {
     FLAGS.iter().find(|row| row.name == name)
 }
 
-/// Reads the settings below `root`. As in k3s, the command line follows the files, so that it wins or
-/// adds to a list, and a variable counts last. Proxy variables are returned as `$NAME`.
+/// Reads the settings below `root`. As in k3s, the command line overrides or extends the files, and
+/// the environment has the lowest precedence. Proxy variables are returned as `$NAME`.
 pub(super) fn read(root: &Path) -> anyhow::Result<Arguments> {
     let service = Service::find(root, &SERVICES)?;
     let typed = flags(service.words()?);
@@ -138,7 +138,7 @@ impl Service {
             let units =
                 UNIT_PREFIXES.map(|it| root.join(format!("{it}/systemd/system/{name}.service")));
             if let Some(unit) = units.iter().find(|it| it.is_file()) {
-                // Of drop-ins with one name, that in /etc counts.
+                // Among drop-ins of the same name, the one in /etc wins.
                 let all = units.iter().rev().flat_map(|it| drop_ins(it, &["conf"]));
                 let by_name: BTreeMap<_, _> =
                     all.map(|it| (it.file_name().map(ToOwned::to_owned), it)).collect();
@@ -222,12 +222,12 @@ fn assignment(text: &str) -> Option<(String, String)> {
     Some((name.trim().to_owned(), bare.unwrap_or(value).to_owned()))
 }
 
-/// The settings of `config.yaml` and of the files in `config.yaml.d`: the last one counts, unless its
-/// name ends in a plus, which adds to the ones before.
+/// Merges `config.yaml` and `config.yaml.d`. The last value wins, unless its key ends in `+`, which
+/// appends.
 fn in_files(file: &Path) -> anyhow::Result<Arguments> {
     let mut found = Arguments::default();
     for path in std::iter::once(file.to_owned()).chain(drop_ins(file, &["yaml", "yml"])) {
-        // An error quotes no lines: the token may be among them.
+        // Errors must not quote the file, which may contain the token.
         let options = serde_saphyr::options! {
             duplicate_keys: DuplicateKeyPolicy::LastWins,
             with_snippet: false,

@@ -1,6 +1,5 @@
-//! A control-plane machine of kubeadm: its folder `/etc/kubernetes` and etcd's data.
-//!
-//! Owns: where the things are, which the manifests of its static pods say.
+//! Reads a kubeadm control plane node: `/etc/kubernetes` and etcd's data, located through the
+//! static pod manifests.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,10 +11,10 @@ use super::{Cluster, Old, names_in, objects, served_range};
 use crate::cli::machine::POD_NETWORK_CIDR;
 use crate::machine::encryption;
 
-/// What the manifests call the folder.
+/// The directory as the manifests refer to it.
 pub(super) const FOLDER: &str = "/etc/kubernetes";
-/// What kubeadm tells kube-apiserver, which needs no word if it is not taken over: it is done here, too, or
-/// is about things that are not there.
+/// kubeadm's standard kube-apiserver flags, which are dropped silently: they match Kijabi's
+/// behaviour or do not apply.
 const USUAL: [&str; 20] = [
     "advertise-address",
     "allow-privileged",
@@ -38,8 +37,7 @@ const USUAL: [&str; 20] = [
     "service-cluster-ip-range",
     "tls-private-key-file",
 ];
-/// The same for flags of any component that count only with another value than kubeadm's. A file
-/// may be in any directory.
+/// Flags of any component that are dropped silently at kubeadm's default. Files match in any directory.
 const DEFAULTS: [(&str, &str); 16] = [
     ("allow-privileged", "true"),
     ("authorization-mode", "Node,RBAC"),
@@ -62,7 +60,7 @@ const DEFAULTS: [(&str, &str); 16] = [
 pub(super) const COMPONENTS: [&str; 4] =
     ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
-/// A path of a manifest, where `folder` is what the manifest calls `/etc/kubernetes`.
+/// Resolves a manifest's path, mapping `/etc/kubernetes` to `folder`.
 fn place_of(folder: &Path, path: &str) -> PathBuf {
     let below = Path::new(path).strip_prefix(FOLDER);
     below.map_or_else(|_| PathBuf::from(path), |below| folder.join(below))
@@ -153,7 +151,7 @@ fn file(folder: &Path, arguments: &Arguments, flag: &str, usual: &str) -> PathBu
         .map_or_else(|| folder.join("pki").join(usual), |path| place_of(folder, path))
 }
 
-/// The keys and authorities that stay in use, by their names in our PKI directory.
+/// The keys and CAs that stay in use, by their names in our PKI directory.
 fn keys(
     folder: &Path,
     api: &Arguments,
@@ -172,7 +170,7 @@ fn keys(
     if let Some(path) = api.get("encryption-provider-config") {
         take(encryption::FILE, place_of(folder, path))?;
     }
-    // An authority whose key is kept elsewhere is replaced by a new one.
+    // An external CA, whose key is not here, is replaced by a new one.
     for authority in ["etcd/ca", "front-proxy-ca"] {
         let [certificate, key] = ["crt", "key"].map(|ending| format!("{authority}.{ending}"));
         let pki = folder.join("pki");

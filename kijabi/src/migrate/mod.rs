@@ -1,8 +1,7 @@
-//! Going on with a cluster that kubeadm or k3s has made: `kijabi init --from-kubeadm`, `--from-k3s`.
+//! Migrates a kubeadm or k3s cluster: `kijabi init --from-kubeadm` and `--from-k3s`.
 //!
-//! Owns: what is taken over and in which order. Everything of the old cluster is only read, so that it
-//! can be started again. A newcomer's trap: its control plane must have stopped, and all that is known of
-//! it comes from its files.
+//! The old control plane must be stopped, so everything comes from its files. They are only read,
+//! so it can be started again.
 
 mod arguments;
 mod compare;
@@ -35,26 +34,26 @@ use crate::process::say;
 pub(crate) use compare::compare;
 pub(crate) use k3s::release_nodes;
 
-/// What a certificate of an API server is always for, before the cluster's domain.
+/// The SAN that every API server certificate has, followed by the cluster domain.
 const SERVICE_NAME: &str = "kubernetes.default.svc.";
 const USUAL_DOMAIN: &str = "cluster.local";
 
-/// A cluster that is to go on here.
+/// The cluster being migrated.
 pub(crate) struct Old {
     pub(crate) cluster: Cluster,
-    /// How clients know its API servers.
+    /// The SANs of its API servers.
     pub(crate) names: Vec<String>,
-    /// This machine's address, as far as the old cluster says it.
+    /// This machine's address in the old configuration, if any.
     pub(crate) address: Option<IpAddr>,
     pub(crate) port: Option<u16>,
-    /// The keys, by their names in our folder.
+    /// The keys, by their names in our PKI directory.
     files: BTreeMap<String, Vec<u8>>,
     objects: Import,
     /// What [`settings`] has to account for, by k3s' names.
     arguments: arguments::Arguments,
 }
 
-/// Reads what the flags of `init` name, if they name an old cluster.
+/// Reads the old cluster, if the flags of `init` name one.
 pub(crate) fn find(args: &flags::Init) -> anyhow::Result<Option<Old>> {
     let snapshot = args.etcd_snapshot.as_deref();
     let old = match (&args.from_kubeadm, &args.from_k3s) {
@@ -68,10 +67,8 @@ pub(crate) fn find(args: &flags::Init) -> anyhow::Result<Option<Old>> {
     old.map(Some)
 }
 
-// === impl Old ===
-
 impl Old {
-    /// When it was last written to, which does not change any more.
+    /// The time of its last write, which is stable across runs.
     pub(crate) fn time(&self) -> anyhow::Result<Timestamp> {
         let file = if self.objects.path.is_dir() {
             database(&self.objects.path)
@@ -84,8 +81,8 @@ impl Old {
         Timestamp::from_second(seconds.try_into()?).context("the time of the old cluster's data")
     }
 
-    /// Makes its keys and objects those of the machine with this data folder.
-    /// [`cluster_backup::put_in_place`] finishes it, once the settings are kept.
+    /// Imports its keys and stages its objects. Call [`cluster_backup::put_in_place`] once the
+    /// settings are saved.
     pub(crate) fn take_over(&self, data: &Path, settings: &Settings) -> anyhow::Result<()> {
         let source = self.objects.open().context("the old cluster's objects")?;
         let is_snapshot = !self.objects.path.is_dir();
@@ -94,7 +91,7 @@ impl Old {
         }
         let mut found = None;
         cluster_backup::staged(data, |staging| {
-            // Whoever took a snapshot may have let the old cluster go on.
+            // The old cluster may have taken writes after the snapshot.
             cluster_backup::make_store(staging, &source, settings, is_snapshot)?;
             let survey = survey::Survey::of(&staging.join(layout::STORE_FOLDER))?;
             if !self.files.contains_key(encryption::FILE) {
@@ -123,7 +120,7 @@ fn served_range(flag: &str, ranges: &[String]) -> anyhow::Result<String> {
         .map_err(|why| anyhow::anyhow!("the old cluster's --{flag}: {why}"))
 }
 
-/// One of several members may lack what the others have.
+/// Rejects one member of a larger cluster, which may lag behind the others.
 fn check_alone(source: &Source) -> anyhow::Result<()> {
     let members = source.members()?;
     ensure!(

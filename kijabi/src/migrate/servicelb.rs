@@ -1,5 +1,5 @@
-//! Hands the Services of k3s' ServiceLB to the load balancer controller, which would take them for a
-//! cloud's. Each step can be repeated.
+//! Hands the Services of k3s' ServiceLB to the load balancer controller, which would otherwise
+//! treat them as a cloud provider's. Each step is idempotent.
 
 use anyhow::Context as _;
 use k8s_openapi::api::apps::v1::DaemonSet;

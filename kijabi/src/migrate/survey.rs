@@ -1,6 +1,4 @@
-//! What an old cluster has left, once it is in a store of ours and before anybody serves it.
-//!
-//! Owns: which objects can be served here, and which cannot even be read.
+//! Scans an imported store, before it is served, for encrypted objects and unsupported resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,9 +8,9 @@ use kijabi_meta::catalogue::KINDS;
 
 pub(super) const ROOT: &str = "/registry/";
 pub(super) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions/";
-/// How kube-apiserver marks what it has encrypted.
+/// The prefix of values that kube-apiserver has encrypted.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
-/// What kube-apiserver keeps for itself, or makes anew at each start.
+/// Keys that are internal to kube-apiserver, or that it recreates at each start.
 const OWN: [&str; 9] = [
     "apiservices.apiregistration.k8s.io",
     "controllerrevisions",
@@ -33,10 +31,8 @@ pub(super) struct Survey {
     encrypted: Vec<String>,
 }
 
-// === impl Survey ===
-
 impl Survey {
-    /// Looks at the store that was made in this folder.
+    /// Scans the store in this directory.
     pub(super) fn of(store: &Path) -> anyhow::Result<Self> {
         let keys = kijabi_server::backup::keys(store, |value| value.starts_with(ENCRYPTED))?;
         let keys = keys.iter().filter_map(|(key, encrypted)| {

@@ -1,4 +1,4 @@
-//! Folders as kubeadm and k3s leave them.
+//! Tests on fixture directories of kubeadm and k3s.
 
 use std::fs;
 use std::path::Path;

@@ -16,7 +16,6 @@ use crate::process::say;
 
 const DAY: u64 = 86_400;
 
-/// Runs one of the subcommands.
 pub(crate) async fn certs(command: flags::Certs) -> anyhow::Result<()> {
     match command {
         flags::Certs::CertificateKey => say(format_args!("{}", CertificateKey::random())),
@@ -57,7 +56,7 @@ async fn renew(data: &Path) -> anyhow::Result<()> {
         layout::check_keys(&data, true)?;
         voters::check_restart(&data, &settings).await?;
         service::stop(&data).await?;
-        // A start issues what is missing.
+        // Startup reissues missing certificates.
         for certificate in expiry::all(&data).iter().filter(|it| it.is_generated) {
             let path = &certificate.path;
             std::fs::remove_file(path)

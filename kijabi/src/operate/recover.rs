@@ -1,10 +1,9 @@
-//! `kijabi recover`: makes this machine the only one of the control plane, with the data of its own
-//! store member or of a backup.
+//! `kijabi recover`: rebuilds a single-machine control plane from the local member's data or a backup.
 //!
-//! Either way a new store is built beside the old one and then takes its place. It has new ids, so
-//! that lost members cannot disturb it, and higher revisions, because this member may lack writes
-//! that clients have seen. By both, a lost machine that returns knows to stop (`run::fence`). An
-//! interrupted run is completed by running it again.
+//! A new store is built beside the old one and then replaces it. It has new IDs, so that lost
+//! members cannot disturb it, and higher revisions, because this member may lack writes that
+//! clients have seen. Both tell a returning machine to stop (`run::fence`). An interrupted run can
+//! be repeated.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -31,7 +30,6 @@ const MARK: &str = "recovery.begun";
 /// How long the member may take to read its data and elect itself.
 const START_MAX: Duration = Duration::from_secs(300);
 
-/// Runs the command.
 pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let (data, mut settings) = Settings::of_machine(&args.data.data_dir)?;
     let port = settings.plane()?.bind_port;
@@ -101,7 +99,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for the API, and for the trial of a backup's settings, which a restart would take back.
+/// Waits for the API, and for the trial of a backup's settings, which a restart would roll back.
 async fn wait_until_settled(data: &Path) -> anyhow::Result<kube::Client> {
     let client = api::wait_for_api(data).await?;
     let settled = async || {
@@ -112,8 +110,8 @@ async fn wait_until_settled(data: &Path) -> anyhow::Result<kube::Client> {
     Ok(client)
 }
 
-/// An error unless this member is the only one that runs, and it needs help. One that works alone
-/// `may_be_healthy`.
+/// Fails unless this is the only running member and it needs recovery. `may_be_healthy` also allows
+/// one that works alone.
 fn check_alone(survey: &Survey, own: &str, may_be_healthy: bool) -> anyhow::Result<()> {
     let others = survey.members.iter().filter(|member| member.name != own);
     let running = others.filter_map(|it| Some(format!("{} (lag {})", it.name, survey.lag(it)?)));

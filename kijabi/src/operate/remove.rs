@@ -1,4 +1,4 @@
-//! `kijabi remove`: takes a machine that is lost for good out of the cluster, from another one.
+//! `kijabi remove`: removes a permanently lost machine from the cluster.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,6 @@ use crate::machine::api;
 use crate::machine::settings::Settings;
 use crate::process::say;
 
-/// Runs the command.
 pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
     let own = SocketAddr::new(settings.node_ip, settings.plane()?.bind_port);

@@ -1,7 +1,6 @@
-//! What the roles share: the runtime, signals, API clients, host facts.
+//! Shared setup for roles: the async runtime, signal handling and API clients.
 //!
-//! Owns: how a role is run until it is told to stop. Must not know: which role. A newcomer's trap:
-//! the first SIGTERM or SIGINT asks for a clean stop, a second one is not waited for.
+//! The first SIGTERM or SIGINT starts a graceful shutdown; a second one exits without waiting.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -19,12 +18,12 @@ use kube::Client;
 use kube::client::Body;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Signals this soon after the first one belong to it.
+/// Signals this soon after the first count as the same request.
 const SAME_REQUEST: Duration = Duration::from_millis(500);
-/// How long a clean stop may take before the process ends anyway.
+/// The deadline for a graceful shutdown.
 const STOP_MAX: Duration = Duration::from_secs(15);
 
-/// How long tasks that nobody waits for any more may take to end.
+/// How long detached tasks get to finish.
 const END_MAX: Duration = Duration::from_secs(1);
 
 /// Runs `role` on a runtime of its own until it ends by itself or by a signal.
@@ -74,9 +73,8 @@ fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
         });
         role(shutdown).await
     });
-    // What still runs on blocking threads holds nothing that must be waited for. But the store's
-    // database ends with the last task that has it, and before the process, or else its threads use
-    // what is gone.
+    // Blocking threads need not be awaited. But the store's database closes with its last task, and
+    // must close before the process exits, or its threads would use freed state.
     runtime.shutdown_timeout(END_MAX);
     result
 }
@@ -124,7 +122,7 @@ pub(crate) async fn client(kubeconfig: &str) -> anyhow::Result<Client> {
     client_via(kubeconfig, None).await
 }
 
-/// The same, by another address than the kubeconfig's if one is given.
+/// Like `client`, optionally overriding the server address.
 pub(crate) async fn client_via(
     kubeconfig: &str,
     server: Option<SocketAddr>,
@@ -132,7 +130,7 @@ pub(crate) async fn client_via(
     connect(config(kubeconfig, server).await?, None)
 }
 
-/// The same for a component, in whose metrics the requests count.
+/// Like `client_via`, and counts the requests in a component's metrics.
 pub(crate) async fn client_for(
     component: Component,
     kubeconfig: &str,

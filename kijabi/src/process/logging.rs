@@ -1,7 +1,5 @@
-//! Logging of every role but the store, which writes etcd's form.
-//!
-//! Owns: where log lines go and how they look. A newcomer's trap: standard output is for what a
-//! command is asked to print; log lines go to standard error.
+//! Logging for every role but the store, which uses etcd's format. Logs go to stderr, because
+//! stdout is for command output.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -15,7 +13,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The components that are shown as pods, and how the targets of their log lines begin.
+/// The components that are shown as pods, with the prefixes of their log targets.
 const COMPONENTS: [(&str, &[&str]); 6] = [
     ("etcd", &["kijabi_server", "kijabi_machine", "kijabi_disk", "openraft"]),
     ("kube-apiserver", &["kijabi_apiserver"]),
@@ -26,7 +24,7 @@ const COMPONENTS: [(&str, &[&str]); 6] = [
 ];
 
 static COMPONENT_LOGS: Mutex<Option<Logs>> = Mutex::new(None);
-/// Warnings and errors by the place in the program that writes them.
+/// Rate-limits warnings and errors by call site.
 static REPEATS: LazyLock<Repeats<Identifier>> = LazyLock::new(Repeats::default);
 
 /// Starts logging. `filter` is a level or a tracing filter.
@@ -39,7 +37,7 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// From now on, copies the components' lines to where the agent of this folder serves them.
+/// Starts copying component logs to where the agent serves them for `kubectl logs`.
 pub(crate) fn copy_for_kubectl(agent_folder: &Path) {
     match Logs::begin(agent_folder, COMPONENTS.map(|(name, _)| name)) {
         Ok(mut logs) => {
@@ -71,7 +69,7 @@ impl MakeWriter<'_> for Output {
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
         let is_own = |targets: &[&str]| targets.iter().any(|it| event.target().starts_with(it));
         let component = COMPONENTS.iter().find(|(_, it)| is_own(it)).map(|(name, _)| *name);
-        // Whoever asks for debug lines gets everything.
+        // Debug logging disables the rate limit.
         let is_limited =
             *event.level() <= Level::WARN && LevelFilter::current() < LevelFilter::DEBUG;
         Self {

@@ -1,4 +1,4 @@
-//! What every command needs of its process: the runtime, signals, logging and the terminal.
+//! Process-level support for all commands: the runtime, signals, logging and the terminal.
 
 pub(crate) mod component;
 mod log_filter;
@@ -50,7 +50,7 @@ pub(crate) fn postpone(what: &str, why: &str) {
     say(format_args!("[takeover] WARNING: {what}; run this command again later: {why}"));
 }
 
-/// A line for whoever runs the command. If nobody reads it, what was done still stands.
+/// Prints a line, ignoring write errors: the work has already been done.
 pub(crate) fn say(line: std::fmt::Arguments<'_>) {
     use std::io::Write as _;
 

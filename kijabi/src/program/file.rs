@@ -1,4 +1,4 @@
-//! Reads the program out of a release's file: the archive, the Debian package or the program itself.
+//! Extracts the binary from a release file: an archive, a Debian package or the bare executable.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -11,7 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use ring::digest;
 use serde::{Deserialize, Serialize};
 
-/// Of a file, packed or unpacked.
+/// The maximum file size, packed or unpacked.
 pub(crate) const BYTES_MAX: u64 = 1 << 30;
 /// 64 bits, little-endian.
 const ELF: &[u8] = b"\x7fELF\x02\x01";
@@ -34,7 +34,7 @@ pub(crate) fn is_package(path: &Path) -> bool {
     starts_with(path, DEBIAN)
 }
 
-/// Copies the program to `to`. An error unless all of the file is there.
+/// Copies the binary to `to`. Fails if the file is truncated.
 pub(crate) fn unpack(path: &Path, to: &mut dyn Write) -> anyhow::Result<Program> {
     let found = path.metadata()?;
     ensure!(found.is_file() && found.len() <= BYTES_MAX, "it is not a file of at most 1 GiB");
@@ -93,7 +93,7 @@ fn from_program(from: &mut dyn Read, to: &mut dyn Write) -> anyhow::Result<Progr
         183 => "arm64".to_owned(),
         other => format!("ELF machine {other}"),
     };
-    // The table of sections is the last thing that a linker writes.
+    // The section header table is at the end of an ELF file.
     let end = field(40, 8).saturating_add(field(58, 2) * field(60, 2));
     let (digest, length) = copy(&mut header.chain(from), to)?;
     ensure!(length >= end, "the program is cut short: {length} of {end} bytes");

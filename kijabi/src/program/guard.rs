@@ -1,4 +1,5 @@
-//! The process that watches a new program's first start, and installs it or starts the old one again.
+//! The guard process, which watches a new binary's first start and then installs it or restarts the
+//! old one.
 
 use std::fs::File;
 use std::path::Path;
@@ -18,11 +19,11 @@ use crate::machine::{api, layout, pid, service};
 use crate::process::say;
 
 pub(super) const COMMAND: &str = "upgrade-guard";
-/// Later releases look for these words (`Previous::check`).
+/// Later releases match this text (`Previous::check`).
 pub(super) const NOT_STAGED: &str = "nothing is staged";
 const POLL: Duration = Duration::from_millis(500);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-/// How long the new program has to work.
+/// How long the new binary must stay healthy.
 const STEADY: Duration = Duration::from_secs(5);
 
 /// Starts the guard of this process. It keeps `lock` as its standard input until it ends.
@@ -31,7 +32,6 @@ pub(super) async fn start(data: &Path, lock: File, timeout: Duration) -> anyhow:
     super::detach(data, &[COMMAND, &own, &seconds], lock.into()).await
 }
 
-/// Runs the guard.
 pub(crate) async fn run(args: Guard) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
     let place = Installation::find(&data)?;
@@ -93,7 +93,7 @@ pub(crate) async fn works(
     api::ready(&reporting_node(data, settings, since).await?)
 }
 
-/// The same for a Node that need not be ready.
+/// Like `works`, but the Node need not be Ready.
 pub(crate) async fn reporting_node(
     data: &Path,
     settings: &Settings,

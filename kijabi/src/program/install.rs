@@ -1,4 +1,4 @@
-//! Where the program is installed, whose file that is, and how a staged one takes its place.
+//! Locates the installed binary and its package manager, and replaces it with a staged one.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -22,12 +22,12 @@ const KEPT: &str = ".kijabi-previous-";
 pub(super) struct Installation {
     pub(super) program: PathBuf,
     pub(super) staging: PathBuf,
-    /// Has the previous program.
+    /// The directory of the previous binary.
     pub(super) kept: PathBuf,
 }
 
 impl Installation {
-    /// That of this process, also if its file has been replaced.
+    /// This process's installation, even if its file has been replaced.
     pub(super) fn find(data: &Path) -> anyhow::Result<Self> {
         Self::at(std::env::current_exe().context("this program's own path")?, data)
     }
@@ -72,7 +72,7 @@ impl Installation {
         remove_tree(&self.staging)
     }
 
-    /// Installs the staged package. apt minds its dependencies, its lock and `apt-mark hold`.
+    /// Installs the staged package. apt honours dependencies, its lock and `apt-mark hold`.
     pub(super) fn apt_install(&self, flags: &[&str]) -> anyhow::Result<()> {
         let mut apt = Command::new("apt-get");
         apt.args(["install", "--yes", "--reinstall", "--no-remove", "--no-install-recommends"]);

@@ -1,8 +1,8 @@
-//! This machine's part in `kijabi upgrade`: it receives a new program, tries it and installs it.
+//! The machine side of `kijabi upgrade`: receives a new binary, tries it and installs it.
 //!
-//! The running process executes the new program from a staging directory. A guard, which is the old
-//! program, installs it once it works. Until then any restart brings the old one back. After
-//! that the old one is kept, for a rollback or the watchdog, until the upgrade is finished.
+//! The running process execs the new binary from a staging directory. A guard, running the old
+//! binary, installs it once it works; until then any restart reverts to the old one. Afterwards the
+//! old one is kept, for a rollback or the watchdog, until the upgrade is finished.
 
 pub(crate) mod file;
 pub(crate) mod guard;
@@ -24,14 +24,14 @@ use tokio::io::AsyncReadExt as _;
 
 pub(crate) use crate::cluster::level::Versions;
 
-/// On the node's server. GET tells the [`State`], PUT stages a file and tells its [`Versions`], POST
-/// takes a [`Switch`], and DELETE discards what is staged.
+/// On the kubelet port. GET returns the [`State`], PUT stages a file and returns its [`Versions`],
+/// POST takes a [`Switch`], and DELETE discards the staged file.
 pub(crate) const PATH: &str = "/kijabi/program";
 /// POST takes a [`Canary`].
 pub(crate) const CANARY_PATH: &str = "/kijabi/program/canary";
 /// POST returns to the previous program, and DELETE discards it.
 pub(crate) const PREVIOUS_PATH: &str = "/kijabi/program/previous";
-/// The query of a GET by a command that orders the canary itself, as that of 0.2.0 does not.
+/// A GET parameter sent by commands that request the canary themselves, which 0.2.0 does not.
 pub(crate) const ORDERS_CANARY: &str = "orders-canary";
 /// The header of a PUT with the file's SHA-256, in hexadecimal.
 pub(crate) const DIGEST_HEADER: &str = "kijabi-sha256";
@@ -55,10 +55,10 @@ pub(crate) struct State {
     pub(crate) failure: Option<String>,
     /// The time since the upgrade, while the previous program is kept.
     pub(crate) kept_for: Option<Duration>,
-    /// Whether an upgrade has brought it to this control plane machine, which has not been its canary.
+    /// Whether this control plane machine was upgraded to it without a canary run.
     #[serde(default)]
     pub(crate) is_unproven: bool,
-    /// Whether it has been its canary.
+    /// Whether it has passed a canary run here.
     #[serde(default)]
     pub(crate) has_passed: bool,
     /// The roles that are down, with the causes.
@@ -78,19 +78,19 @@ impl State {
     }
 }
 
-/// The order to run the staged program.
+/// A request to run the staged binary.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Switch {
     pub(crate) digest: String,
     pub(crate) timeout: Duration,
 }
 
-/// The order to be the canary.
+/// A request to act as the canary.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Canary {
     /// How long to lead. With zero, the roles only have to run.
     pub(crate) duration: Duration,
-    /// How long in all it may fail to.
+    /// The total time for which it may fail to lead.
     pub(crate) timeout: Duration,
     pub(crate) ignores_roles: bool,
 }
@@ -132,9 +132,9 @@ pub(crate) async fn lock(data: &Path, timeout: Duration) -> anyhow::Result<File>
     }
 }
 
-/// The same for a rollback, which a canary makes way for: it ends when the file is not empty.
+/// Takes the lock for a rollback. A canary yields when it sees that the lock file is not empty.
 pub(crate) async fn lock_for_rollback(data: &Path, timeout: Duration) -> anyhow::Result<File> {
-    // Without that it only takes longer.
+    // If this fails, the wait is only longer.
     let _ = std::fs::write(data.join(LOCK), "rollback");
     lock(data, timeout).await
 }
@@ -145,8 +145,8 @@ pub(crate) async fn rollback_is_waiting(data: &Path) {
     }
 }
 
-/// Removes what an interrupted upgrade has staged, unless one is at work. A staged program that is
-/// not on trial at a start never will be.
+/// Removes what an interrupted upgrade staged, unless one is in progress. A staged binary that is
+/// not on trial at startup never will be.
 pub(crate) async fn discard_staged(data: &Path) -> anyhow::Result<()> {
     let place = install::Installation::find(data)?;
     if place.staging.exists()
@@ -157,7 +157,7 @@ pub(crate) async fn discard_staged(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Why this machine has last refused or left a new program.
+/// Why this machine last rejected or rolled back a new binary.
 pub(crate) fn failure(data: &Path) -> Option<String> {
     std::fs::read_to_string(data.join(FAILURE)).ok()
 }

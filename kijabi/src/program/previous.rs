@@ -1,7 +1,7 @@
-//! The program that an upgrade has replaced, and the return to it.
+//! Keeps the binary that an upgrade replaced, and rolls back to it.
 //!
-//! It is kept beside the installed one, in a directory named by its successor's digest. So a trial
-//! that fails, or a program that is installed by hand, cannot pair it with the wrong one.
+//! Its directory is named after its successor's digest, so a failed trial or a manual installation
+//! cannot pair it with the wrong binary.
 
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStringExt as _;
@@ -55,7 +55,7 @@ pub(crate) fn exists(data: &Path) -> bool {
     installation(data).and_then(|it| fs::read_dir(it.kept).ok()?.next()).is_some()
 }
 
-/// A program on trial keeps the one that guards it, because the guard of 0.2.0 keeps nothing.
+/// A binary on trial saves its guard's binary, because the 0.2.0 guard does not.
 pub(super) fn keep(data: &Path) -> anyhow::Result<()> {
     let Some(old) = guards_program() else { return Ok(()) };
     let place = Installation::at(fs::read_link(&old)?, data)?;
@@ -97,7 +97,7 @@ pub(super) fn prune(place: &Installation) -> anyhow::Result<()> {
     others.try_for_each(|it| remove_tree(&it))
 }
 
-/// Gives up this machine's way back.
+/// Deletes the previous binary, which rules out a rollback.
 pub(crate) fn discard(data: &Path) -> anyhow::Result<()> {
     let Some(place) = installation(data) else { return Ok(()) };
     remove_tree(&place.kept)?;
@@ -126,14 +126,14 @@ fn has_static_manifests(file: &Path) -> anyhow::Result<bool> {
 }
 
 impl Previous {
-    /// What the program with this digest has replaced.
+    /// The predecessor of the binary with this digest.
     pub(super) fn of(data: &Path, successor: &str) -> Option<Self> {
         let place = installation(data)?;
         let kept = Self { data: data.to_owned(), directory: place.kept.join(successor), place };
         kept.program().exists().then_some(kept)
     }
 
-    /// What the installed program has replaced. That need not be this process' program.
+    /// The predecessor of the installed binary, which need not be the running one.
     pub(crate) fn of_installed(data: &Path) -> anyhow::Result<Self> {
         let program = installation(data).context(NONE_KEPT)?.program;
         let digest =
@@ -159,7 +159,7 @@ impl Previous {
         Ok(write_private(&self.directory.join(PASSED), b"")?)
     }
 
-    /// When the successor has crashed within `window`, in seconds since 1970.
+    /// The Unix times of the successor's crashes within `window`.
     pub(super) fn crashes(&self, window: Duration) -> Vec<u64> {
         let text = fs::read(self.directory.join(CRASHES)).unwrap_or_default();
         let mut all: Vec<u64> = serde_json::from_slice(&text).unwrap_or_default();
@@ -167,7 +167,7 @@ impl Previous {
         all
     }
 
-    /// The same with one more.
+    /// Records a crash, and returns those within `window`.
     pub(super) fn note_crash(&self, window: Duration) -> anyhow::Result<Vec<u64>> {
         let mut all = self.crashes(window);
         all.push(now_seconds());
@@ -175,8 +175,8 @@ impl Previous {
         Ok(all)
     }
 
-    /// An error unless it runs here and reads `machine.yaml`. In every release the guard reads that
-    /// file, and then ends because nothing is staged.
+    /// Checks that the previous binary runs here and accepts `machine.yaml`. In every release the
+    /// guard command reads that file, and then exits because nothing is staged.
     pub(crate) async fn check(&self) -> anyhow::Result<()> {
         let mut command = tokio::process::Command::new(self.program());
         command.args([guard::COMMAND, "1", "0", "--data-dir"]).arg(&self.data).kill_on_drop(true);
@@ -248,8 +248,8 @@ impl Previous {
         Ok(())
     }
 
-    /// Installs it and restarts the machine. The caller holds the lock. `failure` is the reason if
-    /// nobody has asked for this.
+    /// Reinstalls the previous binary and restarts the machine. The caller holds the lock.
+    /// `failure` is the reason for an automatic rollback.
     pub(crate) async fn restore(self, failure: Option<&str>) -> anyhow::Result<()> {
         self.check().await?;
         let (data, program) = (&self.data, &self.place.program);

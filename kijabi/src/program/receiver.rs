@@ -1,4 +1,5 @@
-//! Answers `kijabi upgrade` on the node's server, which has checked that an administrator asks.
+//! Serves the upgrade API on the kubelet port. The server has already checked that the caller is an
+//! administrator.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
@@ -41,7 +42,7 @@ struct Receiver {
     data: PathBuf,
     running: OnceCell<Program>,
     switch: Shutdown,
-    /// Whether this process has been a canary, or a command that orders one has asked.
+    /// Whether this process has been a canary, or was contacted by a command that requests one itself.
     is_canary_settled: AtomicBool,
 }
 
@@ -65,12 +66,12 @@ pub(crate) fn handler(data: &Path, switch: Shutdown) -> AdminHandler {
     })
 }
 
-/// Becomes the staged program, with the same process id, arguments and environment.
+/// Execs the staged binary, with the same PID, arguments and environment.
 pub(crate) fn execute_staged(data: &Path) -> anyhow::Result<()> {
     execute(&Installation::find(data)?.staged()).context("cannot execute the new program")
 }
 
-/// Starts this program anew in the same way, also if its file has been replaced.
+/// Re-execs the running binary, even if its file has been replaced.
 pub(crate) fn execute_own() -> anyhow::Result<()> {
     let own = std::env::current_exe().ok().filter(|it| it.exists());
     execute(own.as_deref().unwrap_or(OWN.as_ref())).context("cannot restart")

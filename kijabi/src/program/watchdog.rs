@@ -1,7 +1,7 @@
-//! Returns to the previous program after repeated crashes.
+//! Rolls back to the previous binary after repeated crashes.
 //!
-//! For a week after an upgrade each `kijabi run` has a second process, which reads a pipe from it. If
-//! that closes without a byte, the run has crashed. A power cut ends both, and so does not count.
+//! For a week after an upgrade, a second process reads a pipe from `kijabi run`. If the pipe closes
+//! without a byte, the run has crashed. A power cut ends both, and so does not count.
 
 use std::io::{PipeWriter, Read as _, Write as _};
 use std::path::Path;
@@ -32,7 +32,7 @@ const EARLY: Duration = Duration::from_secs(45);
 const NO_CRASH: u8 = b'-';
 const EARLY_ERROR: u8 = b'e';
 
-/// The end of the pipe in `kijabi run`.
+/// The write end of the pipe, held by `kijabi run`.
 pub(crate) struct Watchdog(Option<(PipeWriter, clock::Instant)>);
 
 impl Watchdog {
@@ -51,7 +51,7 @@ impl Watchdog {
         Ok(Self(Some((writer, clock::now()))))
     }
 
-    /// However this process ends now, it is no crash.
+    /// Marks any later exit of this process as intentional.
     pub(crate) fn dismiss(&self) {
         self.tell(NO_CRASH);
     }
@@ -93,7 +93,7 @@ async fn after_crash(data: &Path, kept: &Previous) -> anyhow::Result<()> {
     let last = std::fs::read_to_string(data.join(layout::LAST_ERROR));
     let last = last.as_deref().unwrap_or("see the log");
     loop {
-        // A guard or a canary that holds the lock goes back by itself.
+        // A guard or canary that holds the lock rolls back by itself.
         let held = super::lock(data, LOCK_MAX).await?;
         let installed = Previous::of_installed(data).ok();
         let Some(installed) = installed.filter(|it| it.program() == kept.program()) else {

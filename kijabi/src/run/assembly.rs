@@ -32,7 +32,7 @@ pub(crate) const CONTROLLERS: &str = "kube-controller-manager";
 pub(crate) const INGRESS: &str = "ingress";
 pub(crate) const AGENT: &str = "agent";
 
-/// What runs in this process. Clones are handles of the same assembly.
+/// The components running in this process. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Assembly(Arc<Parts>);
 
@@ -79,7 +79,7 @@ impl Assembly {
         }));
         let ended = body(&assembly).await;
         assembly.stop_api().await;
-        // A process must not end while the store is at work.
+        // The process must not exit before the store has stopped.
         if let Some(member) = assembly.0.store.get() {
             member.shutdown().await;
         }

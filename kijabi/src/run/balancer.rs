@@ -1,12 +1,9 @@
-//! One local address for all API servers of the cluster.
+//! A loopback TCP load balancer in front of the cluster's API servers. TLS is passed through.
 //!
-//! Owns: which API server this machine's clients talk to. Clients connect to loopback; every
-//! connection is passed on to the first server, in the order of preference, that is ready. When
-//! that server stops answering, its connections are closed, so that clients connect anew and reach
-//! the next one. If the store has no leader, no server is ready; then one that can be reached is
-//! better than one that cannot, and requests wait there. A connection that comes while it is not
-//! yet known which server is used, waits. TLS is the client's and the server's; nothing is
-//! decrypted here.
+//! Each connection goes to the most preferred server that is ready, and waits while none is chosen.
+//! When that server fails, its connections are closed so that clients reconnect to the next.
+//! Without a store leader no server is ready; then a reachable one is used, and requests wait
+//! there.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
@@ -23,11 +20,11 @@ use tokio::sync::{Notify, Semaphore, watch};
 use super::probe::{ANSWER_MAX, ANSWER_SOON, Health, Probe};
 use super::round_trips::RoundTrips;
 
-/// How often the server in use is asked whether it is ready.
+/// The readiness probe interval for the server in use.
 const PROBE_EVERY: Duration = Duration::from_millis(300);
-/// The least time between two such questions, however many connections fail.
+/// The minimum time between probes, however many connections fail.
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
-/// How many of these turns pass until servers of a higher preference are asked again.
+/// How many probe rounds pass before more preferred servers are probed again.
 const PREFERRED_EVERY: u32 = 10;
 /// How long a server may take to accept a connection, beyond its round trips.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
@@ -36,7 +33,7 @@ const SERVER_WAIT: Duration = Duration::from_secs(2);
 /// How much later than the others the server in use may answer and stay in use: while the store
 /// elects a leader, all of them are silent and then come back together.
 const LATER_MAX: Duration = Duration::from_millis(100);
-/// Connections of this machine's clients; more wait.
+/// The limit on concurrent client connections; further ones wait.
 const CONNECTIONS_MAX: usize = 1_024;
 
 /// The API servers in the order of preference, and the one in use.
@@ -54,14 +51,14 @@ pub(crate) async fn listen(port: u16) -> anyhow::Result<TcpListener> {
         .with_context(|| format!("cannot listen on {address} for the API's clients"))
 }
 
-/// What has to be done about servers after they were asked.
+/// The decision after a round of probes.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Stay,
     Use(usize),
 }
 
-/// Passes connections on until the shutdown.
+/// Proxies connections until shutdown.
 #[derive(Clone, Debug)]
 pub(crate) struct Balancer {
     address: SocketAddr,
@@ -72,8 +69,6 @@ pub(crate) struct Balancer {
     shutdown: Shutdown,
 }
 
-// === impl Choice ===
-
 impl Choice {
     fn new(servers: Vec<SocketAddr>) -> Self {
         Self { servers, in_use: 0 }
@@ -83,22 +78,22 @@ impl Choice {
         self.servers.get(self.in_use).copied()
     }
 
-    /// The same choice among other servers. If they do not include the one in use, it comes last
-    /// and is left when one of them is ready: after a recovery, a list can name only dead ones.
+    /// Carries the choice over to a new list. If that lacks the server in use, it stays as the last
+    /// entry until another is ready: after a recovery, a list can name only dead servers.
     fn among(&self, mut servers: Vec<SocketAddr>) -> Self {
         servers.extend(self.server().filter(|used| !servers.contains(used)));
         let in_use = self.server().and_then(|used| servers.iter().position(|one| *one == used));
         Self { servers, in_use: in_use.unwrap_or(0) }
     }
 
-    /// Judges what was seen of each server; `None` is one that was not asked.
+    /// Decides from each server's probe result; `None` means not probed.
     fn judge(&self, seen: &[Option<Health>]) -> Verdict {
         let first = |least: Health| seen.iter().position(|health| *health >= Some(least));
         let used = seen[self.in_use];
         let better = match first(Health::Ready) {
             Some(best) if best < self.in_use || used < Some(Health::Ready) => Some(best),
             Some(_) => None,
-            // None is ready. The clients may as well wait for the one they know, if it is there.
+            // None is ready, so stay with the current server unless it is unreachable.
             None if used == Some(Health::Gone) => first(Health::Alive),
             None => None,
         };
@@ -106,11 +101,9 @@ impl Choice {
     }
 }
 
-// === impl Balancer ===
-
 impl Balancer {
-    /// Serves the clients that come to `listener`. `servers` are in the order of preference;
-    /// `ca_pem` is the authority that their certificates are checked against when they are asked.
+    /// Starts serving `listener`. `servers` are in order of preference, and probes verify them with
+    /// `ca_pem`.
     pub(crate) fn start(
         listener: Arc<TcpListener>,
         servers: Vec<SocketAddr>,
@@ -139,7 +132,7 @@ impl Balancer {
         self.address
     }
 
-    /// The server that clients are passed on to.
+    /// The server that connections currently go to.
     pub(super) fn in_use(&self) -> Option<SocketAddr> {
         self.choice.borrow().server()
     }
@@ -147,11 +140,11 @@ impl Balancer {
     /// Resolves when one of these servers is in use.
     pub(super) async fn uses_one_of(&self, servers: Vec<SocketAddr>) {
         let is_one = |now: &Choice| now.server().is_some_and(|used| servers.contains(&used));
-        // It cannot fail: this is a sender.
+        // Cannot fail, because `self` holds the sender.
         let _ = self.choice.subscribe().wait_for(is_one).await;
     }
 
-    /// Takes a new list of servers, in the order of preference; an empty one is not believed.
+    /// Replaces the servers, in order of preference. An empty list is ignored.
     pub(crate) fn set_servers(&self, servers: Vec<SocketAddr>) {
         if servers.is_empty() {
             return;
@@ -194,7 +187,7 @@ impl Balancer {
 
     async fn watch_servers(self, probe: Arc<Probe>) {
         let mut turn = 0_u32;
-        // Nobody waits for the next turn who knows already that something is wrong.
+        // After a failure, probe again without waiting for the interval.
         let mut in_need = false;
         loop {
             tokio::time::sleep(PROBE_PAUSE).await;
@@ -205,7 +198,7 @@ impl Balancer {
             let choice = self.choice.borrow().clone();
             let Some(used) = choice.server() else { continue };
             if choice.servers.len() == 1 {
-                // Clients have no other one to go to, whatever it says.
+                // There is no alternative server, whatever a probe would show.
                 in_need = false;
                 continue;
             }
@@ -228,26 +221,25 @@ impl Balancer {
         }
     }
 
-    /// Copies both ways until one side ends, another server is chosen, or the shutdown. After that
-    /// nobody would notice a connection that hangs, as all do once this machine has a new address.
+    /// Copies both ways until either side closes, another server is chosen, or shutdown. After that
+    /// nothing would detect a hung connection, and all hang once this machine's address changes.
     async fn pass_on(self, mut client: TcpStream) {
         let mut choice = self.choice.subscribe();
         let Some((server, mut upstream)) = self.connect(&mut choice).await else { return };
         let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
         let other_chosen = async {
-            // An error says that the balancer is gone.
+            // An error means that the balancer was dropped.
             let _ = choice.wait_for(|now| now.server() != Some(server)).await;
         };
         tokio::select! {
-            // How a connection ends is between the client and the server.
+            // Connection errors are for the client and the server to handle.
             _ = tokio::io::copy_bidirectional(&mut client, &mut upstream) => {}
             () = other_chosen => {}
             () = self.shutdown.wait() => {}
         }
     }
 
-    /// Connects to the server in use. If that fails, the servers are asked at once, and the client
-    /// waits for what comes of it.
+    /// Connects to the server in use. On failure it triggers a probe round and waits for the result.
     async fn connect(
         &self,
         choice: &mut watch::Receiver<Choice>,
@@ -258,7 +250,7 @@ impl Balancer {
             let connecting = self.round_trips.connect(server, CONNECT_MAX);
             let connected = tokio::select! {
                 connected = connecting => connected,
-                // An error says that the balancer is gone.
+                // An error means that the balancer was dropped.
                 other = choice.wait_for(|now| now.server() != Some(server)) => match other {
                     Ok(_) => continue,
                     Err(_) => return None,
@@ -277,10 +269,10 @@ impl Balancer {
     }
 }
 
-/// Looks at the servers that may take the place of the one in use: all, or only preferred ones if
-/// it is ready. `used` is what is known of that one. `None` is a server that was not asked.
+/// Probes the alternatives to the server in use: all, or only more preferred ones if it is ready.
+/// `used` is its known health. `None` means not probed.
 async fn look_at_all(probe: &Probe, choice: &Choice, used: Option<Health>) -> Vec<Option<Health>> {
-    // Who has lost the server in use is not kept waiting until all others are ready.
+    // If the server in use is gone, do not wait long for the others to become ready.
     let patience = if used == Some(Health::Gone) { ANSWER_SOON } else { ANSWER_MAX };
     let only_preferred = used == Some(Health::Ready);
     let others = choice.servers.iter().enumerate().map(|(at, server)| async move {
@@ -301,7 +293,7 @@ async fn look_at_all(probe: &Probe, choice: &Choice, used: Option<Health>) -> Ve
             let later = tokio::time::timeout(LATER_MAX + trip, used).await;
             (seen, later.unwrap_or(Health::Alive))
         }
-        // Nobody could take its place, so a slow answer is as good as a quick one.
+        // There is no alternative, so a slow answer is as good as a quick one.
         Either::Left((seen, used)) => (seen, used.await),
         Either::Right((used, others)) => (others.await, used),
     };

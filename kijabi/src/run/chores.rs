@@ -15,7 +15,6 @@ use crate::machine::settings::Cluster;
 
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// The owner of such a task.
 pub(super) fn owner() -> Owner {
     Owner::new("machine")
 }

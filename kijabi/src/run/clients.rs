@@ -15,13 +15,13 @@ use crate::machine::disabled::{Disabled, HELM};
 use crate::machine::ingress::IngressPorts;
 use crate::process::component;
 
-/// What scheduler, controllers and ingress controller of one machine are started with.
+/// The options for one machine's scheduler, controllers and ingress controller.
 pub(crate) struct ControlPlaneClients<'a> {
     pub(crate) data: &'a Path,
     pub(crate) pki: &'a Pki,
     /// Where they reach the API, if not at the address of the kubeconfigs.
     pub(crate) via: Option<SocketAddr>,
-    /// This machine's name in leader elections.
+    /// This machine's leader election identity.
     pub(crate) identity: String,
     pub(crate) paces: Paces,
     pub(crate) cluster_cidr: String,
@@ -52,7 +52,7 @@ pub(super) fn installers(
 }
 
 impl ControlPlaneClients<'_> {
-    /// Starts them, each as a client with an identity of its own.
+    /// Starts each component with its own client identity.
     pub(crate) async fn start(self, roles: &Assembly) -> anyhow::Result<()> {
         let kubeconfig = |user| self.pki.component_kubeconfig(user, None);
         let scheduler = kubeconfig("system:kube-scheduler")?;

@@ -9,7 +9,7 @@ use crate::machine::layout;
 use crate::machine::pid::stop_running;
 use crate::process::say;
 
-/// Stops the cluster of this folder if it runs, and removes what it made outside its folder.
+/// Stops the cluster if it runs, and removes what it created outside its data directory.
 pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
     let data = &args.data.data_dir;
     if !crate::machine::directory::is_kijabis(data) {

@@ -1,11 +1,11 @@
-//! Stops a machine whose place has been taken.
+//! Fences a machine that has been replaced.
 //!
-//! A former peer has recovered the cluster without it, the cluster has dropped its CA, or a copy of
-//! its disk runs in its name. Only answers under its own CAs count. The finding is kept in a file, so
-//! that the machine does not come back while the other one reboots.
+//! That is when a former peer recovered the cluster without it, the cluster dropped its CA, or a
+//! clone of its disk runs under its name. Only responses verified by its own CAs count. The
+//! decision is persisted, so that the machine does not come back while the other one reboots.
 //!
-//! A store that has had a quorum since the recovery is never fenced: it may have writes of its own, so
-//! the operator chooses a side.
+//! A store that has had a quorum since the recovery is never fenced: it may have writes of its own,
+//! so the operator chooses a side.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -128,7 +128,7 @@ async fn look(data: &Path, settings: &Settings, may_yield: bool) -> anyhow::Resu
     for answer in &answers {
         if let Some(other) = answer.other_side(settings, &known).await {
             if other.is_newer && has_quorum {
-                // The next look tries again.
+                // The next check retries.
                 let _ = answer.notify(settings, &known).await;
             } else if other.is_newer
                 && may_yield
@@ -170,7 +170,7 @@ fn as_replaced(data: &Path, by: IpAddr) -> anyhow::Error {
     fence(data, &why)
 }
 
-/// Keeps asking, since a partition may heal at any time, and resolves with the reason to stop.
+/// Keeps checking, since a partition may heal at any time, and resolves with the reason to stop.
 pub(super) async fn watch(data: &Path, settings: &Settings, grace: Duration) -> anyhow::Error {
     let mut last_quorum = clock::now();
     loop {

@@ -1,11 +1,11 @@
-//! The API's floating address: of the machines whose own API server is ready, the one with a Lease
-//! has it.
+//! The API's floating address (virtual IP). A Lease elects its holder among the machines whose API
+//! server is ready.
 //!
-//! A machine that stops in order removes the address and then gives the Lease back. One that
-//! cannot renew it leaves the address to expire, so that connections survive if it gets it again.
+//! On a graceful stop the holder removes the address and then releases the Lease. If it cannot
+//! renew, it lets the address expire, so that connections survive if it is elected again.
 //!
-//! A full store refuses to renew the Lease, just when the operator needs the API to make room. The
-//! machine of the store's leader then stands in, until the Lease is written again.
+//! A full store rejects renewals, just when the operator needs the API to free space. The store
+//! leader's machine then holds the address until the Lease is written again.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -19,7 +19,7 @@ use crate::machine::side::Side;
 const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 
 impl Servers {
-    /// Tells the balancer of every change until the shutdown.
+    /// Sends every change to the balancer until shutdown.
     pub(crate) async fn follow(self, client: Client, balancer: Balancer, shutdown: Shutdown) {
         let mut changes = self.lists(client);
         // After a restore the slice can name only dead servers. So the one in use stays in the file,
@@ -75,7 +75,7 @@ impl Servers {
                 continue;
             }
             noted = None;
-            // The listed ones are asked last and with the same patience: all may have just come back.
+            // Probe the listed servers last, with the same timeout: all may have just come back.
             if let Some(server) = side.first_ready(self.fallbacks(settings).await).await
                 && api::first_ready(self.known(&settings.api_servers), ca_pem).await.is_none()
                 && !is_served().await

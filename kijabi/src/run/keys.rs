@@ -1,7 +1,7 @@
-//! This machine's part in a rotation of the CAs or the encryption key (`operate::rotation`).
+//! The machine side of a CA or encryption key rotation (`operate::rotation`).
 //!
-//! Both functions resolve when the roles have to start anew with the files that they have written.
-//! A machine reports only what it runs with, so after that restart.
+//! Both entry points resolve when the roles must restart with newly written files. A machine
+//! reports a stage only after that restart.
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ where
             Ok(Then::Restart) => return,
             Ok(Then::Stay) => failures = 0,
             Err(error) => {
-                // The first ones meet an API that is starting.
+                // Early failures are expected while the API server starts.
                 if RETRY.exact(failures) == RETRY.max {
                     tracing::warn!("cannot follow the cluster's keys: {error:#}");
                 }
@@ -160,11 +160,11 @@ async fn take_turn(
     }
 }
 
-/// Takes the cluster's bundle and certificates of its first CA. The roles run with `ca_pem`, and
-/// reach the API at `server`.
+/// Installs the cluster's CA bundle, and certificates from its first CA. The roles run with
+/// `ca_pem`, and reach the API at `server`.
 ///
-/// The ConfigMap only says when to change. The bundle comes from an API
-/// server that is verified by `ca_pem`, after a rotation through its cross certificate.
+/// The ConfigMap is only a trigger. The bundle comes from an API server verified by `ca_pem`, after
+/// a rotation through its cross-signed certificate.
 pub(super) async fn on_worker(
     files: &NodeIdentity,
     settings: &Settings,

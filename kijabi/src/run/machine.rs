@@ -1,7 +1,7 @@
-//! `kijabi run`: the roles of one machine of a cluster, in this process.
+//! `kijabi run`: runs all roles of one machine in this process.
 //!
-//! All of them start anew when their certificates have to. Everything that talks to the Kubernetes
-//! API does so through the balancer, so that any API server may die.
+//! The roles restart together when certificates are renewed. All API clients go through the local
+//! balancer, so that any API server may fail.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -37,12 +37,12 @@ use crate::process::{component, logging};
 use crate::program::receiver;
 use crate::program::watchdog::Watchdog;
 
-/// The administrator's kubeconfig for any machine of the cluster, whose own address it names.
+/// An administrator's kubeconfig that works on any machine of the cluster, through its local address.
 const LOCAL_KUBECONFIG: &str = "local.conf";
 
-/// What stays while the roles start anew.
+/// The state that survives a restart of the roles.
 struct Lasting {
-    /// Clients of the API wait in its queue meanwhile.
+    /// API clients wait in its backlog during the restart.
     local: Arc<TcpListener>,
     upgrades: AdminHandler,
 }
@@ -139,7 +139,7 @@ async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow
     ended
 }
 
-/// Whether the machine is in a state in which no other program would run either.
+/// Whether the machine is in a state in which no other version would run either.
 fn is_unfit(data: &Path) -> bool {
     fence::check(data).is_err()
         || stored::check(data).is_err()
@@ -163,11 +163,11 @@ async fn control_plane(
     fence::check_start(data, settings).await?;
     let mut told = std::pin::pin!(moved::tell_store(data, settings));
     let member = tokio::select! {
-        // The others may take long to come.
+        // The other members may take long to start.
         () = term.wait() => return Ok(()),
         never = &mut told => match never {},
         reason = fence::watch(data, settings, Duration::ZERO) => return Err(reason),
-        // A member that is still starting cannot be stopped, so the whole process starts anew.
+        // A member that is still starting cannot be stopped, so the whole process restarts.
         () = expiry::due(data) => anyhow::bail!("the store's certificates need a restart of kijabi"),
         () = address::changed(data, settings) => anyhow::bail!("a new address needs a restart of kijabi"),
         member = roles.start_store(config, Options::default()) => member.map_err(stored::with_remedy)?,
@@ -219,7 +219,7 @@ async fn may_serve(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the roles, and returns when they have to start anew.
+/// Starts the roles, and returns when they must restart.
 async fn with_api(
     settings: &Settings,
     data: &Path,

@@ -1,8 +1,8 @@
-//! Tells the cluster that a control plane machine has a new address.
+//! Announces a control plane machine's new address to the cluster.
 //!
-//! The store's members are told through one that has a quorum. Workers learn it from the API; for
-//! those that reach no API server any more, the machine sends a hint to UDP port 10250. A hint is only
-//! a reason to look: the worker believes the certificate that it finds there.
+//! The store's membership is updated through a member that has a quorum. Workers learn it from the
+//! API; those that reach no API server get a hint on UDP port 10250. Hints are untrusted: the
+//! worker verifies the certificate at that address.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -34,9 +34,9 @@ use crate::machine::side::Side;
 /// An update first waits for silence at the old address.
 const UPDATE_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(1);
-/// What a hint begins with; the API server's port follows.
+/// The prefix of a hint; the API server's port follows.
 const HINT: &[u8] = b"kijabi-api-server ";
-/// A worker that has lost the API counts as ready for a while: so many rounds go to all of them.
+/// A worker that has lost the API stays Ready for a while, so the first rounds go to all workers.
 const FIRST_ROUNDS: u32 = 30;
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
 const LATER_PAUSE: Duration = Duration::from_secs(15);
@@ -95,8 +95,8 @@ async fn update_member(
     Ok(())
 }
 
-/// If this machine, whose API server is at `own`, has ever moved: corrects what those who join are
-/// told, and sends hints to the workers that may not know.
+/// If this machine's address has ever changed, publishes `own` for joining machines and sends hints
+/// to the workers that may not know it.
 pub(super) async fn tell_workers(data: &Path, admin: &Client, own: SocketAddr) -> Infallible {
     let former = Place::load(data).former;
     let former: Vec<_> = former.into_iter().map(|old| SocketAddr::new(old, own.port())).collect();
@@ -122,13 +122,13 @@ async fn send_hints(admin: &Client, own: SocketAddr, to_all: bool) -> anyhow::Re
     let hint = [HINT, &own.port().to_be_bytes()].concat();
     let lost = workers.items.into_iter().filter(|node| to_all || api::ready(node).is_err());
     for worker in lost.filter_map(|node| api::agent_of(&node)) {
-        // One that cannot be reached gets the next.
+        // An unreachable worker gets the next hint.
         let _ = socket.send_to(&hint, worker).await;
     }
     Ok(())
 }
 
-/// On a worker: takes the API server of a hint, if no other one is ready.
+/// On a worker, switches to a hinted API server if no other one is ready.
 pub(super) async fn take_hints(
     data: &Path,
     settings: &Settings,

@@ -33,7 +33,7 @@ pub(crate) fn problem() -> Option<String> {
     })
 }
 
-/// Only what is known to be missing: a probe that fails refuses nothing.
+/// The privileges known to be missing. A failed probe does not count.
 fn missing() -> Vec<&'static str> {
     if !rustix::process::geteuid().is_root() {
         return vec!["root"];

@@ -1,9 +1,7 @@
-//! Asks API servers whether they are ready, and tells those that are slow from those that are gone.
+//! Probes API servers at `/readyz` over persistent connections, and tells slow ones from dead ones.
 //!
-//! Owns: the requests to `/readyz`, each on a connection that is kept, and what silence means. Must
-//! not know: what follows from an answer. A newcomer's trap: a busy server may be silent for long,
-//! but the kernel of its machine takes connections all the same; one that is cut off or without
-//! power takes none. All times here are in addition to the measured round trips.
+//! A busy server may be silent for long, but its kernel still accepts connections; a partitioned or
+//! powered-off one does not. All timeouts are in addition to the measured round trips.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,22 +15,21 @@ use parking_lot::Mutex;
 
 use super::round_trips::{ROUND_TRIP_MAX, RoundTrips};
 
-/// A server that needs longer is not ready. That is found out twice before clients leave it: a busy
-/// machine is slow now and then.
+/// A slower server is not ready. It must fail twice before clients leave it, because a busy machine
+/// is sometimes slow.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// After so much silence it is found out whether the machine is there at all.
+/// After this long without a response, check whether the machine accepts connections.
 pub(crate) const ANSWER_SOON: Duration = Duration::from_millis(150);
 /// How long a machine may take to accept a connection. Its kernel does that, however busy it is.
 const ACCEPT_MAX: Duration = Duration::from_millis(250);
 
-/// What was found out about a server, from worst to best.
+/// A probe's result, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
-    /// Nobody is there who accepts a connection.
+    /// It accepts no connections.
     Gone,
-    /// It is there, but not ready, or too slow to say so in time.
+    /// It accepts connections, but is not ready or too slow.
     Alive,
-    /// It says that it is ready.
     Ready,
 }
 
@@ -44,7 +41,7 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    /// Servers must show a certificate of this authority.
+    /// Servers are verified against this CA.
     pub(crate) fn new(ca_pem: &str) -> anyhow::Result<Self> {
         Ok(Self {
             ca_der: crate::machine::pem::certificates(ca_pem)?,
@@ -53,7 +50,7 @@ impl Probe {
         })
     }
 
-    /// Looks at a server. It gets `patience` to say that it is ready, [`ANSWER_SOON`] at least.
+    /// Probes a server, waiting at least [`ANSWER_SOON`] for it to report ready.
     pub(crate) async fn look(&self, server: SocketAddr, patience: Duration) -> Health {
         let (mut answer, trip) = (pin!(self.ask(server)), self.round_trips.to(server));
         if let Ok(health) = tokio::time::timeout(ANSWER_SOON + trip, &mut answer).await {
@@ -78,8 +75,8 @@ impl Probe {
                 return Health::Gone;
             }
         };
-        // `etcd-readiness` makes the same read of the store. An outage of the KMS strikes all servers, and
-        // must not take the floating address from them.
+        // `etcd-readiness` duplicates the store check. A KMS outage affects all servers, and must
+        // not take the floating address from them.
         let request =
             http::Request::get("/readyz?exclude=etcd&exclude=kms-providers").body(Vec::new());
         let request = request.expect("a path is a URI");
@@ -90,7 +87,7 @@ impl Probe {
                 Health::Ready
             }
             Err(kube::Error::Api(_)) => Health::Alive,
-            // Perhaps only the connection that was kept has ended.
+            // Perhaps only the pooled connection was closed.
             Err(_) if self.accepts(server).await => Health::Alive,
             Err(_) => Health::Gone,
         }
@@ -105,7 +102,7 @@ impl Probe {
         let mut config = kube::Config::new(url);
         config.root_cert = Some(self.ca_der.clone());
         config.connect_timeout = Some(ROUND_TRIP_MAX);
-        // The next turn asks again.
+        // The next probe is the retry.
         config.default_retry = false;
         let client = crate::machine::api::plain_client(&config)?;
         clients.insert(server, client.clone());

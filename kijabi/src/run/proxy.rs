@@ -1,7 +1,5 @@
-//! `kijabi store gateway` and `kijabi store grpc-proxy`; `etcd gateway` and `etcd grpc-proxy` when the
-//! binary is linked as `etcd`.
-//!
-//! Owns: exit codes and signals of a proxy. Must not know: what it does.
+//! Runs `kijabi store gateway` and `kijabi store grpc-proxy`, also when the binary is invoked as
+//! `etcd`.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -11,7 +9,7 @@ use kijabi_proxy::{Command, Stop};
 use super::store::print;
 use crate::process::component;
 
-/// Runs a proxy on its own arguments. `program` is what stands before them.
+/// Parses `arguments` and runs a proxy. `program` is the command name for messages.
 pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
     let command = match kijabi_proxy::parse(program, arguments) {
         Ok(command) => command,

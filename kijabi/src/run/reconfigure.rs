@@ -1,4 +1,4 @@
-//! A running machine's part in a change of settings: it takes its turn, restarts, and judges the trial.
+//! The machine side of a settings rollout: waits for its turn, restarts, and evaluates the trial.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const TRIAL_MAX: Duration = Duration::from_secs(200);
 /// How long the API server's start waits for the cluster's settings.
 const START_MAX: Duration = Duration::from_secs(8);
 
-/// Ends a trial whose settings make this process hang, so that it can neither judge them nor stop.
+/// Ends a trial whose settings make this process hang, so that it can neither evaluate them nor stop.
 pub(super) fn bound_trial(data: &Path) {
     if !trial::exists(data) {
         return;
@@ -43,7 +43,7 @@ pub(super) fn bound_trial(data: &Path) {
     });
 }
 
-/// Resolves when the process has to start anew: for a trial, or because one has failed.
+/// Resolves when the process must restart: for a trial, or because one has failed.
 pub(super) async fn restart_is_due(data: &Path, settings: &Settings) {
     if trial::exists(data) && !trial::is_ordered(data) {
         let since = kijabi_client::time::now();
@@ -71,13 +71,13 @@ async fn works(data: &Path, settings: &Settings, since: jiff::Timestamp) -> anyh
     if settings.cni.is_some() { Ok(()) } else { api::ready(&node) }
 }
 
-/// An error while the quorum depends on this machine, or an upgrade is at work on it.
+/// Fails while the quorum depends on this machine, or an upgrade is in progress on it.
 pub(crate) async fn may_restart(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     drop(crate::program::lock(data, Duration::ZERO).await?);
     voters::check_restart(data, settings).await
 }
 
-/// Keeps a control plane machine at the cluster's settings.
+/// Keeps a control plane machine in sync with the cluster's settings.
 pub(super) struct Follower<'a> {
     data: &'a Path,
     settings: &'a Settings,
@@ -177,7 +177,7 @@ impl<'a> Follower<'a> {
         Ok(rollout)
     }
 
-    /// Orders a trial if one is needed. Returns why `wanted` does not work here; an error may pass.
+    /// Schedules a trial if needed. Returns why `wanted` does not work here; an `Err` may be transient.
     async fn take_turn(
         &self,
         rollout: &Rollout,

@@ -1,6 +1,6 @@
-//! Notices on a worker that a restore has taken its Node away, or brought back an outdated one.
+//! Detects on a worker that a restore has removed its Node, or brought back an outdated one.
 //!
-//! The agent registers only when it starts, so that `kubectl delete node` lasts, as with the kubelet.
+//! Like the kubelet, the agent registers only at startup, so that `kubectl delete node` sticks.
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Node, NodeAddress};
@@ -8,7 +8,7 @@ use kube::api::ListParams;
 use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};
 
-/// What is compared of a Node.
+/// The Node fields that are compared.
 struct Seen {
     version: Option<i64>,
     created_micros: i64,

@@ -1,5 +1,5 @@
-//! Notes on a worker which addresses the control plane has given up, so that it never falls back to
-//! one of them: a restored copy there would be compared with no member, and so never be fenced.
+//! Records on a worker the addresses that the control plane has given up, so that it never falls
+//! back to one: a restored copy there would be compared with no member, and so never be fenced.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

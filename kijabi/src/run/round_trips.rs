@@ -1,4 +1,4 @@
-//! The round trip to each API server, measured by TCP handshakes, so that timeouts can follow it.
+//! Measures the round-trip time to each API server from TCP handshakes, for adaptive timeouts.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

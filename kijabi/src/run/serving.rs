@@ -1,5 +1,5 @@
-//! The HTTPS port of the scheduler or the controller manager: health checks for anybody, and
-//! metrics for those whom the API server allows `get` on `/metrics`.
+//! The secure port of the scheduler and the controller manager. Health checks are public; metrics
+//! need the `get` permission on `/metrics`.
 // Differs from Kubernetes: only bearer tokens are accepted, a standalone role's default address is the
 // loopback one, and a default port that is taken is a warning.
 
@@ -26,13 +26,13 @@ use super::assembly;
 use crate::cli::serving::ServingFlags;
 use crate::process::component;
 
-/// A component's usual port.
+/// A component's default port.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Port {
     pub(crate) component: Component,
     role: &'static str,
     number: u16,
-    /// How the names of its metrics in the default registry begin.
+    /// The prefix of its metrics in the default registry.
     prefix: &'static str,
 }
 
@@ -49,7 +49,6 @@ pub(crate) const CONTROLLERS: Port = Port {
     prefix: "workqueue_",
 };
 
-/// What answers at a port.
 #[derive(Clone)]
 struct Server {
     port: Port,
@@ -58,7 +57,7 @@ struct Server {
     anonymous: Arc<kube::Config>,
 }
 
-/// Of one port, shared among hosts.
+/// The connection limit of one port, shared fairly among hosts.
 const CONNECTIONS_MAX: usize = 256;
 /// A connection carries one request, which may take this long with its handshake and review.
 const CONNECTION_LIFE_MAX: Duration = Duration::from_secs(20);
@@ -206,7 +205,7 @@ impl Server {
         )
     }
 
-    /// A review changes nothing, so one that got no verdict is repeated.
+    /// A review has no side effects, so it is retried if it gives no decision.
     async fn authorize(&self, token: Option<&HeaderValue>, path: &str) -> Result<(), StatusCode> {
         for _ in 1..REVIEW_TRIES {
             match self.review(token, path).await {

@@ -1,7 +1,6 @@
-//! `kijabi store`, and the whole binary when it is linked as `etcd`.
+//! Runs a standalone member: `kijabi store`, or the binary invoked as `etcd`.
 //!
-//! Owns: exit codes and signals of a member that runs alone. Must not know: what the flags mean. A
-//! newcomer's trap: settings that cannot work are exit code 2, a member that cannot start is 1.
+//! Invalid settings exit with code 2, and a failed start with 1.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -18,7 +17,7 @@ use super::assembly::Assembly;
 use crate::machine::directory::{self, Purpose};
 use crate::process::component;
 
-/// Runs the role on its own arguments. `program` is what stands before them.
+/// Parses `arguments` and runs the store. `program` is the command name for messages.
 pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
     if kijabi_proxy::is_for(arguments) {
         return super::proxy::main(program, arguments);
@@ -56,7 +55,7 @@ pub(crate) fn main(program: &str, arguments: &[OsString]) -> ExitCode {
 
 pub(crate) fn print(text: &str) -> ExitCode {
     let mut out = std::io::stdout();
-    // Whoever closed the pipe has read enough.
+    // A closed pipe is not an error.
     let _ = writeln!(out, "{}", text.trim_end());
     ExitCode::SUCCESS
 }

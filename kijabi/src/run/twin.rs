@@ -1,4 +1,4 @@
-//! Stops a worker while a copy of its disk runs as the same Node, which would run each pod twice.
+//! Fences a worker while a clone of its disk runs as the same Node, which would run each pod twice.
 //!
 //! The one that starts later yields. The proof is the node's serving certificate at another address.
 
@@ -39,8 +39,8 @@ pub(super) async fn check_start(
     }
 }
 
-/// For two that have started out of each other's reach. The one that has left the other's address
-/// yields, when the other writes the Node.
+/// Handles clones that started while partitioned. The one that moved away from the other's address
+/// yields when the other writes the Node.
 pub(super) async fn watch(data: &Path, settings: &Settings, client: &Client) -> anyhow::Error {
     let former = Place::load(data).former;
     if !former.is_empty() {

@@ -1,7 +1,6 @@
 //! `kijabi up`: a whole cluster on this machine, in this process.
 //!
-//! The roles meet only at sockets, as they would on different machines: the API server dials the
-//! store, everything else dials the API server.
+//! The roles communicate only through sockets, as they would on different machines.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -30,9 +29,9 @@ use crate::machine::layout::{
 use crate::machine::{address, pid, vitals};
 use crate::process::component;
 
-/// Who the ingress controller is.
+/// The ingress controller's user name.
 pub(crate) const INGRESS_USER: &str = "system:kijabi-ingress";
-/// How long the certificates last that the controllers sign.
+/// The validity of certificates that the controllers sign.
 const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// Poll interval until the Node exists.
 const NODE_POLL: Duration = Duration::from_millis(500);
@@ -65,7 +64,7 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
     .await
 }
 
-/// The service address of the cluster's DNS; none if services have no room for it.
+/// The cluster IP of DNS; empty if the service CIDR is too small.
 pub(crate) fn dns_address(service_cidr: &str) -> Vec<IpAddr> {
     service_cidr.parse().ok().and_then(ServiceRanges::dns_address).into_iter().collect()
 }
@@ -87,7 +86,7 @@ fn store_config(args: &cli::Up, data: &Path, name: &str) -> kijabi_server::Confi
         name: name.to_owned(),
         data_dir: data.join(STORE_FOLDER),
         listen_client_urls: listen,
-        // One member: nobody to talk to.
+        // A single member has no peers.
         listen_peer_urls: Vec::new(),
         ..kijabi_server::Config::default()
     }
@@ -156,8 +155,8 @@ async fn start_clients(
     Ok(())
 }
 
-/// Gives this machine's Node its role. A node may not say this of itself (NodeRestriction), so it
-/// is done as the administrator, as soon as the Node is there.
+/// Adds the control plane role label once the Node exists. NodeRestriction forbids a node to set
+/// it, so this uses the administrator's client.
 pub(crate) async fn label_control_plane(admin: kube::Client, node_name: String) {
     let nodes: Api<Node> = Api::all(admin);
     while add_role(&nodes, &node_name).await.is_err() {
@@ -165,7 +164,7 @@ pub(crate) async fn label_control_plane(admin: kube::Client, node_name: String) 
     }
 }
 
-/// A label that is there keeps its value: manifests for k3s select `true`.
+/// An existing label keeps its value: manifests for k3s select `true`.
 async fn add_role(nodes: &Api<Node>, name: &str) -> kube::Result<()> {
     let found = nodes.get(name).await?.metadata;
     if found.labels.is_some_and(|labels| labels.contains_key(CONTROL_PLANE)) {

@@ -10,7 +10,7 @@ use crate::machine::configuration::Configuration;
 use crate::machine::values::{self, File, Values};
 use crate::machine::{address, layout, store_args, table};
 
-/// `now` with the edits; an error that names the setting if they cannot work on this machine.
+/// Applies the edits to `now`. The error names the setting that cannot work on this machine.
 pub(crate) fn changed(now: Configuration, edits: &Values) -> anyhow::Result<Configuration> {
     for (name, value) in edits {
         for file in values::items(value).iter().filter_map(File::of).filter(|it| it.text.is_none())

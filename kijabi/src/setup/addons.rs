@@ -16,7 +16,7 @@ use crate::machine::settings::Settings;
 use crate::machine::{disabled, layout};
 use crate::process::{postpone, say};
 
-/// Goes on with the manifests and HelmCharts of the k3s server with this directory.
+/// Takes over the manifests and HelmCharts of the k3s server in this directory.
 pub(crate) async fn take_over(
     client: &Client,
     server: &Path,
@@ -45,7 +45,7 @@ pub(crate) async fn take_over(
     Ok(())
 }
 
-/// Creates both, unless they are disabled or there are objects of their names.
+/// Creates both workloads, unless they are disabled or already exist.
 pub(crate) async fn create(client: &Client, settings: &Settings) -> anyhow::Result<()> {
     let mut proxy = workload(PROXY, "kube-proxy", "system-node-critical");
     let pod = &mut proxy["spec"]["template"]["spec"];

@@ -17,7 +17,7 @@ use crate::process::say;
 const MAP: &str = "kubeadm-config";
 const KEY: &str = "components";
 
-/// What machines that join take over from the first one.
+/// The settings that joining machines inherit from the first one.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 struct Shared {

@@ -1,4 +1,4 @@
-//! Brings a machine that is set up, or its cluster, to the settings that a command asks for.
+//! Applies changed settings to an existing machine or to its whole cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -36,17 +36,17 @@ pub(super) struct Request<'a> {
     pub(super) detached: bool,
 }
 
-/// Which machines get a setting of the cluster.
+/// Which machines get a cluster-wide setting.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
     Machine,
     /// All, if it is new to the cluster or to this machine.
     ClusterIfNew,
-    /// All, also if it only replaces the value that another machine has of its own.
+    /// All, even if it only replaces another machine's override.
     Cluster,
 }
 
-/// For `init` and `join`. Settings whose flags they lack stay, and are named.
+/// For a repeated `init` or `join`. Settings without a flag are kept and reported.
 pub(super) async fn repeat(
     flags: &Machine,
     now: &Configuration,
@@ -187,7 +187,7 @@ impl Request<'_> {
     }
 }
 
-/// An error that names a setting which would have to change and cannot.
+/// Fails if the edits change an immutable setting.
 pub(super) fn check_fixed(now: &Configuration, edits: &Values) -> anyhow::Result<()> {
     let mut saved = now.values();
     if !saved.contains_key(&format!("{}-automatic-reload", table::ENCRYPTION)) {
@@ -314,7 +314,8 @@ async fn plan(now: &Configuration, edits: &Values) -> anyhow::Result<Vec<String>
     Ok(queue)
 }
 
-/// Tries `act` whenever no machine has a turn. Other machines' turns do not count as time lost.
+/// Tries `act` whenever no rollout is in progress. Other machines' turns do not count against the
+/// timeout.
 async fn when_idle<T>(
     data: &Path,
     act: impl AsyncFn(&mut Slot, Option<Rollout>) -> anyhow::Result<T>,

@@ -1,4 +1,4 @@
-//! The settings that a command's flags give, and how they are laid over the cluster's.
+//! Builds a machine's settings from command-line flags, layered over the cluster's.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -36,7 +36,7 @@ pub(super) fn new_cluster(args: &Init) -> Cluster {
     }
 }
 
-/// What the flags say of this machine, in any cluster.
+/// The machine-specific settings from the flags.
 pub(super) fn machine_settings(machine: &Machine, cluster: Cluster) -> anyhow::Result<Settings> {
     let (address, second) = own_addresses(machine.apiserver_advertise_address, &cluster)?;
     ensure!(
@@ -71,8 +71,8 @@ pub(super) fn machine_settings(machine: &Machine, cluster: Cluster) -> anyhow::R
     Ok(settings)
 }
 
-/// The address of the cluster's primary family, and the other one. What is not given is looked for, and
-/// preflight names what is still missing.
+/// The addresses of the primary and the second IP family. Missing ones are detected, and preflight
+/// reports any that are still missing.
 fn own_addresses(
     given: Option<Dual<IpAddr>>,
     cluster: &Cluster,
@@ -145,7 +145,7 @@ fn configuration(machine: &Machine, data: &Path, settings: Settings) -> Configur
     }
 }
 
-/// Those of `all` whose flags were typed. A default or an empty argument stands as null.
+/// The settings whose flags were given explicitly. A default or empty argument becomes null.
 fn typed(machine: &Machine, mut all: Values) -> Values {
     let rows: Vec<_> = machine
         .given
@@ -209,7 +209,7 @@ pub(super) fn for_new_machine(
     Ok(all)
 }
 
-/// The settings in a backup, but for those that its description has.
+/// The settings in a backup, except those in its description.
 pub(super) fn of_backup(
     backup: &Path,
     machine: &Machine,
@@ -259,7 +259,7 @@ pub(super) fn of_backup(
     Ok(values)
 }
 
-/// What the flags ask of a machine that is set up. `init` has further flags.
+/// The edits that the flags make to an existing machine. `init` has further flags.
 pub(super) fn edits(
     machine: &Machine,
     init: Option<&Init>,

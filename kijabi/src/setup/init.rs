@@ -1,7 +1,5 @@
-//! `kijabi init`: the first machine of a cluster.
-//!
-//! Owns: the steps and their order. Each is fine with having been done, so a run that was cut off
-//! is finished by running it again.
+//! `kijabi init`: sets up the first machine of a cluster. Every step is idempotent, so an
+//! interrupted run can be repeated.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -87,7 +85,7 @@ pub(crate) async fn init(mut args: flags::Init) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gives a new cluster what it begins with, or clears what an old one has left.
+/// Creates a new cluster's initial objects, or cleans up after a restored or migrated one.
 async fn populate(
     args: &flags::Init,
     client: &Client,
@@ -158,7 +156,7 @@ async fn dry_run(args: &flags::Init) -> anyhow::Result<()> {
     all.print_plan()
 }
 
-/// The settings of a new machine; an error unless they suit it.
+/// Builds and validates the settings of a new machine.
 fn configure(
     args: &flags::Init,
     data: &Path,
@@ -276,7 +274,7 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
     Ok(all.settings)
 }
 
-/// `key` is that of the control plane's certificates, if they were uploaded.
+/// `key` is the certificate key, if the control plane's certificates were uploaded.
 fn say_how_to_go_on(data: &Path, join: &str, key: Option<&CertificateKey>) {
     say(format_args!("\nThe control plane runs. To use it:"));
     say(format_args!("  export KUBECONFIG={}", data.join(layout::ADMIN_KUBECONFIG).display()));
@@ -308,7 +306,7 @@ pub(crate) fn join_command(
     Ok(format!("kijabi join {server} --token {token} --discovery-token-ca-cert-hash {hash}"))
 }
 
-/// A backup's description, as the flags change it. A script may repeat the cluster's ranges.
+/// A backup's description with the flags applied. A script may repeat the cluster's CIDRs.
 fn restored(args: &flags::Init, backup: &Path) -> anyhow::Result<cluster_backup::Description> {
     let mut saved = cluster_backup::describe(backup)?;
     for (flag, given, own) in [
@@ -322,7 +320,7 @@ fn restored(args: &flags::Init, backup: &Path) -> anyhow::Result<cluster_backup:
         saved.cluster.node_monitor_grace_period.clone_from(&args.node_monitor_grace_period);
     }
     if wants_copy(args) {
-        // They stay the original's.
+        // These still belong to the original cluster.
         (saved.cluster.floating_address, saved.cluster.control_plane_endpoint) = (None, None);
     }
     Ok(saved)
@@ -382,7 +380,7 @@ fn first_machine(
     Ok(settings)
 }
 
-/// What the checks have to know.
+/// The input of the preflight checks.
 pub(crate) fn plan<'a>(data: &'a Path, settings: &'a Settings) -> Plan<'a> {
     let plane = settings.control_plane.iter();
     let plane = plane.flat_map(|it| [it.bind_port, it.store_client_port, it.store_peer_port]);
@@ -441,7 +439,7 @@ pub(crate) async fn wait_for_node(
     .await
 }
 
-/// Puts the administrator's kubeconfig where people look for it, unless another cluster's is there.
+/// Links the administrator's kubeconfig to its conventional path, unless another cluster's is there.
 pub(crate) fn link_kubeconfig(data: &Path, link: &Path) -> anyhow::Result<()> {
     let own = data.join(layout::ADMIN_KUBECONFIG);
     if link == own || std::fs::read_link(link).is_ok_and(|target| target == own) {

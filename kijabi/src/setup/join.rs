@@ -1,7 +1,5 @@
-//! `kijabi join`: one more machine for a cluster.
-//!
-//! Owns: the steps and their order. Each leaves a trace that the next run finds: a join that was cut
-//! off anywhere is finished by running it again.
+//! `kijabi join`: adds this machine to a cluster. Every step detects earlier progress, so an
+//! interrupted run can be repeated.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -123,8 +121,8 @@ async fn repeat(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
     converge::repeat(&args.machine, &now, edits, Reach::Machine).await
 }
 
-/// Lets a worker know its cluster at an address that it has never heard of: it may have been brought
-/// back on another machine. Its pods stay.
+/// Points a worker at a new address of its cluster, for example after a restore elsewhere. Its pods
+/// keep running.
 async fn follow_cluster(
     args: &flags::Join,
     data: &Path,
@@ -216,7 +214,7 @@ async fn replace_expired_certificate(
     Ok(())
 }
 
-/// The server's chain leads to the CA that the machine knows, also if that has been rotated since.
+/// Checks that the server's certificate chains to the known CA, even if that has since been rotated.
 async fn check_same_cluster(server: &str, known: &str) -> anyhow::Result<()> {
     discovery::verify_server(server, known).await.with_context(|| {
         format!(
@@ -244,7 +242,7 @@ fn trust(args: &flags::Join) -> Trust {
     }
 }
 
-/// Repeats a step if need be: the server that is asked may just start, or the store elect a leader.
+/// Retries a step while the server is starting or the store is electing a leader.
 async fn patiently(
     args: &flags::Join,
     mut step: impl AsyncFnMut() -> anyhow::Result<()>,
@@ -265,7 +263,7 @@ async fn patiently(
     }
 }
 
-/// Whether the API was not there or not ready, rather than refused something.
+/// Whether the API was unreachable or not ready, as opposed to rejecting the request.
 fn may_pass(error: &anyhow::Error) -> bool {
     error.is::<discovery::Unfinished>()
         || error.chain().any(|cause| match cause.downcast_ref::<kube::Error>() {
@@ -336,7 +334,7 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     Ok(Examined { all, server, ca_pem, client, document })
 }
 
-/// All that is done once, before the machine's own roles start.
+/// The one-time setup before the machine's roles start.
 async fn prepare(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
     let Examined { mut all, server, ca_pem, client, document } = examine(args, data).await?;
     let _held = crate::machine::lock::hold(data)?;
@@ -405,7 +403,7 @@ async fn resolve(server: &str) -> anyhow::Result<SocketAddr> {
     found.next().with_context(|| format!("{server} has no address"))
 }
 
-/// Two machines of one name would be one Node to the cluster.
+/// Rejects a duplicate node name: two machines would share one Node.
 async fn refuse_second(client: &Client, settings: &Settings, data: &Path) -> anyhow::Result<()> {
     let name = &settings.node_name;
     let nodes: Api<Node> = Api::all(client.clone());
@@ -418,7 +416,7 @@ async fn refuse_second(client: &Client, settings: &Settings, data: &Path) -> any
     let own = settings.node_ip.to_string();
     let is_own = addresses.into_iter().any(|address| address.address == own);
     if is_own || NodeIdentity::new(data).is_known() {
-        // This machine was there before it was set up anew.
+        // The Node is this machine's, from before it was set up again.
         return Ok(());
     }
     bail!(

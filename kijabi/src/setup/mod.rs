@@ -1,8 +1,6 @@
-//! Machines of a cluster: how one is made, joined and taken out.
+//! `kijabi init`, `join`, `reset` and `token`, which follow kubeadm so that its documentation applies.
 //!
-//! Owns: `kijabi init`, `join`, `reset` and `token`, in kubeadm's form where kubeadm
-//! has one, so that what people know and what is written about it holds. `init` and `join` prepare
-//! the data folder and start `run`, which does the work and comes back after a reboot.
+//! `init` and `join` prepare the data directory and start `kijabi run` as a service.
 
 pub(crate) mod addons;
 mod components;

@@ -1,4 +1,4 @@
-//! Whether the network lets this machine be part of the cluster that it is about to join.
+//! Checks network connectivity between a joining machine and its cluster.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -53,8 +53,8 @@ impl Joining<'_> {
         bootstrap_client(&server.to_string(), self.ca_pem, &self.token).ok()
     }
 
-    /// The address that an API server sees, unless it is one of this machine's or the server is too old
-    /// to tell.
+    /// This machine's address as an API server sees it, if that reveals NAT. `None` from an older
+    /// server.
     async fn seen_as(&self, server: SocketAddr) -> Option<IpAddr> {
         let request = http::Request::get("/kijabi/ca.crt").body(Vec::new().into()).ok()?;
         let answer =

@@ -1,7 +1,5 @@
-//! What a machine needs before it becomes part of a cluster.
-//!
-//! Owns: the checks, their names and texts, which are kubeadm's where it has the same check. All of
-//! them are made, so that everything that is wrong is said at once.
+//! Preflight checks for `init` and `join`, with kubeadm's names and messages where it has the same
+//! check. All checks run, so that every problem is reported at once.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -14,7 +12,7 @@ use kijabi_common::ip::Family;
 use crate::machine::api;
 use crate::process::say;
 
-/// The variables of the systemd service.
+/// The environment file of the systemd unit.
 const ENVIRONMENT_FILE: &str = "/etc/default/kijabi";
 /// Free space that the data folder should have.
 const FREE_BYTES_MIN: u64 = 2 << 30;
@@ -29,7 +27,7 @@ pub(crate) struct Finding {
     is_error: bool,
 }
 
-/// What is about to be done here.
+/// The setup to check.
 pub(crate) struct Plan<'a> {
     pub(crate) data: &'a Path,
     pub(crate) node_name: &'a str,
@@ -37,7 +35,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) ports: Vec<u16>,
     /// Whether the agent is to run its own containerd.
     pub(crate) own_runtime: bool,
-    /// Why this machine's version does not fit the cluster's, if it does not.
+    /// The version skew violation, if any.
     pub(crate) misfit: Option<String>,
     /// The prefix lengths of a node's IPv4 and IPv6 range, unless the cluster has them already.
     pub(crate) node_prefixes: Option<(u8, u8)>,
@@ -45,7 +43,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) network: Option<&'a crate::machine::settings::Settings>,
 }
 
-/// Makes all checks; an error names all that is wrong and not ignored.
+/// Runs all checks. The error lists every failure that is not ignored.
 pub(crate) fn check(plan: &Plan<'_>, ignored: &[String]) -> anyhow::Result<()> {
     judge(findings(plan), ignored)
 }
@@ -138,7 +136,7 @@ fn findings(plan: &Plan<'_>) -> Vec<Finding> {
         add(true, "KubeletVersion", text.clone());
     }
     for port in &plan.ports {
-        // As the roles bind it: one that only another address uses is taken, too.
+        // Bind as the roles do: a port in use on any address is taken.
         let has_ipv6 = plan.network.is_some_and(|it| it.addresses().has(Family::V6));
         let bind = |family: Family| TcpListener::bind((family.unspecified(), *port)).map(drop);
         if let Err(error) =

@@ -1,8 +1,8 @@
 //! `kijabi reset`: removes this machine from its cluster and deletes its state.
 //!
-//! The store member leaves while it can still vote, then the roles stop, the Node is deleted and the
-//! files go. What the cluster cannot be told any more is reported. Volume data stays unless asked for.
-//! On one side of a split cluster, a reset is the choice of the other side, and saves a backup first.
+//! The store member leaves while it can still vote; then the roles stop, and the Node and files are
+//! deleted. Steps that cannot reach the cluster are reported. Volume data is kept by default. In a
+//! split cluster, a reset abandons this side, and saves a backup first.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -31,7 +31,6 @@ use crate::run::{down, fence};
 /// How long one API server may take to delete the Node.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the command.
 pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
     let data = &args.data.data_dir;
     if !data.exists() {
@@ -101,7 +100,7 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The names in a directory, but for what a file system has by itself.
+/// A directory's entries, except those that the file system creates itself.
 fn entries(directory: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -120,11 +119,11 @@ fn say_what_stays(data: &Path) {
     }
 }
 
-/// Who is in the store after this machine.
+/// The members that remain after this machine has left.
 enum Left {
     Others,
     Nobody,
-    /// Others, who still count this machine's member.
+    /// Other members remain, and still list this one.
     Untold(anyhow::Error),
 }
 
@@ -212,7 +211,7 @@ async fn leave_store(data: &Path) -> anyhow::Result<Left> {
     if access.endpoints.is_empty() {
         return Ok(Left::Nobody);
     }
-    // The others go on, so one of them is asked. They refuse for some seconds after one has restarted.
+    // Ask a remaining member. They refuse for a few seconds after one has restarted.
     let remove = async || {
         let store = StoreClient::connect(&access).await?;
         if store.list().await?.iter().any(|member| member.id == id) {
@@ -269,11 +268,11 @@ fn say_what_the_node_had(node: &Node) {
     }
 }
 
-/// Removes the link that `init` made, and nobody else's file.
+/// Removes the kubeconfig link, only if `init` created it.
 fn unlink_kubeconfig(data: &Path) {
     let link = Path::new("/etc/kubernetes").join(layout::ADMIN_KUBECONFIG);
     if std::fs::read_link(&link).is_ok_and(|target| target == data.join(layout::ADMIN_KUBECONFIG)) {
-        // It names a file that is about to go; a link that stays does no harm.
+        // A dangling link is harmless.
         let _ = std::fs::remove_file(&link);
     }
 }

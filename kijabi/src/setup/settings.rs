@@ -1,4 +1,4 @@
-//! `kijabi settings`: shows the settings in force, and changes them.
+//! `kijabi settings`: shows and changes the effective settings.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,7 +35,6 @@ struct Line {
     after_restart: Option<String>,
 }
 
-/// Runs the command.
 pub(crate) async fn settings(args: flags::Settings) -> anyhow::Result<()> {
     match args.action {
         None => print(&args.data.data_dir, args.output).await,

@@ -48,7 +48,7 @@ pub(super) async fn join_store(
     Ok(())
 }
 
-/// The members of a machine whose place this one takes: it had the same name or address.
+/// The members that this machine replaces: those with the same name or address.
 fn predecessors<'a>(members: &'a [pb::Member], name: &str, own: &str) -> Vec<&'a pb::Member> {
     // One without a name has never started: an earlier run of this join has added it.
     let has_run = members.iter().filter(|member| !member.name.is_empty());
@@ -69,8 +69,8 @@ async fn refuse_living(access: &Access, name: &str, own: &str) -> anyhow::Result
     Ok(())
 }
 
-/// Adds a member with the peer URL `own`, unless an earlier run did, and returns the members as the
-/// new one has to be started with. It votes once it has caught up.
+/// Adds a learner with the peer URL `own`, unless an earlier run did, and returns its initial
+/// cluster. It votes once it has caught up.
 async fn become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {
     let joined = until_done(async || try_become_member(access, name, own).await).await;
     joined.context("the store takes no new member")
@@ -79,7 +79,7 @@ async fn become_member(access: &Access, name: &str, own: &str) -> anyhow::Result
 async fn try_become_member(access: &Access, name: &str, own: &str) -> anyhow::Result<String> {
     let store = StoreClient::connect(access).await?;
     let mut members = store.list().await?;
-    // The old id goes for good: a member without its votes and its log must never speak under it.
+    // Remove the old ID: a member without its votes and log must never rejoin under it.
     let old: Vec<u64> = predecessors(&members, name, own).iter().map(|member| member.id).collect();
     for old in old {
         members = store.remove(old).await?.members;

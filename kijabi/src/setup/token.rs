@@ -1,4 +1,4 @@
-//! `kijabi token`: which tokens machines may join with.
+//! `kijabi token`: manages bootstrap tokens.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,7 +20,6 @@ use crate::machine::layout;
 use crate::machine::settings::Settings;
 use crate::process::say;
 
-/// Runs one of the subcommands.
 pub(crate) async fn token(command: flags::Token) -> anyhow::Result<()> {
     match command {
         flags::Token::Generate => {

@@ -1,4 +1,4 @@
-//! `kijabi envtest`: a directory of links that controller-runtime's envtest takes for Kubernetes.
+//! `kijabi envtest`: creates a directory of links that serves as controller-runtime's envtest binaries.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -32,7 +32,7 @@ pub(crate) fn write(args: &Envtest) -> anyhow::Result<()> {
     Ok(writeln!(std::io::stdout(), "{}", directory.display())?)
 }
 
-/// The arguments of a link, after the flag for the version that its directory was made for.
+/// Prepends the emulated version that the link's directory was created for.
 pub(crate) fn with_version(link: &Path, mut arguments: Vec<OsString>) -> Vec<OsString> {
     let path =
         std::env::var_os("PATH").filter(|_| link.components().count() == 1).unwrap_or_default();
@@ -66,7 +66,7 @@ fn link_all(
     }
     kijabi_files::replace(&directory.join(MARKER), version.as_ref(), 0o666)?;
     for (link, target) in links {
-        // Other suites may be using the directory: a link is replaced in one step.
+        // Other suites may be using the directory, so replace the link atomically.
         let part = link.with_extension(std::process::id().to_string());
         std::os::unix::fs::symlink(target, &part)?;
         std::fs::rename(&part, &link)?;

@@ -35,7 +35,7 @@ const COMMAND_STOP_MAX: Duration = Duration::from_secs(10);
 /// Runs the cluster, removes it, and ends the process with the command's status.
 pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
     let parent = getppid();
-    // The output is the command's: by default the cluster speaks of errors only.
+    // Keep the command's output clean: by default the cluster logs only errors.
     logging::start(if log == "info" { "error" } else { log })?;
     args.save.as_deref().map(saved::check_target).transpose()?;
     let base = if args.in_memory { PathBuf::from("/dev/shm") } else { std::env::temp_dir() };
@@ -97,8 +97,8 @@ async fn with_store(args: &TestCluster, data: &Path, shutdown: &Shutdown) -> any
         config.admission.disable =
             vec!["ServiceAccount".into(), "StorageObjectInUseProtection".into()];
     }
-    // The controllers outlive the command, which may clean up when it is told to stop.
-    // A saved cluster is a copy, so there is no way back to keep.
+    // The controllers outlive the command, which may clean up when it is told to stop. A saved
+    // cluster is a copy, so it need not stay readable by older releases.
     let level = args.emulated_version.or(Some(kijabi_meta::version::Level::CURRENT));
     Assembly::run(OnError::Return, &Shutdown::new(), async |assembly| {
         let handle = assembly.clone();
@@ -164,7 +164,7 @@ async fn with_server(
     controllers.and(status)
 }
 
-/// Gives the cluster to its user until that one is done; the exit status.
+/// Lets the user work with the cluster until done, and returns the exit status.
 async fn hand_over(
     args: &TestCluster,
     data: &Path,

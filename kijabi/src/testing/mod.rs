@@ -60,7 +60,7 @@ pub(crate) async fn run(
             wait_for(&client, "/readyz", |_| true).await?;
         }
         ready.trigger();
-        // The cluster is handed over before the controllers take the processor.
+        // Report readiness before the controllers start using the CPU.
         tokio::task::yield_now().await;
         start_controllers((controllers, pods), client.clone(), server.pki(), roles);
         std::future::pending().await

@@ -41,8 +41,8 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// Reads a file, and returns the check of its sum, which runs meanwhile: it takes as long as loading
-    /// the objects. Each error is one line that names the file.
+    /// Reads a file, and returns its checksum verification, which runs concurrently because it
+    /// takes as long as loading the objects. Each error is one line that names the file.
     pub(super) fn read(
         path: &Path,
     ) -> anyhow::Result<(Self, impl Future<Output = anyhow::Result<()>>)> {
@@ -53,7 +53,7 @@ impl Saved {
         Ok((saved, async move { checking.await?.with_context(named) }))
     }
 
-    /// Writes a file that only its owner may read, whole or not at all.
+    /// Writes the file atomically, readable only by its owner.
     pub(super) fn write(&self, path: &Path) -> anyhow::Result<()> {
         check_target(path)?;
         let bytes = self.encode();
@@ -101,7 +101,7 @@ impl Saved {
         Ok(Self { token_key, objects })
     }
 
-    /// Takes the content of a store that nobody writes to, and of its API server's directory of keys.
+    /// Captures an idle store and its API server's token key.
     pub(super) async fn take(store: &str, pki: &Path) -> anyhow::Result<Self> {
         let (mut client, mut objects) = (connect(store).await?, Vec::new());
         let mut key = Bytes::from_static(OBJECTS_START);
@@ -118,7 +118,7 @@ impl Saved {
         Ok(Self { token_key: std::fs::read(pki.join(TOKEN_KEY))?.into(), objects })
     }
 
-    /// Fills an empty store, and the directory of keys of an API server that has not started yet.
+    /// Fills an empty store, and the PKI directory of an API server that has not started yet.
     pub(super) async fn restore(self, store: &str, pki: &Path) -> anyhow::Result<()> {
         std::fs::create_dir_all(pki)?;
         kijabi_pki::write_private(&pki.join(TOKEN_KEY), &self.token_key)?;

@@ -131,7 +131,7 @@ impl Cluster {
         self.directory.path().join(name)
     }
 
-    /// This program with these arguments. The user's variables could lead it to a real cluster.
+    /// A command that runs this binary. The user's environment could point it at a real cluster.
     pub(super) fn command(&self, line: &str) -> Command {
         let mut command = Command::new(&self.program);
         command.args(line.split(' ')).env_clear();

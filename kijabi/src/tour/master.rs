@@ -1,4 +1,4 @@
-//! One master of the tour. It ends with its standard input, so it cannot outlive the tour.
+//! One master of the tour. It exits when its stdin closes, so it cannot outlive the tour.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! Failed releases: whether helm may uninstall one, and how the controller learns of one.
+//! Detects failed Helm releases, and decides whether one may be reinstalled.
 
 use serde_json::Value;
 
@@ -95,7 +95,7 @@ pub(super) async fn check_attempts(api: &Api, job: &Value) -> Result<(), String>
     Ok(())
 }
 
-/// k3s' definitions put `reinstall` into every object. Under them it counts only if it was applied.
+/// k3s' CRDs default every object to `reinstall`, so there it counts only if it was set explicitly.
 async fn chosen_policy(
     api: &Api,
     chart: &Chart<'_>,

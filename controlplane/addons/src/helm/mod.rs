@@ -29,8 +29,8 @@ use crate::definitions;
 /// Names the controller that a chart belongs to.
 pub(crate) const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
 pub(crate) const MANAGER: &str = "kijabi";
-/// Takes its place once a chart's Job has moved, so that 0.2.0 leaves the chart alone: that version
-/// would upgrade it with the role `edit`, fail, and uninstall the release.
+/// Replaces `MANAGER` once a chart's Job has moved, so that 0.2.0 leaves the chart alone: that
+/// version would upgrade it with the role `edit`, fail, and uninstall the release.
 const MANAGER_OF_MOVED: &str = "kijabi-kube-system";
 pub(crate) const FINALIZER: &str = "kijabi.io/uninstall";
 const UNMANAGED: &str = "helmcharts.helm.cattle.io/unmanaged";
@@ -122,7 +122,7 @@ impl Controller<'_> {
         }
     }
 
-    /// Warns of a HelmChartConfig without a chart, once that has had time to follow.
+    /// Warns of a HelmChartConfig that still has no HelmChart after a grace period.
     fn warn_of_config(&self, key: &Key) -> Option<Duration> {
         let config = self.configs.get(key)?;
         let age = kijabi_client::time::now()
@@ -136,12 +136,12 @@ impl Controller<'_> {
         None
     }
 
-    /// Returns when to look again.
+    /// Returns the requeue delay.
     async fn reconcile(&self, key: &Key) -> Option<Duration> {
         if self.charts.get(key).is_none() {
             return self.warn_of_config(key);
         }
-        // By a cache that lags, a deleted chart would be installed again, or its successor uninstalled.
+        // With a stale cache, a deleted chart would be reinstalled, or its successor uninstalled.
         let path = api::path("helm.cattle.io/v1", "helmcharts", &key.namespace, &key.name);
         let live = self.api.get(&path).await;
         let live =
@@ -151,7 +151,7 @@ impl Controller<'_> {
             return None;
         }
         let outcome = async {
-            // Not from a cache: one that lags would have the chart installed without these values.
+            // A live read: a stale cache would install the chart without these values.
             let path =
                 api::path("helm.cattle.io/v1", "helmchartconfigs", &key.namespace, &key.name);
             let config = self.api.get(&path).await?.unwrap_or_default();
@@ -189,7 +189,7 @@ impl Controller<'_> {
     }
 }
 
-/// The object of this name; an error if it is not the chart's.
+/// Gets the object with this name. Fails if the chart does not own it.
 async fn own(api: &Api, chart: &Chart<'_>, like: &Value) -> Result<Option<Value>, String> {
     let (kind, name) = (text(&like["kind"]), text(&like["metadata"]["name"]));
     match api.get(&api::path_of(like)).await? {
@@ -200,7 +200,7 @@ async fn own(api: &Api, chart: &Chart<'_>, like: &Value) -> Result<Option<Value>
     }
 }
 
-/// One that is deleted after it has ceased to be ours only loses the finalizer.
+/// Whether this controller manages the chart. If not, deleting it only removes the finalizer.
 fn is_ours(chart: &Value) -> bool {
     let notes = &chart["metadata"]["annotations"];
     notes[UNMANAGED].is_null()

@@ -1,6 +1,6 @@
-//! The Job of a HelmChart and the objects that it needs. Pure.
+//! Builds a HelmChart's Job and its supporting objects.
 //!
-//! Arguments, variables and mounts are the interface of k3s' image klipper-helm, which runs helm.
+//! Arguments, variables and mounts follow the interface of k3s' klipper-helm image.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +13,7 @@ use crate::definitions::TRUST_RELEASE;
 
 const IMAGE: &str = "rancher/klipper-helm:v0.13.3-build20260727";
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// Names the HelmChart on what is made for it.
+/// Labels the objects created for a HelmChart.
 pub(super) const CHART_LABEL: &str = "helmcharts.helm.cattle.io/chart";
 /// On an administrator's chart that an earlier release has installed with the role `edit`.
 const EDIT_SUFFICED: &str = "kijabi.io/edit-sufficed";
@@ -21,11 +21,11 @@ const EDIT_SUFFICED: &str = "kijabi.io/edit-sufficed";
 pub(super) const HASH: &str = "kijabi.io/inputs";
 /// The fields that name Secrets for repositories.
 pub(super) const LOGINS: [&str; 2] = ["authSecret", "dockerRegistrySecret"];
-/// What `helm-install-` leaves of a Job's name.
+/// The length left for a Job's name after `helm-install-`.
 const ID_MAX: usize = 50;
 const VARIABLES: &str = "/spec/template/spec/containers/0/env";
 const SERVER_SIDE: &str = "SERVER_SIDE";
-/// In the URLs of charts that k3s' own server has.
+/// Marks chart URLs that the k3s server itself served.
 pub(crate) const OWN_SERVER: &str = "%{KUBERNETES_API}%/static/";
 
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ pub(super) struct Chart<'a> {
     pub(super) is_elevated: bool,
 }
 
-/// What a Job takes from the machine.
+/// The host settings that a Job inherits.
 pub(super) struct Around {
     pub(super) api_port: u16,
     pub(super) proxy_variables: Vec<(&'static str, String)>,
@@ -56,7 +56,7 @@ impl Chart<'_> {
         !self.object["metadata"]["deletionTimestamp"].is_null()
     }
 
-    /// Elsewhere, all who run pods in the chart's namespace could become administrators by its account.
+    /// Outside kube-system, anyone who can run pods could escalate through the Job's service account.
     pub(super) fn is_privileged(&self) -> bool {
         self.job_namespace() == "kube-system"
     }
@@ -65,7 +65,7 @@ impl Chart<'_> {
         if self.is_elevated { "kube-system" } else { self.namespace() }
     }
 
-    /// The end of the names of what is made for it.
+    /// The name suffix of the objects created for this chart.
     fn id(&self) -> String {
         if !self.is_elevated {
             return self.name().to_owned();
@@ -141,7 +141,8 @@ impl Chart<'_> {
             || (owner("gvk").ends_with("Kind=HelmChart") && owner("name") == self.id())
     }
 
-    /// They have no owner references: the Job that uninstalls needs them during a foreground deletion.
+    /// A skeleton object for this chart. It has no owner reference, because the uninstall Job needs
+    /// it during a foreground deletion.
     pub(super) fn made(&self, api_version: &str, kind: &str, prefix: &str) -> Value {
         let name = format!("{prefix}-{}", self.id());
         let metadata = json!({"namespace": self.job_namespace(), "name": name, "labels": {CHART_LABEL: self.id()}});
@@ -263,7 +264,8 @@ impl Chart<'_> {
             ]);
         }
         let mut job = self.job_named(if self.is_deleted() { "delete" } else { "install" });
-        // Only what users write counts: no upgrade of Kijabi or change of leader upgrades a release.
+        // Hash only user input, so that a Kijabi upgrade or a leader change does not upgrade the
+        // release.
         let inputs = json!([self.object["metadata"]["uid"], spec, self.config, secrets]);
         job["metadata"]["annotations"][HASH] =
             format!("{:x}", Sha256::digest(inputs.to_string())).into();
@@ -274,7 +276,7 @@ impl Chart<'_> {
         job
     }
 
-    /// Each volume by where it is mounted.
+    /// The volumes by mount path.
     fn volumes(&self) -> Vec<(String, Value)> {
         let (spec, home) = (self.spec(), |name: &str| format!("/home/klipper-helm/{name}"));
         let scratch = [home(".helm"), home(".cache"), home(".config"), "/tmp".to_owned()];
@@ -344,7 +346,7 @@ impl Chart<'_> {
             .into_iter()
             .flat_map(Map::iter)
             .flat_map(|(key, value)| setting(key, value));
-        // A node would expand `$(NAME)` and `$$`.
+        // The kubelet would expand `$(NAME)` and `$$`.
         all.into_iter().map(str::to_owned).chain(set).map(|it| it.replace('$', "$$")).collect()
     }
 
@@ -418,7 +420,7 @@ pub(super) fn is_outdated(job: &Value) -> bool {
     !job.pointer(VARIABLES).into_iter().flat_map(items).any(is_safe)
 }
 
-/// One entry of `set` as helm's arguments. Texts stay texts, but for those of booleans and null.
+/// One entry of `set` as Helm arguments. Strings stay strings, except for booleans and null.
 fn setting(key: &str, value: &Value) -> [String; 2] {
     let Some(given) = value.as_str() else { return ["--set".to_owned(), format!("{key}={value}")] };
     let is_typed = ["true", "false", "null"].iter().any(|it| given.eq_ignore_ascii_case(it));

@@ -1,4 +1,4 @@
-//! Brings one HelmChart's Job, and what that needs, in line with it.
+//! Reconciles one HelmChart's Job and its supporting objects.
 
 use kijabi_client::events::EventType;
 use serde_json::{Value, json};
@@ -19,7 +19,6 @@ fn has(job: &Value, condition: &str) -> bool {
         .any(|it| it["type"] == condition && it["status"] == "True")
 }
 
-/// How far a Job is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     Running,
@@ -69,7 +68,7 @@ impl Release<'_> {
         let job = self.chart.job(self.around, &secrets);
         if let Some(other) = self.elsewhere().filter(|_| !self.has_moved) {
             let earlier = other.install_job().await?;
-            // A change of rights alone upgrades no release, unless more of them may mend it.
+            // A change of permissions alone does not upgrade a release, unless more of them may fix it.
             if has(&earlier, "Complete")
                 && earlier["metadata"]["annotations"][HASH] == job["metadata"]["annotations"][HASH]
             {
@@ -109,7 +108,7 @@ impl Release<'_> {
         self.run(job).await
     }
 
-    /// The same chart with its Job in the other place that it can have.
+    /// The same chart with its Job in the other possible namespace.
     fn elsewhere(&self) -> Option<Self> {
         let chart = Chart { is_elevated: !self.chart.is_elevated, ..self.chart };
         (chart.namespace() != "kube-system").then_some(Self { chart, ..*self })
@@ -219,7 +218,7 @@ impl Release<'_> {
         self.remove(job).await.map(|_| Progress::Running)
     }
 
-    /// Has `job` run once, after one for other inputs has gone.
+    /// Runs `job` once, after deleting any Job with different inputs.
     async fn run(&self, job: &Value) -> Result<Progress, String> {
         let found = own(self.api, &self.chart, job).await?;
         // Such a Job may still need the guard of another target namespace.

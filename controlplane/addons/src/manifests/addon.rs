@@ -1,4 +1,4 @@
-//! One manifest and its Addon: applying the objects, and deleting those that it no longer has.
+//! Applies one manifest's objects, tracks them in its Addon, and prunes those it no longer has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ impl<'a> Addon<'a> {
         if self.other_source().is_some() { Inventory::new() } else { inventory(&self.object) }
     }
 
-    /// Records a warning, and returns `why`.
+    /// Records a Warning event, and returns `why`.
     pub(super) fn failed(&self, reason: &str, why: String) -> String {
         self.api.note(
             &self.object,
@@ -92,7 +92,7 @@ impl<'a> Addon<'a> {
         if errors.is_empty() { Ok(applied) } else { Err(errors.join("; ")) }
     }
 
-    /// Deletes what neither this file, which has `kept`, nor another one has now.
+    /// Deletes the objects that are neither in `kept` nor in another manifest.
     pub(super) async fn prune(&self, kept: &Inventory) -> Result<(), String> {
         let mut stale = self.applied();
         stale.retain(|uid, _| !kept.contains_key(uid));
@@ -116,7 +116,7 @@ impl<'a> Addon<'a> {
         outcome
     }
 
-    /// Notes that the text with this checksum is in force.
+    /// Records that the manifest with this checksum has been applied.
     pub(super) async fn finish(&mut self, kept: &Inventory, checksum: &str) -> Result<(), String> {
         self.record(kept, checksum.into()).await?;
         let message = format!("Applied {} objects of {}", kept.len(), self.file.display());
@@ -146,7 +146,7 @@ pub(super) fn checksum(manifest: &str) -> String {
     format!("{:x}", Sha256::digest(manifest))
 }
 
-/// The object's path; its namespace is made to fit. `groups` keeps discovery documents.
+/// Resolves the object's path and defaults its namespace. `groups` caches discovery documents.
 async fn locate(
     api: &Api,
     object: &mut Value,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Directory entries that are looked at.
+/// The maximum number of directory entries scanned.
 const ENTRIES_MAX: usize = 10_000;
 /// The length of an Addon's name, which is part of a field manager's.
 const NAME_MAX: usize = 100;
@@ -17,7 +17,7 @@ pub(crate) fn stamp(path: &Path) -> Stamp {
     Some((found.ino(), found.size(), found.ctime(), found.ctime_nsec()))
 }
 
-/// The manifests below `root`, through links, too.
+/// The manifests below `root`, following symlinks.
 pub(crate) fn find(root: &Path) -> Result<BTreeMap<PathBuf, Stamp>, String> {
     let (mut found, mut seen, mut count) = (BTreeMap::new(), BTreeSet::new(), 0);
     let mut directories = vec![root.to_owned()];

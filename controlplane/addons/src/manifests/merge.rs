@@ -1,4 +1,4 @@
-//! The three-way merge of a manifest's object with what it last applied and with the live object. Pure.
+//! A three-way merge of the last applied, desired and live object.
 //!
 //! Lists are merged by their strategic merge keys; those of custom resources are replaced whole.
 
@@ -7,11 +7,11 @@ use serde_json::{Map, Value, json};
 
 use crate::api::{items, text};
 
-/// What the schema says of one place in an object.
+/// The schema at one path in an object.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     field: Option<&'static Field>,
-    /// Of the value, or of a list's items.
+    /// The type of the value, or of a list's items.
     structure: Option<&'static Type>,
 }
 
@@ -43,7 +43,7 @@ impl Place {
         self.field.is_some_and(|it| it.merge_key == Some(name) || it.keys.contains(&name))
     }
 
-    /// What tells a list's items apart. Repeated keys are numbered.
+    /// The merge keys of a list's items. Duplicates are numbered.
     fn identities(self, list: &Value) -> Vec<(String, usize)> {
         let mut counts = std::collections::BTreeMap::<String, usize>::new();
         let identify = |item: &Value| {
@@ -76,7 +76,7 @@ impl Place {
         }
     }
 
-    /// `live` with all that is `wanted`, and without what only the outline `before` has.
+    /// `live` with `wanted` applied, and without the fields that only the outline `before` has.
     pub(super) fn merge(self, before: &Value, wanted: &Value, live: &Value) -> Value {
         match (wanted, live) {
             (Value::Object(wanted), Value::Object(live)) => {
@@ -99,7 +99,7 @@ impl Place {
         }
     }
 
-    /// Whether a live field stays. A null is no wish to delete, and a map keeps the keys of others.
+    /// Whether a live field is kept. A null does not delete, and a map keeps other managers' keys.
     fn stays(
         self,
         name: &str,
@@ -133,7 +133,7 @@ impl Place {
         }
     }
 
-    /// Others' items keep their positions: a new order would restart pods.
+    /// Other managers' items keep their positions: reordering would restart pods.
     fn merge_lists(self, before: &Value, wanted: &Value, live: &Value) -> Value {
         let index = |list| {
             self.identities(list)

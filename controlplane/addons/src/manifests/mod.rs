@@ -1,8 +1,8 @@
-//! Applies the manifests in a directory at the start and when they change.
+//! Applies the manifests in a directory, at startup and when they change.
 //!
-//! An object is deleted only because a whole file that applies without error no longer has it. So a file
-//! is read once it has rested and has no writer, and all files are applied before any is pruned: an
-//! object may have moved to another one.
+//! An object is pruned only if a complete file that applied without error no longer has it. So a
+//! file is read only once it is stable and has no writer, and all files are applied before any is
+//! pruned: an object may have moved to another file.
 
 pub(crate) mod addon;
 pub(crate) mod files;
@@ -25,7 +25,7 @@ use crate::{definitions, failures};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(30) };
-/// How many looks a file waits for others that keep changing.
+/// How many scans a file waits for others that keep changing.
 const LOOKS_WAITED_MAX: u32 = 5;
 const READ: &str = "ReadManifestFailed";
 const PARSE: &str = "ParseManifestFailed";
@@ -51,7 +51,7 @@ struct Directory<'a> {
     root: &'a Path,
     disabled: &'a [String],
     files: BTreeMap<PathBuf, File>,
-    /// The failures that Addons were last told of.
+    /// The failures last written to the Addons.
     reported: Option<BTreeMap<String, String>>,
 }
 
@@ -174,7 +174,7 @@ impl<'a> Directory<'a> {
             return Err(addon.failed(PARSE, cut_off()));
         }
         let objects = addon.apply(objects).await.map_err(|why| addon.failed(APPLY, why))?;
-        // The cut may also be in the last object's name.
+        // The truncation may also be inside the last object's name.
         if is_abrupt && objects.len() < addon.applied().len() {
             return Err(addon.failed(PARSE, cut_off()));
         }

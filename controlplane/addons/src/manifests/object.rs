@@ -21,7 +21,7 @@ const APPLIED: &str = "kijabi.io/applied";
 const RECORD_BYTES_MAX: usize = 128 << 10;
 const K3S_RECORD_BYTES_MAX: u64 = 4 << 20;
 const ATTEMPTS_MAX: usize = 5;
-/// The field of a kind for whose change k3s replaces an object.
+/// Per kind, the field whose change makes k3s replace the object.
 const FIXED: [(&str, &str, &str); 5] = [
     ("apps/v1", "DaemonSet", "/spec/selector"),
     ("apps/v1", "Deployment", "/spec/selector"),
@@ -72,7 +72,7 @@ impl Object<'_> {
                 (200..300, _) => return Ok(text(&answer["metadata"]["uid"]).to_owned()),
                 (409, _) => {}
                 (422, Some(live)) if self.needs_replacement(&live, &why) => {
-                    // The old one goes only if nothing but its name stands in the way of the new one.
+                    // Delete the old object only if its name is all that prevents creating the new one.
                     let trial = format!("{create}&dryRun=All");
                     let (code, answer) =
                         self.api.write(Method::POST, &trial, &new, warnings).await?;

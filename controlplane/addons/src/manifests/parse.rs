@@ -1,4 +1,4 @@
-//! The objects in a manifest's text, as kubectl reads them. Pure.
+//! Parses a manifest into objects, as kubectl does.
 
 use kijabi_model::codec::{untyped, yaml};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::api::{items, text};
 
 /// Objects in one file. Their list has to fit into an annotation.
 const OBJECTS_MAX: usize = 1_000;
-/// All of them as JSON: aliases let a small text stand for much.
+/// Their total size as JSON, because YAML aliases can expand a small file enormously.
 const BYTES_MAX: usize = 32 << 20;
 
 /// The objects in the order in which they can be created.
@@ -34,7 +34,7 @@ pub(super) fn objects(manifest: &str) -> Result<Vec<Value>, String> {
     Ok(all)
 }
 
-/// Whether the text may have been cut off, although it can be parsed.
+/// Whether the text may be truncated, although it parses.
 pub(super) fn ends_abruptly(manifest: &str) -> bool {
     let is_json = manifest.trim_start().starts_with('{') && manifest.ends_with('}');
     !is_json && !manifest.ends_with('\n')
@@ -70,7 +70,7 @@ fn add(mut object: Value, all: &mut Vec<Value>) -> Result<(), String> {
             return Err(format!("an object has no {field}"));
         }
     }
-    // What `kubectl get -o yaml` has left there.
+    // Drop the server-set fields that `kubectl get -o yaml` includes.
     if let Some(metadata) = object["metadata"].as_object_mut() {
         for field in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "uid"]
         {

@@ -28,7 +28,7 @@ impl Forwarder {
         parts: &Parts,
         edits: &mut Edits,
     ) -> Result<(), Failure> {
-        // An authentication service must judge the path that the backend gets.
+        // An authentication service must see the same path as the backend.
         let (uri, none, own) = (asked.sent_uri(), HeaderMap::new(), &found.rule.site);
         let values = asked.values(found.rule, &uri, parts, &none);
         let is_challenge = found.rule.pattern.text.starts_with(ACME)
@@ -69,7 +69,7 @@ impl Forwarder {
         Ok(())
     }
 
-    /// Returns the headers of the authentication service's consent, if it was asked.
+    /// Returns the authentication service's response headers, if it was called.
     async fn judge(
         &self,
         asked: &Asked<'_>,

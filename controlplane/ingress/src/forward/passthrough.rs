@@ -1,4 +1,4 @@
-//! `ssl-passthrough`: a TLS connection goes to a backend as it is, chosen by its server name.
+//! `ssl-passthrough`: routes a TLS connection by SNI without terminating it.
 
 use std::io;
 
@@ -19,7 +19,7 @@ impl Forwarder {
         self.routes.read().passes_any_host()
     }
 
-    /// Relays the connection to its end, or returns its ClientHello if TLS is to end here.
+    /// Relays the connection, or returns its ClientHello if TLS is to be terminated here.
     pub(crate) async fn pass_through(
         &self,
         client: &mut TcpStream,

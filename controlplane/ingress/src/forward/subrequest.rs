@@ -20,7 +20,7 @@ use crate::upstream::{Call, Protocol, leads_inside};
 use crate::{access, body, snippet};
 
 impl Forwarder {
-    /// The head of the service's answer. Redirects are not followed.
+    /// Returns the service's response head. Redirects are not followed.
     pub(super) async fn ask_service(
         &self,
         asked: &Asked<'_>,
@@ -94,7 +94,7 @@ impl Forwarder {
     async fn ask_own(&self, host: &str, from: &Origin, parts: Parts) -> Answer {
         let (routes, uri) = (self.routes.read().clone(), parts.uri.clone());
         let path = Path::parse(uri.path()).map_err(Failure::BadRequest)?;
-        // A default backend or a rule for other hosts may consent to everything.
+        // A default backend or a rule for other hosts may allow everything.
         let found = routes.find(host, &path).filter(|it| routes.is_nearest(host, it.rule));
         let found = found.ok_or(Failure::NoRule)?;
         for site in &found.guards {

@@ -34,7 +34,7 @@ pub(crate) fn compiled(ingress: Value, secrets: &Cache<Secret>) -> Arc<Compiled>
     Arc::new(Compiled::new(ingress, secrets, Meter::new(Key::new("a", "test")), false))
 }
 
-/// A pod that tells what it was asked, and repeats what it hears once the protocol has changed.
+/// A backend that describes the request it got, and echoes after an upgrade.
 async fn pod() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

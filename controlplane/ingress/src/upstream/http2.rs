@@ -1,7 +1,7 @@
 //! Connections to HTTP/2 backends. As in nginx, each carries one request at a time.
 //!
-//! On a shared connection, strangers would share its flow control windows and the backend's limit of
-//! streams, so a few that stall would stop all others.
+//! Multiplexing would make unrelated clients share flow control windows and the backend's stream
+//! limit, so a few stalled ones would block all others.
 
 use std::net::IpAddr;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Connections that are kept for the next request to their backend.
+//! The pool of idle backend connections.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -39,7 +39,7 @@ impl<C: Keep> Idle<C> {
         idle
     }
 
-    /// The one that was used last, so that those which are not needed expire.
+    /// Takes the most recently used connection, so that surplus ones expire.
     pub(super) fn take(&self, address: &str) -> Option<C> {
         let mut kept = self.kept.lock();
         let all = kept.get_mut(address)?;

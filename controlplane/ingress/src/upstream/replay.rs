@@ -15,8 +15,8 @@ use crate::limits::{REPLAY_BYTES_MAX, REPLAY_TOTAL_BYTES_MAX};
 
 static ROOM: Semaphore = Semaphore::const_new(REPLAY_TOTAL_BYTES_MAX);
 
-/// Gives out the body from its start, for as long as all that was read of it is kept. `None` stands
-/// for an empty body.
+/// Replays the body from its start, as long as everything read so far is buffered. `None` is an
+/// empty body.
 pub(super) struct Replay(Option<Arc<Mutex<Shared>>>);
 
 struct Shared {
@@ -41,7 +41,7 @@ struct Attempt {
 }
 
 impl Replay {
-    /// Without `keeps`, the body can be given out again only while none of it was read.
+    /// Without `keeps`, the body can be replayed only while none of it has been read.
     pub(super) fn new(source: Body, keeps: bool) -> Self {
         Self((!source.is_end_stream()).then(|| {
             let bytes_max = if keeps { REPLAY_BYTES_MAX } else { 0 };
@@ -50,7 +50,7 @@ impl Replay {
         }))
     }
 
-    /// The whole body. Those that were given out before fail from now on.
+    /// The body for a new attempt. Those of earlier attempts fail from now on.
     pub(super) fn next(&self) -> Option<Body> {
         let Some(shared) = &self.0 else { return Some(body::full("")) };
         let mut state = shared.lock();

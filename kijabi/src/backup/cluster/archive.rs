@@ -1,8 +1,7 @@
-//! The backup file of a whole cluster: a tar archive that people can look into.
+//! The cluster backup format: a plain tar archive.
 //!
-//! Owns: what is in it, in which order, and that a damaged file is known as one. Must not know:
-//! where the parts come from. The description comes first, so that it can be read alone; the sums
-//! come last, as `sha256sum` writes them, so that a file that was cut short has none.
+//! The description comes first, so that it can be read alone. The checksums come last, in
+//! `sha256sum` format, so that a truncated file has none.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::settings::Cluster;
 
-/// The form of the file. One without a history has version 1, which earlier builds read.
+/// The format version. A backup without a history uses version 1, which earlier releases read.
 const VERSION: u32 = 2;
 const DESCRIPTION: &str = "cluster.yaml";
 const SNAPSHOT: &str = "store.snapshot";
@@ -27,25 +26,25 @@ const SUMS: &str = "SHA256SUMS";
 pub(super) const TEXT_BYTES_MAX: u64 = 1 << 20;
 const BUFFER_BYTES: usize = 1 << 18;
 
-/// What a new machine has to know of the cluster besides its keys and its store.
+/// What a restore needs to know about the cluster, besides its keys and its store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) struct Description {
     version: u32,
     /// The version of the program that made the backup.
     pub(crate) kijabi: String,
-    /// When, in UTC.
+    /// The creation time, in UTC.
     pub(crate) time: String,
     /// The machine that made it.
     pub(crate) node_name: String,
     pub(crate) cluster: Cluster,
-    /// More names and addresses that clients know the API servers by.
+    /// Extra SANs of the API servers' certificates.
     #[serde(default)]
     pub(crate) cert_extra_sans: Vec<String>,
-    /// The cluster whose schedule has made it, and may prune it.
+    /// The cluster whose schedule created the backup, and may prune it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) owner: Option<String>,
-    /// Those of all control plane machines; empty in a backup of an earlier release.
+    /// The addresses of all API servers; empty in a backup from an earlier release.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) api_servers: Vec<std::net::SocketAddr>,
 }
@@ -64,8 +63,6 @@ impl Contents {
     }
 }
 
-// === impl Description ===
-
 impl Description {
     pub(super) fn new(node_name: &str, cluster: Cluster, cert_extra_sans: Vec<String>) -> Self {
         Self {
@@ -81,7 +78,7 @@ impl Description {
     }
 
     fn parse(text: &[u8]) -> anyhow::Result<Self> {
-        /// What every version of the file says.
+        /// The fields common to all format versions.
         #[derive(Deserialize)]
         struct Form {
             version: u32,
@@ -103,17 +100,17 @@ impl Description {
     }
 }
 
-/// Where the history's dump is, or goes, for the snapshot at this path.
+/// The path of the history dump that accompanies this snapshot.
 pub(super) fn history_beside(snapshot: &Path) -> PathBuf {
     snapshot.with_extension("history")
 }
 
-/// Writes the backup `to`, which appears whole or not at all and is its owner's only.
+/// Writes the backup atomically, readable only by its owner.
 pub(super) fn write(to: &Path, contents: &Contents, snapshot: &Path) -> anyhow::Result<()> {
     let mut part = to.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
-    // One that an earlier run has left may be open to others.
+    // A leftover file may have looser permissions.
     let _ = std::fs::remove_file(&part);
     let written = write_part(&part, contents, snapshot).and_then(|()| {
         std::fs::rename(&part, to)?;
@@ -168,7 +165,7 @@ fn add(
     Ok(())
 }
 
-/// Reads what the backup says of itself, and nothing else.
+/// Reads only the description.
 pub(crate) fn describe(path: &Path) -> anyhow::Result<Description> {
     description_in(open(path)?, path)
 }
@@ -272,7 +269,7 @@ fn cut_short(path: &Path) -> String {
     format!("{} was cut short or damaged: it ends too early", path.display())
 }
 
-/// Counts and sums up what is read.
+/// A reader that counts and hashes its bytes.
 struct Summed<R> {
     from: R,
     hash: digest::Context,
@@ -340,7 +337,7 @@ mod tests {
         let is_right = |read: &(Contents, Vec<u8>)| read.0 == written && read.1 == b"a snapshot";
         assert!(is_right(&read(&whole).unwrap()));
 
-        // An archive ends with two empty blocks, which say nothing.
+        // A tar archive ends with two empty blocks.
         let end = whole.len() - 1_024;
         for length in (0..end - 512).step_by(101).chain([end - 512, end - 400]) {
             let error = read(&whole[..length]).map(|_| length).unwrap_err().to_string();
@@ -349,7 +346,7 @@ mod tests {
         for at in (0..whole.len()).step_by(7) {
             let mut altered = whole.clone();
             altered[at] ^= 1;
-            // What fills a block up may be anything.
+            // Block padding is not checked.
             assert!(read(&altered).map_or(true, |read| is_right(&read)), "byte {at}");
         }
     }

@@ -1,4 +1,4 @@
-//! Buckets of S3-compatible stores, with the settings that AWS' own tools take.
+//! A client for S3-compatible buckets, configured by the standard `AWS_*` variables.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -18,20 +18,19 @@ use tokio::time::timeout;
 use super::transport::{Hashes, Https};
 use crate::machine::location::Variables;
 
-/// File of authorities that sign the store's certificate, besides those of the system.
+/// Names a file of CAs to trust in addition to the system's.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
-/// Where Amazon's machines ask for their roles.
+/// The EC2 instance metadata service.
 const ROLES: &str = "//169.254.169.254/";
-/// What goes up in one request. A store takes 10,000 for an object.
+/// The part size of a multipart upload. S3 allows 10,000 parts per object.
 const PART_BYTES: usize = 8 << 20;
-/// How long a store may say nothing in the middle of an object.
+/// The idle timeout while reading an object.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(30);
 const ABORT_MAX: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 4;
 
-/// The variables of this process that say where a store is and who asks. Their files are named so
-/// that a process with another working directory finds them.
+/// This process's endpoint and credential variables, with file paths made absolute.
 pub(crate) fn variables() -> Variables {
     let known = |name: &str| {
         let key = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>();
@@ -75,13 +74,10 @@ pub(super) async fn abort_unfinished(journal: &Path, variables: &Variables) -> a
     }
 }
 
-/// A bucket.
 pub(super) struct Bucket {
     name: String,
     store: AmazonS3,
 }
-
-// === impl Bucket ===
 
 impl Bucket {
     pub(super) fn open(name: &str, variables: &Variables) -> anyhow::Result<Self> {
@@ -93,7 +89,7 @@ impl Bucket {
             retry_timeout: RETRY,
             ..RetryConfig::default()
         };
-        // Not all stores know how to delete several objects in one request.
+        // Not all S3 implementations support bulk deletion.
         let mut builder = AmazonS3Builder::new()
             .with_http_connector(Https::new(authorities.as_deref())?)
             .with_crypto_provider(Hashes::provider())
@@ -108,8 +104,8 @@ impl Bucket {
         Ok(Self { name: name.to_owned(), store })
     }
 
-    /// Uploads a file; the object appears whole or not at all. After a failure or a cancellation,
-    /// `journal` is for [`abort_unfinished`].
+    /// Uploads a file atomically. After a failure or cancellation, pass `journal` to
+    /// [`abort_unfinished`].
     pub(super) async fn put(&self, file: &Path, key: &str, journal: &Path) -> anyhow::Result<()> {
         let (mut from, key) = (tokio::fs::File::open(file).await?, Key::parse(key)?);
         let first = next_part(&mut from).await?;
@@ -129,7 +125,7 @@ impl Bucket {
         Ok(std::fs::remove_file(journal)?)
     }
 
-    /// Downloads an object to a new file that is its owner's only.
+    /// Downloads an object to a new file that only its owner can read.
     pub(super) async fn get(&self, key: &str, file: &Path) -> anyhow::Result<()> {
         match tokio::fs::remove_file(file).await {
             Err(error) if error.kind() != ErrorKind::NotFound => bail!(error),
@@ -153,7 +149,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Reads an object until it has at least so many bytes of it.
+    /// Reads at least the first `bytes` of an object.
     pub(super) async fn head(&self, key: &str, bytes: usize) -> anyhow::Result<Vec<u8>> {
         let mut parts = self.store.get(&Key::parse(key)?).await.map_err(told)?.into_stream();
         let mut head = Vec::new();
@@ -184,7 +180,7 @@ async fn next_part(from: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {
     Ok(part)
 }
 
-/// The library's errors say everything two or three times, with the store's XML in them.
+/// Shortens an `object_store` error, which repeats itself and includes the response's XML.
 fn told(error: object_store::Error) -> anyhow::Error {
     let text = error.to_string();
     let element = |name: &str| {

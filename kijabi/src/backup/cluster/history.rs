@@ -1,4 +1,4 @@
-//! The history of objects in a cluster's backup. A backup does not fail for its sake.
+//! Includes the object history in cluster backups. This is best effort: it never fails a backup.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -32,13 +32,13 @@ impl Dump {
 
 impl Drop for Dump {
     fn drop(&mut self) {
-        // The next one takes its place.
+        // The next backup overwrites it anyway.
         let _ = std::fs::remove_file(&self.0);
     }
 }
 
-/// Leaves the dump beside an unpacked snapshot for the API server to import. A history that the
-/// machine has stays instead: it reaches further.
+/// Leaves the dump beside an unpacked snapshot for the API server to import. If the machine already
+/// has a history, that is kept instead, because it covers more.
 pub(super) fn restore(snapshot: &Path, data: &Path) -> anyhow::Result<()> {
     let (directory, dump) = (data.join(HISTORY_FOLDER), Dump(history_beside(snapshot)));
     if !dump.0.exists() || kijabi_history::exists(&directory) {

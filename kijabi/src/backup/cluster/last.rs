@@ -1,4 +1,4 @@
-//! The last backup that a machine knows of.
+//! Finds the most recent backup known to this machine.
 
 use std::path::Path;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) struct LastBackup {
 }
 
 impl LastBackup {
-    /// Notes a backup that this machine has just made.
+    /// Records a backup that this machine has just made.
     pub(super) fn note(data: &Path, to: &Location) {
         let time = kijabi_client::time::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let location = to.clone().absolute().unwrap_or_else(|_| to.clone()).to_string();
@@ -35,7 +35,7 @@ impl LastBackup {
         serde_json::from_slice(&std::fs::read(data.join(FILE)).ok()?).ok()
     }
 
-    /// The newest of this machine's own and of those where its schedule writes.
+    /// The newest of this machine's recorded backup and those at its schedule's destination.
     pub(crate) async fn find(data: &Path, settings: Option<&Settings>) -> Option<Self> {
         let scheduled = async {
             let schedule = match &settings?.control_plane.as_ref()?.backup {

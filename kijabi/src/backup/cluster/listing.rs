@@ -28,7 +28,7 @@ impl Location {
         Ok(super::archive::owner(&head))
     }
 
-    /// Names of what is directly in a folder. One that is not there yet is empty.
+    /// The names of a directory's entries. A missing directory is empty.
     pub(super) async fn list(&self, variables: &Variables) -> anyhow::Result<Vec<String>> {
         match self {
             Self::File(folder) => {

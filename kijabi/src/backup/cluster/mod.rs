@@ -1,8 +1,7 @@
-//! Backups of whole clusters: one file, from which a new machine brings the cluster back.
+//! Backs up a whole cluster to one file, and restores it on a new machine.
 //!
-//! Owns: what is saved and in which order it comes back. The store's snapshot has all objects;
-//! besides it a new machine needs the authorities and the key of service accounts, so that
-//! kubeconfigs, nodes' certificates and tokens go on. All else is made anew from these.
+//! Besides the store snapshot, a backup has the CAs and the service account key, so that existing
+//! kubeconfigs, node certificates and tokens stay valid. Other credentials are reissued from these.
 
 mod archive;
 mod bucket;
@@ -52,7 +51,7 @@ pub(crate) use staging::{put_in_place, refuse_rest, replace_store, staged};
 const CONNECT_SECONDS: u64 = 10;
 const LOCK: &str = "backup.lock";
 const SNAPSHOT: &str = "backup.snapshot";
-/// What is on its way to or from a bucket.
+/// Temporary files for transfers to and from a bucket.
 const UPLOAD: &str = "backup.upload";
 const JOURNAL: &str = "backup.multipart";
 const DOWNLOAD: &str = "backup.download";
@@ -80,8 +79,7 @@ pub(crate) async fn backup(args: flags::BackupCluster, stop: Shutdown) -> anyhow
     Ok(())
 }
 
-/// Saves the cluster of the machine with this data folder. `given` comes before what the machine's
-/// settings say of its store for backups.
+/// Backs up this machine's cluster. `given` overrides the S3 variables in the machine's settings.
 pub(crate) async fn save(
     data: &Path,
     to: &Location,
@@ -90,7 +88,7 @@ pub(crate) async fn save(
     save_as(data, to, given, None).await
 }
 
-/// The same with the cluster whose schedule may prune the file.
+/// Like `save`, and records the cluster whose schedule may prune the file.
 async fn save_as(
     data: &Path,
     to: &Location,
@@ -156,7 +154,7 @@ async fn abort_upload(data: &Path, variables: &Variables) {
     }
 }
 
-/// Removes what a [`save`] that was dropped has left, unless another one runs by now.
+/// Cleans up after a cancelled [`save`], unless another one has started.
 async fn cancelled(data: &Path, given: &Variables) {
     let Ok(_held) = lock::hold_file(&data.join(LOCK), "") else { return };
     for file in [SNAPSHOT, UPLOAD] {
@@ -165,11 +163,10 @@ async fn cancelled(data: &Path, given: &Variables) {
     abort_upload(data, &with_schedules(data, given).await).await;
 }
 
-/// Saves the store of the machine with this data folder to a file in there.
+/// Writes a store snapshot into the data directory.
 async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
     let access = Access::new(vec![layout::store_socket(data)], None);
-    // Answered only by a member that knows all that was acknowledged: one that is cut off from the
-    // others would save an old state.
+    // A linearizable read: a partitioned member would otherwise save stale state.
     let members = async { StoreClient::connect(&access).await?.list().await };
     members.await.context("this machine's store is not up to date; see `kijabi status`")?;
     let snapshot = data.join(SNAPSHOT);
@@ -201,7 +198,7 @@ fn pack(data: &Path, description: Description, snapshot: &Path, to: &Path) -> an
     archive::write(to, &Contents { description, files }, snapshot)
 }
 
-/// A backup that is on this machine, at least for now.
+/// A local backup file, possibly a temporary download.
 #[derive(Debug)]
 pub(crate) struct Fetched {
     path: PathBuf,
@@ -219,13 +216,13 @@ impl Deref for Fetched {
 impl Drop for Fetched {
     fn drop(&mut self) {
         if self.is_copy {
-            // The next one takes its place.
+            // The next download overwrites it anyway.
             let _ = std::fs::remove_file(&self.path);
         }
     }
 }
 
-/// Brings a backup to the machine with this data folder, if it is not there.
+/// Downloads the backup into the data directory, unless it is local.
 pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Result<Option<Fetched>> {
     match from {
         None => Ok(None),
@@ -239,10 +236,10 @@ pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Resul
     }
 }
 
-/// Makes the keys and the store of the backup `from` those of the machine with this data folder.
-/// [`put_in_place`] finishes it, once the settings are kept.
+/// Restores the keys and stages the store of the backup `from`. Call [`put_in_place`] once the
+/// settings are saved.
 ///
-/// A copy that is to run beside the original gets no CA of it, so that neither trusts the other.
+/// A copy that will run beside the original gets none of its CAs, so that neither trusts the other.
 pub(crate) fn restore(
     from: &Path,
     data: &Path,
@@ -263,12 +260,12 @@ pub(crate) fn restore(
     })
 }
 
-/// Restores a backup into an empty directory that is no machine's.
+/// Restores a backup into an empty scratch directory.
 pub(crate) fn restore_for_drill(from: &Path, data: &Path) -> anyhow::Result<()> {
     sealed::write_files(&data.join(layout::PKI_FOLDER), &restore_in(data, from, data, None)?)
 }
 
-/// Verifies that a backup is whole and of this machine's cluster, and returns when it was made.
+/// Verifies that a backup is intact and belongs to this cluster, and returns its creation time.
 pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
     let contents = verify(backup)?;
     // The CA may have been rotated since.
@@ -327,7 +324,7 @@ fn restore_in(
     let snapshot = staging.join("snapshot");
     let contents = archive::unpack(from, &snapshot)?;
     let import = Import { path: snapshot.clone(), wal_dir: None, check: HashCheck::Required };
-    // The old cluster may have gone on after the backup.
+    // The old cluster may have taken writes after the backup.
     let made = match settings {
         Some(settings) => make_store(staging, &import.open()?, settings, true)?,
         None => make_member(staging, &import.open()?, ("default", "http://localhost:2380"), true)?,
@@ -344,8 +341,8 @@ fn restore_in(
     Ok(files.collect())
 }
 
-/// Makes the only member of a new store, with the data of `source`. If the old one may have gone on,
-/// revisions are raised, so that no client sees one twice.
+/// Creates a single-member store from `source`. If the old store may have taken later writes, the
+/// revision is bumped so that no client sees one twice.
 pub(crate) fn make_store(
     staging: &Path,
     source: &Source,
@@ -376,21 +373,21 @@ fn make_member(
     Ok(member.make(source)?)
 }
 
-/// Deletes what the backup of this time knew of the control plane's machines, all but `own`: their
-/// store members are not of this cluster, so they have to join anew.
+/// Deletes the backup's records of all control plane machines but `own`. They are not members of
+/// the new store, and must join again.
 pub(crate) async fn forget_old_machines(
     client: &Client,
     own: &str,
     saved: Timestamp,
     may_be_back: bool,
 ) -> anyhow::Result<()> {
-    // Nobody has to wait until the offices of those that are gone expire.
+    // Release their Leases, so that leader election need not wait for them to expire.
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
     for office in ["kube-scheduler", "kube-controller-manager", schedule::OFFICE] {
         let lease =
             leases.get_opt(office).await.context("cannot list the leader election Leases")?;
         let renewed = lease.and_then(|lease| lease.spec?.renew_time);
-        // Whoever has renewed it since is at work.
+        // A Lease renewed since the backup has a live holder.
         if renewed.is_some_and(|renewed| renewed.0 <= saved) {
             let deleted = leases.delete(office, &DeleteParams::default()).await;
             deleted.with_context(|| format!("cannot release the Lease {office}"))?;

@@ -1,7 +1,7 @@
-//! Carries what users have put on a Node to its successor: labels, annotations, taints and a cordon.
+//! Preserves a Node's user-set labels, annotations, taints and cordon when the Node is recreated.
 //!
-//! They wait in a ConfigMap. The successor is created with them, before its agent starts, so that no
-//! pod is scheduled past a taint.
+//! They are kept in a ConfigMap. The new Node is created with them before its agent starts, so that
+//! no pod is scheduled before a taint is back.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,12 +23,12 @@ use crate::process::say;
 
 /// How long the start of the agent may be held up.
 const RESTORE_MAX: Duration = Duration::from_secs(20);
-/// What an agent annotates only on a Node that it creates itself.
+/// Annotations that an agent sets only when it creates the Node itself.
 const REGISTERED: [(&str, &str); 2] = [
     ("node.alpha.kubernetes.io/ttl", "0"),
     ("volumes.kubernetes.io/controller-managed-attach-detach", "true"),
 ];
-/// How the keys begin that the programs of Kijabi, kubeadm and k3s set by themselves.
+/// Prefixes of the keys that Kijabi, kubeadm and k3s set automatically.
 const AUTOMATIC: &str = "kubernetes.io/hostname kubernetes.io/os kubernetes.io/arch \
     beta.kubernetes.io/os beta.kubernetes.io/arch \
     kijabi.io/ kijabi/ node.alpha.kubernetes.io/ volumes.kubernetes.io/ \
@@ -47,7 +47,7 @@ pub(crate) fn is_given_taint(key: &str) -> bool {
     is_given(key) && !STATES.split(' ').any(|it| state == Some(it))
 }
 
-/// The Node with nothing but its name and its marks.
+/// The Node reduced to its name and user-set fields.
 pub(crate) fn marks(node: &Node) -> Node {
     let given = |all: &BTreeMap<String, String>| {
         let mut all = all.clone();
@@ -70,8 +70,8 @@ fn record(client: &Client, node: &str) -> (Api<ConfigMap>, String) {
     (Api::namespaced(client.clone(), "kube-system"), format!("kijabi-node-{node}"))
 }
 
-/// Keeps the marks of a Node that is about to be deleted. A webhook that is down must not stop a
-/// restore, so they are printed if that fails.
+/// Saves the user-set fields of a Node that is about to be deleted. A webhook that is down must not
+/// stop a restore, so they are printed if saving fails.
 pub(super) async fn save(client: &Client, node: &Node) {
     let (name, commands) = (node.name_any(), commands(node));
     if commands.is_empty() {
@@ -94,7 +94,7 @@ pub(super) async fn save(client: &Client, node: &Node) {
     }
 }
 
-/// At a control plane machine's first start, creates its Node with the saved marks, if there are any.
+/// At a control plane machine's first start, creates its Node with the saved fields, if any.
 pub(crate) async fn restore(admin: &Client, data: &Path, settings: &Settings) {
     if NodeIdentity::new(data).can_serve() {
         return;
@@ -165,7 +165,7 @@ pub(crate) fn commands(node: &Node) -> Vec<String> {
         .collect()
 }
 
-/// One word of bash, on one line: an annotation may hold any text.
+/// Quotes a value as a single-line bash word: an annotation may hold any text.
 fn quoted(value: &str) -> String {
     if value.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_./:,".contains(&it)) {
         return value.to_owned();

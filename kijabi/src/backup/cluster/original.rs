@@ -1,4 +1,4 @@
-//! Whether the cluster that a backup was made of still runs.
+//! Checks that the cluster a backup came from is no longer running.
 //!
 //! A restored copy has the same keys, so nodes and clients could not tell the two apart.
 
@@ -20,12 +20,12 @@ const CHECK: &str = "ClusterRunning";
 /// Each running API server has a key here, named by its address.
 pub(crate) const LEASES: &str = "/registry/masterleases/";
 
-/// Whether a second cluster is asked for. `all` does not do that: scripts give it out of habit.
+/// Whether this check is ignored by name. `all` does not cover it: scripts pass that routinely.
 pub(crate) fn is_waived(ignored: &[String]) -> bool {
     ignored.iter().any(|name| name.eq_ignore_ascii_case(CHECK))
 }
 
-/// The API servers of this machine's cluster, also those that are off.
+/// The addresses of this cluster's API servers, including those that are down.
 pub(super) fn api_servers(data: &Path, settings: &Settings, port: u16) -> Vec<SocketAddr> {
     let servers = Servers::new(data, Some((settings.node_ip, port).into()), &settings.node_name);
     let members = Place::load(data).store.into_iter().flat_map(|store| store.peers);

@@ -1,7 +1,6 @@
-//! What the machine that makes scheduled backups tells the others: its schedule, and how it fares.
+//! The status of scheduled backups, published by the machine that makes them.
 //!
-//! The record is a key of the store outside the Kubernetes API. It counts while the Lease for
-//! backups exists.
+//! It is a store key outside the Kubernetes API, and is valid while the backup Lease exists.
 
 use std::path::Path;
 
@@ -20,7 +19,7 @@ use crate::machine::settings::Schedule;
 pub(super) const KEY: &str = "/kijabi/backup";
 /// Any machine with a schedule has taken the Lease by then.
 const VACANT_SECONDS: i64 = 60;
-/// A backup that takes longer hangs.
+/// A backup that takes longer is considered hung.
 const OVERDUE_SECONDS: u64 = 3_600;
 
 #[derive(Serialize, Deserialize)]
@@ -55,7 +54,7 @@ async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
     Ok(store.get(KEY).await?.map(|text| serde_json::from_slice(&text)).transpose()?)
 }
 
-/// Whether the last attempt, on any machine, has failed. Also if that cannot be told.
+/// Whether the last attempt, on any machine, failed. True if that is unknown.
 pub(super) async fn has_failed(data: &Path) -> bool {
     !matches!(load(&Access::of_machine(data)).await, Ok(None | Some(Record { failure: None, .. })))
 }

@@ -1,8 +1,7 @@
-//! Backups that a cluster makes by itself, to a folder or a bucket.
+//! Makes and prunes scheduled backups, and reports failures in the log, a Node Event and metrics.
 //!
-//! Owns: when one is due, how many are kept, and that somebody learns of a failure: by the log, an
-//! Event of the Node and the metrics. One machine at a time has the office, by a Lease; when it
-//! moves, the next one begins with a backup of its own unless its folder has a fresh one.
+//! A Lease elects one machine to do this. A new leader starts with a backup unless its destination
+//! has a recent one.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -32,7 +31,7 @@ use crate::machine::settings::Schedule;
 pub(super) const OFFICE: &str = "kijabi-backup";
 /// Names of the files, with their time in UTC.
 const NAME: &str = "cluster-%Y%m%dT%H%M%SZ.tar";
-/// How soon a backup that failed is tried again, at the latest.
+/// The maximum delay before a failed backup is retried.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 /// How far the clock of another machine that writes there may be ahead.
 const CLOCK_SKEW_SECONDS: i64 = 60;
@@ -52,7 +51,7 @@ static LAST: LazyLock<IntGauge> = LazyLock::new(|| {
     gauge
 });
 
-/// Makes the backups of one machine while it has the office.
+/// Makes backups while this machine holds the Lease.
 #[derive(Clone, Debug)]
 pub(crate) struct Keeper {
     data: PathBuf,
@@ -61,8 +60,6 @@ pub(crate) struct Keeper {
     keep: usize,
     every: Duration,
 }
-
-// === impl Keeper ===
 
 impl Keeper {
     pub(crate) fn new(schedule: &Schedule, data: &Path, node_name: &str) -> anyhow::Result<Self> {
@@ -75,10 +72,9 @@ impl Keeper {
         })
     }
 
-    /// Makes backups until the shutdown, whenever no other machine does. `holder` is this machine's
-    /// name for the office.
+    /// Runs until shutdown. `holder` is this machine's leader election identity.
     pub(crate) async fn run(self, client: Client, holder: String, shutdown: Shutdown) {
-        // Both are there from the start, so that an alert can be built on them.
+        // Export both metrics from the start, so that alerts can rely on them.
         FAILURES.inc_by(0);
         let last = tokio::select! {
             last = self.last() => last,
@@ -106,7 +102,7 @@ impl Keeper {
     async fn go_on(&self, events: &Recorder) {
         let publish =
             |failure| record::publish(&self.data, &self.node_name, &self.schedule, failure);
-        // Only a backup ends a failure; a restart or another holder does not.
+        // Only a successful backup clears a failure; a restart or a new leader does not.
         let mut is_owed = record::has_failed(&self.data).await;
         if !is_owed {
             publish(None).await;
@@ -137,7 +133,7 @@ impl Keeper {
                 api_version: Some("v1".into()),
                 kind: Some("Node".into()),
                 name: Some(self.node_name.clone()),
-                // As kubelets say it, and `kubectl describe node` looks for it.
+                // The kubelet uses the name as the UID, and `kubectl describe node` searches by it.
                 uid: Some(self.node_name.clone()),
                 ..ObjectReference::default()
             },
@@ -159,7 +155,7 @@ impl Keeper {
         }
         super::save_as(&self.data, &file, &self.schedule.s3, Some(owner.clone())).await?;
         for (_, old) in self.made_by(&owner, usize::MAX).await?.iter().skip(self.keep) {
-            // Who may not delete, as with a lock against ransomware, still has a new backup.
+            // Deletion may be forbidden, for example by an object lock; the backup still succeeded.
             if let Err(error) = self.schedule.folder.join(old).remove(&self.schedule.s3).await {
                 tracing::warn!("cannot remove an old backup: {error:#}");
             }
@@ -205,7 +201,7 @@ impl Keeper {
                 Ok(named) => named.as_deref() == Some(owner),
                 Err(error) => {
                     tracing::warn!(%file, "cannot tell whose backup this is: {error:#}");
-                    // With a key that may not read, a backup would otherwise always be due.
+                    // With write-only credentials, a backup would otherwise always be due.
                     LastBackup::noted(&self.data).is_some_and(|it| it.location == file.to_string())
                 }
             };
@@ -214,7 +210,7 @@ impl Keeper {
         Ok(own)
     }
 
-    /// How long it is until the next one is due.
+    /// The time until the next backup is due.
     fn wait(&self, last: Option<Timestamp>, now: Timestamp) -> Duration {
         let Some(last) = last else { return Duration::ZERO };
         // The clock may have been set back since.
@@ -222,11 +218,11 @@ impl Keeper {
         self.every.saturating_sub(Duration::from_secs(age))
     }
 
-    /// Times and names of all clusters' backups there, the oldest first.
+    /// The times and names of all clusters' backups at the destination, oldest first.
     async fn found(&self) -> anyhow::Result<Vec<(Timestamp, String)>> {
         let names = self.schedule.folder.list(&self.schedule.s3).await?.into_iter();
         let mut found: Vec<_> = names.filter_map(|name| Some((time_of(&name)?, name))).collect();
-        // Those from a clock that was ahead would count as the newest, and displace all later ones.
+        // Future-dated backups would count as the newest, and displace all later ones.
         let latest = time::now().as_second() + CLOCK_SKEW_SECONDS;
         found.retain(|(made, _)| made.as_second() <= latest);
         found.sort_unstable();
@@ -238,7 +234,7 @@ fn time_of(name: &str) -> Option<Timestamp> {
     Some(DateTime::strptime(NAME, name).ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp())
 }
 
-/// The time between two backups, as Go writes durations.
+/// Parses the backup interval, a Go duration.
 pub(crate) fn every(text: &str) -> anyhow::Result<Duration> {
     let seconds = bootstrap_token::ttl(text)?;
     Ok(Duration::from_secs(seconds.context("the backup interval must be greater than 0")?))

@@ -1,8 +1,8 @@
-//! The cluster's backup schedule, which control plane machines follow unless they have their own.
+//! The cluster-wide backup schedule, which control plane machines follow unless they have their own.
 //!
-//! A machine with `backup` in its settings publishes it under a key outside the Kubernetes API, sealed
-//! because of the bucket's credentials. It counts only in the store that it was written to: a copy
-//! that is restored elsewhere must not write among the original's backups.
+//! A machine with `backup` in its settings publishes it to a store key outside the Kubernetes API,
+//! encrypted because of the bucket's credentials. It is valid only in the store it was written to:
+//! a copy restored elsewhere must not write among the original's backups.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,7 +31,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 #[derive(Serialize, Deserialize)]
 struct Published {
     cluster_id: u64,
-    /// The machine whose settings have it, by its name in elections.
+    /// The leader election identity of the machine that published it.
     origin: String,
     schedule: Schedule,
 }
@@ -166,7 +166,7 @@ impl Backups {
     }
 }
 
-/// The schedule that the cluster has, if its store can tell.
+/// The cluster's schedule, if the store is reachable.
 pub(crate) async fn schedule(data: &Path) -> Option<Schedule> {
     let slot = Slot::open(data).await.ok()?;
     match slot.load().await.ok()?.filter(|it| it.cluster_id == slot.cluster_id) {
@@ -181,14 +181,14 @@ pub(crate) async fn begin_local(data: &Path) -> anyhow::Result<()> {
     Slot::open(data).await?.store.put(LOCAL_KEY.as_bytes(), from.to_string().into(), 0).await
 }
 
-/// After a recovery in place: the schedule goes on in the new store.
+/// After an in-place recovery, carries the schedule over to the new store.
 pub(crate) async fn carry_over(data: &Path) -> anyhow::Result<()> {
     let slot = Slot::open(data).await?;
     let Some(old) = slot.load().await? else { return Ok(()) };
     slot.save(old.origin, old.schedule).await
 }
 
-/// After a restore on a new machine: ends the backup's schedule, and says so.
+/// After a restore on a new machine, disables the backup's schedule and tells the user.
 pub(crate) async fn leave_behind(data: &Path) -> anyhow::Result<()> {
     let slot = Slot::open(data).await?;
     let Some(old) = slot.load().await?.filter(|it| it.cluster_id != slot.cluster_id) else {

@@ -1,6 +1,6 @@
-//! Where a restored store is built, and how it takes its place.
+//! Builds a restored store in a staging directory and moves it into place.
 //!
-//! It is built inside the store's directory, which may be a disk of its own.
+//! Staging is inside the store's directory, which may be a separate disk.
 
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
@@ -31,13 +31,13 @@ pub(crate) fn staged(
     beside(data, make)
 }
 
-/// The same beside a store that may exist.
+/// Like `staged`, but a store may already exist.
 pub(super) fn beside(
     data: &Path,
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let staging = staging(data);
-    // What an interrupted run has left.
+    // Left over from an interrupted run.
     let _ = kijabi_files::remove_tree(&staging);
     let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&staging);
     created.with_context(|| format!("cannot create {}", staging.display()))?;
@@ -54,7 +54,7 @@ fn discard(data: &Path) {
     let _ = std::fs::remove_dir(data.join(layout::STORE_FOLDER));
 }
 
-/// An error if an earlier run was cut off while it brought another cluster here.
+/// Fails if an interrupted run left another cluster's data here.
 pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
     ensure!(
         !staging(data).exists(),
@@ -63,7 +63,7 @@ pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Moves a restored store to its place, if there is one and the place is free.
+/// Moves a staged store into place, unless a store already exists.
 pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
     let (staging, store) = (staging(data), data.join(layout::STORE_FOLDER));
     let (made, place) = (staging.join(layout::STORE_FOLDER).join(MEMBER), store.join(MEMBER));

@@ -1,4 +1,4 @@
-//! A backup from a stopped machine's files, for the side of a split cluster that is given up.
+//! Backs up a stopped machine from its files, for the side of a split cluster that is abandoned.
 
 use std::path::{Path, PathBuf};
 

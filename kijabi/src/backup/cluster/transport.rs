@@ -1,5 +1,5 @@
-//! What the library for buckets needs besides: HTTP, TLS and hashes, by what this program has anyway.
-//! Its own choice would bring a second HTTP client and TLS stack.
+//! HTTP, TLS and hashing backends for `object_store`. Its defaults would link a second HTTP client
+//! and TLS stack.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,19 +19,17 @@ use object_store::{ClientOptions, Error, Result};
 use ring::{digest, hmac};
 
 const CONNECT_MAX: Duration = Duration::from_secs(5);
-/// How long a store may take to begin an answer, once the request has gone up.
+/// The timeout for response headers, after the request has been sent.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
-/// The slowest uplink that a request gets the time for, in bytes a second.
+/// The slowest upload rate that the timeout allows for, in bytes per second.
 const UPLINK_MIN: usize = 16 << 10;
 
-/// A client of the system's authorities and some more.
+/// An HTTPS client that trusts the system's CAs and optional extra ones.
 #[derive(Clone, Debug)]
 pub(super) struct Https(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
-// === impl Https ===
-
 impl Https {
-    /// `more` are certificates as PEM.
+    /// `more` is a PEM bundle of extra CAs.
     pub(super) fn new(more: Option<&str>) -> anyhow::Result<Self> {
         let more = more.unwrap_or_default().as_bytes();
         let tls = tls::client(Trust::SystemAnd(more), None, &[])?;
@@ -72,7 +70,7 @@ fn patience(body_bytes: usize) -> Duration {
 #[derive(Debug)]
 pub(super) struct Hashes;
 
-/// What was hashed, and the hash once it was asked for.
+/// A running hash, and its digest once finished.
 struct Sha256(digest::Context, Option<digest::Digest>);
 struct HmacSha256(hmac::Context, Option<hmac::Tag>);
 
@@ -103,7 +101,7 @@ impl CryptoProvider for Hashes {
     }
 
     fn sign(&self, algorithm: SigningAlgorithm, _pem: &[u8]) -> Result<Box<dyn Signer>> {
-        // Stores of Amazon's kind sign with hashes alone.
+        // S3 signatures need only HMAC.
         Err(unknown(&algorithm))
     }
 }

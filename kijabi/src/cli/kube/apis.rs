@@ -7,7 +7,7 @@ use kijabi_meta::kind::Kind;
 use super::gates::pairs;
 use super::table::boolean;
 
-/// Keys that stand for many versions. Nothing is served in alpha or beta, so only the first two switch.
+/// Wildcard keys. No alpha or beta API is served, so only the first two have an effect.
 const LEVELS: [&str; 5] = ["api/all", "api/ga", "api/beta", "api/alpha", "api/legacy"];
 /// Groups of Kubernetes that have only alpha and beta versions.
 const UNSERVED_GROUPS: [&str; 2] = ["internal.apiserver.k8s.io", "lifecycle.k8s.io"];

@@ -1,4 +1,4 @@
-//! `--apiserver-arg`: the flags of a machine's API server, read by the parser of `kijabi apiserver`.
+//! Parses `--apiserver-arg` with the parser of `kijabi apiserver`.
 
 use anyhow::ensure;
 use clap::parser::ValueSource;
@@ -34,7 +34,7 @@ fn parser() -> clap::Command {
         .mut_arg("test_controllers", |it| it.env(None::<&str>))
 }
 
-/// The settings that these flags name, and a warning for each one that has no effect.
+/// Returns the configuration, and a warning for each flag that has no effect.
 pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<(Config, Vec<String>)> {
     let mut translated = translate("apiserver", arguments.iter().map(Into::into).collect())?;
     if translated.arguments.pop_if(|it| it.as_encoded_bytes().starts_with(b"--log=")).is_some() {
@@ -63,7 +63,7 @@ pub(crate) fn parse(arguments: &[String]) -> anyhow::Result<(Config, Vec<String>
     Ok((Config { cluster_defaults: ClusterDefaults::Always, ..config }, translated.warnings))
 }
 
-/// `--NAME=VALUE` for a process with another working directory.
+/// Makes the file path in `--NAME=VALUE` absolute.
 pub(crate) fn with_absolute_path(argument: String) -> std::io::Result<String> {
     let Some((flag, value)) = argument.split_once('=') else { return Ok(argument) };
     let flag = flag.replace('_', "-");

@@ -13,7 +13,7 @@ pub(super) fn pairs(list: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
 }
 
 // Differs from Kubernetes: gates cannot be switched.
-/// The warnings about a value of `--feature-gates`, or its refusal.
+/// Validates `--feature-gates` and returns its warnings.
 pub(super) fn feature_gates(list: &str) -> anyhow::Result<Vec<String>> {
     let mut warnings = Vec::new();
     for (gate, value) in pairs(list) {
@@ -42,8 +42,8 @@ pub(crate) fn level(text: &str) -> Result<Level, String> {
     level.ok_or_else(|| format!("it must be from {} to {}", Level::OLDEST, Level::CURRENT))
 }
 
-/// Checks the flags of versions where they have nothing to set: clients follow the API server, and
-/// nothing is stored that its level lacks.
+/// Validates version flags that have nothing to set: clients follow the API server, and nothing
+/// beyond its API level is stored.
 pub(super) fn check_version(flag: &str, value: &str) -> anyhow::Result<()> {
     let is_before_oldest = Level::parse(value) == Some(Level::new(Level::OLDEST.minor() - 1));
     if value.is_empty() || flag == "min-compatibility-version" && is_before_oldest {

@@ -1,8 +1,8 @@
-//! The command lines of kube-apiserver, kube-scheduler and kube-controller-manager, turned into those
-//! of the subcommands that stand for them.
+//! Translates the command lines of kube-apiserver, kube-scheduler and kube-controller-manager into
+//! those of the equivalent subcommands.
 //!
-//! Flags with a setting are passed on to the parser. Every other flag of Kubernetes is in a table that
-//! says whether it gets a warning or is refused.
+//! Supported flags go to the parser. Every other Kubernetes flag is in a table that says whether it
+//! gets a warning or is rejected.
 
 pub(super) mod apis;
 pub(crate) mod apiserver_args;
@@ -22,7 +22,7 @@ pub(crate) use self::table::boolean;
 use super::settings::{Action, Settings};
 use super::{Cli, Command};
 
-/// The names under which the binary is a program of Kubernetes, and the subcommand of each.
+/// The Kubernetes component names that the binary can be invoked as, with their subcommands.
 pub(crate) const PROGRAMS: [(&str, &str); 3] = [
     ("kube-apiserver", "apiserver"),
     ("kube-controller-manager", "controller-manager"),
@@ -31,19 +31,19 @@ pub(crate) const PROGRAMS: [(&str, &str); 3] = [
 /// Flags for which an empty value is not the same as none.
 pub(crate) const EMPTY_COUNTS: [&str; 2] = ["admission-control", "requestheader-allowed-names"];
 
-/// Arguments for the parser, and what the user should be told.
+/// The arguments for the parser, and warnings for the user.
 #[derive(Debug, Default)]
 struct Translated {
     arguments: Vec<OsString>,
     warnings: Vec<String>,
 }
 
-/// The subcommand that the binary is under this name.
+/// Looks up the component and subcommand for `argv[0]`.
 pub(crate) fn linked(program: &Path) -> Option<(&'static str, &'static str)> {
     PROGRAMS.into_iter().find(|(name, _)| program.file_name().is_some_and(|own| own == *name))
 }
 
-/// Parses the arguments of a program of Kubernetes. `None` if they only asked for its version.
+/// Parses a Kubernetes component's arguments. `None` if they only ask for its version.
 pub(crate) fn parse_linked(
     (program, command): (&'static str, &'static str),
     arguments: Vec<OsString>,
@@ -122,7 +122,7 @@ fn with_flags(parser: &clap::Command, matches: &clap::ArgMatches) -> Result<Cli,
     Ok(cli)
 }
 
-/// The arguments of `kijabi`, translated if their subcommand stands for a program of Kubernetes.
+/// Translates the arguments of `kijabi` if the subcommand is a Kubernetes component.
 pub(crate) fn expand(mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
     let at = match arguments.first().and_then(|first| first.to_str()) {
         Some("--log") => 2,
@@ -206,7 +206,7 @@ fn translate(command: &str, arguments: Vec<OsString>) -> anyhow::Result<Translat
     Ok(out)
 }
 
-/// The tables' warnings about one flag, or its refusal. `more` are flags that the caller knows.
+/// Checks one flag against the tables and returns its warnings. `more` are flags that the caller knows.
 pub(crate) fn judge(
     command: &str,
     flag: &str,

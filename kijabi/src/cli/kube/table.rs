@@ -1,19 +1,19 @@
-//! The tables of Kubernetes' flags that Kijabi has no setting for, and the verdict on each.
+//! The tables of unsupported Kubernetes flags, which say whether each is warned about or rejected.
 
 use anyhow::{bail, ensure};
 
-/// One word of a table.
+/// One flag in a table.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) name: &'static str,
     pub(crate) is_switch: bool,
-    /// What Kijabi does anyway.
+    /// The value that matches Kijabi's fixed behaviour.
     own: Option<&'static str>,
     /// `warn: WHY` or `refuse: WHY`.
     heading: &'static str,
 }
 
-/// The rows of a subcommand; none if it stands for no program of Kubernetes.
+/// The rows for a subcommand; empty unless it is a Kubernetes component.
 pub(crate) fn rows(command: &str) -> Vec<Row> {
     let (common, components) = (include_str!("common.txt"), include_str!("components.txt"));
     let tables = match command {
@@ -77,7 +77,7 @@ impl Row {
         self.heading.split_once(": ").unwrap_or_default()
     }
 
-    /// The warning about a value that is not met, or the refusal.
+    /// The warning or error for an unsupported value.
     pub(crate) fn unmet(&self, value: &str) -> anyhow::Result<String> {
         let name = self.name;
         let (verdict, why) = self.verdict();

@@ -1,7 +1,7 @@
-//! What counts as a difference between an old object and its successor, and the report.
+//! Compares an object before and after a migration, and formats the report.
 //!
-//! Additions do not count, since newer versions have more defaults. Fields are named without their
-//! values, which may be secret.
+//! Added fields are ignored, since newer versions have more defaults. Values may be secret, so only
+//! field names are reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use crate::migrate::own_names;
 
 /// Objects or fields that one line names.
 const NAMED_MAX: usize = 20;
-/// Those that Kijabi's API server and controllers remove.
+/// The finalizers that Kijabi's API server and controllers remove.
 const FINALIZERS: [&str; 10] = [
     "batch.kubernetes.io/job-tracking",
     "customresourcecleanup.apiextensions.k8s.io",
@@ -32,7 +32,7 @@ const FINALIZERS: [&str; 10] = [
 #[derive(Default)]
 pub(super) struct Findings {
     same: usize,
-    /// Found by their names only.
+    /// Encrypted objects, compared by name only.
     encrypted: usize,
     /// Changed or removed by the controller that they belong to.
     managed: usize,
@@ -150,7 +150,7 @@ fn is_managed(resource: &str, object: &Value) -> bool {
     }
 }
 
-/// What of `old` is different in `new`. Of a status, only a Service's addresses count.
+/// The fields of `old` that differ in `new`. Status is ignored, except for a Service's addresses.
 fn changes(resource: &str, mut old: Value, new: &Value) -> Vec<String> {
     let mut found = Vec::new();
     if resource == "services" {
@@ -164,7 +164,7 @@ fn changes(resource: &str, mut old: Value, new: &Value) -> Vec<String> {
         }
     }
     if resource == "nodes" {
-        // A Node that was made anew has another range, and lacks the old programs' annotations.
+        // A recreated Node has another pod CIDR, and lacks the old components' annotations.
         if old["metadata"]["uid"] != new["metadata"]["uid"] {
             let node = serde_json::from_value(old.clone()).unwrap_or_default();
             let mut marks = serde_json::json!(node_marks::marks(&node));

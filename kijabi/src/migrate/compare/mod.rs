@@ -1,6 +1,6 @@
-//! The end of a migration: compares the old store's objects with what the new API server answers.
+//! Verifies a migration by comparing the old store's objects with those the new API server serves.
 //!
-//! It only reads, and a difference is a warning, because the new cluster already runs.
+//! Differences are only warnings, because the new cluster is already running.
 
 mod findings;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! k3s' scheduled snapshots, which are on by default, as a schedule of backups.
+//! Converts k3s' snapshot schedule, which is on by default, to a backup schedule.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

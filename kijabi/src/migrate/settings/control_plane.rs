@@ -1,4 +1,4 @@
-//! The settings of the API server, the store, the controllers and the scheduler.
+//! Migrates the settings of the API server, the store, the controllers and the scheduler.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The kubelet's flags and configuration files, and the static pods that it ran.
+//! Migrates the kubelet's flags, configuration files and static pods.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What becomes of each old setting, and the report. It shows names only, since values may be secret.
+//! Records and reports the outcome for each old setting. Values may be secret, so only names are shown.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -21,12 +21,12 @@ pub(super) enum Fate {
     NotNeeded,
     /// With the reason.
     Lost(String),
-    /// Protection, backups or data would be lost with it.
+    /// Dropping it would lose security, backups or data.
     Refused(String),
 }
 
 pub(super) struct Ledger {
-    /// The settings that have no fate yet.
+    /// The settings that have no outcome yet.
     pub(super) left: Arguments,
     pub(super) fates: BTreeMap<String, Fate>,
     given: Vec<String>,
@@ -42,7 +42,7 @@ impl Ledger {
         self.given.iter().any(|it| it == flag)
     }
 
-    /// Gives a setting its fate, if it is set, and returns its values.
+    /// Records a setting's outcome, if it is set, and returns its values.
     pub(super) fn settle(&mut self, name: &str, fate: Fate) -> Vec<String> {
         let values = self.left.remove(name);
         if !values.is_empty() {
@@ -88,7 +88,7 @@ impl Ledger {
         self.left.names().filter(|it| it.starts_with(prefix)).map(str::to_owned).collect()
     }
 
-    /// Lets the table decide on what no step has consumed.
+    /// Resolves the remaining settings from the table.
     pub(super) fn close(mut self) -> Self {
         if self.is_given("container-runtime-endpoint") {
             for name in [
@@ -106,7 +106,7 @@ impl Ledger {
         self
     }
 
-    /// Prints all fates; an error if a refused setting is not among the `accepted` losses.
+    /// Prints all outcomes. Fails if a refused setting is not among the `accepted` losses.
     pub(super) fn report(&self, accepted: &[String]) -> anyhow::Result<()> {
         let list = |heading: &str, is_listed: fn(&Fate) -> bool| {
             let names = self.fates.iter().filter(|it| is_listed(it.1)).map(|it| it.0.as_str());

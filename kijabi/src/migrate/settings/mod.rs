@@ -1,7 +1,7 @@
-//! Turns an old machine's settings into flags of `init` and `join`, before anything changes.
+//! Converts an old machine's settings to `init` and `join` flags, before anything changes.
 //!
-//! Each step consumes the settings that it keeps. `settings.txt` decides on the rest, so that none
-//! is dropped unnamed. The user's own flags come first.
+//! Each step consumes the settings it migrates. `settings.txt` classifies the rest, so that none is
+//! dropped silently. The user's own flags take precedence.
 
 mod backups;
 mod control_plane;
@@ -65,7 +65,7 @@ pub(crate) fn carry_into_init(args: &mut Init) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The same for a machine that joins.
+/// Like `carry_into_init`, for a joining machine.
 pub(crate) fn carry_into_join(args: &mut Join) -> anyhow::Result<()> {
     let (root, mut ledger) = (Path::new("/"), Ledger::new(Arguments::default(), &args.machine));
     if args.from_k3s {
@@ -139,7 +139,7 @@ fn first_server(ledger: &mut Ledger, args: &mut Init, server: &Path) {
     backups::carry(ledger, &mut args.machine, server);
 }
 
-/// Those that k3s and kubeadm both have.
+/// The cluster-wide settings that k3s and kubeadm both have.
 fn whole_cluster(ledger: &mut Ledger, args: &mut Init, cluster: &Cluster) -> anyhow::Result<()> {
     let dns = cluster.service_ranges()?.dns_address();
     for name in DNS {

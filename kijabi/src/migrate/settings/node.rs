@@ -1,4 +1,4 @@
-//! The settings of every machine: its Node, its address, the pod network and disabled parts.
+//! Migrates per-machine settings: the Node, its address, the pod network and disabled components.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

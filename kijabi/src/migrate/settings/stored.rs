@@ -1,4 +1,5 @@
-//! What only the old cluster's objects tell: its version, kubeadm's configuration, and taints.
+//! Migrates the settings found only in the old cluster's objects: its version, kubeadm's
+//! configuration, and taints.
 
 use kijabi_client::well_known::CONTROL_PLANE;
 use kijabi_server::backup::Import;

@@ -1,4 +1,4 @@
-//! Configurations of k3s, and the flags and fates that come of them.
+//! Tests the conversion of k3s configurations to flags.
 
 use serde_json::json;
 

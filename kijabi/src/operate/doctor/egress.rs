@@ -1,7 +1,6 @@
-//! Whether pods get out of the cluster: to the targets that the user names, or else to the machine's
-//! default gateway. Nothing is sent anywhere else.
+//! Checks pod egress to the user's targets, or else to the default gateway. Nothing is sent elsewhere.
 //!
-//! What fails from the pod is tried from the machine, which tells whose fault it is.
+//! A probe that fails from the pod is repeated from the host, to locate the fault.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -19,7 +18,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const PINGS: usize = 3;
 /// RFC 792: an echo request with its checksum, and the identifier 1.
 const ECHO: [u8; 8] = [8, 0, 0xf7, 0xfe, 0, 1, 0, 0];
-/// The same by RFC 4443. The kernel fills in the checksum.
+/// The ICMPv6 equivalent (RFC 4443). The kernel fills in the checksum.
 const ECHO_IPV6: [u8; 8] = [128, 0, 0, 0, 0, 1, 0, 0];
 const REMEDY: &str = "look for a NetworkPolicy, a firewall that drops forwarded packets, or a missing \
                       masquerading rule in `nft list ruleset`";
@@ -83,7 +82,7 @@ fn gateway(routes: &str) -> Option<Ipv4Addr> {
     })
 }
 
-/// The same for IPv6. A link-local gateway cannot be asked from another link.
+/// The IPv6 default gateway. A link-local one is unreachable from another link.
 fn ipv6_gateway(routes: &str) -> Option<IpAddr> {
     routes.lines().find_map(|line| {
         let [_, "00", _, _, gateway, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {

@@ -22,7 +22,7 @@ use crate::run::up;
 
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 const SYNCS: usize = 50;
-/// A slow disk gets fewer syncs, so that it is named before the check times out.
+/// A slow disk gets fewer syncs, so that it is reported before the check times out.
 const MEASURE_MAX: Duration = Duration::from_secs(5);
 /// Half of the store's default heartbeat interval.
 const SYNC_MAX: Duration = Duration::from_millis(50);
@@ -30,7 +30,7 @@ const SYNC_MAX: Duration = Duration::from_millis(50);
 const CLOSED_PORT: u16 = 9;
 const UDP_HEADER_BYTES: usize = 8;
 
-/// Times small writes with `fdatasync`, as the store's log makes them, in a file without a name.
+/// Times small writes with `fdatasync`, like those of the WAL, in an unlinked file.
 pub(super) async fn disk(data: &Path) -> anyhow::Result<String> {
     let store = data.join(layout::STORE_FOLDER);
     let measured = tasks::blocking(move || {
@@ -121,7 +121,7 @@ pub(super) async fn reach(from: &Vantage, pod: IpAddr) -> anyhow::Result<usize> 
         socket.send(&vec![0; bytes]).await?;
         let _ = timeout(ANSWER_MAX, socket.ready(Interest::ERROR)).await;
         let error = socket.take_error()?;
-        // Forgets the readiness, so that the next packet is waited for.
+        // Clear the readiness, so that the next wait is for a new packet.
         let _ = socket.try_io(Interest::ERROR, || Err::<(), _>(ErrorKind::WouldBlock.into()));
         anyhow::Ok(error.is_some_and(|error| error.kind() == ErrorKind::ConnectionRefused))
     };

@@ -1,7 +1,6 @@
-//! `kijabi doctor`: tries the paths that workloads depend on, from a pod on this machine.
+//! `kijabi doctor`: tests the network paths that workloads depend on, from a pod on this machine.
 //!
-//! Checks that read or create the cluster's objects need the administrator's credentials, so a worker
-//! skips them.
+//! Checks that read or create objects need the administrator's credentials, so a worker skips them.
 
 mod cluster;
 mod egress;
@@ -64,7 +63,7 @@ pub(crate) async fn doctor(args: flags::Doctor, signal: Shutdown) -> anyhow::Res
     let checks = check_all(&data, &settings, &args.egress, &client, pods.as_ref());
     let outcome = interruptible(signal, checks).await;
     if let Some(pods) = pods {
-        // If they stay, they end by themselves, and the next run deletes them.
+        // Leftover pods exit by themselves, and the next run deletes them.
         let _ = tokio::time::timeout(PODS_MAX, pods.delete()).await;
     }
     outcome

@@ -1,7 +1,7 @@
-//! Where the doctor's packets come from: a pod's network namespace, or else the machine's.
+//! The network namespace that the doctor probes from: a pod's, or else the host's.
 //!
-//! On a control plane machine the doctor starts a pod on each node and deletes them afterwards. They
-//! run the pause image, which every node has. A worker may create no pods and borrows one that runs.
+//! On a control plane machine it starts a temporary pod on each node, with the pause image that
+//! every node has. A worker may not create pods, so it uses a running one.
 
 use std::fs::File;
 use std::io;
@@ -42,7 +42,7 @@ impl Vantage {
         Self { namespace: None, name: "the machine".to_owned() }
     }
 
-    /// That of the first of these pods that has one on this machine.
+    /// The namespace of the first of these pods that has one on this machine.
     pub(super) fn of_any(pods: &[Pod]) -> Option<Self> {
         pods.iter().find_map(|pod| {
             let name = format!("pod {}/{}", pod.namespace()?, pod.name_any());
@@ -50,14 +50,14 @@ impl Vantage {
         })
     }
 
-    /// A socket in there, which does not block.
+    /// Opens a non-blocking socket in the namespace.
     pub(super) fn socket(
         &self,
         family: Family,
         kind: SocketType,
         of: Option<Protocol>,
     ) -> io::Result<OwnedFd> {
-        // A thread cannot be brought back for sure, so one is used up. The socket stays in there.
+        // Switching back may fail, so use a throwaway thread. The socket stays in the namespace.
         let make = || {
             if let Some(namespace) = &self.namespace {
                 move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
@@ -78,7 +78,7 @@ impl Vantage {
 /// The network namespace of a process in the pod's cgroup, unless that is the machine's.
 fn namespace_of(uid: &str) -> Option<File> {
     let own = std::fs::metadata("/proc/self/ns/net").ok()?.ino();
-    // systemd's driver writes it with underscores.
+    // The systemd cgroup driver uses underscores.
     let names = [format!("pod{uid}"), format!("pod{}", uid.replace('-', "_"))];
     std::fs::read_dir("/proc").ok()?.flatten().find_map(|process| {
         let cgroups = std::fs::read_to_string(process.path().join("cgroup")).ok()?;
@@ -166,7 +166,7 @@ impl TestPods {
         created.map(drop).context("cannot create a pod")
     }
 
-    /// Those that have an address.
+    /// The pods that have an IP.
     pub(super) async fn started(&self) -> anyhow::Result<Vec<Pod>> {
         let mut pods = self.api.list(&self.own()).await?.items;
         pods.retain(|pod| pod.status.as_ref().is_some_and(|status| status.pod_ip.is_some()));

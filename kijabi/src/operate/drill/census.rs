@@ -14,9 +14,9 @@ use crate::process::say;
 
 const FIRST: &str = "/registry/";
 const END: &str = "/registry0";
-/// Keys that hold no objects begin with these.
+/// Prefixes of keys that hold no objects.
 const INTERNAL: [&str; 5] = ["health", "kijabi-", "masterleases", "peerserverleases", "ranges/"];
-/// In the error of a list that needs one.
+/// Appears in the error of a list that needs a conversion webhook.
 const CONVERSION: &str = "conversion webhook";
 const PAGE: u32 = 200;
 const PAGE_MAX: Duration = Duration::from_secs(60);
@@ -57,7 +57,7 @@ fn prefix(key: &str) -> String {
     key.split('/').take(if is_custom(key) { 2 } else { 1 }).collect::<Vec<_>>().join("/")
 }
 
-/// All that can be listed, in each version. Aggregated APIs do not answer, and store nothing here.
+/// All listable resources, in each version. Aggregated APIs do not answer, and store nothing here.
 async fn resources(client: &Client) -> anyhow::Result<Vec<ApiResource>> {
     let mut lists = vec![client.list_core_api_resources("v1").await?];
     let services = Api::<APIService>::all(client.clone()).list(&ListParams::default()).await?;
@@ -89,7 +89,7 @@ async fn resources(client: &Client) -> anyhow::Result<Vec<ApiResource>> {
 }
 
 impl Census {
-    /// Before the API server starts and writes.
+    /// Must run before the API server starts and writes.
     pub(super) async fn take(store: StoreClient) -> anyhow::Result<Self> {
         Ok(Self { unread: keys(&store).await?, store })
     }
@@ -113,7 +113,7 @@ impl Census {
                 ));
             }
         }
-        // The keys of Nodes and Ingresses have their first names.
+        // These resources are stored under their legacy names.
         served.extend(["minions".to_owned(), "ingress".to_owned(), "controllers".to_owned()]);
         let read = all - self.unread.len();
         // Events expire, and the API server rewrites a few objects of its own.

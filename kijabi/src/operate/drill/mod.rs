@@ -1,7 +1,7 @@
-//! `kijabi backup drill`: restores a backup where it can touch nothing, and reads all of it.
+//! `kijabi backup drill`: restores a backup in isolation, and reads every object.
 //!
-//! The copy is a store and an API server in an empty network namespace and a temporary directory. No
-//! controller or agent runs, so nothing acts on its objects.
+//! The copy is a store and an API server in an empty network namespace and a temporary directory.
+//! No controller or agent runs, so nothing acts on its objects.
 
 mod census;
 
@@ -29,7 +29,7 @@ use crate::machine::{encryption, layout, place};
 use crate::process::{component, say};
 use crate::run::assembly::Assembly;
 
-/// They would call what the copy cannot reach.
+/// Disabled, because the isolated copy cannot reach webhooks.
 const WEBHOOKS: [&str; 2] = ["MutatingAdmissionWebhook", "ValidatingAdmissionWebhook"];
 
 /// Runs the command. The outer process fetches the file, and cleans up after the isolated one.
@@ -96,7 +96,7 @@ async fn isolated(
         .await
         .context("cannot set up the loopback interface")?;
     backup::restore_for_drill(file, data)?;
-    // The path of a socket is short.
+    // Socket paths have a short length limit.
     let opened = std::fs::File::open(data)?;
     let socket = format!("unix:///proc/self/fd/{}/store.sock", opened.as_raw_fd());
     let store = kijabi_server::Config {

@@ -23,7 +23,6 @@ const STEMS: [&str; 3] = ["ca", "etcd/ca", "front-proxy-ca"];
 /// Nodes that are named in one line.
 const NAMES_MAX: usize = 10;
 
-/// Runs the command.
 pub(crate) async fn rotate_ca(args: RotateCa) -> anyhow::Result<()> {
     let driver = Driver::new(&args.data.data_dir, args.timeout)?;
     let found = driver.wait(async || driver.load().await).await?;
@@ -115,7 +114,7 @@ async fn finish(driver: &Driver, all: &[Replacement], force: bool) -> anyhow::Re
     Ok(())
 }
 
-/// Brings the control plane and then the workers that run to `stage`; `false` if it is past that.
+/// Advances the control plane and then the running workers to `stage`; `false` if already past it.
 async fn go_to(driver: &Driver, stage: Stage, force: bool) -> anyhow::Result<bool> {
     let what = match stage {
         Stage::Add => "trusts the old and the new CA",
@@ -170,7 +169,7 @@ fn names(all: &[String]) -> String {
     format!("{}{more}", all[..all.len().min(NAMES_MAX)].join(", "))
 }
 
-/// API servers only ever add to what extension API servers trust.
+/// Updates the CAs that extension API servers trust. The API servers only ever add to that bundle.
 async fn tell_extensions(driver: &Driver, all: &[Replacement]) -> anyhow::Result<()> {
     const NAME: &str = "extension-apiserver-authentication";
     let maps: Api<ConfigMap> = Api::namespaced(driver.client().await?, "kube-system");

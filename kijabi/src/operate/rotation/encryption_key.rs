@@ -1,4 +1,4 @@
-//! `kijabi secrets-encrypt`: the key that Secrets are encrypted with in the store.
+//! `kijabi secrets-encrypt`: manages the key that encrypts Secrets at rest.
 //!
 //! An old key is dropped only when the store itself shows that nothing is encrypted with it.
 
@@ -21,7 +21,7 @@ use crate::machine::encryption::{self, NewKey};
 use crate::process::say;
 
 const PREFIX: &str = "/registry/secrets/";
-/// The first key after them.
+/// The range end for that prefix.
 const END: &str = "/registry/secrets0";
 /// A Secret has up to 1 MiB.
 const STORE_PAGE: i64 = 32;
@@ -29,7 +29,6 @@ const API_PAGE: u32 = 500;
 const WRITERS: usize = 8;
 const PLAIN: &str = "not encrypted";
 
-/// Runs one of the subcommands.
 pub(crate) async fn secrets_encrypt(command: SecretsEncrypt) -> anyhow::Result<()> {
     match command {
         SecretsEncrypt::Status(args) => status(&Driver::new(&args.data_dir, super::QUIET)?).await,
@@ -92,7 +91,7 @@ async fn rotate(args: &Waiting, enables: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Changes nothing of each Secret, which writes it anew unless it has the first key.
+/// Sends a no-op write for each Secret, which re-encrypts it unless it already uses the first key.
 async fn rewrite(driver: &Driver) -> anyhow::Result<usize> {
     let client = &driver.client().await?;
     let all = Api::<Secret>::all(client.clone());
@@ -133,7 +132,7 @@ fn answered<T>(outcome: kube::Result<T>) -> anyhow::Result<kube::Result<T>> {
     }
 }
 
-/// How many Secrets in the store have which key.
+/// Counts the stored Secrets by encryption key.
 async fn stored(driver: &Driver) -> anyhow::Result<BTreeMap<String, usize>> {
     let store = StoreClient::connect(&Access::of_machine(&driver.data)).await?;
     let (mut from, mut counts) = (PREFIX.as_bytes().to_vec(), BTreeMap::new());

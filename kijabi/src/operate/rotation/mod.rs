@@ -1,9 +1,8 @@
-//! Rotation of the CAs and of the encryption key.
+//! Rotates the CAs and the encryption key, in three stages: add, switch, drop.
 //!
-//! Both go through three stages: add, switch, drop. The command keeps the stage in the cluster and
-//! gives one control plane machine after the other its turn; `run::keys` does the work there and
-//! reports on its Node. No stage begins before all have reached the last one, so the cluster works
-//! wherever the command is cut off, and running it again continues.
+//! The command stores the stage in the cluster and advances one control plane machine at a time;
+//! `run::keys` does the work there and reports on its Node. No stage begins before all have
+//! completed the previous one, so the command can be interrupted at any point and run again.
 
 mod authorities;
 mod encryption_key;
@@ -42,9 +41,9 @@ struct Driver {
     timeout: Duration,
 }
 
-/// What is to do for a stage.
+/// The next step towards a stage.
 enum Next {
-    /// The rotation is further.
+    /// The rotation is already past it.
     Passed,
     Reached,
     Machine {
@@ -61,12 +60,12 @@ impl Driver {
         Ok(Self { pki: data.join(layout::PKI_FOLDER), data, settings, timeout })
     }
 
-    /// A new one each time: the administrator's certificate changes on the way.
+    /// A new client each time, because the administrator's certificate changes during a rotation.
     async fn client(&self) -> anyhow::Result<Client> {
         api::client_via(&self.data, ([127, 0, 0, 1], self.settings.local_api_port).into()).await
     }
 
-    /// Tries until it succeeds or the time is over.
+    /// Retries until success or timeout.
     async fn wait<T>(&self, attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let (start, mut is_told) = (clock::now(), false);
         loop {
@@ -124,7 +123,7 @@ impl Driver {
         Ok(survey.members.into_iter().map(|member| member.name).collect())
     }
 
-    /// Brings all control plane machines to `stage`; `false` if the rotation is further already.
+    /// Advances all control plane machines to `stage`; `false` if the rotation is already past it.
     async fn reach(&self, stage: Stage, what: &str) -> anyhow::Result<bool> {
         loop {
             match self.wait(async || self.give_turn(stage).await).await? {
@@ -176,7 +175,7 @@ impl Driver {
     }
 }
 
-/// What is being rotated, and the command that goes on with it.
+/// The rotation in progress, and the command that resumes it.
 pub(super) async fn in_progress(data: &Path) -> anyhow::Result<Option<&'static str>> {
     let record = Record::load(&api::client(data).await?, &data.join(layout::PKI_FOLDER)).await?;
     Ok(record.map(|record| match (record.change, record.stage) {

@@ -1,5 +1,5 @@
-//! Collects the machines' reports. Each tries the control plane and a fixed number of other nodes, and
-//! only the control plane tries all, so the cost is linear in the number of nodes.
+//! Collects the machines' reports. Each node probes the control plane and a fixed number of other
+//! nodes, and only the control plane probes all, so the cost is linear in the number of nodes.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::cluster::report::{self, Report};
 use crate::machine::reach::{self, Port, Target};
 use crate::machine::settings::Settings;
 
-/// The nodes before and after it, by name, to which a node's pod network is tried.
+/// How many neighbours, in name order, a node probes over the pod network.
 const NEIGHBOURS: usize = 8;
 const ASKED_AT_ONCE: usize = 128;
 const ASKING_MAX: Duration = Duration::from_secs(60);
@@ -26,13 +26,13 @@ const ASKING_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Reporter {
     pub(super) name: String,
     pub(super) control_plane: bool,
-    /// `None` without an error is an earlier release.
+    /// `None` without an error means that it runs an earlier release.
     pub(super) report: Option<Report>,
     pub(super) error: Option<String>,
 }
 
 impl Reporter {
-    /// Whether it has tried that port in vain.
+    /// Whether its probe of that port failed.
     pub(super) fn misses(&self, machine: &str, port: Port) -> bool {
         let mut paths = self.report.iter().flat_map(|it| &it.paths);
         paths.any(|it| it.round_trip_ms.is_none() && it.to.port == port && it.to.machine == machine)
@@ -69,7 +69,7 @@ pub(super) async fn ask_all(data: &Path, nodes: &[Node], shared: &[Target]) -> V
     all
 }
 
-/// A worker can ask nobody, and tries its own paths.
+/// A worker cannot fetch reports, so it only runs its own probes.
 pub(super) async fn of_worker(data: &Path, nodes: &[Node], name: &str) -> Option<Reporter> {
     let nodes = running(nodes);
     let (own, count) = (nodes.iter().position(|it| it.name_any() == name)?, nodes.len());
@@ -116,7 +116,7 @@ pub(super) fn shared_targets(
     all
 }
 
-/// What `nodes[at]` is to try. An answer proves both directions of the pod network, so one of a pair asks.
+/// The probe targets of `nodes[at]`. A reply proves both directions, so only one of each pair probes.
 fn targets(nodes: &[&Node], at: usize, shared: &[Target]) -> Vec<Target> {
     let (is_master, count) = (reach::is_master(nodes[at]), nodes.len());
     let mut all: Vec<_> =

@@ -1,6 +1,6 @@
-//! `kijabi status`: this machine and its cluster on one screen.
+//! `kijabi status`: summarises this machine and its cluster.
 //!
-//! Every question has a time limit and may go unanswered, so it also works without a quorum.
+//! Every query has a timeout and may fail, so the command also works without a quorum.
 
 mod machines;
 mod print;
@@ -45,7 +45,7 @@ use crate::run::{assembly, fence, floating};
 /// How long an API server may take to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// All that is shown; `-o json` prints it as it is.
+/// The whole report, which `-o json` serializes directly.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Report {
@@ -54,18 +54,18 @@ struct Report {
     /// `None` on a worker.
     store: Option<Survey>,
     api_servers: Vec<ApiServer>,
-    /// The highest that an API server serves.
+    /// The highest API level that any API server serves.
     api_level: Option<String>,
     upgrade_unfinished: bool,
     floating_address: Option<Floating>,
     /// All nodes, or on a worker its own; `None` if no API server can tell.
     nodes: Option<Vec<NodeState>>,
-    /// The one that ends first.
+    /// The certificate that expires first.
     certificate: Option<Certificate>,
     last_backup: Option<LastBackup>,
-    /// What is being rotated, and the command that goes on with it.
+    /// The rotation in progress, and the command that resumes it.
     rotation: Option<&'static str>,
-    /// What each machine says of itself.
+    /// Each machine's own report.
     machines: Vec<Reporter>,
     /// `None` on a worker and for `kijabi up`.
     redundancy: Option<Redundancy>,
@@ -80,7 +80,7 @@ struct Machine {
     /// `None` for `kijabi up`.
     name: Option<String>,
     address: Option<IpAddr>,
-    /// That of the other IP family.
+    /// The address of the other IP family.
     #[serde(skip_serializing_if = "Option::is_none")]
     second_address: Option<IpAddr>,
     role: &'static str,
@@ -345,7 +345,7 @@ impl Report {
     }
 }
 
-/// What the cluster's objects tell the administrator. No answer is a problem only if `is_well` otherwise.
+/// Problems found in the cluster's objects. A failed query counts only if all else `is_well`.
 async fn problems_in_api(data: &Path, is_well: bool) -> Vec<Problem> {
     let of_backups = async { backups::problem(data, &api::client(data).await?).await };
     let of_lease = async |role: &str| {

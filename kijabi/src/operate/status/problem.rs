@@ -1,4 +1,4 @@
-//! One thing that is wrong with a machine or its cluster.
+//! A problem in the status report, with its severity and remedy.
 
 use std::fmt;
 
@@ -71,7 +71,7 @@ impl Problem {
 }
 
 impl Severity {
-    /// That of an outage on a control plane machine or on a worker.
+    /// The severity of an outage on a control plane machine or a worker.
     pub(super) fn of_outage(is_master: bool) -> Self {
         if is_master { Self::Critical } else { Self::Error }
     }

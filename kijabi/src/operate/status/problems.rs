@@ -1,4 +1,4 @@
-//! What is wrong in a status report, and what to type. Pure but for the clock.
+//! Derives problems and remedies from a status report.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -19,14 +19,14 @@ use crate::machine::settings::Settings;
 const LAG_MAX: u64 = 5_000;
 /// Share of its quota that a store may fill.
 const FULL_PERCENT: i64 = 90;
-/// Certificates that renew themselves have done so before only this is left.
+/// Automatic renewal happens before this little validity is left.
 const LEFT_MIN_SECONDS: u64 = 21 * 86_400;
 /// Well above the time that an answer may take.
 const CLOCK_OFFSET_MAX_SECONDS: i64 = 30;
 /// Well above a Lease's duration and that offset together.
 const LEASE_AGE_MAX_SECONDS: i64 = 60;
 
-/// `name_at` knows the machine with an address.
+/// `name_at` maps an address to a machine's name.
 pub(super) fn find(
     report: &Report,
     settings: Option<&Settings>,
@@ -167,7 +167,7 @@ pub(super) fn of_pod_ranges(nodes: &[Node]) -> Vec<Problem> {
     found
 }
 
-/// A role that runs everywhere may still lead nowhere.
+/// Reports a component that has no leader, although it may be running everywhere.
 pub(super) fn of_lease(role: &str, lease: Lease) -> Option<Problem> {
     let age = kijabi_client::time::now().as_second() - lease.spec?.renew_time?.0.as_second();
     let message = format!("no {role} has renewed its Lease for {age} s");

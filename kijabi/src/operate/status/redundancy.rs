@@ -1,4 +1,4 @@
-//! Whether the cluster would survive the loss of any one control plane machine. Pure.
+//! Determines whether the cluster would survive the loss of any one control plane machine.
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use crate::cluster::survey::Survey;
 use crate::machine::reach::Port;
 use crate::run::assembly::{CONTROLLERS, SCHEDULER};
 
-/// How the settings begin without which users cannot log in or Secrets cannot be read.
+/// Prefixes of the settings without which users cannot log in or Secrets cannot be read.
 const VITAL: [&str; 9] = [
     "cert-extra-sans",
     "control-plane-endpoint",

@@ -1,4 +1,4 @@
-//! The problems in the machines' reports: failed roles, closed paths and settings that differ. Pure.
+//! Derives problems from the machines' reports: failed roles, unreachable ports and differing settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn named<'a>(nodes: &'a [Node], name: &str) -> Option<&'a Node> {
     nodes.iter().find(|it| it.metadata.name.as_deref() == Some(name))
 }
 
-/// One problem for each port. That of a machine that gives no report is no news.
+/// One problem per unreachable port, except on machines already known to give no report.
 pub(super) fn of_paths(machines: &[Reporter], nodes: &[Node]) -> Vec<Problem> {
     let mut closed = BTreeMap::<(&str, Port), (&Target, Vec<&Reporter>)>::new();
     for from in machines {
@@ -161,7 +161,7 @@ pub(super) fn of_settings(machines: &[Reporter], nodes: &[Node]) -> Vec<Problem>
     keys.into_iter().filter_map(differs).collect()
 }
 
-/// Whether a name in a certificate leads to this one control plane machine, so that no other needs it.
+/// Whether a SAN refers only to this machine, so that the others do not need it.
 pub(super) fn is_own_name(node: &Node, name: &str) -> bool {
     let mut addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
     reach::is_master(node) && addresses.any(|it| it.address == name)

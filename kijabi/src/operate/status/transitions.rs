@@ -44,7 +44,7 @@ pub(super) async fn of_worker(
     Some(report.own(Kind::ApiServer, message, remedy))
 }
 
-/// Whether this machine can still go back, or an API server serves a level below its version.
+/// Whether this machine can still roll back, or an API server serves a level below its version.
 pub(super) fn is_upgrade_unfinished(data: &Path, servers: &[ApiServer]) -> bool {
     let is_held_back = |it: &ApiServer| Some(it.level? < Level::parse(it.version.as_ref()?)?);
     previous::exists(data) || servers.iter().any(|it| is_held_back(it) == Some(true))

@@ -1,7 +1,7 @@
-//! The first control plane machine with a new program leads everything for a while, and goes back
-//! to the previous program if that fails.
+//! The upgrade canary: the first upgraded control plane machine takes all leaderships for a while,
+//! and rolls back if that fails.
 //!
-//! This runs on that machine in a process of its own, so it outlives both a crash and the command.
+//! It runs in a separate process on that machine, so it outlives both a crash and the command.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -19,15 +19,15 @@ use crate::machine::{layout, pid};
 use crate::program::previous::Previous;
 use crate::program::{Canary, guard};
 
-/// The command of 0.2.0 orders no canary, but waits two minutes or more for a busy machine.
+/// The 0.2.0 command requests no canary, but waits two minutes or more for a busy machine.
 const UNASKED: Canary = Canary {
     duration: Duration::from_secs(90),
     timeout: Duration::from_secs(90),
     ignores_roles: false,
 };
-/// Of one look, which may include a handover of the Leases.
+/// The timeout of one check, which may include a handover of the Leases.
 const LOOK_MAX: Duration = Duration::from_secs(60);
-/// Looks with a failed role, about a second apart. One restart of a role causes fewer.
+/// How many checks, about a second apart, may find a failed role. One restart causes fewer.
 const FAILURES_MAX: u32 = 8;
 
 pub(super) async fn run(data: &Path, order: Option<Canary>) -> anyhow::Result<()> {
@@ -48,7 +48,7 @@ pub(super) async fn run(data: &Path, order: Option<Canary>) -> anyhow::Result<()
     }
 }
 
-/// Waits for the end of `kijabi run`; an error unless somebody has asked for that.
+/// Waits for `kijabi run` to exit. Fails unless the stop was requested.
 async fn exit(data: &Path) -> anyhow::Result<()> {
     let read = |file| std::fs::read_to_string(data.join(file)).ok();
     let (first, pid_file) = (pid::running(data), read(layout::PID_FILE));
@@ -94,7 +94,7 @@ async fn try_out(
     }
 }
 
-/// Keeps `trouble` at what is wrong with the roles, and resolves if that lasts or recurs.
+/// Keeps `trouble` set to the roles' current failure, and resolves if that persists or recurs.
 async fn watch_roles(
     own: &Remote,
     order: &Canary,
@@ -118,7 +118,7 @@ async fn watch_roles(
     }
 }
 
-/// Only the time counts in which the machine works and leads.
+/// Counts only the time in which the machine is healthy and leads.
 async fn lead_for(
     data: &Path,
     settings: &Settings,

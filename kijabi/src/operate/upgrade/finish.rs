@@ -1,4 +1,4 @@
-//! `kijabi upgrade --finish`: gives up the way back, and only then raises the cluster's level.
+//! `kijabi upgrade --finish`: discards the rollback binaries, and only then raises the cluster level.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Which of the cluster's problems hold an upgrade up.
+//! Decides which cluster problems block an upgrade.
 
 use std::path::Path;
 

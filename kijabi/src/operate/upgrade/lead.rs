@@ -1,4 +1,4 @@
-//! Gives this machine the lead of the store and of the elected roles, from machines of any release.
+//! Transfers store leadership and the leader election Leases to this machine, from any release.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,13 +21,13 @@ const REQUIRED: [&str; 2] = [SCHEDULER, CONTROLLERS];
 /// A machine may have these roles turned off; their Leases then expire.
 const OPTIONAL: [(&str, &str); 2] =
     [("backup", "kijabi-backup"), ("add-ons", "kijabi-helm-controller")];
-/// Holds a Lease while its last holder stops.
+/// A placeholder identity that holds a Lease while its last holder stops.
 const NOBODY: &str = "kijabi-upgrade";
 /// A Lease that has not been written for so long has no candidates.
 const UNUSED_SECONDS: i64 = 120;
 
-/// An error unless this machine leads already, in which case nothing is changed. A role that has
-/// `failed` gets no Lease.
+/// Starts the transfer, and returns `Ok` only if this machine already leads. A `failed` role gets
+/// no Lease.
 pub(super) async fn take(
     data: &Path,
     node_name: &str,

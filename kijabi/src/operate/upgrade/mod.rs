@@ -1,7 +1,7 @@
-//! `kijabi upgrade`: gives all machines a new program, one at a time and the control plane first.
+//! `kijabi upgrade`: a rolling upgrade of all machines, control plane first.
 //!
-//! Each machine has accepted its file before the first one restarts. The command keeps no record: a
-//! second run leaves out the machines that have the program.
+//! The new binary is staged everywhere before the first restart. The command is stateless: a second
+//! run skips the machines that already have it.
 
 mod canary;
 mod finish;
@@ -38,7 +38,7 @@ use crate::program::{self, CANARY_PATH, Canary, PATH, State, Switch, Task, Versi
 const POLL: Duration = Duration::from_secs(1);
 /// A shorter wait is not mentioned.
 const QUIET: Duration = Duration::from_secs(20);
-/// What a machine may take after a trial, to install the program or to start the old one.
+/// How long a machine may take after a trial to install the new binary or restart the old one.
 const SETTLE_MAX: Duration = Duration::from_secs(120);
 
 struct Step<'a> {
@@ -71,7 +71,6 @@ pub(crate) async fn task(args: flags::Task, stop: Shutdown) -> anyhow::Result<()
     }
 }
 
-/// Runs the command.
 pub(crate) async fn upgrade(args: Upgrade) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
     if args.rollback {
@@ -119,7 +118,7 @@ async fn list_nodes(data: &Path) -> anyhow::Result<Vec<Node>> {
         Ok(Api::<Node>::all(api::client(data).await?).list(&ListParams::default()).await?)
     };
     let mut nodes = api::until_done(list).await.context("cannot list the nodes")?.items;
-    // The same wherever the command is typed, so that two commands never restart two machines.
+    // The order is deterministic, so that concurrent commands never restart two machines.
     nodes.sort_by_key(|node| (!plan::is_master(node), node.name_any()));
     Ok(nodes)
 }
@@ -146,7 +145,7 @@ impl<'a> Plan<'a> {
             return tell("is skipped");
         }
         let remote = Remote::new(&args.data.data_dir, node).await?;
-        // An interrupted run may have left its canary at work.
+        // An interrupted run may have left its canary running.
         let is_busy = remote.state().await.is_ok_and(|it| it.is_busy);
         let more = if is_busy { args.canary } else { Duration::ZERO };
         let state = settled(&remote, args.timeout.saturating_add(more)).await?;
@@ -291,7 +290,7 @@ async fn runs(
     }
 }
 
-/// A machine's state, once it answers and tries no program.
+/// A machine's state, once it answers and has no trial in progress.
 async fn settled(remote: &Remote, timeout: Duration) -> anyhow::Result<State> {
     wait(timeout, async || match remote.state().await {
         Ok(state) if state.is_busy => bail!("{} is trying a new program", remote.name),

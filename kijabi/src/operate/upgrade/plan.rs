@@ -1,4 +1,4 @@
-//! Which machine gets which file, and in which order.
+//! Chooses the release file for each machine, and checks version skew.
 
 use std::io::{ErrorKind, sink};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::program::State;
 use crate::program::file::{self, Program};
 use crate::program::install::DPKG;
 
-/// A file that is whole.
+/// A verified release file.
 pub(super) struct Release {
     pub(super) path: PathBuf,
     /// The SHA-256 of the whole file.

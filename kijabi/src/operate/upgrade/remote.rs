@@ -1,4 +1,4 @@
-//! One machine as `kijabi upgrade` reaches it: at its node's server, as the administrator.
+//! A client for one machine's upgrade API, served on its kubelet port to administrators.
 
 use std::path::Path;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl Remote {
         self.send(request.body(file.into())?, UPLOAD_MAX).await
     }
 
-    /// The machine may stop before its answer is out, so only its state tells the outcome.
+    /// The machine may stop before it responds, so only its state shows the outcome.
     pub(super) async fn order(
         &self,
         method: Method,
@@ -81,7 +81,7 @@ impl Remote {
     }
 }
 
-/// Whether a machine was unreachable or too slow, as one that restarts may be, and did not refuse.
+/// Whether the machine was unreachable or slow, as during a restart, rather than rejecting the request.
 pub(super) fn is_unanswered(error: &anyhow::Error) -> bool {
     error.is::<kube::Error>() || error.is::<tokio::time::error::Elapsed>()
 }

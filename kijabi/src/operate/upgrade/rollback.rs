@@ -1,4 +1,4 @@
-//! `kijabi upgrade --rollback`: returns machines to their previous programs. No data is touched.
+//! `kijabi upgrade --rollback`: returns machines to their previous binaries. No data is touched.
 
 use std::path::Path;
 use std::time::Duration;

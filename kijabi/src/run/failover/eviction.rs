@@ -13,7 +13,7 @@ use crate::cli::machine::{EVICTION_DELAY_MIN, eviction_delay};
 
 const MAP: &str = "kijabi-failover";
 const KEY: &str = "evictStatelessAfter";
-/// What admission gives a pod that names no time of its own.
+/// The value that the DefaultTolerationSeconds admission plugin sets.
 const DEFAULT_TOLERATION_SECONDS: i64 = 300;
 
 fn maps(client: &Client) -> Api<ConfigMap> {
@@ -61,7 +61,7 @@ pub(super) async fn evict_if_due(
     outcome
 }
 
-/// A replica without claims or files on its node, whose author has not said how long it is to stay.
+/// Whether it is a replica without claims, node-local files or a custom toleration time.
 fn may_run_twice(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let owner = pod.owner_references().iter().find(|owner| owner.controller == Some(true));

@@ -1,7 +1,7 @@
-//! The failure detector, which taints a node within seconds of losing power or its network.
+//! The failure detector, which taints a node within seconds of it losing power or its network.
 //!
-//! Each control plane machine probes each node, so that all have a verdict ready. Only the machine of
-//! the store's leader acts: it is one, it reaches a quorum, and it is replaced within two seconds.
+//! Every control plane machine probes every node, so that each is ready to take over. Only the
+//! store leader's machine acts: it is unique, reaches a quorum, and is replaced within two seconds.
 
 pub(crate) mod eviction;
 mod probes;
@@ -36,9 +36,9 @@ use crate::machine::settings::ControlPlane;
 use crate::machine::{api, store_args};
 
 const ROUND: Duration = Duration::from_secs(1);
-/// Rounds in a row without a sign of life that make a node a suspect.
+/// Consecutive missed rounds after which a node is suspected.
 const MISSES_MAX: u32 = 4;
-/// After so many, the other control plane machines are asked, about this many nodes in one round.
+/// Missed rounds after which other control plane machines are consulted, and the nodes per round.
 const CONSULT_AFTER: u32 = 2;
 const CONSULTED_MAX: usize = 16;
 /// A verdict that has waited longer for the API is outdated.
@@ -60,7 +60,7 @@ impl Paces {
     }
 }
 
-/// Whether the store expects a fast network. Whoever gives it more time gets Kubernetes' timing.
+/// Whether the store is tuned for a fast network. With longer timeouts, Kubernetes' timing applies.
 pub(crate) fn suits(plane: &ControlPlane) -> anyhow::Result<bool> {
     let usual = kijabi_server::Config::default().election_timeout;
     Ok(store_args::config(&plane.store_args)?.election_timeout <= usual)
@@ -80,13 +80,13 @@ pub(super) struct Options {
 #[derive(Default)]
 struct Watched {
     node: Arc<Node>,
-    /// Where its agent has answered. Silence means nothing elsewhere, as behind a firewall.
+    /// The address at which its agent has answered. Silence at another may just be a firewall.
     known_at: Option<SocketAddr>,
     /// Whether its agent answered in the last round.
     answers: bool,
     alive: Alive,
     misses: u32,
-    /// The Lease of a suspect, and since when it has been so while it could be read.
+    /// A suspected node's last Lease renewal, and since when it has been seen unchanged.
     heartbeat: Option<(Option<jiff::Timestamp>, Instant)>,
     is_evicted: bool,
 }

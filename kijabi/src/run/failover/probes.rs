@@ -34,7 +34,7 @@ pub(super) enum Answer {
     Accepted,
     Refused,
     Silent,
-    /// This machine could not ask.
+    /// The probe could not be sent.
     Unknown,
 }
 
@@ -78,7 +78,7 @@ impl Alive {
         Answer::Silent
     }
 
-    /// Has the control plane machine `witness` try the agent of `node`.
+    /// Asks the control plane machine `witness` to probe the agent of `node`.
     pub(super) fn consult(&self, data: PathBuf, witness: Arc<Node>, node: &Node) {
         let targets = Vec::from_iter(Target::agent(node));
         self.set_if(async move {
