@@ -37,7 +37,7 @@ fn paths(data: &DataDir) -> Paths {
     if direct.containerd.exists() {
         direct
     } else {
-        Paths::new(&data.data_dir.join(layout::AGENT_FOLDER))
+        Paths::new(&data.data_dir.join(layout::AGENT_DIR))
     }
 }
 

@@ -73,7 +73,10 @@ pub(crate) async fn send(
 }
 
 /// Maps the given HTTP status codes to `None`.
-pub(crate) fn unless(codes: &[u16], answer: kube::Result<Value>) -> Result<Option<Value>, String> {
+pub(crate) fn ignore_codes(
+    codes: &[u16],
+    answer: kube::Result<Value>,
+) -> Result<Option<Value>, String> {
     match answer {
         Err(error) if codes.contains(&code_of(&error)) => Ok(None),
         answer => answer.map(Some).map_err(|error| message_of(&error)),
@@ -82,14 +85,14 @@ pub(crate) fn unless(codes: &[u16], answer: kube::Result<Value>) -> Result<Optio
 
 impl Api {
     pub(crate) async fn get(&self, path: &str) -> Result<Option<Value>, String> {
-        unless(&[404], send(&self.client, Method::GET, path, None).await)
+        ignore_codes(&[404], send(&self.client, Method::GET, path, None).await)
     }
 
     /// Like `get`, with `managedFields`, which the client drops if only JSON is accepted.
     pub(crate) async fn get_whole(&self, path: &str) -> Result<Option<Value>, String> {
         let request = http::Request::get(path).header("accept", "application/json, */*");
         let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
-        unless(&[404], self.client.request(request).await)
+        ignore_codes(&[404], self.client.request(request).await)
     }
 
     /// Lists object metadata, impersonating `user` if given. `None` if that is forbidden.
@@ -103,15 +106,18 @@ impl Api {
             request = request.header("impersonate-user", user);
         }
         let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
-        unless(&[403], self.client.request(request).await)
+        ignore_codes(&[403], self.client.request(request).await)
     }
 
     /// Creates an object unless it already exists.
     pub(crate) async fn create(&self, object: &Value) -> Result<(), String> {
         let path = path_of(object);
         let collection = path.rsplit_once('/').unwrap_or_default().0;
-        unless(&[409], send(&self.client, Method::POST, collection, Some((JSON, object))).await)
-            .map(drop)
+        ignore_codes(
+            &[409],
+            send(&self.client, Method::POST, collection, Some((JSON, object))).await,
+        )
+        .map(drop)
     }
 
     /// Sends an object, and returns the status and the body of any answer. Adds the server's warnings.
@@ -164,8 +170,11 @@ impl Api {
         propagation: &str,
     ) -> Result<(), String> {
         let options = json!({"preconditions": {"uid": uid}, "propagationPolicy": propagation});
-        unless(&[404, 409], send(&self.client, Method::DELETE, path, Some((JSON, &options))).await)
-            .map(drop)
+        ignore_codes(
+            &[404, 409],
+            send(&self.client, Method::DELETE, path, Some((JSON, &options))).await,
+        )
+        .map(drop)
     }
 
     pub(crate) fn note(&self, object: &Value, kind: EventType, reason: &str, message: &str) {

@@ -6,7 +6,7 @@ use http::Method;
 use kijabi_pki::approval;
 use serde_json::json;
 
-use crate::api::{ADDONS, Api, items, send, text, unless};
+use crate::api::{ADDONS, Api, ignore_codes, items, send, text};
 
 /// On an Addon: why its file is not applied.
 const FAILURE: &str = "kijabi.io/failure";
@@ -14,7 +14,8 @@ const FAILURE: &str = "kijabi.io/failure";
 /// A sentence for each failing manifest, and for each failing HelmChart of an administrator.
 pub async fn failures(client: &kube::Client) -> Result<Vec<String>, String> {
     let list = async |path| {
-        unless(&[404], send(client, Method::GET, path, None).await).map(Option::unwrap_or_default)
+        ignore_codes(&[404], send(client, Method::GET, path, None).await)
+            .map(Option::unwrap_or_default)
     };
     let mut all = Vec::new();
     for addon in items(&list(ADDONS).await?["items"]) {

@@ -9,7 +9,7 @@ use http::Method;
 use kijabi_client::errors::{code_of, message_of};
 use serde_json::{Value, json};
 
-use crate::api::{self, ADDONS, JSON, MERGE, items, send, text, unless};
+use crate::api::{self, ADDONS, JSON, MERGE, ignore_codes, items, send, text};
 use crate::helm::plan::OWN_SERVER;
 use crate::helm::{FINALIZER, MANAGED_BY, MANAGER};
 use crate::manifests::addon::OBJECTS;
@@ -116,13 +116,13 @@ pub async fn adopt_objects(
             "spec": {"source": copy.to_string_lossy()},
         });
         if old["metadata"]["name"] == name {
-            unless(
+            ignore_codes(
                 &[],
                 send(client, Method::PATCH, &format!("{ADDONS}/{name}"), Some((MERGE, &addon)))
                     .await,
             )?;
         } else {
-            unless(&[409], send(client, Method::POST, ADDONS, Some((JSON, &addon))).await)?;
+            ignore_codes(&[409], send(client, Method::POST, ADDONS, Some((JSON, &addon))).await)?;
         }
     }
     Ok(())
@@ -158,7 +158,7 @@ async fn owned_objects(
 
 /// Null for what is not found.
 async fn get(client: &kube::Client, path: &str) -> Result<Value, String> {
-    unless(&[404], send(client, Method::GET, path, None).await).map(Option::unwrap_or_default)
+    ignore_codes(&[404], send(client, Method::GET, path, None).await).map(Option::unwrap_or_default)
 }
 
 /// Hands the HelmCharts of k3s' controller to ours, and returns how many. One whose archive k3s served

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use crate::cors::{CREDENTIALS, Cors};
 use crate::external_auth::{COMPANIONS, ExternalAuth};
 use crate::foreign::{self, Meaning};
-use crate::limits::{ANSWER_MAX, CONNECT_SECONDS_MAX, RANGES_MAX};
+use crate::limits::{CONNECT_SECONDS_MAX, RANGES_MAX, RESPONSE_TIMEOUT};
 use crate::rewrite::Rewrite;
 use crate::snippet::Snippet;
 use crate::upstream::Protocol;
@@ -112,8 +112,8 @@ impl Settings {
     }
 
     /// `proxy-send-timeout`, or its default.
-    pub(crate) fn send_patience(&self) -> Duration {
-        self.send_timeout.or(self.read_timeout).unwrap_or(ANSWER_MAX)
+    pub(crate) fn effective_send_timeout(&self) -> Duration {
+        self.send_timeout.or(self.read_timeout).unwrap_or(RESPONSE_TIMEOUT)
     }
 
     fn take(&mut self, key: &str, value: &str) {

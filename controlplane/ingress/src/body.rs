@@ -43,9 +43,9 @@ pub(crate) fn upload(inner: Body, bytes_max: Option<u64>) -> (Body, Arc<Progress
 }
 
 /// A response body with an idle timeout.
-pub(crate) fn download(inner: Body, patience: Option<Duration>) -> Body {
-    match patience {
-        Some(patience) => Download { inner, patience, waiting: None }.boxed(),
+pub(crate) fn download(inner: Body, idle_timeout: Option<Duration>) -> Body {
+    match idle_timeout {
+        Some(idle_timeout) => Download { inner, idle_timeout, waiting: None }.boxed(),
         None => inner,
     }
 }
@@ -86,7 +86,7 @@ impl HttpBody for Upload {
 
 struct Download {
     inner: Body,
-    patience: Duration,
+    idle_timeout: Duration,
     /// Runs only while the backend is awaited, not while the client is slow to read.
     waiting: Option<Pin<Box<Sleep>>>,
 }
@@ -100,8 +100,9 @@ impl HttpBody for Download {
             self.waiting = None;
             return Poll::Ready(frame);
         }
-        let patience = self.patience;
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep(patience)));
+        let idle_timeout = self.idle_timeout;
+        let waiting =
+            self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep(idle_timeout)));
         ready!(waiting.as_mut().poll(context));
         Poll::Ready(Some(Err("the backend fell silent".into())))
     }

@@ -22,7 +22,7 @@ use crate::annotations::Settings;
 use crate::body::{Body, BoxError, Polled};
 use crate::failure::Failure;
 use crate::limits::{
-    BODY_SILENCE_MAX, BUFFER_BYTES_MAX, BUFFER_MEMORY_BYTES_MAX, BUFFERS_DISK_BYTES_MAX,
+    BODY_IDLE_TIMEOUT, BUFFER_BYTES_MAX, BUFFER_MEMORY_BYTES_MAX, BUFFERS_DISK_BYTES_MAX,
     BUFFERS_MEMORY_BYTES_MAX,
 };
 
@@ -89,11 +89,12 @@ impl Buffers {
         if announced.is_some_and(|it| it > self.bytes_max as u64) {
             return Ok(body);
         }
-        let patience = settings.send_patience().max(BODY_SILENCE_MAX);
+        let idle_timeout = settings.effective_send_timeout().max(BODY_IDLE_TIMEOUT);
         let mut buffered = Buffered::default();
         loop {
-            let frame = tokio::time::timeout(patience, body.frame()).await;
-            let Some(frame) = frame.map_err(|_| Failure::BodyTimeout(patience.as_secs()))? else {
+            let frame = tokio::time::timeout(idle_timeout, body.frame()).await;
+            let Some(frame) = frame.map_err(|_| Failure::BodyTimeout(idle_timeout.as_secs()))?
+            else {
                 break;
             };
             // A body with a length has no trailers.

@@ -2,7 +2,7 @@
 
 use http::header::{self, HeaderName, HeaderValue};
 
-use crate::snippet::{Edit, How};
+use crate::snippet::{Edit, Operation};
 
 const ORIGINS: &str = "cors-allow-origin";
 pub(crate) const CREDENTIALS: &str = "cors-allow-credentials";
@@ -74,7 +74,7 @@ impl Cors {
         };
         let all =
             self.headers.iter().cloned().chain([(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed)]);
-        Some(all.map(|(name, value)| Edit { how: How::Set, name, value }).collect())
+        Some(all.map(|(name, value)| Edit { operation: Operation::Set, name, value }).collect())
     }
 }
 

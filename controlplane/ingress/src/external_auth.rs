@@ -6,7 +6,7 @@ use http::uri::{Authority, PathAndQuery};
 use http::{HeaderName, Method};
 
 use crate::limits::EDITS_MAX;
-use crate::snippet::{Edit, How, Snippet, header_name};
+use crate::snippet::{Edit, Operation, Snippet, header_name};
 use crate::template::{Aliases, Invalid, Template};
 
 /// Annotations that apply only together with `auth-url`.
@@ -72,7 +72,7 @@ impl ExternalAuth {
         let mut headers = Vec::new();
         for (name, value) in told {
             let name = HeaderName::from_static(name);
-            headers.push(Edit { how: How::Set, name, value: template(value)? });
+            headers.push(Edit { operation: Operation::Set, name, value: template(value)? });
         }
         let snippet = Snippet::parse(get("auth-snippet").unwrap_or_default())?;
         if !snippet.response.is_empty() {
@@ -83,7 +83,7 @@ impl ExternalAuth {
         let parameter = get("auth-signin-redirect-param").unwrap_or("rd");
         // The variables of `auth-snippet` exist, but nginx never sets them in a subrequest.
         let sign_in = get("auth-signin")
-            .map(|it| Template::parse(&with_way_back(it, parameter), &snippet.aliases));
+            .map(|it| Template::parse(&with_return_url(it, parameter), &snippet.aliases));
         let passed = passed(get("auth-response-headers").unwrap_or_default())?;
         let (is_tls, path, sign_in) = (scheme == "https", template(&path)?, sign_in.transpose()?);
         Ok(Self { is_tls, host, port, path, method, headers, passed, sign_in })
@@ -109,13 +109,16 @@ fn passed(list: &str) -> Result<Vec<Edit<Template>>, Invalid> {
     if list.split(',').count() > EDITS_MAX {
         return Err(Invalid::Form("auth-response-headers has too many names"));
     }
-    let edit =
-        |name: HeaderName| Edit { how: How::Set, value: Template::of_answer(name.clone()), name };
+    let edit = |name: HeaderName| Edit {
+        operation: Operation::Set,
+        value: Template::of_answer(name.clone()),
+        name,
+    };
     list.split(',').filter(|it| !it.trim().is_empty()).map(|it| header_name(it).map(edit)).collect()
 }
 
 /// Adds the request's URL as this parameter, unless it has a value.
-fn with_way_back(url: &str, parameter: &str) -> String {
+fn with_return_url(url: &str, parameter: &str) -> String {
     let query = url.split_once('?').unwrap_or_default().1;
     let mut pairs = query.split('&').filter_map(|it| it.split_once('='));
     if pairs.any(|(name, value)| name == parameter && !value.is_empty()) {

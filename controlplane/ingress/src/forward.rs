@@ -26,16 +26,16 @@ use crate::backends::Backends;
 use crate::body::{self, Body, BoxError};
 use crate::buffer::Buffers;
 use crate::certificates::Certificates;
+use crate::connection::Permit;
 use crate::failure::Failure;
 use crate::headers::{self, Host};
-use crate::limits::{ANSWER_MAX, CONNECT_MAX, HOPS_MAX};
+use crate::limits::{CONNECT_TIMEOUT, HOPS_MAX, RESPONSE_TIMEOUT};
 use crate::metrics::Meter;
 use crate::path::{self, Path};
-use crate::places::Place;
 use crate::request_line::BodyWasRead;
 use crate::routes::{Found, Routes};
 use crate::site::Rule;
-use crate::snippet::{self, Edit, How};
+use crate::snippet::{self, Edit, Operation};
 use crate::template::{REQUEST_ID, Template, Values};
 use crate::upstream::{Call, Protocol, Upstream};
 
@@ -52,7 +52,7 @@ pub(crate) struct Origin {
     pub(crate) client: IpAddr,
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
-    pub(crate) place: Arc<Place>,
+    pub(crate) permit: Arc<Permit>,
 }
 
 impl Origin {
@@ -62,14 +62,14 @@ impl Origin {
 }
 
 /// A request's parsed host and path.
-struct Asked<'a> {
+struct RequestInfo<'a> {
     host: Host,
     path: Path<'a>,
     uri: &'a http::Uri,
     from: &'a Origin,
 }
 
-impl Asked<'_> {
+impl RequestInfo<'_> {
     /// Whether a response redirects to this very URL, with no cookie that could end the loop.
     fn is_repeated_by(&self, response: &Response<Body>) -> bool {
         let (headers, uri) = (response.headers(), self.request_uri());
@@ -177,7 +177,7 @@ impl Forwarder {
             headers::check_coding(&parts.headers)?;
             let path = Path::parse(uri.path()).map_err(Failure::BadRequest)?;
             let found = routes.find(&host.name, &path).ok_or(Failure::NoRule)?;
-            Ok((Asked { host, path, uri: &uri, from: &from }, found))
+            Ok((RequestInfo { host, path, uri: &uri, from: &from }, found))
         });
         let (meter, answer) = match routed {
             Ok((asked, found)) => {
@@ -193,7 +193,8 @@ impl Forwarder {
             }
         };
         // Only the backend's headers are hidden, not those that are added here.
-        let hidden: Vec<Edit> = edits.response.extract_if(.., |it| it.how == How::Hide).collect();
+        let hidden: Vec<Edit> =
+            edits.response.extract_if(.., |it| it.operation == Operation::Hide).collect();
         snippet::apply(&hidden, response.headers_mut(), None);
         response.headers_mut().entry(header::SERVER).or_insert(NAME);
         if is_strict {
@@ -201,7 +202,7 @@ impl Forwarder {
         }
         let status = response.status();
         edits.response.append(&mut edits.cors);
-        edits.response.sort_by_key(|it| it.how);
+        edits.response.sort_by_key(|it| it.operation);
         snippet::apply(&edits.response, response.headers_mut(), Some(status));
         meter.count(status, cause, began.elapsed());
         response
@@ -209,7 +210,7 @@ impl Forwarder {
 
     async fn serve(
         &self,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         found: &Found<'_>,
         mut parts: Parts,
         body: Incoming,
@@ -246,7 +247,7 @@ impl Forwarder {
     /// Redirects or proxies a request that has been admitted.
     async fn deliver(
         &self,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         rule: &Rule,
         mut parts: Parts,
         body: Body,
@@ -287,7 +288,7 @@ impl Forwarder {
         answer
     }
 
-    fn https_location(&self, asked: &Asked<'_>, rule: &Rule) -> Option<String> {
+    fn https_location(&self, asked: &RequestInfo<'_>, rule: &Rule) -> Option<String> {
         let (settings, host) = (&rule.site.settings, &asked.host);
         let is_wanted = settings.force_ssl_redirect
             || (settings.ssl_redirect && self.certificates.expects_tls(&host.name));
@@ -307,7 +308,7 @@ impl Forwarder {
 
     async fn proxy(
         &self,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         rule: &Rule,
         mut parts: Parts,
         mut body: Body,
@@ -344,24 +345,24 @@ impl Forwarder {
             service: &target.service,
             endpoints: &endpoints,
             protocol,
-            connect_timeout: settings.connect_timeout.unwrap_or(CONNECT_MAX),
-            send_timeout: settings.send_patience(),
-            read_timeout: settings.read_timeout.unwrap_or(ANSWER_MAX),
+            connect_timeout: settings.connect_timeout.unwrap_or(CONNECT_TIMEOUT),
+            send_timeout: settings.effective_send_timeout(),
+            read_timeout: settings.read_timeout.unwrap_or(RESPONSE_TIMEOUT),
             progress: &progress,
         };
         let mut response = self.ask(&call, body, settings).await?;
         if has_body && progress.is_sent.load(Ordering::Relaxed) {
             response.extensions_mut().insert(BodyWasRead);
         }
-        self.pass_on(response, client, asked, &target.service, settings)
+        self.client_response(response, client, asked, &target.service, settings)
     }
 
     /// Prepares a backend's response for the client. `client` is set if it requested an upgrade.
-    fn pass_on(
+    fn client_response(
         &self,
         mut response: Response<Body>,
         client: Option<OnUpgrade>,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         service: &kijabi_client::Key,
         settings: &Settings,
     ) -> Answer {
@@ -376,7 +377,7 @@ impl Forwarder {
         let joined = join(
             client.ok_or_else(unasked)?,
             hyper::upgrade::on(&mut response),
-            asked.from.place.clone(),
+            asked.from.permit.clone(),
         );
         tasks::spawn_until("ingress-stream", self.shutdown.clone(), joined);
         headers::upgrade(response.headers_mut(), upgrade);
@@ -405,7 +406,7 @@ fn count_hop(headers: &mut HeaderMap) -> Result<(), Failure> {
 }
 
 /// The redirect that the annotations ask for, other than to HTTPS.
-fn redirection(asked: &Asked<'_>, settings: &Settings) -> Option<(StatusCode, String)> {
+fn redirection(asked: &RequestInfo<'_>, settings: &Settings) -> Option<(StatusCode, String)> {
     if let Some(root) = settings.app_root.as_ref().filter(|_| asked.path.normal == b"/") {
         let location = format!("{}://{}{root}", asked.from.scheme(), asked.host.given);
         return Some((StatusCode::FOUND, location));
@@ -438,7 +439,7 @@ fn prepare(parts: &mut Parts) -> Option<OnUpgrade> {
 /// Builds the upstream request.
 fn outgoing(
     parts: &Parts,
-    asked: &Asked<'_>,
+    asked: &RequestInfo<'_>,
     settings: &Settings,
     edits: &[Edit],
     body: Body,
@@ -448,7 +449,7 @@ fn outgoing(
     // They hold the client's spelling of header names.
     request.extensions_mut().clone_from(&parts.extensions);
     let headers = request.headers_mut();
-    *headers = headers::identified(&parts.headers, &asked.host.given, asked.from);
+    *headers = headers::with_forwarded(&parts.headers, &asked.host.given, asked.from);
     if let Some(host) = &settings.upstream_host {
         headers.insert(header::HOST, host.clone());
     }
@@ -460,7 +461,7 @@ fn outgoing(
 }
 
 /// Copies both ways until either side closes.
-async fn join(client: OnUpgrade, server: OnUpgrade, _place: Arc<Place>) {
+async fn join(client: OnUpgrade, server: OnUpgrade, _permit: Arc<Permit>) {
     let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
     let (mut client, mut server) = (TokioIo::new(client), TokioIo::new(server));
     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut server).await {

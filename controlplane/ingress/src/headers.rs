@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::forward::Origin;
 
 /// Headers that backends expect from a proxy. `proxy` becomes `HTTP_PROXY` under CGI.
-pub(crate) const OF_PROXIES: [&str; 14] = [
+pub(crate) const PROXY_HEADERS: [&str; 14] = [
     "forwarded",
     "proxy",
     "x-forwarded-for",
@@ -66,7 +66,7 @@ pub(crate) fn strip(headers: &mut HeaderMap) {
         headers.remove(header::CONTENT_LENGTH);
     }
     // A pass over the few that are there is cheaper than looking up each that might be.
-    let mut names: Vec<_> = headers.keys().filter(|it| is_of_connection(it)).cloned().collect();
+    let mut names: Vec<_> = headers.keys().filter(|it| is_hop_by_hop(it)).cloned().collect();
     if names.is_empty() {
         return;
     }
@@ -78,7 +78,7 @@ pub(crate) fn strip(headers: &mut HeaderMap) {
     }
 }
 
-fn is_of_connection(name: &HeaderName) -> bool {
+fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
         "connection"
@@ -138,11 +138,11 @@ pub(crate) fn request_id() -> HeaderValue {
 }
 
 /// The client's headers, plus the forwarding headers that other ingress controllers set.
-pub(crate) fn identified(asked: &HeaderMap, host: &str, from: &Origin) -> HeaderMap {
+pub(crate) fn with_forwarded(asked: &HeaderMap, host: &str, from: &Origin) -> HeaderMap {
     // CGI-style servers do not distinguish `_` from `-`.
     let is_forged = |name: &str| {
-        OF_PROXIES.contains(&name)
-            || (name.contains('_') && OF_PROXIES.contains(&name.replace('_', "-").as_str()))
+        PROXY_HEADERS.contains(&name)
+            || (name.contains('_') && PROXY_HEADERS.contains(&name.replace('_', "-").as_str()))
     };
     let (client, protocol) = (from.client.to_string(), from.scheme());
     let quoted = if from.client.is_ipv4() { ["", ""] } else { ["\"[", "]\""] };

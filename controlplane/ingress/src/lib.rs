@@ -25,6 +25,7 @@ mod backends;
 mod body;
 mod buffer;
 mod certificates;
+mod connection;
 mod cors;
 mod external_auth;
 mod failure;
@@ -36,7 +37,6 @@ mod limits;
 mod metrics;
 mod outcomes;
 mod path;
-mod places;
 mod report;
 mod request_line;
 mod rewrite;
@@ -82,7 +82,7 @@ const CONTROLLER: &str = "kijabi/ingress";
 /// The minimum time between reconciliations.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The retry interval for a port that is in use.
-const PORT_AGAIN: Duration = Duration::from_secs(10);
+const BIND_RETRY: Duration = Duration::from_secs(10);
 const PORT_OF_SERVICE: &str = "a LoadBalancer Service had a port of the built-in ingress first; \
     if that is another ingress controller, name its class in ingressClassName";
 
@@ -178,7 +178,7 @@ pub async fn run_in_domain(
             let is_missing = obstacle.is_some() && !is_taken;
             tokio::select! {
                 () = watched.wake.notified() => tokio::time::sleep(PAUSE).await,
-                () = tokio::time::sleep_until(clock::now() + PORT_AGAIN), if is_missing => {}
+                () = tokio::time::sleep_until(clock::now() + BIND_RETRY), if is_missing => {}
                 () = tokio::time::sleep(report::REPEAT) => {}
             }
         }
@@ -259,7 +259,7 @@ async fn ensure_class(client: &kube::Client) {
             Err(error) => {
                 let error = message_of(&error);
                 tracing::debug!(error, "the IngressClass is not there yet");
-                tokio::time::sleep(PORT_AGAIN).await;
+                tokio::time::sleep(BIND_RETRY).await;
             }
         }
     }

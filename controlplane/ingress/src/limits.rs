@@ -5,16 +5,16 @@ use std::time::Duration;
 /// Concurrent client connections. One client can use at most half of the remaining ones.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 /// The timeout for request headers, and the keep-alive timeout.
-pub(crate) const HEADER_MAX: Duration = Duration::from_secs(60);
+pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Header fields of a message over HTTP/1.1, and their size in a request over HTTP/2.
 pub(crate) const HEADERS_MAX: usize = 1_000;
 pub(crate) const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// How long a TLS handshake may take.
-pub(crate) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a backend may take to start its response.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(60);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a connection to a pod may take.
-pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle connections kept per pod, and for how long. Fewer than the concurrent requests would cause
 /// connection churn; ingress-nginx keeps as many.
 pub(crate) const IDLE_MAX: usize = 320;
@@ -39,11 +39,11 @@ pub(crate) const BUFFER_MEMORY_BYTES_MAX: usize = 1 << 20;
 pub(crate) const BUFFERS_MEMORY_BYTES_MAX: usize = 64 << 20;
 pub(crate) const BUFFERS_DISK_BYTES_MAX: usize = 1 << 30;
 /// The idle timeout while buffering a body, unless the send timeout is longer.
-pub(crate) const BODY_SILENCE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Requests of one HTTP/2 connection at a time.
 pub(crate) const STREAMS_MAX: u32 = 256;
 /// How long in-flight requests may continue at shutdown.
-pub(crate) const DRAIN_MAX: Duration = Duration::from_secs(5);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest `proxy-connect-timeout`, as in nginx.
 pub(crate) const CONNECT_SECONDS_MAX: u64 = 75;
 /// Source ranges in one annotation.

@@ -22,13 +22,13 @@ pub(crate) struct BodyWasRead;
 pub(crate) struct Lenient<S> {
     stream: S,
     head_is_next: HeadIsNext,
-    place: Place,
+    position: Position,
     /// Corrected, and not yet read.
     ready: Bytes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Position {
     Method,
     BeforeTarget,
     Target,
@@ -42,7 +42,7 @@ impl HeadIsNext {
     }
 }
 
-impl Place {
+impl Position {
     /// Moves past a byte, and returns what replaces it.
     fn pass(&mut self, byte: u8) -> Option<&'static [u8]> {
         *self = match (*self, byte) {
@@ -80,8 +80,8 @@ impl Place {
 impl<S> Lenient<S> {
     pub(crate) fn new(stream: S) -> (Self, HeadIsNext) {
         let next = HeadIsNext(Arc::new(AtomicBool::new(true)));
-        let (place, ready) = (Place::Elsewhere, Bytes::new());
-        (Self { stream, head_is_next: next.clone(), place, ready }, next)
+        let (position, ready) = (Position::Elsewhere, Bytes::new());
+        (Self { stream, head_is_next: next.clone(), position, ready }, next)
     }
 }
 
@@ -95,9 +95,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Lenient<S> {
         while this.ready.is_empty() {
             ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
             if this.head_is_next.0.swap(false, Ordering::Relaxed) {
-                this.place = Place::Method;
+                this.position = Position::Method;
             }
-            let Some(corrected) = this.place.correct(&buffer.filled()[start..]) else {
+            let Some(corrected) = this.position.correct(&buffer.filled()[start..]) else {
                 return Poll::Ready(Ok(()));
             };
             buffer.set_filled(start);

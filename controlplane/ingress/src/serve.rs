@@ -19,12 +19,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{StartHandshake, TlsAcceptor};
 
 use crate::certificates::Certificates;
+use crate::connection::Permit;
 use crate::forward::{Forwarder, Origin};
 use crate::limits::{
-    CONNECTIONS_MAX, DRAIN_MAX, HANDSHAKE_MAX, HEADER_BYTES_MAX, HEADER_MAX, HEADERS_MAX,
-    STREAMS_MAX,
+    CONNECTIONS_MAX, DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT,
+    HEADERS_MAX, STREAMS_MAX,
 };
-use crate::places::Place;
 use crate::request_line::{BodyWasRead, Lenient};
 
 /// The state shared by all connections.
@@ -32,7 +32,7 @@ use crate::request_line::{BodyWasRead, Lenient};
 pub(crate) struct Server {
     forwarder: Arc<Forwarder>,
     tls: TlsAcceptor,
-    places: Arc<Shares<std::net::IpAddr>>,
+    permits: Arc<Shares<std::net::IpAddr>>,
     shutdown: Shutdown,
 }
 
@@ -46,7 +46,7 @@ impl Server {
         Self {
             forwarder,
             tls: Arc::new(config).into(),
-            places: Shares::new(CONNECTIONS_MAX),
+            permits: Shares::new(CONNECTIONS_MAX),
             shutdown,
         }
     }
@@ -76,8 +76,8 @@ impl Server {
                 continue;
             };
             let client = client.ip().to_canonical();
-            let Some(place) = Place::take(&self.places, client) else { continue };
-            let (server, from) = (self.clone(), Origin { client, port, is_tls, place });
+            let Some(permit) = Permit::take(&self.permits, client) else { continue };
+            let (server, from) = (self.clone(), Origin { client, port, is_tls, permit });
             // The connection ends by itself after the shutdown, once its requests are answered.
             tasks::spawn_isolated("ingress-connection", Shutdown::new(), async move {
                 server.connection(stream, from).await;
@@ -88,7 +88,7 @@ impl Server {
     async fn connection(&self, mut stream: TcpStream, from: Origin) {
         let _ = stream.set_nodelay(true);
         if !from.is_tls {
-            return self.converse(stream, from).await;
+            return self.serve_http(stream, from).await;
         }
         let handshake = if self.forwarder.passes_any_host() {
             let passed = tokio::select! {
@@ -103,23 +103,23 @@ impl Server {
         } else {
             self.tls.accept(stream)
         };
-        match tokio::time::timeout(HANDSHAKE_MAX, handshake).await {
-            Ok(Ok(stream)) => self.converse(stream, from).await,
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+            Ok(Ok(stream)) => self.serve_http(stream, from).await,
             Ok(Err(error)) => tracing::debug!(%error, client = %from.client, "no TLS connection"),
             Err(_) => {}
         }
     }
 
-    async fn converse<S>(&self, stream: S, from: Origin)
+    async fn serve_http<S>(&self, stream: S, from: Origin)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut builder = Builder::new(TokioExecutor::new());
-        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_MAX);
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
         builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
         builder.http1().max_headers(HEADERS_MAX).preserve_header_case(true);
         builder.http2().max_header_list_size(HEADER_BYTES_MAX);
-        builder.http2().keep_alive_interval(HEADER_MAX);
+        builder.http2().keep_alive_interval(HEADER_TIMEOUT);
         let (forwarder, heard) = (self.forwarder.clone(), Heard::new());
         let (stream, head_is_next) = Lenient::new(stream);
         let service = service_fn(|request: Request<Incoming>| {
@@ -139,10 +139,10 @@ impl Server {
         let mut serving = std::pin::pin!(serving);
         tokio::select! {
             _ = serving.as_mut() => return,
-            () = heard.silent_for(HEADER_MAX) => return,
+            () = heard.silent_for(HEADER_TIMEOUT) => return,
             () = self.shutdown.wait() => serving.as_mut().graceful_shutdown(),
         }
-        let _ = tokio::time::timeout(DRAIN_MAX, serving).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, serving).await;
     }
 }
 

@@ -19,14 +19,14 @@ pub(crate) struct Snippet {
 /// A change of one header. An empty value is never sent.
 #[derive(Debug)]
 pub(crate) struct Edit<V = HeaderValue> {
-    pub(crate) how: How,
+    pub(crate) operation: Operation,
     pub(crate) name: HeaderName,
     pub(crate) value: V,
 }
 
 /// In the order in which nginx applies them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum How {
+pub(crate) enum Operation {
     /// Removes the backend's header, also under names that differ only by underscores.
     Hide,
     /// Replaces it in the same way.
@@ -47,7 +47,7 @@ impl Snippet {
         if snippet.request.len() + snippet.response.len() > EDITS_MAX {
             return Err(Invalid::Form("it sets too many headers"));
         }
-        snippet.response.sort_by_key(|it| it.how);
+        snippet.response.sort_by_key(|it| it.operation);
         Ok(Self { aliases, ..snippet })
     }
 
@@ -56,9 +56,9 @@ impl Snippet {
     }
 
     fn take(&mut self, words: &[&str], aliases: &mut Aliases) -> Result<(), Invalid> {
-        let edit = |how, name: &str, value: &str| {
+        let edit = |operation, name: &str, value: &str| {
             let value = Template::parse(value.trim(), aliases)?;
-            Ok::<_, Invalid>(Edit { how, name: header_name(name)?, value })
+            Ok::<_, Invalid>(Edit { operation, name: header_name(name)?, value })
         };
         let unsupported = || Invalid::Directive(words.join(" "));
         match *words {
@@ -71,25 +71,25 @@ impl Snippet {
                 "upgrade" | "Upgrade" | "$connection_upgrade" | "$http_connection" | "",
             ] => {}
             ["proxy_set_header" | "grpc_set_header", name, value] => {
-                self.request.push(edit(How::Set, name, value)?);
+                self.request.push(edit(Operation::Set, name, value)?);
             }
-            ["proxy_hide_header", name] => self.response.push(edit(How::Hide, name, "")?),
-            ["add_header", name, value] => self.response.push(edit(How::Add, name, value)?),
+            ["proxy_hide_header", name] => self.response.push(edit(Operation::Hide, name, "")?),
+            ["add_header", name, value] => self.response.push(edit(Operation::Add, name, value)?),
             ["add_header", name, value, "always"] => {
-                self.response.push(edit(How::AddAlways, name, value)?);
+                self.response.push(edit(Operation::AddAlways, name, value)?);
             }
             [verb @ ("more_set_headers" | "more_clear_headers"), _, ..] => {
                 for &line in &words[1..] {
                     let (name, value) = line.split_once(':').unwrap_or((line, ""));
                     let value = if verb == "more_set_headers" { value } else { "" };
-                    self.response.push(edit(How::Set, name, value)?);
+                    self.response.push(edit(Operation::Set, name, value)?);
                 }
             }
             [verb @ ("more_set_input_headers" | "more_clear_input_headers"), _, ..] => {
                 for &line in &words[1..] {
                     let (name, value) = line.split_once(':').unwrap_or((line, ""));
                     let value = if verb == "more_set_input_headers" { value } else { "" };
-                    self.request.push(edit(How::Set, name, value)?);
+                    self.request.push(edit(Operation::Set, name, value)?);
                 }
             }
             ["auth_request_set", name, value] => {
@@ -145,10 +145,10 @@ fn directives(text: &str) -> Result<Vec<Vec<String>>, Invalid> {
 /// The edits for one request. `None` if they get too long.
 pub(crate) fn expand(edits: &[Edit<Template>], values: &Values<'_>) -> Option<Vec<Edit>> {
     let mut room = EDITS_BYTES_MAX;
-    let expanded = edits.iter().map(|Edit { how, name, value }| {
+    let expanded = edits.iter().map(|Edit { operation, name, value }| {
         let value = value.expand(values)?;
         room = room.checked_sub(value.len())?;
-        Some(Edit { how: *how, name: name.clone(), value })
+        Some(Edit { operation: *operation, name: name.clone(), value })
     });
     expanded.collect()
 }
@@ -161,15 +161,15 @@ pub(crate) fn apply(edits: &[Edit], headers: &mut HeaderMap, status: Option<Stat
     }
     let is_success = status
         .is_none_or(|it| matches!(it.as_u16(), 200 | 201 | 204 | 206 | 301..=304 | 307 | 308));
-    for Edit { how, name, value } in edits {
-        if matches!(how, How::Hide | How::Set) {
+    for Edit { operation, name, value } in edits {
+        if matches!(operation, Operation::Hide | Operation::Set) {
             let same: Vec<_> =
                 headers.keys().filter(|it| folded(it).eq(folded(name))).cloned().collect();
             for name in same {
                 headers.remove(name);
             }
         }
-        if !value.is_empty() && (is_success || *how != How::Add) {
+        if !value.is_empty() && (is_success || *operation != Operation::Add) {
             headers.append(name, value.clone());
         }
     }

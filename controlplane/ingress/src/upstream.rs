@@ -30,7 +30,7 @@ use self::replay::Replay;
 use crate::backends::{Backends, Endpoints};
 use crate::body::{Body, BoxError, Progress};
 use crate::failure::Failure;
-use crate::limits::{ANSWER_MAX, HTTP2_REQUESTS_MAX, LOOKUPS_MAX};
+use crate::limits::{HTTP2_REQUESTS_MAX, LOOKUPS_MAX, RESPONSE_TIMEOUT};
 
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
@@ -62,28 +62,31 @@ pub(crate) struct Call<'a> {
 
 impl Call<'_> {
     /// Waits for the response head. The timeout is for inactivity, not for the whole upload.
-    async fn patiently<T>(&self, asking: impl Future<Output = T>) -> Result<T, Unanswered> {
+    async fn with_idle_timeout<T>(
+        &self,
+        asking: impl Future<Output = T>,
+    ) -> Result<T, UpstreamError> {
         let mut asking = std::pin::pin!(asking);
         loop {
             let is_sent = self.progress.is_sent.load(Ordering::Relaxed);
-            let patience = if is_sent { self.read_timeout } else { self.send_timeout };
+            let idle_timeout = if is_sent { self.read_timeout } else { self.send_timeout };
             tokio::select! {
                 answered = asking.as_mut() => return Ok(answered),
                 () = self.progress.moved.notified() => {}
-                () = tokio::time::sleep(patience) => return Err(Unanswered::Silent(patience)),
+                () = tokio::time::sleep(idle_timeout) => return Err(UpstreamError::Silent(idle_timeout)),
             }
         }
     }
 
     /// Bounds the connection and its TLS handshake together.
-    async fn connecting<T>(&self, connecting: impl Future<Output = T>) -> Result<T, Unanswered> {
+    async fn connecting<T>(&self, connecting: impl Future<Output = T>) -> Result<T, UpstreamError> {
         let connected = tokio::time::timeout(self.connect_timeout, connecting).await;
-        connected.map_err(|elapsed| Unanswered::Connect(elapsed.into()))
+        connected.map_err(|elapsed| UpstreamError::Connect(elapsed.into()))
     }
 }
 
 /// Why an endpoint gave no response.
-enum Unanswered {
+enum UpstreamError {
     /// The client has reached its limit of concurrent requests.
     TooMany,
     /// Nothing was sent.
@@ -156,9 +159,9 @@ impl Upstream {
             };
             failure = explain(call, &error);
             match error {
-                Unanswered::Connect(_) => {}
-                Unanswered::Silent(_) if is_idempotent => {}
-                Unanswered::Exchange(cause) if is_idempotent && !is_malformed(&*cause) => {
+                UpstreamError::Connect(_) => {}
+                UpstreamError::Silent(_) if is_idempotent => {}
+                UpstreamError::Exchange(cause) if is_idempotent && !is_malformed(&*cause) => {
                     again = again.or(Some(address).filter(|_| !is_fresh));
                     is_fresh = true;
                 }
@@ -176,7 +179,7 @@ impl Upstream {
         connect_timeout: Duration,
     ) -> Result<tokio::net::TcpStream, BoxError> {
         let dialer =
-            Dialer { resolver: self.resolver.clone(), connect_timeout, stalled: ANSWER_MAX };
+            Dialer { resolver: self.resolver.clone(), connect_timeout, stalled: RESPONSE_TIMEOUT };
         let mut failure = BoxError::from(Failure::NotReady(service.clone()));
         for address in endpoints.to_try() {
             if endpoints.is_external {
@@ -212,13 +215,13 @@ fn is_malformed(error: &(dyn Error + 'static)) -> bool {
     causes.any(|it| it.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse))
 }
 
-fn explain(call: &Call<'_>, error: &Unanswered) -> Failure {
+fn explain(call: &Call<'_>, error: &UpstreamError) -> Failure {
     let service = call.service.clone();
     let (cause, is_connect) = match error {
-        Unanswered::TooMany => return Failure::TooManyRequests,
-        Unanswered::Silent(time) => return Failure::Timeout(service, time.as_secs()),
-        Unanswered::Connect(cause) => (cause, true),
-        Unanswered::Exchange(cause) => (cause, false),
+        UpstreamError::TooMany => return Failure::TooManyRequests,
+        UpstreamError::Silent(time) => return Failure::Timeout(service, time.as_secs()),
+        UpstreamError::Connect(cause) => (cause, true),
+        UpstreamError::Exchange(cause) => (cause, false),
     };
     let top: &(dyn Error + 'static) = &**cause;
     let root = std::iter::successors(Some(top), |it| (*it).source()).last().unwrap_or(top);

@@ -35,7 +35,7 @@ pub(crate) enum Backup {
 #[derive(Args, Debug)]
 pub(crate) struct Drill {
     /// The backup: a file or s3://BUCKET/KEY.
-    pub(crate) file: crate::machine::location::Location,
+    pub(crate) file: crate::machine::backup_location::Location,
     /// Where the copy is made; it needs three times the backup's size.
     #[arg(long, default_value = "/var/tmp", value_name = "DIR")]
     pub(crate) work_dir: PathBuf,

@@ -8,8 +8,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use kijabi_common::ip::Dual;
 
 use super::DataDir;
+use crate::machine::backup_location::Location;
 use crate::machine::ingress::IngressPorts;
-use crate::machine::location::Location;
 use crate::machine::node_flags;
 
 /// How often node agents renew their Leases.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{DataDir, duration};
-use crate::machine::location::Location;
+use crate::machine::backup_location::Location;
 
 #[derive(Args, Debug)]
 pub(crate) struct Upgrade {

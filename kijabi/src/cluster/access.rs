@@ -38,7 +38,7 @@ impl Access {
 
     /// Access to this machine's member, with certificates that the other members also accept.
     pub(crate) fn of_machine(data: &Path) -> Self {
-        let pki = StorePki::at(&data.join(layout::PKI_FOLDER));
+        let pki = StorePki::at(&data.join(layout::PKI_DIR));
         let (cert, key) = pki.client();
         let has_all = [&pki.ca(), &cert, &key].iter().all(|path| path.exists());
         Self::new(vec![layout::store_socket(data)], has_all.then_some(&pki))

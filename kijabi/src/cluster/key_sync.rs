@@ -15,7 +15,7 @@ use kijabi_pki::write_private;
 use tokio::time::{sleep, timeout};
 
 use super::access::Access;
-use super::description::fingerprint;
+use super::cluster_info::fingerprint;
 use super::store::Client as StoreClient;
 use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::Settings;
@@ -26,9 +26,9 @@ const DIGESTS: &str = "/kijabi/encryption/digests/";
 /// An empty value is a request, which a peer replaces by its answer.
 const HANDOVERS: &str = "/kijabi/encryption/handovers/";
 const HANDOVER_SECONDS: i64 = 30;
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const ANSWER_POLL: Duration = Duration::from_millis(250);
-const CHECK_MAX: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const BEHIND: &str = "pki/encryption-config.yaml is missing or older than the cluster's: start another \
     control plane machine, which hands it over, or copy the file from one or from a backup";
 
@@ -52,7 +52,7 @@ pub(crate) async fn catch_up(data: &Path, settings: &Settings) {
     };
     while let Err(error) = attempt().await {
         tracing::warn!("cannot bring the encryption keys up to date: {error:#}");
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -66,13 +66,13 @@ pub(crate) async fn serve(data: &Path, settings: &Settings) {
         while !keys.is_behind().await? {
             keys.note().await?;
             keys.hand_over().await?;
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         anyhow::Ok(())
     };
     while let Err(error) = attempt().await {
         tracing::debug!("cannot compare the encryption keys: {error:#}");
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn note(data: &Path, settings: &Settings) -> anyhow::Result<()>
 /// An error if this machine's member answers, and shows that the configuration is behind.
 pub(crate) async fn check(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let is_behind = async { Keys::open(data, settings).await.ok()??.is_behind().await.ok() };
-    ensure!(timeout(CHECK_MAX, is_behind).await != Ok(Some(true)), BEHIND);
+    ensure!(timeout(CHECK_TIMEOUT, is_behind).await != Ok(Some(true)), BEHIND);
     Ok(())
 }
 
@@ -100,7 +100,7 @@ fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
 impl Keys {
     /// `None` on a worker, or if the API server has a user-supplied configuration.
     async fn open(data: &Path, settings: &Settings) -> anyhow::Result<Option<Self>> {
-        let pki = data.join(layout::PKI_FOLDER);
+        let pki = data.join(layout::PKI_DIR);
         let Ok(file) = encryption::own_file(&pki, settings) else { return Ok(None) };
         let store = StoreClient::connect(&Access::of_machine(data)).await?;
         let member = format!("{:016x}", store.member_id().await?);

@@ -22,7 +22,7 @@ use super::access::Access;
 use super::bootstrap_token;
 use super::discovery::Unfinished;
 use super::handover::{self, Handover};
-use super::older_forms::Upload;
+use super::legacy_formats::Upload;
 use super::store::Client as StoreClient;
 use crate::machine::layout;
 use crate::machine::node_flags::host_of;
@@ -284,7 +284,7 @@ pub(crate) async fn upload_certs(
     data: &Path,
     key: &CertificateKey,
 ) -> anyhow::Result<()> {
-    let mut sealed = sealed::seal(&data.join(layout::PKI_FOLDER), key)?;
+    let mut sealed = sealed::seal(&data.join(layout::PKI_DIR), key)?;
     if Settings::load(data)?.is_some() {
         let handover = Handover::of(data)?;
         let released = json!(Upload::of(&handover.values, &data.canonicalize()?));

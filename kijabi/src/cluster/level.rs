@@ -81,7 +81,7 @@ pub(crate) fn raise_at_first_start(store: &Path) -> anyhow::Result<()> {
 
 /// Runs before the API server starts: below the level, controllers would create trimmed objects.
 pub(crate) async fn raise_if_pending(data: &Path) -> anyhow::Result<()> {
-    let mark = data.join(layout::STORE_FOLDER).join(PENDING);
+    let mark = data.join(layout::STORE_DIR).join(PENDING);
     if !mark.exists() {
         return Ok(());
     }

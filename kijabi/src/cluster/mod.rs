@@ -2,13 +2,13 @@
 
 pub(crate) mod access;
 pub(crate) mod bootstrap_token;
-pub(crate) mod description;
+pub(crate) mod cluster_info;
 pub(crate) mod discovery;
 pub(crate) mod handover;
 pub(crate) mod key_sync;
 pub(crate) mod kubeadm;
+pub(crate) mod legacy_formats;
 pub(crate) mod level;
-pub(crate) mod older_forms;
 pub(crate) mod peer_port;
 pub(crate) mod report;
 pub(crate) mod rollout;

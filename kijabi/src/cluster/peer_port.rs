@@ -20,9 +20,9 @@ use tonic::transport::Channel;
 
 use crate::machine::layout;
 
-const ANSWER_MAX: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The kernel accepts a connection however busy its machine is.
-const ACCEPT_MAX: Duration = Duration::from_millis(1_500);
+const ACCEPT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A member that has answered.
 pub(crate) struct Peer {
@@ -52,19 +52,19 @@ impl Peer {
     /// `None` if nothing listens. An error means that a process has the port, but it hangs or the
     /// TLS handshake fails.
     pub(crate) async fn ask(data: &Path, at: SocketAddr) -> anyhow::Result<Option<Self>> {
-        let pki = StorePki::at(&data.join(layout::PKI_FOLDER));
+        let pki = StorePki::at(&data.join(layout::PKI_DIR));
         let tls = TlsFiles { ca_file: Some(pki.ca()), identity_files: Some(pki.peer()) };
         let asked = async {
-            let dialer = Dialer::new(&format!("https://{at}"), &tls, ANSWER_MAX, "kijabi")?;
+            let dialer = Dialer::new(&format!("https://{at}"), &tls, RESPONSE_TIMEOUT, "kijabi")?;
             let channel = dialer.connect().await?;
             let mut client = MembershipClient::new(channel.clone());
             let answer = client.members(MembersRequest::default()).await;
             let answer = answer.map_err(|status| anyhow!("{}", status.message()))?.into_inner();
             anyhow::Ok(Self { channel, cluster_id: answer.cluster_id, members: answer.members })
         };
-        match timeout(ANSWER_MAX, asked).await.context("no answer in time").flatten() {
+        match timeout(RESPONSE_TIMEOUT, asked).await.context("no answer in time").flatten() {
             Ok(peer) => Ok(Some(peer)),
-            Err(error) => match timeout(ACCEPT_MAX, TcpStream::connect(at)).await {
+            Err(error) => match timeout(ACCEPT_TIMEOUT, TcpStream::connect(at)).await {
                 Ok(Ok(_)) => Err(error),
                 _ => Ok(None),
             },
@@ -82,7 +82,7 @@ impl Peer {
             request.metadata_mut().insert(name, format!("{id:x}").parse().ok()?);
         }
         let mut client = PeerClient::new(self.channel.clone());
-        let answer = timeout(ANSWER_MAX, client.gone(request)).await.ok()?.ok()?;
+        let answer = timeout(RESPONSE_TIMEOUT, client.gone(request)).await.ok()?.ok()?;
         Some(answer.into_inner().last.unwrap_or_default())
     }
 }

@@ -17,9 +17,9 @@ use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::older_forms::{self, Reported};
+use super::legacy_formats::{self, Reported};
 use crate::machine::configuration::Configuration;
-use crate::machine::reach::{self, Target};
+use crate::machine::reachability::{self, Target};
 use crate::machine::settings::Settings;
 use crate::machine::table::{ENCRYPTION, SCHEDULER};
 use crate::machine::values::{self, Values};
@@ -34,8 +34,8 @@ const CAUSE_CHARS_MAX: usize = 500;
 const PROBES_AT_ONCE: usize = 128;
 /// Targets that have no result by then are left out.
 const PROBING_MAX: Duration = Duration::from_secs(7);
-const CONNECT_MAX: Duration = Duration::from_secs(4);
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -78,7 +78,7 @@ pub(crate) fn handler(data: &Path, settings: &Settings, rest: AdminHandler) -> A
                 all.retain(|name, _| !is_reloaded(name));
                 all.extend(now.values().into_iter().filter(|it| is_reloaded(&it.0)));
             }
-            report.settings = older_forms::reported(&all, &settings.cluster);
+            report.settings = legacy_formats::reported(&all, &settings.cluster);
             report.in_force = Some(values::shown(&started));
         }
         let told = answer(request.into_body(), report).map(|told| match told {
@@ -90,7 +90,7 @@ pub(crate) fn handler(data: &Path, settings: &Settings, rest: AdminHandler) -> A
 }
 
 async fn answer(body: Incoming, report: Report) -> anyhow::Result<String> {
-    let body = timeout(ANSWER_MAX, Limited::new(body, BYTES_MAX).collect()).await?;
+    let body = timeout(RESPONSE_TIMEOUT, Limited::new(body, BYTES_MAX).collect()).await?;
     let targets = serde_json::from_slice(&body.map_err(anyhow::Error::from_boxed)?.to_bytes())?;
     let paths = probe(targets).await;
     Ok(serde_json::to_string(&Report { roles: roles(), paths, ..report })?)
@@ -123,11 +123,11 @@ pub(crate) async fn ask(
     targets: &[Target],
 ) -> anyhow::Result<Option<Report>> {
     let asked = async {
-        let address = reach::agent(node).await.context("its Node has no address")?;
+        let address = reachability::agent(node).await.context("its Node has no address")?;
         let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
         let mut config = component::config(&kubeconfig, Some(address)).await?;
         config.tls_server_name = Some(node.name_any());
-        (config.connect_timeout, config.default_retry) = (Some(CONNECT_MAX), false);
+        (config.connect_timeout, config.default_retry) = (Some(CONNECT_TIMEOUT), false);
         let request = serde_json::to_vec(targets)?;
         let limit = request.len() * 2 + SLACK_BYTES;
         let request = http::Request::post(PATH).body(request.into())?;
@@ -146,5 +146,5 @@ pub(crate) async fn ask(
         report.paths.retain(|it| open.remove(&it.to));
         Ok(Some(report))
     };
-    timeout(ANSWER_MAX, asked).await.ok().context("timed out")?
+    timeout(RESPONSE_TIMEOUT, asked).await.ok().context("timed out")?
 }

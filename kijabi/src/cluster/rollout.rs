@@ -18,7 +18,7 @@ use crate::machine::sealed::CertificateKey;
 
 const KEY: &str = "/kijabi/settings";
 /// A machine that has not ended its turn by then counts as failed. Its own trial ends sooner.
-pub(crate) const TURN_MAX: Duration = Duration::from_secs(220);
+pub(crate) const TURN_TIMEOUT: Duration = Duration::from_secs(220);
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Rollout {
@@ -73,7 +73,7 @@ pub(crate) struct Slot {
 impl Slot {
     pub(crate) async fn open(data: &Path) -> anyhow::Result<Self> {
         let store = StoreClient::connect(&Access::of_machine(data)).await?;
-        let key = CertificateKey::of_cluster(&data.join(layout::PKI_FOLDER))?;
+        let key = CertificateKey::of_cluster(&data.join(layout::PKI_DIR))?;
         Ok(Self { store, key, cluster_id: 0, revision: 0 })
     }
 

@@ -14,7 +14,7 @@ const SERVERS_APART_MAX: u32 = 1;
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Checks that a machine of version `own` may work with an API server of version `server`.
-pub(crate) fn check(own: &str, server: &str, carries_control_plane: bool) -> Result<(), String> {
+pub(crate) fn check(own: &str, server: &str, is_control_plane: bool) -> Result<(), String> {
     // Unparsable versions are not checked.
     let (Some((major, minor)), Some((other_major, other))) = (parse(own), parse(server)) else {
         return Ok(());
@@ -22,7 +22,7 @@ pub(crate) fn check(own: &str, server: &str, carries_control_plane: bool) -> Res
     if major != other_major {
         return Err(format!("{own} and the cluster's {server} do not work together"));
     }
-    if carries_control_plane {
+    if is_control_plane {
         return if minor.abs_diff(other) <= SERVERS_APART_MAX {
             Ok(())
         } else {
@@ -54,7 +54,7 @@ pub(crate) fn parse(version: &str) -> Option<(u32, u32)> {
 }
 
 /// Checks each API server once, and warns of unsupported skew.
-pub(crate) async fn look(servers: Vec<SocketAddr>, ca_pem: String, carries_control_plane: bool) {
+pub(crate) async fn warn_of_skew(servers: Vec<SocketAddr>, ca_pem: String, is_control_plane: bool) {
     let own = kijabi_agent::KUBELET_VERSION;
     let mut left = servers;
     while !left.is_empty() {
@@ -67,7 +67,7 @@ pub(crate) async fn look(servers: Vec<SocketAddr>, ca_pem: String, carries_contr
             };
             match client.apiserver_version().await {
                 Ok(version) => {
-                    if let Err(why) = check(own, &version.git_version, carries_control_plane) {
+                    if let Err(why) = check(own, &version.git_version, is_control_plane) {
                         tracing::warn!(%server, "{why}");
                     }
                 }

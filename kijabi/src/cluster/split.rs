@@ -15,14 +15,14 @@ use tokio::time::timeout;
 use super::access::Access;
 use super::peer_port;
 use super::store::Client as StoreClient;
-use crate::machine::place::{KnownStore, OtherSide, Place};
+use crate::machine::address_state::{AddressState, KnownStore, OtherSide};
 use crate::machine::settings::Settings;
 
 /// Key prefix, followed by the newer and the older store's ID. The value is a client URL of the older.
 const NOTICES: &str = "/kijabi/claims/";
 const NOTICE_TTL_SECONDS: i64 = 30;
 /// A peer that is off delays a machine's start by this much.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The status of another machine's store member.
 pub(crate) struct Answer {
@@ -34,7 +34,7 @@ pub(crate) struct Answer {
 
 /// The machines of the other side that answer now.
 pub(crate) async fn find(data: &Path, settings: &Settings) -> Vec<OtherSide> {
-    let Some(known) = Place::load(data).store else { return Vec::new() };
+    let Some(known) = AddressState::load(data).store else { return Vec::new() };
     let answers = ask_all(data, settings, &known).await;
     let sides = join_all(answers.iter().map(|it| it.other_side(settings, &known))).await;
     sides.into_iter().flatten().collect()
@@ -57,7 +57,7 @@ pub(crate) async fn ask_all(data: &Path, settings: &Settings, known: &KnownStore
 async fn noticed(own: &Access, cluster_id: u64) -> Vec<SocketAddr> {
     let prefix = format!("{NOTICES}{cluster_id:x}/");
     let notices = async { StoreClient::connect(own).await?.below(&prefix).await };
-    let notices = timeout(ANSWER_MAX, notices).await.into_iter().flatten().flatten();
+    let notices = timeout(RESPONSE_TIMEOUT, notices).await.into_iter().flatten().flatten();
     notices.filter_map(|it| peer_port::address(&String::from_utf8_lossy(&it.value))).collect()
 }
 
@@ -67,7 +67,7 @@ async fn ask(own: &Access, at: SocketAddr) -> Option<Answer> {
         let header = store.status().await?.header.unwrap_or_default();
         anyhow::Ok(Answer { address: at.ip(), header, members: store.members(false).await?, store })
     };
-    timeout(ANSWER_MAX, asked).await.ok()?.ok()
+    timeout(RESPONSE_TIMEOUT, asked).await.ok()?.ok()
 }
 
 impl Answer {
@@ -90,7 +90,7 @@ impl Answer {
         Some(OtherSide {
             address: self.address,
             is_newer,
-            has_quorum: matches!(timeout(ANSWER_MAX, self.store.list()).await, Ok(Ok(_))),
+            has_quorum: matches!(timeout(RESPONSE_TIMEOUT, self.store.list()).await, Ok(Ok(_))),
         })
     }
 
@@ -106,7 +106,7 @@ impl Answer {
 
     /// Whether it confirms that no member of the older store has reported a quorum lately.
     pub(crate) async fn lacks_notice(&self, of: &KnownStore) -> bool {
-        matches!(timeout(ANSWER_MAX, self.store.get(&self.notice(of))).await, Ok(Ok(None)))
+        matches!(timeout(RESPONSE_TIMEOUT, self.store.get(&self.notice(of))).await, Ok(Ok(None)))
     }
 
     /// Tells a newer store that the older one has a quorum on this machine.
@@ -116,6 +116,6 @@ impl Answer {
             let lease = self.store.grant_lease(NOTICE_TTL_SECONDS).await?;
             self.store.put(self.notice(of).as_bytes(), format!("https://{own}").into(), lease).await
         };
-        timeout(ANSWER_MAX, written).await?
+        timeout(RESPONSE_TIMEOUT, written).await?
     }
 }

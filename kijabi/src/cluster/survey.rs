@@ -12,12 +12,12 @@ use serde::Serialize;
 use super::access::Access;
 use super::peer_port::{self, Peer};
 use super::store::Client;
-use crate::machine::place::Place;
+use crate::machine::address_state::AddressState;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 
 /// How long a member may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The store's members.
 #[derive(Debug, Default, Serialize)]
@@ -154,9 +154,9 @@ pub(crate) fn other_endpoints(data: &Path, settings: &Settings) -> Vec<String> {
     let known = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let mut others: Vec<_> = known.iter().map(SocketAddr::ip).collect();
     // Those that stopped before this machine are no longer among the API servers.
-    let place = Place::load(data);
-    for member in place.store.iter().flat_map(|store| &store.peers).map(SocketAddr::ip) {
-        if !others.contains(&member) && !place.former.contains(&member) {
+    let state = AddressState::load(data);
+    for member in state.store.iter().flat_map(|store| &store.peers).map(SocketAddr::ip) {
+        if !others.contains(&member) && !state.former.contains(&member) {
             others.push(member);
         }
     }
@@ -170,7 +170,7 @@ fn peer_addresses(data: &Path, settings: &Settings) -> BTreeSet<SocketAddr> {
     let Some(plane) = &settings.control_plane else { return BTreeSet::new() };
     let servers = Servers::new(data, None, &settings.node_name).known(&settings.api_servers);
     let machines = servers.iter().map(SocketAddr::ip).chain([settings.node_ip]);
-    let members = Place::load(data).store.into_iter().flat_map(|store| store.peers);
+    let members = AddressState::load(data).store.into_iter().flat_map(|store| store.peers);
     machines.map(|it| SocketAddr::new(it, plane.store_peer_port)).chain(members).collect()
 }
 
@@ -196,13 +196,13 @@ fn unidentified(peers: Peers, members: &[Member]) -> BTreeMap<SocketAddr, String
 
 async fn members(access: &Access, linearizable: bool) -> Option<Vec<pb::Member>> {
     let asked = async { Client::connect(access).await?.members(linearizable).await };
-    tokio::time::timeout(ANSWER_MAX, asked).await.ok()?.ok()
+    tokio::time::timeout(RESPONSE_TIMEOUT, asked).await.ok()?.ok()
 }
 
 async fn ask(own: &Access, member: pb::Member) -> Member {
     let status_at = async |access: &Access| {
         let asked = async { Client::connect(access).await?.status().await };
-        let status = tokio::time::timeout(ANSWER_MAX, asked).await.ok()?.ok()?;
+        let status = tokio::time::timeout(RESPONSE_TIMEOUT, asked).await.ok()?.ok()?;
         let header = status.header.unwrap_or_default();
         let alarms = status.errors.iter().filter_map(|error| error.split_once("alarm:"));
         (header.member_id == member.id).then(|| Status {

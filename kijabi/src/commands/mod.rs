@@ -126,7 +126,7 @@ async fn demo_image(args: cli::DemoImage) -> anyhow::Result<()> {
         return demo::write(output, &args.name, &args.server);
     }
     let tar = demo::image(&args.name, &args.server)?;
-    let agent = args.data.data_dir.join(layout::AGENT_FOLDER);
+    let agent = args.data.data_dir.join(layout::AGENT_DIR);
     kijabi_agent::image::import::import_into(&agent, &tar)
         .await
         .with_context(|| format!("cannot import {}", args.name))

@@ -12,14 +12,14 @@ use anyhow::ensure;
 use kijabi_common::clock;
 use kijabi_common::ip::{Dual, Family, IpNet, OfFamily as _};
 
+use super::address_state::{self, AddressState};
 use super::identity::NodeIdentity;
-use super::place::{self, Place};
 use super::servers::Servers;
 use super::settings::Settings;
 use super::{api, offline, public};
 
 /// How often a running machine checks that it still has its address.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a running worker waits for its address before it tries another device.
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
@@ -30,7 +30,11 @@ pub(crate) fn toward(server: SocketAddr) -> Option<IpAddr> {
     socket.connect(server).ok()?;
     let own = Some(socket.local_addr().ok()?.ip()).filter(|own| !own.is_loopback())?;
     // The kernel prefers a temporary IPv6 address.
-    if own.is_ipv4() { Some(own) } else { place::companion(own, family, &place::assigned()) }
+    if own.is_ipv4() {
+        Some(own)
+    } else {
+        address_state::companion(own, family, &address_state::assigned())
+    }
 }
 
 /// The source address of this family's default route.
@@ -42,13 +46,14 @@ pub(crate) fn by_default(family: Family) -> Option<IpAddr> {
 /// The second-family address that dual-stack pods need, preferably from the interface of `first`.
 pub(crate) fn second(first: IpAddr, pods: Dual<IpNet>) -> Option<IpAddr> {
     let family = Some(first.family().other()).filter(|it| pods.has(*it))?;
-    place::companion(first, family, &place::assigned()).or_else(|| by_default(family))
+    address_state::companion(first, family, &address_state::assigned())
+        .or_else(|| by_default(family))
 }
 
 pub(crate) fn is_gone(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_err_and(|it| it.kind() == std::io::ErrorKind::AddrNotAvailable)
-        || (offline::has_device(place::OFFLINE_DEVICE)
-            && place::device_of(address, &place::assigned()).is_none())
+        || (offline::has_device(address_state::OFFLINE_DEVICE)
+            && address_state::device_of(address, &address_state::assigned()).is_none())
 }
 
 /// An error that says what to do if the machine has lost its address.
@@ -65,7 +70,7 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
 /// Fails unless `floating` is on-link for the neighbours of a machine at `own`.
 pub(crate) fn check_floating(floating: IpAddr, own: Dual<IpAddr>) -> anyhow::Result<()> {
     let own = own.led_by(floating.family()).first();
-    let all = place::assigned();
+    let all = address_state::assigned();
     let net = all.iter().map(|one| one.net).find(|net| own == net.addr());
     let is_host = |net: &IpNet| ![net.addr(), net.network(), net.broadcast()].contains(&floating);
     ensure!(
@@ -77,22 +82,22 @@ pub(crate) fn check_floating(floating: IpAddr, own: Dual<IpAddr>) -> anyhow::Res
 
 /// The address to move to. Unless `may_leave`, only its current or original interface is considered.
 async fn successor(data: &Path, settings: &Settings, may_leave: bool) -> Option<IpAddr> {
-    let (place, own) = (Place::load(data), settings.node_ip);
-    let (is_lost, home) = (is_gone(own), place.home(own));
+    let (state, own) = (AddressState::load(data), settings.node_ip);
+    let (is_lost, home) = (is_gone(own), state.home(own));
     let servers = Servers::new(data, None, &settings.node_name);
     let mut known = servers.known(&settings.api_servers);
     if !is_lost && (home.is_none() || known.iter().all(|server| toward(*server) == Some(own))) {
         return None;
     }
-    let all = place::assigned();
-    let on_device = place.successor(own, &all).filter(|_| is_lost);
+    let all = address_state::assigned();
+    let on_device = state.successor(own, &all).filter(|_| is_lost);
     if on_device.is_some() || !settings.follow_node_ip || settings.control_plane.is_some() {
         return on_device;
     }
     let closed = public::load(data).unwrap_or_default();
     let source = |server: SocketAddr| {
         let new = toward(server).filter(|new| *new != own && new.family() == own.family())?;
-        let device = place::device_of(new, &all);
+        let device = address_state::device_of(new, &all);
         let is_open = closed.iter().all(|it| Some(&**it) != device);
         ((home.is_some() && device == home) || (is_lost && may_leave && is_open)).then_some(new)
     };
@@ -105,19 +110,20 @@ async fn successor(data: &Path, settings: &Settings, may_leave: bool) -> Option<
 /// just be late.
 fn second_successor(
     settings: &Settings,
-    place: &Place,
-    all: &[place::Assigned],
+    state: &AddressState,
+    all: &[address_state::Assigned],
 ) -> anyhow::Result<Option<IpAddr>> {
     if is_gone(settings.node_ip) || !settings.second_node_ip.is_none_or(is_gone) {
         return Ok(None);
     }
-    let device = place.second_device.as_deref().filter(|_| settings.second_node_ip.is_some());
+    let device = state.second_device.as_deref().filter(|_| settings.second_node_ip.is_some());
     let usual = second(settings.node_ip, settings.cluster.pod_ranges()?);
     let mut found = usual.into_iter().chain(usual.and_then(|it| by_default(it.family())));
     // If it shared the first address's device, it follows that to a new one.
     let moved_to =
-        place::device_of(settings.node_ip, all).filter(|_| device == Some(&place.device));
-    Ok(found.find(|new| device.is_none() || place::device_of(*new, all) == moved_to.or(device)))
+        address_state::device_of(settings.node_ip, all).filter(|_| device == Some(&state.device));
+    Ok(found
+        .find(|new| device.is_none() || address_state::device_of(*new, all) == moved_to.or(device)))
 }
 
 /// Before the roles start: moves the machine to its new address. A control plane machine waits for
@@ -127,7 +133,7 @@ pub(crate) async fn settle(data: &Path, settings: &mut Settings) -> anyhow::Resu
     loop {
         // Checked first, so that an address that appears just now is picked up in the next round.
         let is_late = is_gone(settings.node_ip)
-            && Place::load(data).is_awaited(settings.node_ip, &place::assigned());
+            && AddressState::load(data).is_awaited(settings.node_ip, &address_state::assigned());
         take_successors(data, settings).await?;
         if settings.control_plane.is_none() || is_usable(data, settings.node_ip).await {
             return Ok(());
@@ -138,7 +144,7 @@ pub(crate) async fn settle(data: &Path, settings: &mut Settings) -> anyhow::Resu
         if !std::mem::replace(&mut is_logged, true) {
             tracing::warn!(address = %settings.node_ip, "waiting for this machine's address");
         }
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -153,35 +159,37 @@ async fn is_usable(data: &Path, address: IpAddr) -> bool {
 
 async fn take_successors(data: &Path, settings: &mut Settings) -> anyhow::Result<()> {
     let new = successor(data, settings, true).await;
-    let (mut place, all) = (Place::load(data), place::assigned());
+    let (mut state, all) = (AddressState::load(data), address_state::assigned());
     if let Some(new) = new {
         tracing::warn!(old = %settings.node_ip, %new, "this machine's address has changed");
-        if place.note_move(settings.node_ip, new, &all) {
-            let beside = |old: IpAddr| place::companion(new, old.family(), &all).unwrap_or(old);
+        if state.note_move(settings.node_ip, new, &all) {
+            let beside =
+                |old: IpAddr| address_state::companion(new, old.family(), &all).unwrap_or(old);
             settings.second_node_ip = settings.second_node_ip.map(beside);
         }
         // Record the old address first.
-        place.save(data)?;
+        state.save(data)?;
         settings.node_ip = new;
         settings.save(data)?;
     }
-    if let Some(new) = second_successor(settings, &place, &all)? {
+    if let Some(new) = second_successor(settings, &state, &all)? {
         tracing::info!(%new, "this machine has a new address of its second IP family");
         settings.second_node_ip = Some(new);
         settings.save(data)?;
     }
-    if let Some(device) = settings.second_node_ip.and_then(|it| place::device_of(it, &all)) {
-        place.second_device = Some(device.to_owned());
+    if let Some(device) = settings.second_node_ip.and_then(|it| address_state::device_of(it, &all))
+    {
+        state.second_device = Some(device.to_owned());
     }
-    place.note(settings.node_ip, &all);
-    place.save(data)
+    state.note(settings.node_ip, &all);
+    state.save(data)
 }
 
 /// Resolves when [`settle`] has a new address to move to. Any other loss of the address is logged.
 pub(crate) async fn changed(data: &Path, settings: &Settings) {
     let (mut is_logged, mut last_seen) = (false, clock::now());
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         if !is_gone(settings.node_ip) {
             last_seen = clock::now();
         }
@@ -190,7 +198,7 @@ pub(crate) async fn changed(data: &Path, settings: &Settings) {
         }
         if settings.second_node_ip.is_some_and(is_gone)
             && let Ok(Some(new)) =
-                second_successor(settings, &Place::load(data), &place::assigned())
+                second_successor(settings, &AddressState::load(data), &address_state::assigned())
             && !is_gone(new)
         {
             return;

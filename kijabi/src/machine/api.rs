@@ -21,14 +21,14 @@ use super::{layout, pem, service};
 use crate::process::component;
 
 /// How long the roles may take to come up.
-const READY_MAX: Duration = Duration::from_secs(180);
+const READY_TIMEOUT: Duration = Duration::from_secs(180);
 const READY_POLL: Duration = Duration::from_millis(200);
 /// How long to wait for the cluster to answer, or for its store to accept another member, which it
 /// does one at a time.
-pub(crate) const CLUSTER_MAX: Duration = Duration::from_secs(60);
+pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const CLUSTER_POLL: Duration = Duration::from_millis(500);
 /// The timeout for verifying that a server belongs to this cluster.
-pub(crate) const VERIFY_MAX: Duration = Duration::from_secs(5);
+pub(crate) const VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Nodes have certificates of the same CA for their addresses, but none for this name.
 pub(super) const API_NAME: &str = "kubernetes.default.svc";
 
@@ -121,9 +121,9 @@ pub(crate) async fn readiness(server: SocketAddr, ca_pem: &str) -> Option<bool> 
     (config.tls_server_name, config.default_retry) = (Some(API_NAME.to_owned()), false);
     let client = plain_client(&config).ok()?;
     let request = http::Request::get("/readyz?exclude=kms-providers").body(Body::empty()).ok()?;
-    let ready = tokio::time::timeout(VERIFY_MAX, client.send(request));
+    let ready = tokio::time::timeout(VERIFY_TIMEOUT, client.send(request));
     // Without a quorum, only this one is answered in time.
-    let there = tokio::time::timeout(VERIFY_MAX, client.apiserver_version());
+    let there = tokio::time::timeout(VERIFY_TIMEOUT, client.apiserver_version());
     match tokio::join!(ready, there) {
         (Ok(Ok(answer)), _) => Some(answer.status().is_success()),
         (_, Ok(Ok(_))) => Some(false),
@@ -156,14 +156,14 @@ pub(crate) async fn until<T>(
     data: &Path,
     attempt: impl AsyncFn() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let deadline = clock::now() + READY_MAX;
+    let deadline = clock::now() + READY_TIMEOUT;
     loop {
         match attempt().await {
             Ok(done) => return Ok(done),
             Err(error) if clock::now() >= deadline => {
                 return Err(error.context(format!(
                     "{what} was not ready within {} s; see {} or `journalctl -u kijabi`",
-                    READY_MAX.as_secs(),
+                    READY_TIMEOUT.as_secs(),
                     service::log(data).display()
                 )));
             }
@@ -176,7 +176,7 @@ pub(crate) async fn until<T>(
 pub(crate) async fn until_done<T>(
     attempt: impl AsyncFn() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let deadline = clock::now() + CLUSTER_MAX;
+    let deadline = clock::now() + CLUSTER_TIMEOUT;
     loop {
         match attempt().await {
             Err(_) if clock::now() < deadline => tokio::time::sleep(CLUSTER_POLL).await,

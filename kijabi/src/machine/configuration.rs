@@ -13,7 +13,7 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::components::{self, Components, SCHEDULER_FILE};
-use super::layout::INHERITED_FOLDER;
+use super::layout::INHERITED_DIR;
 use super::public;
 use super::settings::{Cluster, ControlPlane, FILE, Settings};
 use super::table::{self, Form, TABLE};
@@ -161,7 +161,7 @@ impl Configuration {
         let mut path = values::local(&path, &self.data);
         if let Some(text) = text.filter(|it| self.read(&path).as_ref() != Some(it)) {
             let name = if number == 0 { flag.to_owned() } else { format!("{number}-{flag}") };
-            path = self.data.join(INHERITED_FOLDER).join(name.replace('/', "-"));
+            path = self.data.join(INHERITED_DIR).join(name.replace('/', "-"));
             self.copies.insert(path.clone(), text);
         }
         format!("--{flag}={}", path.display())
@@ -216,7 +216,7 @@ impl Configuration {
     pub(crate) fn save(&self) -> anyhow::Result<()> {
         let (data, old) = (&self.data, Self::with(&self.data, self.settings.clone())?);
         for (path, text) in &self.copies {
-            let made = std::fs::create_dir_all(data.join(INHERITED_FOLDER));
+            let made = std::fs::create_dir_all(data.join(INHERITED_DIR));
             made.with_context(|| format!("cannot create {}", path.display()))?;
             kijabi_pki::write_private(path, text.as_bytes())?;
         }

@@ -18,7 +18,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 /// Attempts while the API server is busy or its store elects a leader.
 const CREATE_TRIES_MAX: usize = 15;
 /// How long to wait for the certificate.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A certificate with its key, both in PEM.
 pub(crate) struct Signed {
@@ -81,7 +81,7 @@ pub(crate) async fn sign(client: &Client, node: &str, purpose: Purpose) -> anyho
         }
         bail!("the watch of the request ended")
     };
-    let cert_pem = tokio::time::timeout(ANSWER_MAX, answer).await.with_context(|| {
+    let cert_pem = tokio::time::timeout(RESPONSE_TIMEOUT, answer).await.with_context(|| {
         format!("{name} was not signed in time: `kubectl certificate approve {name}` approves it")
     })??;
     Ok(Signed { cert_pem, key_pem: key.serialize_pem() })

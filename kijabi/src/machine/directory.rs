@@ -4,9 +4,9 @@ use std::path::Path;
 
 use anyhow::bail;
 
-use super::place::Place;
+use super::address_state::AddressState;
 use super::settings::Settings;
-use super::{layout, lock, stored};
+use super::{layout, lock, store_marker};
 
 /// Any of these shows that Kijabi has used a directory.
 const EVIDENCE: [&str; 6] = [
@@ -67,15 +67,13 @@ fn kind(data: &Path) -> Kind {
         Kind::Store
     } else if has_settings(data) {
         Kind::Machine
-    } else if has(stored::MARK) {
+    } else if has(store_marker::MARK) {
         Kind::MasterWithoutSettings
     } else if has("node/client.pem") {
         Kind::WorkerWithoutSettings
     } else if has(layout::ADMIN_KUBECONFIG) && has("store/member") {
         Kind::Up
-    } else if resolved.ends_with(layout::AGENT_FOLDER)
-        && resolved.parent().is_some_and(has_settings)
-    {
+    } else if resolved.ends_with(layout::AGENT_DIR) && resolved.parent().is_some_and(has_settings) {
         Kind::MachinesAgent
     } else if has("containerd/config.toml") && has("log/pods") {
         Kind::Agent
@@ -89,7 +87,7 @@ pub(crate) fn check_control_plane(data: &Path) -> anyhow::Result<()> {
     match Settings::load(data) {
         Ok(Some(settings))
             if !data.join(layout::ADMIN_KUBECONFIG).exists()
-                && !data.join(stored::MARK).exists() =>
+                && !data.join(store_marker::MARK).exists() =>
         {
             settings.plane().map(drop)
         }
@@ -102,7 +100,7 @@ pub(crate) fn check(data: &Path, purpose: Purpose) -> anyhow::Result<()> {
     use Purpose::{Agent, Files, Init, Join, Machine, Remove, Status, Store, Up};
 
     let place = data.display();
-    let is_only_master = || Place::load(data).store.is_some_and(|it| it.peers.len() == 1);
+    let is_only_master = || AddressState::load(data).store.is_some_and(|it| it.peers.len() == 1);
     match (kind(data), purpose) {
         // A command that needs files there names the one that it cannot read.
         (Kind::Unused, _)
@@ -154,10 +152,10 @@ mod tests {
     #[test]
     fn only_the_only_master_gets_lost_settings_back_from_init() {
         let data = tempfile::tempdir().unwrap();
-        std::fs::write(data.path().join(stored::MARK), "").unwrap();
+        std::fs::write(data.path().join(store_marker::MARK), "").unwrap();
         for (peers, may) in [(&["192.0.2.1:1"][..], true), (&["192.0.2.1:1", "192.0.2.2:1"], false)]
         {
-            let mut place = Place::load(data.path());
+            let mut place = AddressState::load(data.path());
             let store = serde_json::json!({"cluster-id": 1, "revision": 1, "peers": peers});
             place.store = serde_json::from_value(store).unwrap();
             place.save(data.path()).unwrap();

@@ -10,9 +10,9 @@ use kijabi_common::clock;
 use x509_parser::extensions::GeneralName;
 
 /// How often the certificate files are checked.
-const LOOK_EVERY: Duration = Duration::from_secs(3_600);
+const POLL_INTERVAL: Duration = Duration::from_secs(3_600);
 /// How often the clock is checked, because it may jump.
-const CLOCK_EVERY: Duration = Duration::from_secs(5);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 /// The remaining validity below which a certificate is renewed.
 const LEFT_MIN_SECONDS: u64 = 30 * 86_400;
 
@@ -43,9 +43,9 @@ impl Certificate {
 pub(crate) async fn due(data: &Path) {
     let mut looked = clock::wall_ms() / 1_000;
     loop {
-        tokio::time::sleep(CLOCK_EVERY).await;
+        tokio::time::sleep(CLOCK_INTERVAL).await;
         let now = clock::wall_ms() / 1_000;
-        if (looked..looked + LOOK_EVERY.as_secs()).contains(&now) {
+        if (looked..looked + POLL_INTERVAL.as_secs()).contains(&now) {
             continue;
         }
         looked = now;

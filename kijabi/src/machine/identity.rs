@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::csr::{self, Purpose};
 use super::settings::Settings;
-use super::{expiry, vitals};
+use super::{expiry, metrics};
 
 /// The message for a node whose certificate the API servers reject.
 pub(crate) const REFUSED: &str = "the cluster refuses this node's certificate, as after a rotation of \
@@ -165,7 +165,7 @@ impl NodeIdentity {
                     tracing::warn!("cannot renew the node's certificates: {error:#}");
                     return Ok(());
                 }
-                Err(error) if is_passing(&error) => {
+                Err(error) if is_transient(&error) => {
                     tracing::warn!("waiting for the node's serving certificate: {error:#}");
                 }
                 renewed => return renewed,
@@ -194,7 +194,7 @@ impl NodeIdentity {
         let is_due = |name| expiry::is_due(&self.path(name), now) || !self.is_of_current_ca(name);
         if all || is_due("client.pem") {
             let signed = csr::sign(&self.client(server)?, node, Purpose::Client).await;
-            self.put_client(&signed.inspect_err(|_| vitals::client_renewal_failed())?, &ca_pem)?;
+            self.put_client(&signed.inspect_err(|_| metrics::client_renewal_failed())?, &ca_pem)?;
         }
         let serving = self.path("serving.crt");
         let fits = self.can_serve() && address.iter().all(|it| expiry::has_address(&serving, it));
@@ -202,7 +202,7 @@ impl NodeIdentity {
             let client = self.client(server)?;
             announce(&client, settings).await?;
             let signed = csr::sign(&client, node, Purpose::Serving(address)).await;
-            let signed = signed.inspect_err(|_| vitals::server_renewal_failed())?;
+            let signed = signed.inspect_err(|_| metrics::server_renewal_failed())?;
             self.put_serving(&signed.cert_pem, &signed.key_pem, &ca_pem)?;
         }
         Ok(())
@@ -210,7 +210,7 @@ impl NodeIdentity {
 }
 
 /// Whether the API was unreachable or unavailable, as opposed to rejecting the request.
-fn is_passing(error: &anyhow::Error) -> bool {
+fn is_transient(error: &anyhow::Error) -> bool {
     match error.downcast_ref::<kube::Error>() {
         Some(kube::Error::Api(status)) => status.code == 429 || status.code >= 500,
         other => other.is_some(),

@@ -11,14 +11,14 @@ use anyhow::{Context as _, ensure};
 use super::lock;
 
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.conf";
-pub(crate) const AGENT_FOLDER: &str = "agent";
-pub(crate) const HISTORY_FOLDER: &str = "history";
+pub(crate) const AGENT_DIR: &str = "agent";
+pub(crate) const HISTORY_DIR: &str = "history";
 /// Add-on manifests, managed by the administrator.
-pub(crate) const MANIFESTS_FOLDER: &str = "manifests";
+pub(crate) const MANIFESTS_DIR: &str = "manifests";
 /// Copies of the files that the cluster's settings name.
-pub(crate) const INHERITED_FOLDER: &str = "inherited";
-pub(crate) const STORE_FOLDER: &str = "store";
-pub(crate) const PKI_FOLDER: &str = "pki";
+pub(crate) const INHERITED_DIR: &str = "inherited";
+pub(crate) const STORE_DIR: &str = "store";
+pub(crate) const PKI_DIR: &str = "pki";
 pub(crate) const PID_FILE: &str = "kijabi.pid";
 /// Why the last run has failed, for `kijabi status`.
 pub(crate) const LAST_ERROR: &str = "last-error";
@@ -26,8 +26,8 @@ pub(crate) const LAST_ERROR: &str = "last-error";
 /// Kijabi's entries by directory, inner ones first. `*` stands for any text. The agent's teardown
 /// removes the rest.
 const OWN: [(&str, &[&str]); 8] = [
-    (INHERITED_FOLDER, &["*file", "*-config"]),
-    (HISTORY_FOLDER, &["db", "download", kijabi_history::IMPORT_FILE]),
+    (INHERITED_DIR, &["*file", "*-config"]),
+    (HISTORY_DIR, &["db", "download", kijabi_history::IMPORT_FILE]),
     ("store", &["member", "member.new", "member.replaced", "restore.new", "LOCK"]),
     ("pki/etcd", KEYS),
     ("pki", KEYS),
@@ -39,7 +39,7 @@ const OWN: [(&str, &[&str]); 8] = [
             ADMIN_KUBECONFIG,
             "local.conf",
             "api-servers.json",
-            super::place::FILE,
+            super::address_state::FILE,
             super::public::FILE,
             super::components::FILE,
             super::applied::FILE,
@@ -83,7 +83,7 @@ pub(crate) const VOLUMES: &str = "agent/volumes";
 
 /// The names of the machine's devices and tables.
 pub(super) fn network_names(data: &Path) -> kijabi_network::Names {
-    kijabi_agent::containerd::Paths::new(&data.join(AGENT_FOLDER)).network()
+    kijabi_agent::containerd::Paths::new(&data.join(AGENT_DIR)).network()
 }
 
 /// The `local-path` volumes in a data directory.
@@ -103,8 +103,8 @@ pub(crate) fn remove(data: &Path, with_volumes: bool) -> anyhow::Result<()> {
     let _ = std::fs::remove_dir(data.join("agent/manifests"));
     for (directory, names) in OWN {
         // Symlinked keys, such as those in /etc/kubernetes/pki, belong to the user.
-        let is_linked = [directory, PKI_FOLDER].iter().any(|it| data.join(it).is_symlink());
-        if directory.starts_with(PKI_FOLDER) && is_linked {
+        let is_linked = [directory, PKI_DIR].iter().any(|it| data.join(it).is_symlink());
+        if directory.starts_with(PKI_DIR) && is_linked {
             continue;
         }
         let directory = data.join(directory);
@@ -155,7 +155,7 @@ pub(crate) fn check_keys(data: &Path, has_members: bool) -> anyhow::Result<()> {
     }
     let of_store = ["etcd/ca.crt", "etcd/ca.key"].into_iter().filter(|_| has_members);
     let paths = ["ca.crt", "ca.key", "sa.key"].into_iter().chain(of_store);
-    let paths = paths.map(|file| data.join(PKI_FOLDER).join(file));
+    let paths = paths.map(|file| data.join(PKI_DIR).join(file));
     let lost = paths.filter(|path| !path.metadata().is_ok_and(|found| found.len() > 0));
     let lost: Vec<String> = lost.map(|path| path.display().to_string()).collect();
     ensure!(

@@ -18,11 +18,11 @@ use kube::{Api, Client};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::{api, reach};
+use super::{api, reachability};
 
 /// How much later the private address may answer and still be preferred.
 const HEAD_START: Duration = Duration::from_secs(1);
-const CHECK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// Successive versions of the API server list.
@@ -30,8 +30,8 @@ pub(super) type Lists = BoxStream<'static, Vec<SocketAddr>>;
 
 /// The private and the external address of a control plane machine. No node can give itself that label.
 pub(crate) fn mapping(node: &Node) -> Option<(IpAddr, IpAddr)> {
-    Some((api::agent_of(node)?.ip(), reach::external_address(node)?))
-        .filter(|_| reach::is_master(node))
+    Some((api::agent_of(node)?.ip(), reachability::external_address(node)?))
+        .filter(|_| reachability::is_master(node))
 }
 
 /// Where an API server with these CAs answers.
@@ -104,7 +104,7 @@ pub(super) fn translated(
                         _ => false,
                     },
                     () = tokio::time::sleep_until(it.due), if !it.mappings.is_empty() => {
-                        it.due = clock::now() + CHECK_EVERY;
+                        it.due = clock::now() + CHECK_INTERVAL;
                         // An outdated list must not replace a server that was found otherwise.
                         let before = it.in_use.clone();
                         is_synced && !it.listed.is_empty() && it.translate().await != before
@@ -139,7 +139,7 @@ impl Translator {
         self.in_use = found.iter().map(|it| it.unwrap_or_else(|silent| silent)).collect();
         let is_settled =
             (self.mappings.is_empty() || self.publish().await) && found.iter().all(Result::is_ok);
-        self.due = clock::now() + if is_settled { CHECK_EVERY } else { RETRY_AFTER };
+        self.due = clock::now() + if is_settled { CHECK_INTERVAL } else { RETRY_AFTER };
         self.in_use.clone()
     }
 

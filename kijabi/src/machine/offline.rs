@@ -6,8 +6,8 @@ use std::path::Path;
 
 use kijabi_network::interfaces;
 
+use super::address_state::{self, AddressState, OFFLINE_DEVICE};
 use super::layout;
-use super::place::{self, OFFLINE_DEVICE, Place};
 
 fn device(data: &Path) -> String {
     format!("{OFFLINE_DEVICE}{}", layout::network_names(data).id)
@@ -21,21 +21,21 @@ pub(super) fn has_device(start: &str) -> bool {
 
 /// Holds the `lost` address if that is safe, and otherwise releases it. Returns whether it is held.
 pub(super) async fn hold(data: &Path, lost: IpAddr) -> bool {
-    let (place, all, name) = (Place::load(data), place::assigned(), device(data));
-    let is_alone = place.store.as_ref().is_some_and(|it| it.peers.len() <= 1);
+    let (state, all, name) = (AddressState::load(data), address_state::assigned(), device(data));
+    let is_alone = state.store.as_ref().is_some_and(|it| it.peers.len() <= 1);
     // The kernel would answer ARP for it in that subnet, where it may be another machine's by now.
-    if !is_alone || !place.is_awaited(lost, &all) || all.iter().any(|it| it.net.contains(&lost)) {
+    if !is_alone || !state.is_awaited(lost, &all) || all.iter().any(|it| it.net.contains(&lost)) {
         release(data).await;
         return false;
     }
     if has_device(&name) {
         return true;
     }
-    let Some(mtu) = interfaces::mtu(&place.device).await else { return false };
+    let Some(mtu) = interfaces::mtu(&state.device).await else { return false };
     let held = interfaces::add_unlinked(&name, mtu, lost).await;
     match &held {
         Ok(()) => {
-            tracing::warn!(%lost, device = place.device, "running offline until the address is back");
+            tracing::warn!(%lost, device = state.device, "running offline until the address is back");
         }
         Err(error) => {
             tracing::warn!(%error, "cannot run offline");

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal};
 use super::{layout, lock};
 
 /// How long a running cluster may take to stop before it is killed.
-const STOP_MAX: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The data directory's lock and PID file, both released on drop.
 pub(crate) struct Claim {
@@ -83,7 +83,7 @@ pub(crate) async fn stop(pid: Pid) -> anyhow::Result<()> {
 /// Waits until a process has released its locks and ports. It loses its command line before that.
 async fn ends_in_time(pid: Pid) -> bool {
     let (path, start) = (format!("/proc/{}/status", pid.as_raw_nonzero()), clock::now());
-    while start.elapsed() < STOP_MAX {
+    while start.elapsed() < STOP_TIMEOUT {
         let Ok(status) = std::fs::read_to_string(&path) else { return true };
         if status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n") {
             return true;

@@ -10,16 +10,16 @@ use anyhow::{Context as _, ensure};
 use kijabi_network::private_ports::{self, PrivatePorts};
 
 use super::settings::Settings;
-use super::{layout, place};
+use super::{address_state, layout};
 
 pub(crate) const FILE: &str = "public-interfaces";
-const REPAIR_EVERY: Duration = Duration::from_secs(1);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An error unless the machine has these interfaces, and its own address elsewhere.
 pub(crate) fn check(interfaces: &[String], settings: &Settings) -> anyhow::Result<()> {
     for name in interfaces {
         private_ports::check_name(name)?;
-        let is_there = place::assigned().iter().any(|it| it.device == *name);
+        let is_there = address_state::assigned().iter().any(|it| it.device == *name);
         ensure!(
             is_there,
             "--public-interface: this machine has no interface {name} with an address"
@@ -31,7 +31,7 @@ pub(crate) fn check(interfaces: &[String], settings: &Settings) -> anyhow::Resul
 
 fn check_apart(name: &str, settings: &Settings) -> anyhow::Result<()> {
     ensure!(
-        place::device_of(settings.node_ip, &place::assigned()) != Some(name),
+        address_state::device_of(settings.node_ip, &address_state::assigned()) != Some(name),
         "the public interface {name} has this machine's address {}, at which the others need its ports: \
          name the private one with --node-ip",
         settings.node_ip
@@ -77,7 +77,7 @@ pub(crate) async fn close(
             return std::future::pending().await;
         }
         loop {
-            tokio::time::sleep(REPAIR_EVERY).await;
+            tokio::time::sleep(REPAIR_INTERVAL).await;
             if let Err(error) = ports.close_on(&interfaces).await {
                 tracing::error!(%error, "the cluster's ports may be open on a public interface");
             }

@@ -11,10 +11,10 @@ use kijabi_pki::write_private;
 use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};
 
-use super::api::VERIFY_MAX;
+use super::address_state::AddressState;
+use super::api::VERIFY_TIMEOUT;
 use super::identity::NodeIdentity;
 use super::nat::{self, Lists};
-use super::place::Place;
 use super::settings::{Cluster, Settings};
 
 const FILE: &str = "api-servers.json";
@@ -77,7 +77,8 @@ impl Servers {
     /// Where else a worker may find an API server: the list has only those that ran last.
     pub(crate) async fn fallbacks(&self, settings: &Settings) -> Vec<SocketAddr> {
         let known = self.known(&settings.api_servers);
-        let Place { unlisted_servers: mut all, retired, .. } = Place::load(&self.data);
+        let AddressState { unlisted_servers: mut all, retired, .. } =
+            AddressState::load(&self.data);
         all.extend(&settings.api_servers);
         all.retain(|server| !retired.contains(&server.ip()));
         if let Some(any) = known.first() {
@@ -91,11 +92,11 @@ impl Servers {
     /// store's members for that.
     pub(crate) fn replace(&self, listed: &[SocketAddr]) -> anyhow::Result<()> {
         if self.own.is_none() {
-            let mut place = Place::load(&self.data);
-            place.unlisted_servers.splice(..0, self.known(&[]));
-            place.unlisted_servers.retain(|server| !listed.contains(server));
-            place.unlisted_servers.truncate(UNLISTED_MAX);
-            place.save(&self.data)?;
+            let mut state = AddressState::load(&self.data);
+            state.unlisted_servers.splice(..0, self.known(&[]));
+            state.unlisted_servers.retain(|server| !listed.contains(server));
+            state.unlisted_servers.truncate(UNLISTED_MAX);
+            state.save(&self.data)?;
         }
         Ok(write_private(&self.data.join(FILE), &serde_json::to_vec(listed)?)?)
     }
@@ -103,9 +104,9 @@ impl Servers {
     /// Makes this the only known server from the next start on.
     pub(crate) fn forget_all_but(&self, server: SocketAddr) -> anyhow::Result<()> {
         self.replace(&[server])?;
-        let mut place = Place::load(&self.data);
-        place.unlisted_servers.clear();
-        place.save(&self.data)
+        let mut state = AddressState::load(&self.data);
+        state.unlisted_servers.clear();
+        state.save(&self.data)
     }
 
     /// The local server first, then the others in hash order, so that workers spread over them.
@@ -128,7 +129,8 @@ impl Servers {
 pub(crate) async fn shared(cluster: &Cluster, port: u16) -> Vec<SocketAddr> {
     let mut all = Vec::from_iter(cluster.floating_address.map(|it| SocketAddr::new(it, port)));
     if let Some(endpoint) = &cluster.control_plane_endpoint {
-        let resolved = tokio::time::timeout(VERIFY_MAX, tokio::net::lookup_host(endpoint)).await;
+        let resolved =
+            tokio::time::timeout(VERIFY_TIMEOUT, tokio::net::lookup_host(endpoint)).await;
         all.extend(resolved.into_iter().flatten().flatten());
     }
     all

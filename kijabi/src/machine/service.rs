@@ -22,7 +22,7 @@ pub(crate) fn start(data: &Path, detached: bool) -> anyhow::Result<()> {
         return start_detached(data, &own);
     }
     let path = Path::new(LOCAL).join(UNIT);
-    place(&unit(&own, data), &path, &Path::new(PACKAGED).join(UNIT))
+    install_unit(&unit(&own, data), &path, &Path::new(PACKAGED).join(UNIT))
         .with_context(|| format!("cannot write {}", path.display()))?;
     systemctl(&["daemon-reload"])?;
     systemctl(&["enable", "--now", UNIT])
@@ -103,7 +103,7 @@ pub(crate) fn has_systemd() -> bool {
 
 /// Installs `unit`. If the packaged unit is equivalent it is used instead, and must not be shadowed
 /// by an old local one.
-fn place(unit: &str, local: &Path, packaged: &Path) -> std::io::Result<()> {
+fn install_unit(unit: &str, local: &Path, packaged: &Path) -> std::io::Result<()> {
     let installed = std::fs::read_to_string(packaged);
     if installed.is_ok_and(|installed| command(&installed) == command(unit)) {
         remove(local)
@@ -166,14 +166,14 @@ mod tests {
         let usual = unit("/usr/bin/kijabi".as_ref(), "/var/lib/kijabi".as_ref());
         assert_eq!(usual, TEMPLATE);
 
-        place(&usual, &local, &packaged).unwrap();
+        install_unit(&usual, &local, &packaged).unwrap();
         assert_eq!(std::fs::read_to_string(&local).unwrap(), usual, "no package is installed");
         std::fs::write(&packaged, TEMPLATE).unwrap();
-        place(&usual, &local, &packaged).unwrap();
+        install_unit(&usual, &local, &packaged).unwrap();
         assert!(!local.exists(), "it would hide the package's");
 
         let other = unit("/var/lib/kijabi/bin/kijabi".as_ref(), "/srv/k8s".as_ref());
-        place(&other, &local, &packaged).unwrap();
+        install_unit(&other, &local, &packaged).unwrap();
         let written = std::fs::read_to_string(&local).unwrap();
         assert_eq!(command(&written), "/var/lib/kijabi/bin/kijabi run --data-dir /srv/k8s");
         assert!(written.contains("\nConditionPathExists=/srv/k8s/machine.yaml\n"), "{written}");

@@ -12,9 +12,9 @@ use kijabi_common::ip::{Dual, IpNet};
 use kijabi_pki::write_private;
 use serde::{Deserialize, Serialize};
 
+use super::backup_location::{Location, Variables};
 use super::disabled::Disabled;
 use super::ingress::IngressPorts;
-use super::location::{Location, Variables};
 
 pub(super) const FILE: &str = "machine.yaml";
 /// The format version.

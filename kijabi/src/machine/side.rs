@@ -13,9 +13,9 @@ use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::ListParams;
 
+use super::address_state::AddressState;
 use super::api;
 use super::identity::NodeIdentity;
-use super::place::Place;
 
 /// The caches of one store's API servers differ by less, and a recovery adds more.
 const REVISION_LAG_MAX: i64 = 1_000_000;
@@ -25,9 +25,9 @@ fn is_older(revision: i64, than: i64) -> bool {
 }
 
 /// Notes a revision that the worker has seen, if it shows a recovery.
-pub(crate) fn raise(place: &mut Place, revision: i64) {
-    if is_older(place.revision, revision) {
-        (place.revision, place.copy) = (revision, None);
+pub(crate) fn raise(state: &mut AddressState, revision: i64) {
+    if is_older(state.revision, revision) {
+        (state.revision, state.copy) = (revision, None);
     }
 }
 
@@ -44,18 +44,19 @@ impl Side<'_> {
         config.tls_server_name = Some(api::API_NAME.to_owned());
         let nodes = Api::<Node>::all(api::plain_client(&config).ok()?);
         let own = ListParams::default().fields(&format!("metadata.name={}", self.node_name));
-        let listed = tokio::time::timeout(api::VERIFY_MAX, nodes.list(&own)).await.ok()?.ok()?;
+        let listed =
+            tokio::time::timeout(api::VERIFY_TIMEOUT, nodes.list(&own)).await.ok()?.ok()?;
         listed.metadata.resource_version?.parse().ok()
     }
 
     /// Whether a server is on the other side; `None` unless it is ready and tells its revision.
     pub(crate) async fn is_other(&self, server: SocketAddr) -> Option<bool> {
         api::first_ready([server], self.ca_pem).await?;
-        let (revision, place) = (self.revision(server).await?, Place::load(self.data));
+        let (revision, state) = (self.revision(server).await?, AddressState::load(self.data));
         // By its revision, too, because a load balancer may lead there.
         let is_copy =
-            place.copy.is_some_and(|copy| !is_older(revision, copy) && !is_older(copy, revision));
-        Some(is_copy || is_older(revision, place.revision))
+            state.copy.is_some_and(|copy| !is_older(revision, copy) && !is_older(copy, revision));
+        Some(is_copy || is_older(revision, state.revision))
     }
 
     /// The first of these servers that is ready and not on the other side.
@@ -68,18 +69,19 @@ impl Side<'_> {
     /// Records the revision of the server in use, and of any newer store on an absent master.
     /// Returns whether the former went backwards, or `None` if it does not answer.
     pub(crate) async fn note(&self, used: SocketAddr) -> Option<bool> {
-        let Place { unlisted_servers: mut absent, masters, .. } = Place::load(self.data);
+        let AddressState { unlisted_servers: mut absent, masters, .. } =
+            AddressState::load(self.data);
         absent.retain(|it| *it != used && masters.contains_key(&it.ip()));
         let newest = join_all(absent.iter().map(|it| self.revision(*it))).await.into_iter().max();
         // Asked last: a store counts as a copy only if this one has worked after its start.
-        let (own, mut place) = (self.revision(used).await?, Place::load(self.data));
-        let has_gone_back = is_older(own, place.revision);
+        let (own, mut state) = (self.revision(used).await?, AddressState::load(self.data));
+        let has_gone_back = is_older(own, state.revision);
         if has_gone_back {
-            place.revision = own;
+            state.revision = own;
         }
-        raise(&mut place, own);
-        place.copy = newest.flatten().filter(|it| is_older(own, *it)).or(place.copy);
-        if let Err(error) = place.save(self.data) {
+        raise(&mut state, own);
+        state.copy = newest.flatten().filter(|it| is_older(own, *it)).or(state.copy);
+        if let Err(error) = state.save(self.data) {
             tracing::debug!("cannot record the cluster's revision: {error:#}");
         }
         Some(has_gone_back)
@@ -87,7 +89,7 @@ impl Side<'_> {
 
     /// Whether a master of its cluster runs no listed API server.
     pub(crate) fn misses_a_master(&self) -> bool {
-        let place = Place::load(self.data);
-        place.unlisted_servers.iter().any(|it| place.masters.contains_key(&it.ip()))
+        let state = AddressState::load(self.data);
+        state.unlisted_servers.iter().any(|it| state.masters.contains_key(&it.ip()))
     }
 }

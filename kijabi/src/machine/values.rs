@@ -92,7 +92,7 @@ pub(crate) fn has(values: &Values, name: &str, value: &Value) -> bool {
 
 /// Whether a file of the user's is to be read from another path, so that the old one may go.
 pub(crate) fn has_moved(old: &Value, new: &Value) -> bool {
-    let copies = format!("{DATA}/{}/", super::layout::INHERITED_FOLDER);
+    let copies = format!("{DATA}/{}/", super::layout::INHERITED_DIR);
     let path = |item| {
         File::of(item).map(|it| it.path).filter(|it| !it.is_empty() && !it.starts_with(&copies))
     };

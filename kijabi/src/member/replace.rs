@@ -70,7 +70,7 @@ pub(crate) fn run(access: Access, replace: Replace) -> anyhow::Result<()> {
         });
     }
     // Reject bad flags or a non-empty data directory before changing anything.
-    check_folder(&parse(&replace.flags, &[])?.0)?;
+    check_data_dir(&parse(&replace.flags, &[])?.0)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let successor = runtime.block_on(exchange(&access, &replace))?;
     drop(runtime);
@@ -101,7 +101,7 @@ fn parse(flags: &[String], more: &[String]) -> anyhow::Result<(Config, config::O
     }
 }
 
-fn check_folder(config: &Config) -> anyhow::Result<()> {
+fn check_data_dir(config: &Config) -> anyhow::Result<()> {
     directory::check(&config.data_dir, Purpose::Store)?;
     let member = config.data_dir.join("member");
     ensure!(
@@ -142,13 +142,13 @@ async fn exchange(access: &Access, replace: &Replace) -> anyhow::Result<Successo
                 old.name
             );
         }
-        patiently(|| client.remove(old.id))
+        with_retries(|| client.remove(old.id))
             .await
             .with_context(|| format!("removing member {:x}", old.id))?;
         say(format_args!("member {:x} ({name}) removed", old.id));
     }
     let added =
-        patiently(|| client.add(urls.clone(), true)).await.context("adding the new member")?;
+        with_retries(|| client.add(urls.clone(), true)).await.context("adding the new member")?;
     let id = added.member.context("the answer names no member")?.id;
     say(format_args!("member {id:x} ({name}) added as a learner"));
     Ok(successor(name, urls, id, &added.members))
@@ -156,7 +156,7 @@ async fn exchange(access: &Access, replace: &Replace) -> anyhow::Result<Successo
 
 /// Retries a membership change while the leader reports an unhealthy cluster, which is common: a
 /// disk is often lost in a restart that has only just happened.
-async fn patiently<T, F>(change: impl Fn() -> F) -> anyhow::Result<T>
+async fn with_retries<T, F>(change: impl Fn() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,
 {
@@ -231,9 +231,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let flags = [format!("--data-dir={}", dir.path().display())];
         let (config, _) = parse(&flags, &[]).unwrap();
-        check_folder(&config).unwrap();
+        check_data_dir(&config).unwrap();
         std::fs::create_dir(dir.path().join("member")).unwrap();
-        let error = check_folder(&config).unwrap_err().to_string();
+        let error = check_data_dir(&config).unwrap_err().to_string();
         assert!(error.contains("has data"), "{error}");
         assert!(parse(&["--config-file=x".into()], &[]).is_err());
     }

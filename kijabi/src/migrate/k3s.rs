@@ -14,7 +14,7 @@ use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 
 use super::arguments::API_SERVER;
-use super::{Cluster, Old, k3s_config, names_in, names_in_pem, objects, served_range};
+use super::{Cluster, OldCluster, k3s_config, names_in, names_in_pem, objects, served_range};
 use crate::machine::encryption;
 use crate::process::postpone;
 
@@ -23,7 +23,11 @@ const NODE_FINALIZERS: [&str; 2] =
 
 /// Reads the cluster of `folder`, with the objects of `snapshot` if there is one, and its settings
 /// below `root`.
-pub(super) fn read(folder: &Path, root: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old> {
+pub(super) fn read(
+    folder: &Path,
+    root: &Path,
+    snapshot: Option<&Path>,
+) -> anyhow::Result<OldCluster> {
     let tls = folder.join("tls");
     let mut files = BTreeMap::new();
     for (name, file) in [
@@ -71,7 +75,7 @@ pub(super) fn read(folder: &Path, root: &Path, snapshot: Option<&Path>) -> anyho
         let ranges = arguments.all(name);
         if ranges.is_empty() { Ok(usual.into()) } else { served_range(name, &ranges) }
     };
-    Ok(Old {
+    Ok(OldCluster {
         cluster: Cluster {
             pod_network_cidr: range("cluster-cidr", "10.42.0.0/16")?,
             service_cidr: range("service-cidr", "10.43.0.0/16")?,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use super::arguments::Arguments;
-use super::{Cluster, Old, names_in, objects, served_range};
+use super::{Cluster, OldCluster, names_in, objects, served_range};
 use crate::cli::machine::POD_NETWORK_CIDR;
 use crate::machine::encryption;
 
@@ -61,13 +61,13 @@ pub(super) const COMPONENTS: [&str; 4] =
     ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 /// Resolves a manifest's path, mapping `/etc/kubernetes` to `folder`.
-fn place_of(folder: &Path, path: &str) -> PathBuf {
+fn resolve_path(folder: &Path, path: &str) -> PathBuf {
     let below = Path::new(path).strip_prefix(FOLDER);
     below.map_or_else(|_| PathBuf::from(path), |below| folder.join(below))
 }
 
 /// Reads the cluster of `folder`, with the objects of `snapshot` if there is one.
-pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old> {
+pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<OldCluster> {
     let manifest = |name: &str| {
         let path = folder.join("manifests").join(format!("{name}.yaml"));
         Arguments::of_manifest(&path).context(
@@ -93,7 +93,7 @@ pub(super) fn read(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Old
         let ranges = arguments.all(flag);
         if ranges.is_empty() { Ok(usual.into()) } else { served_range(flag, &ranges) }
     };
-    Ok(Old {
+    Ok(OldCluster {
         cluster: Cluster {
             pod_network_cidr: range(&controllers, "cluster-cidr", POD_NETWORK_CIDR)?,
             service_cidr: range(&api, "service-cluster-ip-range", "10.96.0.0/12")?,
@@ -148,7 +148,7 @@ pub(super) fn version(folder: &Path) -> Option<String> {
 fn file(folder: &Path, arguments: &Arguments, flag: &str, usual: &str) -> PathBuf {
     arguments
         .get(flag)
-        .map_or_else(|| folder.join("pki").join(usual), |path| place_of(folder, path))
+        .map_or_else(|| folder.join("pki").join(usual), |path| resolve_path(folder, path))
 }
 
 /// The keys and CAs that stay in use, by their names in our PKI directory.
@@ -168,7 +168,7 @@ fn keys(
     )?;
     take("sa.key", file(folder, api, "service-account-signing-key-file", "sa.key"))?;
     if let Some(path) = api.get("encryption-provider-config") {
-        take(encryption::FILE, place_of(folder, path))?;
+        take(encryption::FILE, resolve_path(folder, path))?;
     }
     // An external CA, whose key is not here, is replaced by a new one.
     for authority in ["etcd/ca", "front-proxy-ca"] {
@@ -181,7 +181,7 @@ fn keys(
     }
     let mut public = Vec::new();
     for path in api.all("service-account-key-file") {
-        public.extend(super::read(&place_of(folder, &path))?);
+        public.extend(super::read(&resolve_path(folder, &path))?);
         public.push(b'\n');
     }
     if !public.is_empty() {

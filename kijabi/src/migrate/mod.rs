@@ -36,10 +36,10 @@ pub(crate) use k3s::release_nodes;
 
 /// The SAN that every API server certificate has, followed by the cluster domain.
 const SERVICE_NAME: &str = "kubernetes.default.svc.";
-const USUAL_DOMAIN: &str = "cluster.local";
+const DEFAULT_DOMAIN: &str = "cluster.local";
 
 /// The cluster being migrated.
-pub(crate) struct Old {
+pub(crate) struct OldCluster {
     pub(crate) cluster: Cluster,
     /// The SANs of its API servers.
     pub(crate) names: Vec<String>,
@@ -54,7 +54,7 @@ pub(crate) struct Old {
 }
 
 /// Reads the old cluster, if the flags of `init` name one.
-pub(crate) fn find(args: &flags::Init) -> anyhow::Result<Option<Old>> {
+pub(crate) fn find(args: &flags::Init) -> anyhow::Result<Option<OldCluster>> {
     let snapshot = args.etcd_snapshot.as_deref();
     let old = match (&args.from_kubeadm, &args.from_k3s) {
         (Some(folder), _) => kubeadm::read(folder, snapshot),
@@ -67,7 +67,7 @@ pub(crate) fn find(args: &flags::Init) -> anyhow::Result<Option<Old>> {
     old.map(Some)
 }
 
-impl Old {
+impl OldCluster {
     /// The time of its last write, which is stable across runs.
     pub(crate) fn time(&self) -> anyhow::Result<Timestamp> {
         let file = if self.objects.path.is_dir() {
@@ -81,7 +81,7 @@ impl Old {
         Timestamp::from_second(seconds.try_into()?).context("the time of the old cluster's data")
     }
 
-    /// Imports its keys and stages its objects. Call [`cluster_backup::put_in_place`] once the
+    /// Imports its keys and stages its objects. Call [`cluster_backup::commit_staged`] once the
     /// settings are saved.
     pub(crate) fn take_over(&self, data: &Path, settings: &Settings) -> anyhow::Result<()> {
         let source = self.objects.open().context("the old cluster's objects")?;
@@ -93,13 +93,13 @@ impl Old {
         cluster_backup::staged(data, |staging| {
             // The old cluster may have taken writes after the snapshot.
             cluster_backup::make_store(staging, &source, settings, is_snapshot)?;
-            let survey = survey::Survey::of(&staging.join(layout::STORE_FOLDER))?;
+            let survey = survey::Survey::of(&staging.join(layout::STORE_DIR))?;
             if !self.files.contains_key(encryption::FILE) {
                 survey.check()?;
             }
             found = Some(survey);
-            level::raise_at_first_start(&staging.join(layout::STORE_FOLDER))?;
-            let pki = data.join(layout::PKI_FOLDER);
+            level::raise_at_first_start(&staging.join(layout::STORE_DIR))?;
+            let pki = data.join(layout::PKI_DIR);
             self.files.iter().try_for_each(|(file, text)| sealed::check_free(&pki, file, text))?;
             self.files.iter().try_for_each(|(file, text)| sealed::write_file(&pki, file, text))
         })?;
@@ -178,7 +178,7 @@ fn names_in_pem(pem: &[u8], certificate: &Path) -> anyhow::Result<(Vec<String>, 
     };
     let names: Vec<String> = names.value.general_names.iter().filter_map(shown).collect();
     let domain = names.iter().find_map(|name| name.strip_prefix(SERVICE_NAME));
-    let domain = domain.unwrap_or(USUAL_DOMAIN).to_owned();
+    let domain = domain.unwrap_or(DEFAULT_DOMAIN).to_owned();
     let own = own_names(&domain);
     Ok((names.into_iter().filter(|name| !own.contains(name)).collect(), domain))
 }

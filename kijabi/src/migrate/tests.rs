@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Old, k3s, kubeadm, served_range};
+use super::{OldCluster, k3s, kubeadm, served_range};
 
 /// A certificate of an API server, which has its own key besides.
 fn certificate(names: &[&str]) -> String {
@@ -26,7 +26,7 @@ fn manifest(flags: &[&str]) -> String {
     format!("apiVersion: v1\nkind: Pod\nspec:\n  containers:\n  - command:\n    - program\n{flags}")
 }
 
-fn text(old: &Old, file: &str) -> String {
+fn text(old: &OldCluster, file: &str) -> String {
     old.files.get(file).map(|bytes| String::from_utf8_lossy(bytes).into_owned()).unwrap_or_default()
 }
 

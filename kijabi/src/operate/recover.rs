@@ -18,7 +18,7 @@ use crate::cli::machine as flags;
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
 use crate::cluster::survey::Survey;
-use crate::cluster::{description, key_sync};
+use crate::cluster::{cluster_info, key_sync};
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::{address, api, expiry, layout, lock, service, store_args};
@@ -28,7 +28,7 @@ use crate::run::fence;
 /// Exists from the first change until the recovery is complete.
 const MARK: &str = "recovery.begun";
 /// How long the member may take to read its data and elect itself.
-const START_MAX: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     let (data, mut settings) = Settings::of_machine(&args.data.data_dir)?;
@@ -61,7 +61,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
     say(format_args!("[recover] stopping this machine's control plane; its pods keep running"));
     service::stop(&data).await?;
     let held = lock::hold(&data)?;
-    cluster_backup::put_in_place(&data)?;
+    cluster_backup::commit_staged(&data)?;
     if let Some(backup) = backup.as_deref() {
         cluster_backup::restore_own(backup, &data, &settings)?;
     } else {
@@ -88,7 +88,7 @@ pub(crate) async fn recover(args: flags::Recover) -> anyhow::Result<()> {
         say(format_args!("[recover] scheduled backups are not resumed: {error:#}"));
     }
     let peer_urls: Vec<String> = survey.members.into_iter().flat_map(|it| it.peer_urls).collect();
-    description::forget_machines(&client, &peer_urls, own).await;
+    cluster_info::forget_machines(&client, &peer_urls, own).await;
     std::fs::remove_file(data.join(MARK)).context("cannot record the end of the recovery")?;
     say(format_args!(
         "[recover] {} is the only control plane machine. To add others, run `kijabi reset` on those \
@@ -172,7 +172,7 @@ async fn unlist_api_servers(data: &Path) -> anyhow::Result<()> {
 
 /// Starts the member as a cluster of its own, which commits all that its log holds.
 async fn start_alone(data: &Path, settings: &Settings) -> anyhow::Result<Member> {
-    let data_dir = data.join(layout::STORE_FOLDER);
+    let data_dir = data.join(layout::STORE_DIR);
     ensure!(
         data_dir.join("member/identity").exists(),
         "{} has no data: recover on another machine, or give --from-backup",
@@ -186,7 +186,7 @@ async fn start_alone(data: &Path, settings: &Settings) -> anyhow::Result<Member>
         force_new_cluster: true,
         ..store_args::config(&settings.plane()?.store_args)?
     };
-    let started = tokio::time::timeout(START_MAX, Member::start(config)).await;
+    let started = tokio::time::timeout(START_TIMEOUT, Member::start(config)).await;
     Ok(started.context("the store member did not start in time")??)
 }
 

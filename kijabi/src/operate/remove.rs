@@ -9,7 +9,7 @@ use kube::api::DeleteParams;
 
 use crate::cli::machine as flags;
 use crate::cluster::access::{Access, is_alive};
-use crate::cluster::description;
+use crate::cluster::cluster_info;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
 use crate::machine::settings::Settings;
@@ -31,7 +31,7 @@ pub(crate) async fn remove(args: flags::Remove) -> anyhow::Result<()> {
     let node = nodes.get_opt(name).await.context("cannot read the node")?;
     if let Some(member) = member {
         ensure!(*name != settings.node_name && !is_alive(&access, member).await, running);
-        description::forget_machines(&client, &member.peer_ur_ls, own).await;
+        cluster_info::forget_machines(&client, &member.peer_ur_ls, own).await;
         // The store refuses for some seconds after a member has restarted.
         let remove = async || {
             if store.list().await?.iter().any(|it| it.id == member.id) {

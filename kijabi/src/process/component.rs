@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Signals this soon after the first count as the same request.
 const SAME_REQUEST: Duration = Duration::from_millis(500);
 /// The deadline for a graceful shutdown.
-const STOP_MAX: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long detached tasks get to finish.
 const END_MAX: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ fn run_boxed(role: Role<'_>) -> anyhow::Result<()> {
                 tokio::select! {
                     _ = terminate.recv() => {}
                     _ = interrupt.recv() => {}
-                    () = tokio::time::sleep(STOP_MAX) => {}
+                    () = tokio::time::sleep(STOP_TIMEOUT) => {}
                 }
             }
             tracing::error!("graceful shutdown aborted");

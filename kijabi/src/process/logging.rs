@@ -38,8 +38,8 @@ pub(crate) fn start(filter: &str) -> anyhow::Result<()> {
 }
 
 /// Starts copying component logs to where the agent serves them for `kubectl logs`.
-pub(crate) fn copy_for_kubectl(agent_folder: &Path) {
-    match Logs::begin(agent_folder, COMPONENTS.map(|(name, _)| name)) {
+pub(crate) fn copy_for_kubectl(agent_dir: &Path) {
+    match Logs::begin(agent_dir, COMPONENTS.map(|(name, _)| name)) {
         Ok(mut logs) => {
             let (version, pid) = (super::version(), std::process::id());
             for (name, _) in COMPONENTS {

@@ -22,7 +22,7 @@ pub(super) const COMMAND: &str = "upgrade-guard";
 /// Later releases match this text (`Previous::check`).
 pub(super) const NOT_STAGED: &str = "nothing is staged";
 const POLL: Duration = Duration::from_millis(500);
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the new binary must stay healthy.
 const STEADY: Duration = Duration::from_secs(5);
 
@@ -34,11 +34,11 @@ pub(super) async fn start(data: &Path, lock: File, timeout: Duration) -> anyhow:
 
 pub(crate) async fn run(args: Guard) -> anyhow::Result<()> {
     let (data, settings) = Settings::of_machine(&args.data.data_dir)?;
-    let place = Installation::find(&data)?;
-    ensure!(place.staged().exists(), NOT_STAGED);
+    let installed = Installation::find(&data)?;
+    ensure!(installed.staged().exists(), NOT_STAGED);
     say(format_args!("watching"));
-    let is_package = place.package().exists();
-    let outcome = watch(&args, &settings, &place).await.and_then(|()| place.commit());
+    let is_package = installed.package().exists();
+    let outcome = watch(&args, &settings, &installed).await.and_then(|()| installed.commit());
     if let Err(error) = &outcome {
         super::note_failure(&data, &format!("{error:#}"));
     }
@@ -46,10 +46,10 @@ pub(crate) async fn run(args: Guard) -> anyhow::Result<()> {
         if let Some(process) = Pid::from_raw(args.pid).filter(|_| executable(&args).is_ok()) {
             pid::stop(process).await?;
         }
-        service::resume_with(&data, &place.program)?;
+        service::resume_with(&data, &installed.program)?;
     }
-    place.discard()?;
-    super::previous::prune(&place)?;
+    installed.discard()?;
+    super::previous::prune(&installed)?;
     outcome
 }
 
@@ -57,7 +57,7 @@ fn executable(args: &Guard) -> std::io::Result<std::path::PathBuf> {
     std::fs::read_link(format!("/proc/{}/exe", args.pid))
 }
 
-async fn watch(args: &Guard, settings: &Settings, place: &Installation) -> anyhow::Result<()> {
+async fn watch(args: &Guard, settings: &Settings, installed: &Installation) -> anyhow::Result<()> {
     let (data, start) = (&args.data.data_dir, clock::now());
     let (mut began, mut failed) = (kijabi_client::time::now(), start);
     loop {
@@ -66,8 +66,8 @@ async fn watch(args: &Guard, settings: &Settings, place: &Installation) -> anyho
             let why = std::fs::read_to_string(data.join(layout::LAST_ERROR));
             anyhow!("the new program has exited: {}", why.as_deref().unwrap_or("see the log"))
         })?;
-        let looked = if runs == place.staged() {
-            let looked = tokio::time::timeout(ANSWER_MAX, works(data, settings, began)).await;
+        let looked = if runs == installed.staged() {
+            let looked = tokio::time::timeout(RESPONSE_TIMEOUT, works(data, settings, began)).await;
             looked.context("no answer").flatten()
         } else {
             began = kijabi_client::time::now();

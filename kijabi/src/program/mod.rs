@@ -148,11 +148,11 @@ pub(crate) async fn rollback_is_waiting(data: &Path) {
 /// Removes what an interrupted upgrade staged, unless one is in progress. A staged binary that is
 /// not on trial at startup never will be.
 pub(crate) async fn discard_staged(data: &Path) -> anyhow::Result<()> {
-    let place = install::Installation::find(data)?;
-    if place.staging.exists()
+    let installed = install::Installation::find(data)?;
+    if installed.staging.exists()
         && let Ok(_held) = lock(data, Duration::ZERO).await
     {
-        place.discard()?;
+        installed.discard()?;
     }
     Ok(())
 }

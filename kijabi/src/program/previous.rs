@@ -28,12 +28,12 @@ const POINTER: &str = "upgrade.program";
 const SINCE: &str = "since";
 const PASSED: &str = "passed-as-canary";
 const CRASHES: &str = "crashes";
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const NONE_KEPT: &str = "no previous program is kept: the installed one did not come from `kijabi upgrade`, or that upgrade was finished or rolled back";
 
 pub(crate) struct Previous {
     data: PathBuf,
-    pub(super) place: Installation,
+    pub(super) installed: Installation,
     directory: PathBuf,
 }
 
@@ -58,19 +58,19 @@ pub(crate) fn exists(data: &Path) -> bool {
 /// A binary on trial saves its guard's binary, because the 0.2.0 guard does not.
 pub(super) fn keep(data: &Path) -> anyhow::Result<()> {
     let Some(old) = guards_program() else { return Ok(()) };
-    let place = Installation::at(fs::read_link(&old)?, data)?;
-    let (part, own) = (place.kept.join("new"), file::digest(OWN.as_ref())?);
-    prune(&place)?;
+    let installed = Installation::at(fs::read_link(&old)?, data)?;
+    let (part, own) = (installed.kept.join("new"), file::digest(OWN.as_ref())?);
+    prune(&installed)?;
     fs::create_dir_all(&part)?;
     install::link_or_copy(&old, &part.join("kijabi"))?;
-    if place.manager() == Some(DPKG) {
-        package::save(&place.program, &part.join("package"))?;
+    if installed.manager() == Some(DPKG) {
+        package::save(&installed.program, &part.join("package"))?;
     }
     write_private(&part.join(SINCE), now_seconds().to_string().as_bytes())?;
-    remove_tree(&place.kept.join(&own))?;
-    fs::rename(&part, place.kept.join(own))?;
-    File::open(&place.kept)?.sync_all()?;
-    Ok(write_private(&data.join(POINTER), place.program.as_os_str().as_encoded_bytes())?)
+    remove_tree(&installed.kept.join(&own))?;
+    fs::rename(&part, installed.kept.join(own))?;
+    File::open(&installed.kept)?.sync_all()?;
+    Ok(write_private(&data.join(POINTER), installed.program.as_os_str().as_encoded_bytes())?)
 }
 
 /// `/proc/PID/exe` of this process' guard. A user or a container could imitate its arguments, but
@@ -90,17 +90,17 @@ fn guards_program() -> Option<PathBuf> {
 }
 
 /// Removes what is kept for other programs than the installed one.
-pub(super) fn prune(place: &Installation) -> anyhow::Result<()> {
-    let Ok(entries) = fs::read_dir(&place.kept) else { return Ok(()) };
-    let current = place.kept.join(file::digest(&place.program)?);
+pub(super) fn prune(installed: &Installation) -> anyhow::Result<()> {
+    let Ok(entries) = fs::read_dir(&installed.kept) else { return Ok(()) };
+    let current = installed.kept.join(file::digest(&installed.program)?);
     let mut others = entries.flatten().map(|it| it.path()).filter(|it| *it != current);
     others.try_for_each(|it| remove_tree(&it))
 }
 
 /// Deletes the previous binary, which rules out a rollback.
 pub(crate) fn discard(data: &Path) -> anyhow::Result<()> {
-    let Some(place) = installation(data) else { return Ok(()) };
-    remove_tree(&place.kept)?;
+    let Some(installed) = installation(data) else { return Ok(()) };
+    remove_tree(&installed.kept)?;
     fs::remove_file(data.join(POINTER)).with_context(|| format!("cannot remove {POINTER}"))?;
     Ok(File::open(data)?.sync_all()?)
 }
@@ -128,8 +128,9 @@ fn has_static_manifests(file: &Path) -> anyhow::Result<bool> {
 impl Previous {
     /// The predecessor of the binary with this digest.
     pub(super) fn of(data: &Path, successor: &str) -> Option<Self> {
-        let place = installation(data)?;
-        let kept = Self { data: data.to_owned(), directory: place.kept.join(successor), place };
+        let installed = installation(data)?;
+        let kept =
+            Self { data: data.to_owned(), directory: installed.kept.join(successor), installed };
         kept.program().exists().then_some(kept)
     }
 
@@ -180,7 +181,7 @@ impl Previous {
     pub(crate) async fn check(&self) -> anyhow::Result<()> {
         let mut command = tokio::process::Command::new(self.program());
         command.args([guard::COMMAND, "1", "0", "--data-dir"]).arg(&self.data).kill_on_drop(true);
-        let output = tokio::time::timeout(ANSWER_MAX, command.output()).await;
+        let output = tokio::time::timeout(RESPONSE_TIMEOUT, command.output()).await;
         let output = output
             .context("the previous program hangs")?
             .context("the previous program does not run")?;
@@ -221,7 +222,7 @@ impl Previous {
             .arg(self.data.join("unused"))
             .kill_on_drop(true);
         command.args(arguments.iter().map(|it| format!("--apiserver-arg={it}")));
-        let output = tokio::time::timeout(ANSWER_MAX, command.output()).await??;
+        let output = tokio::time::timeout(RESPONSE_TIMEOUT, command.output()).await??;
         let said = String::from_utf8_lossy(&output.stderr);
         match said.lines().find_map(|line| line.strip_prefix("kijabi: --apiserver-arg: ")) {
             Some(why) => anyhow::bail!(
@@ -252,9 +253,9 @@ impl Previous {
     /// `failure` is the reason for an automatic rollback.
     pub(crate) async fn restore(self, failure: Option<&str>) -> anyhow::Result<()> {
         self.check().await?;
-        let (data, program) = (&self.data, &self.place.program);
+        let (data, program) = (&self.data, &self.installed.program);
         // From here on any start runs it, whatever becomes of this process.
-        self.place.replace_by(&self.program())?;
+        self.installed.replace_by(&self.program())?;
         match failure {
             Some(why) => super::note_failure(data, why),
             None => drop(fs::remove_file(data.join(FAILURE))),

@@ -29,11 +29,11 @@ use super::{
 };
 use crate::machine::settings::Settings;
 
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const VERSIONS_MAX: Duration = Duration::from_secs(30);
 const ORDER_BYTES_MAX: usize = 4 << 10;
-const LOCK_MAX: Duration = Duration::from_secs(1);
-const ROLLBACK_LOCK_MAX: Duration = Duration::from_secs(30);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+const ROLLBACK_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Later than this after an upgrade, a request is not from the command that made it.
 const UPGRADE_AGE_MAX: Duration = Duration::from_secs(600);
 const USAGE_ERROR: i32 = 2;
@@ -84,7 +84,7 @@ fn execute(program: &Path) -> std::io::Result<()> {
 
 impl Receiver {
     async fn answer(&self, request: Request<Incoming>) -> anyhow::Result<String> {
-        let ((head, body), place) = (request.into_parts(), Installation::find(&self.data)?);
+        let ((head, body), installed) = (request.into_parts(), Installation::find(&self.data)?);
         let (data, path) = (&self.data, head.uri.path());
         ensure!([PATH, CANARY_PATH, PREVIOUS_PATH].contains(&path), "unknown path");
         let settings = Settings::of_machine(data)?.1;
@@ -99,9 +99,9 @@ impl Receiver {
         );
         let held = match (&head.method, path) {
             (&Method::POST, PREVIOUS_PATH) => {
-                super::lock_for_rollback(data, ROLLBACK_LOCK_MAX).await?
+                super::lock_for_rollback(data, ROLLBACK_LOCK_TIMEOUT).await?
             }
-            _ => super::lock(data, LOCK_MAX).await?,
+            _ => super::lock(data, LOCK_TIMEOUT).await?,
         };
         if head.method == Method::POST {
             let _ = std::fs::remove_file(data.join(FAILURE));
@@ -109,9 +109,9 @@ impl Receiver {
         match (&head.method, path) {
             (&Method::PUT, PATH) => {
                 let digest = head.headers.get(DIGEST_HEADER).cloned();
-                return Ok(serde_json::to_string(&stage(&place, body, digest).await?)?);
+                return Ok(serde_json::to_string(&stage(&installed, body, digest).await?)?);
             }
-            (&Method::DELETE, PATH) => place.discard()?,
+            (&Method::DELETE, PATH) => installed.discard()?,
             (&Method::DELETE, PREVIOUS_PATH) => previous::discard(data)?,
             (&Method::POST, PREVIOUS_PATH) => {
                 ensure!(previous::is_any_kept(data), NONE_KEPT);
@@ -123,11 +123,11 @@ impl Receiver {
             }
             (&Method::POST, PATH) => {
                 let order: Switch = read_order(body).await?;
-                let staged = examine(place.staged()).await.context("nothing is staged")?;
+                let staged = examine(installed.staged()).await.context("nothing is staged")?;
                 ensure!(staged.digest == order.digest, "another program is staged");
-                if place.unverified().exists() {
+                if installed.unverified().exists() {
                     ensure!(
-                        versions_of(&place.staged()).await?.kubernetes
+                        versions_of(&installed.staged()).await?.kubernetes
                             == Versions::own().kubernetes,
                         "a change of Kubernetes' version needs the `kijabi upgrade` of a newer release"
                     );
@@ -144,9 +144,9 @@ impl Receiver {
     async fn state(&self, settings: &Settings) -> anyhow::Result<State> {
         let program = self.running.get_or_try_init(|| examine(OWN.into())).await?;
         let held = super::lock(&self.data, Duration::ZERO).await.ok();
-        let (place, mut is_busy) = (Installation::find(&self.data)?, held.is_none());
+        let (installed, mut is_busy) = (Installation::find(&self.data)?, held.is_none());
         ensure!(
-            is_busy || !place.is_on_trial(),
+            is_busy || !installed.is_on_trial(),
             "its last upgrade was cut off: restart kijabi there"
         );
         let kept = Previous::of(&self.data, &program.digest);
@@ -160,7 +160,8 @@ impl Receiver {
             is_busy = true;
         }
         let failed = kijabi_common::supervisor::failures().into_iter();
-        let manager = if is_busy { None } else { tasks::blocking(move || place.manager()).await? };
+        let manager =
+            if is_busy { None } else { tasks::blocking(move || installed.manager()).await? };
         Ok(State {
             versions: Versions::own(),
             program: program.clone(),
@@ -195,7 +196,7 @@ async fn receive(
 ) -> anyhow::Result<()> {
     let mut body = Limited::new(body, limit);
     while let Some(frame) =
-        timeout(SILENCE_MAX, body.frame()).await.context("the sender has stopped")?
+        timeout(IDLE_TIMEOUT, body.frame()).await.context("the sender has stopped")?
     {
         let bytes = frame.map_err(anyhow::Error::from_boxed)?.into_data().unwrap_or_default();
         to.write_all(&bytes).await?;
@@ -207,44 +208,48 @@ async fn receive(
 ///
 /// Nothing is run before its digest is checked. An older command tells that only in its [`Switch`].
 async fn stage(
-    place: &Installation,
+    installed: &Installation,
     body: Incoming,
     digest: Option<HeaderValue>,
 ) -> anyhow::Result<Versions> {
     let staged = async {
-        place.discard()?;
-        let made = tokio::fs::DirBuilder::new().mode(0o755).create(&place.staging).await;
-        made.with_context(|| format!("cannot create {}", place.staging.display()))?;
-        let (upload, at) = (place.staging.join("upload"), place.clone());
+        installed.discard()?;
+        let made = tokio::fs::DirBuilder::new().mode(0o755).create(&installed.staging).await;
+        made.with_context(|| format!("cannot create {}", installed.staging.display()))?;
+        let (upload, at) = (installed.staging.join("upload"), installed.clone());
         let mut to = tokio::fs::File::create(&upload).await?;
         receive(body, file::BYTES_MAX as usize, &mut to).await.context("cannot save the file")?;
         let has_digest = digest.is_some();
         tasks::blocking(move || unpack(&at, &upload, digest)).await??;
         if has_digest {
-            return versions_of(&place.staged()).await;
+            return versions_of(&installed.staged()).await;
         }
-        File::create(place.unverified())?;
+        File::create(installed.unverified())?;
         Ok(Versions { kijabi: "(not checked before its turn)".to_owned(), ..Versions::own() })
     };
-    staged.await.inspect_err(|_| drop(place.discard()))
+    staged.await.inspect_err(|_| drop(installed.discard()))
 }
 
-fn unpack(place: &Installation, upload: &Path, digest: Option<HeaderValue>) -> anyhow::Result<()> {
+fn unpack(
+    installed: &Installation,
+    upload: &Path,
+    digest: Option<HeaderValue>,
+) -> anyhow::Result<()> {
     if let Some(digest) = digest {
         ensure!(
             digest == file::digest(upload)?,
             "the file has changed since its SHA-256 was taken"
         );
     }
-    let mut program = File::create(place.staged())?;
+    let mut program = File::create(installed.staged())?;
     file::unpack(upload, &mut program)?;
     program.set_permissions(std::fs::metadata("/proc/self/exe")?.permissions())?;
     program.sync_all()?;
     drop(program);
-    let Some(manager) = place.manager() else { return Ok(std::fs::remove_file(upload)?) };
+    let Some(manager) = installed.manager() else { return Ok(std::fs::remove_file(upload)?) };
     ensure!(manager == DPKG && file::is_package(upload), "its program belongs to {manager}");
-    std::fs::rename(upload, place.package())?;
-    place.apt_install(&["--download-only"])
+    std::fs::rename(upload, installed.package())?;
+    installed.apt_install(&["--download-only"])
 }
 
 async fn versions_of(program: &Path) -> anyhow::Result<Versions> {

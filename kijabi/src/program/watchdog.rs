@@ -21,9 +21,9 @@ const CRASHES_MAX: usize = 3;
 /// Long enough for three crashes at periodic work, such as compaction.
 const WINDOW: Duration = Duration::from_secs(3_600);
 /// By then a program that was started has claimed its data directory.
-const START_MAX: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 const RESTART_AFTER: Duration = Duration::from_secs(2);
-const LOCK_MAX: Duration = Duration::from_secs(300);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(250);
 const IDLE_POLL: Duration = Duration::from_secs(10);
 /// An error within this time of a start is more likely the settings' fault than the program's.
@@ -94,7 +94,7 @@ async fn after_crash(data: &Path, kept: &Previous) -> anyhow::Result<()> {
     let last = last.as_deref().unwrap_or("see the log");
     loop {
         // A guard or canary that holds the lock rolls back by itself.
-        let held = super::lock(data, LOCK_MAX).await?;
+        let held = super::lock(data, LOCK_TIMEOUT).await?;
         let installed = Previous::of_installed(data).ok();
         let Some(installed) = installed.filter(|it| it.program() == kept.program()) else {
             return Ok(());
@@ -114,7 +114,7 @@ async fn after_crash(data: &Path, kept: &Previous) -> anyhow::Result<()> {
         tokio::select! {
             biased;
             () = superseded => return Ok(()),
-            is_tried = start_again(data, &kept.place.program) => if !is_tried? { return Ok(()) },
+            is_tried = start_again(data, &kept.installed.program) => if !is_tried? { return Ok(()) },
         }
     }
 }
@@ -126,7 +126,7 @@ async fn start_again(data: &Path, program: &Path) -> anyhow::Result<bool> {
         while before.is_some() && service::restarts() == before && start.elapsed() < WINDOW {
             sleep(RESTART_AFTER).await;
         }
-        sleep(START_MAX).await;
+        sleep(START_TIMEOUT).await;
         return Ok(before.is_some() && service::restarts() > before);
     }
     // Otherwise another supervisor or a terminal has started it.
@@ -134,7 +134,7 @@ async fn start_again(data: &Path, program: &Path) -> anyhow::Result<bool> {
     if is_detached {
         sleep(RESTART_AFTER).await;
         service::resume_with(data, program)?;
-        sleep(START_MAX).await;
+        sleep(START_TIMEOUT).await;
     }
     Ok(is_detached)
 }

@@ -17,17 +17,17 @@ use kijabi_common::tasks::{self, Shutdown};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::probe::{ANSWER_MAX, ANSWER_SOON, Health, Probe};
+use super::probe::{ANSWER_SOON, Health, Probe, RESPONSE_TIMEOUT};
 use super::round_trips::RoundTrips;
 
 /// The readiness probe interval for the server in use.
-const PROBE_EVERY: Duration = Duration::from_millis(300);
+const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// The minimum time between probes, however many connections fail.
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
 /// How many probe rounds pass before more preferred servers are probed again.
 const PREFERRED_EVERY: u32 = 10;
 /// How long a server may take to accept a connection, beyond its round trips.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a client's connection waits for a server that can be reached.
 const SERVER_WAIT: Duration = Duration::from_secs(2);
 /// How much later than the others the server in use may answer and stay in use: while the store
@@ -38,7 +38,7 @@ const CONNECTIONS_MAX: usize = 1_024;
 
 /// The API servers in the order of preference, and the one in use.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Choice {
+pub(crate) struct Selection {
     servers: Vec<SocketAddr>,
     in_use: usize,
 }
@@ -62,14 +62,14 @@ enum Verdict {
 #[derive(Clone, Debug)]
 pub(crate) struct Balancer {
     address: SocketAddr,
-    choice: watch::Sender<Choice>,
+    choice: watch::Sender<Selection>,
     /// The server in use could not be reached.
     unreachable: Arc<Notify>,
     round_trips: RoundTrips,
     shutdown: Shutdown,
 }
 
-impl Choice {
+impl Selection {
     fn new(servers: Vec<SocketAddr>) -> Self {
         Self { servers, in_use: 0 }
     }
@@ -87,7 +87,7 @@ impl Choice {
     }
 
     /// Decides from each server's probe result; `None` means not probed.
-    fn judge(&self, seen: &[Option<Health>]) -> Verdict {
+    fn decide(&self, seen: &[Option<Health>]) -> Verdict {
         let first = |least: Health| seen.iter().position(|health| *health >= Some(least));
         let used = seen[self.in_use];
         let better = match first(Health::Ready) {
@@ -111,7 +111,7 @@ impl Balancer {
         shutdown: &Shutdown,
     ) -> anyhow::Result<Self> {
         let address = listener.local_addr().context("a bound socket has no address")?;
-        let (choice, _) = watch::channel(Choice::new(servers));
+        let (choice, _) = watch::channel(Selection::new(servers));
         let probe = Arc::new(Probe::new(ca_pem)?);
         let balancer = Self {
             address,
@@ -139,7 +139,7 @@ impl Balancer {
 
     /// Resolves when one of these servers is in use.
     pub(super) async fn uses_one_of(&self, servers: Vec<SocketAddr>) {
-        let is_one = |now: &Choice| now.server().is_some_and(|used| servers.contains(&used));
+        let is_one = |now: &Selection| now.server().is_some_and(|used| servers.contains(&used));
         // Cannot fail, because `self` holds the sender.
         let _ = self.choice.subscribe().wait_for(is_one).await;
     }
@@ -168,18 +168,18 @@ impl Balancer {
                     "too many local API connections; new ones wait"
                 );
             }
-            let Ok(place) = places.clone().acquire_owned().await else { return };
+            let Ok(index) = places.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((client, _)) => {
                     let balancer = self.clone();
                     tasks::detach("api-connection", async move {
-                        balancer.pass_on(client).await;
-                        drop(place);
+                        balancer.proxy(client).await;
+                        drop(index);
                     });
                 }
                 Err(error) => {
                     tracing::warn!(%error, "a connection to the API could not be accepted");
-                    tokio::time::sleep(PROBE_EVERY).await;
+                    tokio::time::sleep(PROBE_INTERVAL).await;
                 }
             }
         }
@@ -192,7 +192,7 @@ impl Balancer {
         loop {
             tokio::time::sleep(PROBE_PAUSE).await;
             if !in_need {
-                let _ = tokio::time::timeout(PROBE_EVERY, self.unreachable.notified()).await;
+                let _ = tokio::time::timeout(PROBE_INTERVAL, self.unreachable.notified()).await;
             }
             turn = turn.wrapping_add(1);
             let choice = self.choice.borrow().clone();
@@ -202,20 +202,21 @@ impl Balancer {
                 in_need = false;
                 continue;
             }
-            let health = if in_need { None } else { Some(probe.look(used, ANSWER_MAX).await) };
+            let health =
+                if in_need { None } else { Some(probe.check(used, RESPONSE_TIMEOUT).await) };
             let used_is_ready = health == Some(Health::Ready);
             if used_is_ready && (choice.in_use == 0 || !turn.is_multiple_of(PREFERRED_EVERY)) {
                 continue;
             }
-            let seen = look_at_all(&probe, &choice, health).await;
+            let seen = probe_all(&probe, &choice, health).await;
             in_need = !seen.contains(&Some(Health::Ready));
-            if let Verdict::Use(next) = choice.judge(&seen) {
+            if let Verdict::Use(next) = choice.decide(&seen) {
                 let server = choice.servers[next];
                 tracing::info!(from = %used, to = %server, "switched to another API server");
                 self.choice.send_if_modified(|now| {
                     // The list may have changed meanwhile.
-                    let place = now.servers.iter().position(|one| *one == server);
-                    place.is_some_and(|at| std::mem::replace(&mut now.in_use, at) != at)
+                    let index = now.servers.iter().position(|one| *one == server);
+                    index.is_some_and(|at| std::mem::replace(&mut now.in_use, at) != at)
                 });
             }
         }
@@ -223,7 +224,7 @@ impl Balancer {
 
     /// Copies both ways until either side closes, another server is chosen, or shutdown. After that
     /// nothing would detect a hung connection, and all hang once this machine's address changes.
-    async fn pass_on(self, mut client: TcpStream) {
+    async fn proxy(self, mut client: TcpStream) {
         let mut choice = self.choice.subscribe();
         let Some((server, mut upstream)) = self.connect(&mut choice).await else { return };
         let _ = (client.set_nodelay(true), upstream.set_nodelay(true));
@@ -242,12 +243,12 @@ impl Balancer {
     /// Connects to the server in use. On failure it triggers a probe round and waits for the result.
     async fn connect(
         &self,
-        choice: &mut watch::Receiver<Choice>,
+        choice: &mut watch::Receiver<Selection>,
     ) -> Option<(SocketAddr, TcpStream)> {
         let deadline = clock::now() + SERVER_WAIT;
         loop {
             let server = choice.borrow_and_update().server()?;
-            let connecting = self.round_trips.connect(server, CONNECT_MAX);
+            let connecting = self.round_trips.connect(server, CONNECT_TIMEOUT);
             let connected = tokio::select! {
                 connected = connecting => connected,
                 // An error means that the balancer was dropped.
@@ -264,27 +265,27 @@ impl Balancer {
                 return None;
             }
             // It may also be the same one that comes back.
-            let _ = tokio::time::timeout(PROBE_EVERY, choice.changed()).await;
+            let _ = tokio::time::timeout(PROBE_INTERVAL, choice.changed()).await;
         }
     }
 }
 
 /// Probes the alternatives to the server in use: all, or only more preferred ones if it is ready.
 /// `used` is its known health. `None` means not probed.
-async fn look_at_all(probe: &Probe, choice: &Choice, used: Option<Health>) -> Vec<Option<Health>> {
+async fn probe_all(probe: &Probe, choice: &Selection, used: Option<Health>) -> Vec<Option<Health>> {
     // If the server in use is gone, do not wait long for the others to become ready.
-    let patience = if used == Some(Health::Gone) { ANSWER_SOON } else { ANSWER_MAX };
+    let wait = if used == Some(Health::Gone) { ANSWER_SOON } else { RESPONSE_TIMEOUT };
     let only_preferred = used == Some(Health::Ready);
     let others = choice.servers.iter().enumerate().map(|(at, server)| async move {
         let asked = at != choice.in_use && (!only_preferred || at < choice.in_use);
-        if asked { Some(probe.look(*server, patience).await) } else { None }
+        if asked { Some(probe.check(*server, wait).await) } else { None }
     });
     let others = pin!(join_all(others));
     let known = used.filter(|health| *health != Health::Alive);
     let again = pin!(async {
         match known {
             Some(known) => known,
-            None => probe.look(choice.servers[choice.in_use], ANSWER_MAX).await,
+            None => probe.check(choice.servers[choice.in_use], RESPONSE_TIMEOUT).await,
         }
     });
     let (mut seen, used) = match select(others, again).await {
@@ -311,8 +312,8 @@ mod tests {
 
     #[test]
     fn the_first_ready_server_is_used_or_else_one_that_is_there() {
-        let first = Choice::new(servers(&[1, 2, 3]));
-        let third = Choice { in_use: 2, ..first.clone() };
+        let first = Selection::new(servers(&[1, 2, 3]));
+        let third = Selection { in_use: 2, ..first.clone() };
         let [gone, alive, ready] = [Health::Gone, Health::Alive, Health::Ready].map(Some);
         for (choice, seen, verdict, why) in [
             (&first, [ready, None, None], Verdict::Stay, "it is ready"),
@@ -325,7 +326,7 @@ mod tests {
             (&third, [alive, alive, ready], Verdict::Stay, "preferred ones are not ready yet"),
             (&third, [alive, gone, alive], Verdict::Stay, "it is as good as the preferred one"),
         ] {
-            assert_eq!(choice.judge(&seen), verdict, "{why}");
+            assert_eq!(choice.decide(&seen), verdict, "{why}");
         }
     }
 
@@ -348,14 +349,14 @@ mod tests {
 
     #[test]
     fn a_new_list_keeps_the_server_in_use() {
-        let choice = Choice { in_use: 1, ..Choice::new(servers(&[1, 2])) };
+        let choice = Selection { in_use: 1, ..Selection::new(servers(&[1, 2])) };
         assert_eq!(choice.among(servers(&[3, 1, 2])).server(), choice.server());
         let unlisted = choice.among(servers(&[3, 1]));
-        assert_eq!(unlisted, Choice { servers: servers(&[3, 1, 2]), in_use: 2 });
+        assert_eq!(unlisted, Selection { servers: servers(&[3, 1, 2]), in_use: 2 });
         let [gone, ready] = [Health::Gone, Health::Ready].map(Some);
-        assert_eq!(unlisted.judge(&[gone, gone, ready]), Verdict::Stay, "the listed are dead");
-        assert_eq!(unlisted.judge(&[gone, ready, ready]), Verdict::Use(1));
-        let left = Choice { in_use: 1, ..unlisted };
+        assert_eq!(unlisted.decide(&[gone, gone, ready]), Verdict::Stay, "the listed are dead");
+        assert_eq!(unlisted.decide(&[gone, ready, ready]), Verdict::Use(1));
+        let left = Selection { in_use: 1, ..unlisted };
         assert_eq!(left.among(servers(&[3, 1])).servers, servers(&[3, 1]));
     }
 }

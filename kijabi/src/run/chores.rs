@@ -9,7 +9,7 @@ use kube::Client;
 
 use super::balancer::Balancer;
 use super::up;
-use crate::cluster::{description, skew};
+use crate::cluster::{cluster_info, skew};
 use crate::machine::servers::Servers;
 use crate::machine::settings::Cluster;
 
@@ -26,7 +26,7 @@ pub(super) fn check_skew(
     is_control_plane: bool,
     stop: &Shutdown,
 ) {
-    let check = move || skew::look(servers.clone(), ca_pem.clone(), is_control_plane);
+    let check = move || skew::warn_of_skew(servers.clone(), ca_pem.clone(), is_control_plane);
     owner().spawn_until("version-skew", stop, check);
 }
 
@@ -57,7 +57,7 @@ pub(super) fn publish_ranges(admin: Client, cluster: Cluster, stop: &Shutdown) {
     let publish = move || {
         let (admin, cluster) = (admin.clone(), cluster.clone());
         async move {
-            while let Err(error) = description::add_second_ranges(&admin, &cluster).await {
+            while let Err(error) = cluster_info::add_second_ranges(&admin, &cluster).await {
                 tracing::debug!("cannot publish the cluster's ranges yet: {error:#}");
                 tokio::time::sleep(RETRY_AFTER).await;
             }
@@ -69,6 +69,6 @@ pub(super) fn publish_ranges(admin: Client, cluster: Cluster, stop: &Shutdown) {
 /// Keeps the metrics of this machine's certificates up to date.
 pub(super) fn follow_certificates(data: &std::path::Path, stop: &Shutdown) {
     let data = data.to_owned();
-    let follow = move || crate::machine::vitals::follow_certificates(data.clone());
+    let follow = move || crate::machine::metrics::follow_certificates(data.clone());
     owner().spawn_until("certificate-metrics", stop, follow);
 }

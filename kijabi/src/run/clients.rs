@@ -44,7 +44,7 @@ pub(super) fn installers(
     kijabi_addons::Options {
         client,
         identity,
-        manifests: data.join(crate::machine::layout::MANIFESTS_FOLDER),
+        manifests: data.join(crate::machine::layout::MANIFESTS_DIR),
         disabled: disabled.manifests(),
         installs_charts: !disabled.has(HELM),
         api_port,

@@ -18,7 +18,7 @@ pub(crate) async fn down(args: cli::Down) -> anyhow::Result<()> {
     }
     stop_running(data).await?;
     crate::machine::offline::release(data).await;
-    let agent = data.join(layout::AGENT_FOLDER);
+    let agent = data.join(layout::AGENT_DIR);
     if agent.exists() {
         kijabi_agent::teardown(&agent).await.context("cannot remove the node's pods")?;
     }

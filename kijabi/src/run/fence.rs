@@ -18,17 +18,17 @@ use kijabi_common::clock;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::access::Access;
-use crate::cluster::split::{self, ANSWER_MAX};
+use crate::cluster::split::{self, RESPONSE_TIMEOUT};
 use crate::cluster::store::Client as StoreClient;
 use crate::cluster::{discovery, peer_port};
-use crate::machine::place::{KnownStore, Place};
+use crate::machine::address_state::{AddressState, KnownStore};
 use crate::machine::settings::Settings;
 use crate::machine::{api, layout, pem};
 
 const FILE: &str = "fenced";
 /// Part of the reason if the machine was fenced for another store. Earlier releases write it, too.
 const OWN_WRITES: &str = "this machine may have writes that the other side lacks";
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A member that has run is fenced only after so long without a quorum: it may be slow, or electing.
 pub(super) const QUORUM_GRACE: Duration = Duration::from_secs(30);
 
@@ -55,9 +55,9 @@ fn with_remedy(why: &str) -> anyhow::Error {
 
 /// Forgets the store and its peers, before a recovery replaces it.
 pub(crate) fn forget(data: &Path) -> anyhow::Result<()> {
-    let mut place = Place::load(data);
-    place.store = None;
-    place.save(data)?;
+    let mut state = AddressState::load(data);
+    state.store = None;
+    state.save(data)?;
     match std::fs::remove_file(data.join(FILE)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("cannot remove the file {FILE}")),
@@ -68,15 +68,15 @@ pub(crate) fn forget(data: &Path) -> anyhow::Result<()> {
 /// seems to have moved while its member still runs at the old address.
 pub(super) async fn check_start(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     check(data)?;
-    look(data, settings, true).await?;
-    let (place, port) = (Place::load(data), settings.plane()?.store_peer_port);
-    let Some(id) = place.member else { return Ok(()) };
-    let former = place.former.iter().map(|old| SocketAddr::new(*old, port));
-    let former = former.filter(|at| place.store.as_ref().is_none_or(|it| it.peers.contains(at)));
-    try_join_all(former.map(|at| check_twin(data, at, id))).await.map(drop)
+    check_peers(data, settings, true).await?;
+    let (state, port) = (AddressState::load(data), settings.plane()?.store_peer_port);
+    let Some(id) = state.member else { return Ok(()) };
+    let former = state.former.iter().map(|old| SocketAddr::new(*old, port));
+    let former = former.filter(|at| state.store.as_ref().is_none_or(|it| it.peers.contains(at)));
+    try_join_all(former.map(|at| check_clone(data, at, id))).await.map(drop)
 }
 
-async fn check_twin(data: &Path, at: SocketAddr, id: u64) -> anyhow::Result<()> {
+async fn check_clone(data: &Path, at: SocketAddr, id: u64) -> anyhow::Result<()> {
     if peer_port::runs_at(data, at, id).await {
         return Err(as_copy(data, at));
     }
@@ -92,7 +92,7 @@ pub(super) fn as_copy(data: &Path, of: SocketAddr) -> anyhow::Error {
 pub(super) async fn check_ca(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let port = settings.plane()?.bind_port;
     let has_dropped = async |server: SocketAddr| {
-        let own = std::fs::read_to_string(data.join(layout::PKI_FOLDER).join("ca.crt"))?;
+        let own = std::fs::read_to_string(data.join(layout::PKI_DIR).join("ca.crt"))?;
         let theirs = pem::certificates(&discovery::published_ca(server, &own).await?)?;
         if pem::certificates(&own)?.first().is_some_and(|signer| theirs.contains(signer)) {
             return anyhow::Ok(false);
@@ -100,10 +100,10 @@ pub(super) async fn check_ca(data: &Path, settings: &Settings) -> anyhow::Result
         let asked = api::client_via(data, server).await?.list_core_api_versions().await;
         Ok(matches!(asked, Err(kube::Error::Api(status)) if status.code == 401))
     };
-    let peers = Place::load(data).store.into_iter().flat_map(|store| store.peers);
+    let peers = AddressState::load(data).store.into_iter().flat_map(|store| store.peers);
     let others = peers.map(|at| at.ip()).filter(|at| *at != settings.node_ip);
     let answers =
-        join_all(others.map(|at| timeout(ANSWER_MAX, has_dropped((at, port).into())))).await;
+        join_all(others.map(|at| timeout(RESPONSE_TIMEOUT, has_dropped((at, port).into())))).await;
     if answers.iter().any(|answer| matches!(answer, Ok(Ok(true)))) {
         return Err(fence(
             data,
@@ -115,12 +115,14 @@ pub(super) async fn check_ca(data: &Path, settings: &Settings) -> anyhow::Result
 
 async fn has_quorum(data: &Path) -> bool {
     let asked = async { StoreClient::connect(&Access::of_machine(data)).await?.list().await };
-    matches!(timeout(ANSWER_MAX, asked).await, Ok(Ok(_)))
+    matches!(timeout(RESPONSE_TIMEOUT, asked).await, Ok(Ok(_)))
 }
 
 /// Asks each peer once, and returns whether this store has a quorum; an error if the machine has to stop.
-async fn look(data: &Path, settings: &Settings, may_yield: bool) -> anyhow::Result<bool> {
-    let Place { store: Some(known), member, .. } = Place::load(data) else { return Ok(false) };
+async fn check_peers(data: &Path, settings: &Settings, may_yield: bool) -> anyhow::Result<bool> {
+    let AddressState { store: Some(known), member, .. } = AddressState::load(data) else {
+        return Ok(false);
+    };
     let (now, mut other_side) = (clock::wall_ms(), Vec::new());
     let (answers, has_quorum) =
         tokio::join!(split::ask_all(data, settings, &known), has_quorum(data));
@@ -145,17 +147,17 @@ async fn look(data: &Path, settings: &Settings, may_yield: bool) -> anyhow::Resu
             && let Some(own) = answer.members.iter().find(|it| Some(it.id) == member)
             && let Some(at) = peer_port::address_of(own)
         {
-            check_twin(data, at, own.id).await?;
+            check_clone(data, at, own.id).await?;
         }
     }
-    let mut place = Place::load(data);
-    if let Some(store) = &mut place.store {
+    let mut state = AddressState::load(data);
+    if let Some(store) = &mut state.store {
         store.other_side = other_side;
         if has_quorum && present < store.peers.len() {
             store.quorum_ms = now;
         }
     }
-    if let Err(error) = place.save(data) {
+    if let Err(error) = state.save(data) {
         tracing::debug!("cannot record the state of the store: {error:#}");
     }
     Ok(has_quorum)
@@ -175,17 +177,17 @@ pub(super) async fn watch(data: &Path, settings: &Settings, grace: Duration) -> 
     let mut last_quorum = clock::now();
     loop {
         // It fails until the member has had a quorum.
-        if !matches!(timeout(ANSWER_MAX, remember(data)).await, Ok(Ok(())))
+        if !matches!(timeout(RESPONSE_TIMEOUT, remember(data)).await, Ok(Ok(())))
             && let Err(reason) = check_ca(data, settings).await
         {
             return reason;
         }
-        match look(data, settings, last_quorum.elapsed() >= grace).await {
+        match check_peers(data, settings, last_quorum.elapsed() >= grace).await {
             Ok(true) => last_quorum = clock::now(),
             Ok(false) => {}
             Err(reason) => return reason,
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -194,11 +196,11 @@ pub(super) async fn remember(data: &Path) -> anyhow::Result<()> {
     let store = StoreClient::connect(&Access::of_machine(data)).await?;
     let own = store.status().await?.header.unwrap_or_default();
     let peers = store.members(false).await?.iter().filter_map(peer_port::address_of).collect();
-    let mut place = Place::load(data);
-    let same = place.store.take().filter(|known| known.cluster_id == own.cluster_id);
+    let mut state = AddressState::load(data);
+    let same = state.store.take().filter(|known| known.cluster_id == own.cluster_id);
     let (revision, quorum_ms, other_side) =
         same.map_or((own.revision, 0, Vec::new()), |it| (it.revision, it.quorum_ms, it.other_side));
-    place.store =
+    state.store =
         Some(KnownStore { cluster_id: own.cluster_id, revision, peers, quorum_ms, other_side });
-    place.save(data)
+    state.save(data)
 }

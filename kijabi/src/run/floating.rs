@@ -18,13 +18,13 @@ use kijabi_common::tasks::Shutdown;
 use kijabi_network::floating::{hold_until, release};
 use kube::Api;
 
-use super::probe::{ANSWER_MAX, Health, Probe};
+use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::place::Place;
+use crate::machine::address_state::AddressState;
 
 pub(crate) const LEASE: &str = "kijabi-floating-address";
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Probes in a row that fail before the address is given up: a busy server misses some.
 const MISSES_MAX: u32 = 5;
 const SUCCESSOR_POLL: Duration = Duration::from_millis(200);
@@ -51,7 +51,7 @@ pub(super) async fn run(options: Options, stop: Shutdown) -> anyhow::Result<()> 
     let election = Election { client, namespace: "kube-system", name: LEASE, identity };
     while !stop.is_triggered() {
         if !may_hold(&probe, own, &data).await {
-            let _ = tokio::time::timeout(PROBE_EVERY, stop.wait()).await;
+            let _ = tokio::time::timeout(PROBE_INTERVAL, stop.wait()).await;
             continue;
         }
         let turn = stop.child();
@@ -88,7 +88,7 @@ async fn stand_in(address: IpAddr, election: &Election, store: &StoreClient, tur
             frozen = frozen_lease(&leases, store) => frozen,
         };
         tracing::warn!("the store is full: its leader takes the floating address");
-        let (extend, expiry) = tokio::sync::watch::channel(clock::now() + PROBE_EVERY * 2);
+        let (extend, expiry) = tokio::sync::watch::channel(clock::now() + PROBE_INTERVAL * 2);
         let next_holder = async {
             loop {
                 tokio::time::sleep(SUCCESSOR_POLL).await;
@@ -116,7 +116,7 @@ async fn stand_in(address: IpAddr, election: &Election, store: &StoreClient, tur
 async fn frozen_lease(leases: &Api<Lease>, store: &StoreClient) -> Lease {
     let (mut seen, mut since) = (None, clock::now());
     loop {
-        tokio::time::sleep(PROBE_EVERY).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
         let lease = read_as_leader(leases, store, true).await;
         if lease != seen {
             (seen, since) = (lease, clock::now());
@@ -148,15 +148,15 @@ fn duration(lease: &Lease) -> Duration {
 
 /// Each side of a split cluster has its own Lease, so the newer one leaves the address to the older.
 async fn may_hold(probe: &Probe, own: SocketAddr, data: &Path) -> bool {
-    let other_side = Place::load(data).store.map(|it| it.other_side).unwrap_or_default();
+    let other_side = AddressState::load(data).store.map(|it| it.other_side).unwrap_or_default();
     other_side.iter().all(|it| it.is_newer || !it.has_quorum)
-        && probe.look(own, ANSWER_MAX).await == Health::Ready
+        && probe.check(own, RESPONSE_TIMEOUT).await == Health::Ready
 }
 
 async fn unready(probe: &Probe, own: SocketAddr, data: &Path) {
     let mut misses = 0;
     while misses < MISSES_MAX {
-        tokio::time::sleep(PROBE_EVERY).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
         misses = if may_hold(probe, own, data).await { 0 } else { misses + 1 };
     }
 }

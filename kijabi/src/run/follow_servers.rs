@@ -9,7 +9,7 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 
 use super::balancer::Balancer;
-use super::probe::{ANSWER_MAX, Health, Probe};
+use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
 use crate::machine::api;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
@@ -60,7 +60,7 @@ impl Servers {
         loop {
             tokio::time::sleep(SEARCH_PAUSE).await;
             let is_served = async || match balancer.in_use() {
-                Some(used) => probe.look(used, ANSWER_MAX).await == Health::Ready,
+                Some(used) => probe.check(used, RESPONSE_TIMEOUT).await == Health::Ready,
                 None => false,
             };
             if is_served().await {

@@ -20,7 +20,7 @@ use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::cluster::description::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
+use crate::cluster::cluster_info::{self, CA_ANNOTATION, CA_KEY, CA_MAP};
 use crate::cluster::rotation::{Change, FAILED, Record, STAGE_ANNOTATION};
 use crate::cluster::{discovery, key_sync, rotation as record};
 use crate::machine::identity::{NodeIdentity, REFUSED};
@@ -87,16 +87,16 @@ pub(super) async fn on_control_plane(
     api: &ApiServer,
     admin: &Client,
 ) {
-    let (pki, name) = (data.join(layout::PKI_FOLDER), &settings.node_name);
+    let (pki, name) = (data.join(layout::PKI_DIR), &settings.node_name);
     let act = async |secret: Option<&Secret>| {
         let Some(secret) = secret else {
-            description::update_ca(admin, api.pki().ca_pem()).await?;
+            cluster_info::update_ca(admin, api.pki().ca_pem()).await?;
             return Ok(Then::Stay);
         };
         let taken = async {
             let record = Record::open(secret, &pki)?;
             if is_finished(&record, &pki) {
-                description::update_ca(admin, api.pki().ca_pem()).await?;
+                cluster_info::update_ca(admin, api.pki().ca_pem()).await?;
                 return record.delete(admin).await.map(|()| None);
             }
             if !record.turns.contains(name) {
@@ -178,7 +178,7 @@ pub(super) async fn on_worker(
         };
         let announced = pem::certificates(wanted)?;
         if announced == pem::certificates(ca_pem)? && was_current {
-            let fingerprint = description::fingerprint(wanted);
+            let fingerprint = cluster_info::fingerprint(wanted);
             report(client, &settings.node_name, CA_ANNOTATION, &fingerprint).await?;
             return Ok(Then::Stay);
         }

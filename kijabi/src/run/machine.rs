@@ -21,7 +21,7 @@ use super::assembly::Assembly;
 use super::balancer::{self, Balancer};
 use super::clients::{self, ControlPlaneClients};
 use super::reconfigure::{self, Follower};
-use super::{chores, failover, fence, floating, keys, moved, restored, twin, up};
+use super::{chores, cloned_node, failover, fence, floating, keys, moved, restored, up};
 use crate::backup::cluster::shared::Backups;
 use crate::cli;
 use crate::cli::machine as flags;
@@ -31,7 +31,8 @@ use crate::machine::layout::{self, LAST_ERROR};
 use crate::machine::servers::Servers;
 use crate::machine::settings::{ControlPlane, Settings};
 use crate::machine::{
-    address, encryption, expiry, holder, offline, public, store_args, stored, trial, vitals,
+    address, encryption, expiry, lease_identity, metrics, offline, public, store_args,
+    store_marker, trial,
 };
 use crate::process::{component, logging};
 use crate::program::receiver;
@@ -41,7 +42,7 @@ use crate::program::watchdog::Watchdog;
 const LOCAL_KUBECONFIG: &str = "local.conf";
 
 /// The state that survives a restart of the roles.
-struct Lasting {
+struct Persistent {
     /// API clients wait in its backlog during the restart.
     local: Arc<TcpListener>,
     upgrades: AdminHandler,
@@ -83,7 +84,7 @@ pub(crate) async fn run(args: flags::Run, shutdown: Shutdown) -> anyhow::Result<
 
 /// Runs the roles until `leave`, or until new settings are to be tried.
 async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow::Result<()> {
-    logging::copy_for_kubectl(&data.join(layout::AGENT_FOLDER));
+    logging::copy_for_kubectl(&data.join(layout::AGENT_DIR));
     let local = Arc::new(balancer::listen(settings.local_api_port).await?);
     let note = |error: &anyhow::Error| {
         // The log has it, too.
@@ -95,7 +96,7 @@ async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow
         asked.wait().await;
         dog.dismiss();
     });
-    let lasting = Lasting { local, upgrades: receiver::handler(&data, leave.clone()) };
+    let lasting = Persistent { local, upgrades: receiver::handler(&data, leave.clone()) };
     let ended = loop {
         let prepared = async {
             address::settle(&data, &mut settings).await?;
@@ -142,7 +143,7 @@ async fn serve(data: PathBuf, mut settings: Settings, leave: Shutdown) -> anyhow
 /// Whether the machine is in a state in which no other version would run either.
 fn is_unfit(data: &Path) -> bool {
     fence::check(data).is_err()
-        || stored::check(data).is_err()
+        || store_marker::check(data).is_err()
         || layout::check_keys(data, true).is_err()
 }
 
@@ -151,17 +152,17 @@ async fn control_plane(
     settings: &Settings,
     plane: &ControlPlane,
     data: &Path,
-    lasting: &Lasting,
+    lasting: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
-    let (pki, term) = (data.join(layout::PKI_FOLDER), roles.stopping());
+    let (pki, term) = (data.join(layout::PKI_DIR), roles.stopping());
     layout::check_keys(data, true)?;
     expiry::remove_postdated(data)?;
     let store_pki = StorePki::ensure(&pki, &settings.node_name, settings.node_ip)?;
     let config = store_config(settings, plane, data, &store_pki)?;
-    stored::check(data)?;
+    store_marker::check(data)?;
     fence::check_start(data, settings).await?;
-    let mut told = std::pin::pin!(moved::tell_store(data, settings));
+    let mut told = std::pin::pin!(moved::update_peer_url(data, settings));
     let member = tokio::select! {
         // The other members may take long to start.
         () = term.wait() => return Ok(()),
@@ -170,9 +171,9 @@ async fn control_plane(
         // A member that is still starting cannot be stopped, so the whole process restarts.
         () = expiry::due(data) => anyhow::bail!("the store's certificates need a restart of kijabi"),
         () = address::changed(data, settings) => anyhow::bail!("a new address needs a restart of kijabi"),
-        member = roles.start_store(config, Options::default()) => member.map_err(stored::with_remedy)?,
+        member = roles.start_store(config, Options::default()) => member.map_err(store_marker::with_remedy)?,
     };
-    stored::note(data)?;
+    store_marker::note(data)?;
     let serving = async {
         let mut ended = std::pin::pin!(async {
             tokio::select! {
@@ -199,7 +200,7 @@ async fn control_plane(
     tokio::select! {
         ended = serving => ended,
         never = told => match never {},
-        never = vitals::follow_store(member) => match never {},
+        never = metrics::follow_store(member) => match never {},
     }
 }
 
@@ -223,7 +224,7 @@ async fn may_serve(data: &Path, settings: &Settings) -> anyhow::Result<()> {
 async fn with_api(
     settings: &Settings,
     data: &Path,
-    lasting: &Lasting,
+    lasting: &Persistent,
     api: &kijabi_apiserver::ApiServer,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
@@ -247,7 +248,7 @@ async fn with_api(
     tokio::select! {
         () = expiry::due(data) => Ok(()),
         () = address::changed(data, settings) => Ok(()),
-        never = moved::tell_workers(data, &admin, own) => match never {},
+        never = moved::notify_workers(data, &admin, own) => match never {},
         () = Follower::new(data, settings).follow() => Ok(()),
         () = key_sync::serve(data, settings) => Ok(()),
         () = keys::on_control_plane(data, settings, api, &admin) => Ok(()),
@@ -261,7 +262,7 @@ async fn start_control_plane_clients(
     data: &Path,
     pki: &Pki,
     (balancer, servers): (Balancer, Servers),
-    lasting: &Lasting,
+    lasting: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<kube::Client> {
     let (address, stop) = (balancer.address(), roles.stopping());
@@ -269,7 +270,7 @@ async fn start_control_plane_clients(
     let node = component::client_for(Component::Kubelet, &node, Some(address)).await?;
     chores::follow_servers(servers, node.clone(), balancer.clone(), stop);
 
-    let holder = holder::name(data, &settings.node_name)?;
+    let holder = lease_identity::name(data, &settings.node_name)?;
     let paces = failover::Paces::default();
     let control_plane = ControlPlaneClients {
         data,
@@ -336,10 +337,10 @@ fn grace_period(settings: &Settings) -> anyhow::Result<Duration> {
 async fn worker(
     settings: &Settings,
     data: &Path,
-    lasting: &Lasting,
+    lasting: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
-    stored::check_worker(data)?;
+    store_marker::check_worker(data)?;
     let files = NodeIdentity::new(data);
     let ca_pem = files.ca_pem()?;
     let servers = Servers::new(data, None, &settings.node_name);
@@ -354,7 +355,7 @@ async fn worker(
             () = address::changed(data, settings) => Ok(()),
         }
     });
-    twin::check_start(data, settings, balancer.address()).await?;
+    cloned_node::check_start(data, settings, balancer.address()).await?;
     let renewed = files.renew(settings, balancer.address());
     tokio::select! {
         never = &mut hints => match never {},
@@ -369,7 +370,7 @@ async fn worker(
     start_agent(settings, data, node.clone(), &files, lasting, roles)?;
     tokio::select! {
         () = restored::node_is_lost(&node, &settings.node_name) => Ok(()),
-        reason = twin::watch(data, settings, &node) => Err(reason),
+        reason = cloned_node::watch(data, settings, &node) => Err(reason),
         never = hints => match never {},
         () = keys::on_worker(&files, settings, &ca_pem, (&node, balancer.address())) => Ok(()),
         () = stop.wait() => Ok(()),
@@ -384,10 +385,10 @@ fn start_agent(
     data: &Path,
     client: kube::Client,
     files: &NodeIdentity,
-    lasting: &Lasting,
+    lasting: &Persistent,
     roles: &Assembly,
 ) -> anyhow::Result<()> {
-    let folder = data.join(layout::AGENT_FOLDER);
+    let folder = data.join(layout::AGENT_DIR);
     std::fs::create_dir_all(&folder).context("cannot create the agent's directory")?;
     let mut config = kijabi_agent::Config::new(settings.node_name.clone(), client, folder);
     config.cni.clone_from(&settings.cni);
@@ -442,7 +443,7 @@ fn store_config(
     tuned.feature_gates.set_member_local_addr = true;
     Ok(kijabi_server::Config {
         name: settings.node_name.clone(),
-        data_dir: data.join(layout::STORE_FOLDER),
+        data_dir: data.join(layout::STORE_DIR),
         listen_client_urls: vec![layout::store_socket(data), url(plane.store_client_port)],
         advertise_client_urls: vec![url(plane.store_client_port)],
         listen_peer_urls: vec![url(plane.store_peer_port)],
@@ -472,7 +473,7 @@ fn apiserver_config(
         ),
         advertise_address: Some(settings.node_ip),
         etcd_endpoints: vec![layout::store_socket(data)],
-        pki_dir: data.join(layout::PKI_FOLDER),
+        pki_dir: data.join(layout::PKI_DIR),
         cluster_domain: settings.cluster.service_dns_domain.clone(),
         extra_names: settings.api_names(),
         hostname: settings.node_name.clone(),
@@ -481,7 +482,7 @@ fn apiserver_config(
     if config.service_account_issuers.is_empty() {
         config.service_account_issuers.clone_from(&settings.cluster.service_account_issuers);
     }
-    config.history.directory.get_or_insert_with(|| data.join(layout::HISTORY_FOLDER));
+    config.history.directory.get_or_insert_with(|| data.join(layout::HISTORY_DIR));
     if config.encryption_provider_config.is_none() {
         config.encryption_provider_config = encryption::find(&config.pki_dir);
     }

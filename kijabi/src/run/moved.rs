@@ -20,19 +20,19 @@ use tokio::net::UdpSocket;
 use tokio::time::{sleep, timeout};
 
 use super::balancer::Balancer;
-use super::probe::{ANSWER_MAX, Health, Probe};
+use super::probe::{Health, Probe, RESPONSE_TIMEOUT};
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
 use crate::cluster::survey::other_endpoints;
-use crate::cluster::{description, peer_port};
+use crate::cluster::{cluster_info, peer_port};
+use crate::machine::address_state::AddressState;
 use crate::machine::api;
-use crate::machine::place::Place;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::side::Side;
 
 /// An update first waits for silence at the old address.
-const UPDATE_MAX: Duration = Duration::from_secs(10);
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(1);
 /// The prefix of a hint; the API server's port follows.
 const HINT: &[u8] = b"kijabi-api-server ";
@@ -43,30 +43,30 @@ const LATER_PAUSE: Duration = Duration::from_secs(15);
 
 /// Replaces a former address of this machine in its member's peer URL. The member cannot start before
 /// that, unless it leads; once it serves, its id is noted for the next time.
-pub(super) async fn tell_store(data: &Path, settings: &Settings) -> Infallible {
+pub(super) async fn update_peer_url(data: &Path, settings: &Settings) -> Infallible {
     let own = Access::of_machine(data);
     loop {
         let noted = async {
             let store = StoreClient::connect(&own).await?;
             let id = store.member_id().await?;
-            let mut place = Place::load(data);
-            place.member = Some(id);
-            place.save(data)?;
-            update_member(data, &store, &place, settings).await
+            let mut state = AddressState::load(data);
+            state.member = Some(id);
+            state.save(data)?;
+            update_member(data, &store, &state, settings).await
         };
-        let place = Place::load(data);
+        let state = AddressState::load(data);
         let others = other_endpoints(data, settings).into_iter();
-        let others = others.filter(|_| !place.former.is_empty()).map(|url| own.at(vec![url]));
+        let others = others.filter(|_| !state.former.is_empty()).map(|url| own.at(vec![url]));
         // One after the other: a second update would be refused while the first one is applied.
         for other in others {
             let told = async {
-                update_member(data, &StoreClient::connect(&other).await?, &place, settings).await
+                update_member(data, &StoreClient::connect(&other).await?, &state, settings).await
             };
-            if matches!(timeout(UPDATE_MAX, told).await, Ok(Ok(()))) {
+            if matches!(timeout(UPDATE_TIMEOUT, told).await, Ok(Ok(()))) {
                 break;
             }
         }
-        if matches!(timeout(UPDATE_MAX, noted).await, Ok(Ok(()))) {
+        if matches!(timeout(UPDATE_TIMEOUT, noted).await, Ok(Ok(()))) {
             return pending().await;
         }
         sleep(PAUSE).await;
@@ -76,15 +76,15 @@ pub(super) async fn tell_store(data: &Path, settings: &Settings) -> Infallible {
 async fn update_member(
     data: &Path,
     store: &StoreClient,
-    place: &Place,
+    state: &AddressState,
     settings: &Settings,
 ) -> anyhow::Result<()> {
     let port = settings.plane()?.store_peer_port;
     let url = |address: IpAddr| format!("https://{}", SocketAddr::new(address, port));
     // By its id, not its name: another machine may have taken this one's place meanwhile.
-    let own = store.list().await?.into_iter().find(|member| Some(member.id) == place.member);
+    let own = store.list().await?.into_iter().find(|member| Some(member.id) == state.member);
     let Some(own) = own else { return Ok(()) };
-    if place.former.iter().any(|old| own.peer_ur_ls == [url(*old)]) {
+    if state.former.iter().any(|old| own.peer_ur_ls == [url(*old)]) {
         if let Some(old) = peer_port::address_of(&own) {
             let is_copy = peer_port::runs_at(data, old, own.id).await;
             anyhow::ensure!(!is_copy, "the member still runs at {old}");
@@ -97,8 +97,8 @@ async fn update_member(
 
 /// If this machine's address has ever changed, publishes `own` for joining machines and sends hints
 /// to the workers that may not know it.
-pub(super) async fn tell_workers(data: &Path, admin: &Client, own: SocketAddr) -> Infallible {
-    let former = Place::load(data).former;
+pub(super) async fn notify_workers(data: &Path, admin: &Client, own: SocketAddr) -> Infallible {
+    let former = AddressState::load(data).former;
     let former: Vec<_> = former.into_iter().map(|old| SocketAddr::new(old, own.port())).collect();
     if former.is_empty() {
         return pending().await;
@@ -106,7 +106,7 @@ pub(super) async fn tell_workers(data: &Path, admin: &Client, own: SocketAddr) -
     let (mut rounds, mut is_described) = (0, false);
     loop {
         is_described =
-            is_described || description::update_address(admin, &former, own).await.is_ok();
+            is_described || cluster_info::update_address(admin, &former, own).await.is_ok();
         match send_hints(admin, own, rounds < FIRST_ROUNDS).await {
             Ok(()) => rounds = FIRST_ROUNDS.min(rounds + 1),
             Err(error) => tracing::debug!("cannot tell the workers of this address: {error:#}"),
@@ -160,7 +160,7 @@ async fn listen(
         if known.contains(&server) {
             continue;
         }
-        let seen = join_all(known.iter().map(|one| probe.look(*one, ANSWER_MAX))).await;
+        let seen = join_all(known.iter().map(|one| probe.check(*one, RESPONSE_TIMEOUT))).await;
         if !seen.contains(&Health::Ready) && side.is_other(server).await == Some(false) {
             tracing::info!(%server, "an API server has a new address");
             known.push(server);

@@ -17,11 +17,11 @@ use super::round_trips::{ROUND_TRIP_MAX, RoundTrips};
 
 /// A slower server is not ready. It must fail twice before clients leave it, because a busy machine
 /// is sometimes slow.
-pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(1);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this long without a response, check whether the machine accepts connections.
 pub(crate) const ANSWER_SOON: Duration = Duration::from_millis(150);
 /// How long a machine may take to accept a connection. Its kernel does that, however busy it is.
-const ACCEPT_MAX: Duration = Duration::from_millis(250);
+const ACCEPT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A probe's result, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +51,7 @@ impl Probe {
     }
 
     /// Probes a server, waiting at least [`ANSWER_SOON`] for it to report ready.
-    pub(crate) async fn look(&self, server: SocketAddr, patience: Duration) -> Health {
+    pub(crate) async fn check(&self, server: SocketAddr, wait: Duration) -> Health {
         let (mut answer, trip) = (pin!(self.ask(server)), self.round_trips.to(server));
         if let Ok(health) = tokio::time::timeout(ANSWER_SOON + trip, &mut answer).await {
             return health;
@@ -61,7 +61,7 @@ impl Probe {
             Either::Right((false, _)) => Health::Gone,
             Either::Right((true, answer)) => {
                 // A new connection takes three round trips.
-                let rest = patience.saturating_sub(ANSWER_SOON) + trip * 2;
+                let rest = wait.saturating_sub(ANSWER_SOON) + trip * 2;
                 tokio::time::timeout(rest, answer).await.unwrap_or(Health::Alive)
             }
         }
@@ -110,6 +110,6 @@ impl Probe {
     }
 
     async fn accepts(&self, server: SocketAddr) -> bool {
-        self.round_trips.connect(server, ACCEPT_MAX).await.is_some()
+        self.round_trips.connect(server, ACCEPT_TIMEOUT).await.is_some()
     }
 }

@@ -8,7 +8,7 @@ use kijabi_common::clock;
 use tokio::time::{sleep, timeout};
 
 use super::validate;
-use crate::cluster::rollout::{Rollout, Slot, TURN_MAX};
+use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT};
 use crate::cluster::voters;
 use crate::machine::applied::{Applied, Document};
 use crate::machine::configuration::Configuration;
@@ -16,15 +16,15 @@ use crate::machine::settings::Settings;
 use crate::machine::{api, trial, values};
 use crate::program::guard;
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the roles must have run. Load balancers need a moment, too, before the next machine stops.
 const STEADY: Duration = Duration::from_secs(3);
 /// How long a machine keeps its turn while it may not restart.
 const BLOCKED_MAX: Duration = Duration::from_secs(30);
 /// Longer than the roles may take to come up, and shorter than a turn.
-const TRIAL_MAX: Duration = Duration::from_secs(200);
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(200);
 /// How long the API server's start waits for the cluster's settings.
-const START_MAX: Duration = Duration::from_secs(8);
+const START_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Ends a trial whose settings make this process hang, so that it can neither evaluate them nor stop.
 pub(super) fn bound_trial(data: &Path) {
@@ -33,7 +33,7 @@ pub(super) fn bound_trial(data: &Path) {
     }
     let data = data.to_owned();
     std::thread::spawn(move || {
-        std::thread::sleep(TRIAL_MAX);
+        std::thread::sleep(TRIAL_TIMEOUT);
         if trial::exists(&data) && !trial::is_ordered(&data) {
             trial::fail(&data, &anyhow::anyhow!("the machine hangs with the new settings"));
             if let Err(error) = crate::program::receiver::execute_own() {
@@ -58,7 +58,7 @@ pub(super) async fn restart_is_due(data: &Path, settings: &Settings) {
         }
     }
     while !trial::is_ordered(data) {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -66,7 +66,7 @@ async fn works(data: &Path, settings: &Settings, since: jiff::Timestamp) -> anyh
     if let Some((role, cause)) = kijabi_common::supervisor::failures().into_iter().next() {
         bail!("{role} fails: {cause}");
     }
-    let node = timeout(api::VERIFY_MAX, guard::reporting_node(data, settings, since)).await??;
+    let node = timeout(api::VERIFY_TIMEOUT, guard::reporting_node(data, settings, since)).await??;
     // Its CNI plugin may not be installed yet.
     if settings.cni.is_some() { Ok(()) } else { api::ready(&node) }
 }
@@ -93,7 +93,8 @@ impl<'a> Follower<'a> {
 
     /// Before the API server starts, so that it does not serve with settings that were replaced.
     pub(super) async fn catch_up(mut self) {
-        if let Err(error) = timeout(START_MAX, self.step(true)).await.context("timed out").flatten()
+        if let Err(error) =
+            timeout(START_TIMEOUT, self.step(true)).await.context("timed out").flatten()
         {
             tracing::debug!("starting with the settings that this machine has: {error:#}");
         }
@@ -108,7 +109,7 @@ impl<'a> Follower<'a> {
             if trial::is_ordered(self.data) {
                 return;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -139,10 +140,10 @@ impl<'a> Follower<'a> {
                 Err(error) => Some(format!("{error:#}")),
             };
             // The next machine waits until this one serves.
-            timeout(api::VERIFY_MAX, api::is_ready(&api::client(self.data).await?)).await??;
+            timeout(api::VERIFY_TIMEOUT, api::is_ready(&api::client(self.data).await?)).await??;
             rollout.end_turn(failure.as_deref());
             slot.write(&mut rollout).await?;
-        } else if !rollout.queue.is_empty() && self.seen.1.elapsed() > TURN_MAX {
+        } else if !rollout.queue.is_empty() && self.seen.1.elapsed() > TURN_TIMEOUT {
             rollout.end_turn(Some("it has not returned"));
             slot.write(&mut rollout).await?;
         }

@@ -12,7 +12,7 @@ use kube::api::ListParams;
 use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client};
 
-use crate::machine::place::Place;
+use crate::machine::address_state::AddressState;
 use crate::machine::{api, side};
 
 const ADDRESSES_MAX: usize = 64;
@@ -37,15 +37,15 @@ pub(super) async fn follow(data: PathBuf, client: Client) {
         let listed = loop {
             match nodes.list(&masters).await {
                 Ok(listed) => break listed,
-                Err(_) => tokio::time::sleep(api::VERIFY_MAX).await,
+                Err(_) => tokio::time::sleep(api::VERIFY_TIMEOUT).await,
             }
         };
         now = listed.iter().flat_map(addresses).take(ADDRESSES_MAX).collect();
         let revision = listed.metadata.resource_version.and_then(|it| it.parse().ok());
-        let mut place = Place::load(&data);
-        side::raise(&mut place, revision.unwrap_or_default());
-        update(&mut place, now.clone(), revision.unwrap_or(i64::MAX));
-        if let Err(error) = place.save(&data) {
+        let mut state = AddressState::load(&data);
+        side::raise(&mut state, revision.unwrap_or_default());
+        update(&mut state, now.clone(), revision.unwrap_or(i64::MAX));
+        if let Err(error) = state.save(&data) {
             tracing::warn!("cannot record the control plane's addresses: {error:#}");
         }
     }
@@ -53,12 +53,12 @@ pub(super) async fn follow(data: PathBuf, client: Client) {
 
 /// A recovery deletes the other masters' Nodes, too, but they may be the side that lasts. It raises
 /// the revision to the time in microseconds, so only a store that is older than a Node can retire it.
-fn update(place: &mut Place, now: BTreeMap<IpAddr, i64>, revision: i64) {
-    let before = std::mem::replace(&mut place.masters, now);
+fn update(state: &mut AddressState, now: BTreeMap<IpAddr, i64>, revision: i64) {
+    let before = std::mem::replace(&mut state.masters, now);
     let removed = before.into_iter().filter(|(_, created)| revision < *created);
-    place.retired.splice(..0, removed.map(|(address, _)| address));
-    place.retired.retain(|address| !place.masters.contains_key(address));
-    place.retired.truncate(ADDRESSES_MAX);
+    state.retired.splice(..0, removed.map(|(address, _)| address));
+    state.retired.retain(|address| !state.masters.contains_key(address));
+    state.retired.truncate(ADDRESSES_MAX);
 }
 
 #[cfg(test)]
@@ -67,15 +67,16 @@ mod tests {
 
     #[test]
     fn a_removal_retires_an_address_until_it_is_used_again_and_a_recovery_does_not() {
-        let (at, mut place) = (|last: &u8| IpAddr::from([192, 0, 2, *last]), Place::default());
+        let (at, mut state) =
+            (|last: &u8| IpAddr::from([192, 0, 2, *last]), AddressState::default());
         for (masters, revision, retired) in [
             (&[1, 2, 3][..], 10, &[][..]),
             (&[1, 2], 20, &[3]),
             (&[1], 2_000, &[3]),
             (&[1, 3], 2_010, &[]),
         ] {
-            update(&mut place, masters.iter().map(|it| (at(it), 1_000)).collect(), revision);
-            assert_eq!(place.retired, retired.iter().map(at).collect::<Vec<_>>(), "{revision}");
+            update(&mut state, masters.iter().map(|it| (at(it), 1_000)).collect(), revision);
+            assert_eq!(state.retired, retired.iter().map(at).collect::<Vec<_>>(), "{revision}");
         }
     }
 }

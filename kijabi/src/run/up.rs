@@ -24,15 +24,15 @@ use super::assembly::Assembly;
 use super::clients::{self, ControlPlaneClients};
 use crate::cli;
 use crate::machine::layout::{
-    ADMIN_KUBECONFIG, AGENT_FOLDER, HISTORY_FOLDER, PKI_FOLDER, STORE_FOLDER, folder, store_socket,
+    ADMIN_KUBECONFIG, AGENT_DIR, HISTORY_DIR, PKI_DIR, STORE_DIR, folder, store_socket,
 };
-use crate::machine::{address, pid, vitals};
+use crate::machine::{address, metrics, pid};
 use crate::process::component;
 
 /// The ingress controller's user name.
 pub(crate) const INGRESS_USER: &str = "system:kijabi-ingress";
 /// The validity of certificates that the controllers sign.
-const CERTIFICATES_LAST: Duration = Duration::from_secs(365 * 24 * 3_600);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(365 * 24 * 3_600);
 /// Poll interval until the Node exists.
 const NODE_POLL: Duration = Duration::from_millis(500);
 
@@ -58,7 +58,7 @@ pub(crate) async fn up(args: cli::Up, shutdown: Shutdown) -> anyhow::Result<()> 
         tokio::select! {
             () = shutdown.wait() => Ok(()),
             ended = roles.first_end() => ended,
-            never = vitals::follow_store(member) => match never {},
+            never = metrics::follow_store(member) => match never {},
         }
     })
     .await
@@ -71,11 +71,11 @@ pub(crate) fn dns_address(service_cidr: &str) -> Vec<IpAddr> {
 
 /// What the controllers sign nodes' certificates with.
 pub(crate) fn cluster_signing(data: &Path) -> kijabi_controllers::ClusterSigning {
-    let pki = data.join(PKI_FOLDER);
+    let pki = data.join(PKI_DIR);
     kijabi_controllers::ClusterSigning {
         cert_file: pki.join("ca.crt"),
         key_file: pki.join("ca.key"),
-        duration: CERTIFICATES_LAST,
+        duration: CERTIFICATE_VALIDITY,
     }
 }
 
@@ -84,7 +84,7 @@ fn store_config(args: &cli::Up, data: &Path, name: &str) -> kijabi_server::Confi
     listen.extend(args.listen_client_urls.iter().cloned());
     kijabi_server::Config {
         name: name.to_owned(),
-        data_dir: data.join(STORE_FOLDER),
+        data_dir: data.join(STORE_DIR),
         listen_client_urls: listen,
         // A single member has no peers.
         listen_peer_urls: Vec::new(),
@@ -95,12 +95,12 @@ fn store_config(args: &cli::Up, data: &Path, name: &str) -> kijabi_server::Confi
 fn apiserver_config(args: &cli::Up, data: &Path) -> anyhow::Result<kijabi_apiserver::Config> {
     let mut config = kijabi_apiserver::Config {
         etcd_endpoints: vec![store_socket(data)],
-        pki_dir: data.join(PKI_FOLDER),
+        pki_dir: data.join(PKI_DIR),
         // This machine is the node.
         allow_loopback_nodes: true,
         ..args.api.config()?
     };
-    config.history.directory.get_or_insert_with(|| data.join(HISTORY_FOLDER));
+    config.history.directory.get_or_insert_with(|| data.join(HISTORY_DIR));
     config.history.asks_peers = false;
     Ok(config)
 }
@@ -132,7 +132,7 @@ async fn start_clients(
     control_plane.start(roles).await?;
     let admin = component::client(&pki.admin_kubeconfig()?).await?;
     // A simulated cluster has only Kubernetes' kinds, unless it is given manifests.
-    if args.hollow == 0 || data.join(crate::machine::layout::MANIFESTS_FOLDER).exists() {
+    if args.hollow == 0 || data.join(crate::machine::layout::MANIFESTS_DIR).exists() {
         let port = api.local_addr().port();
         let (client, name) = (admin.clone(), node_name.to_owned());
         roles.start_installers(clients::installers(client, name, data, &args.disabled, port));
@@ -184,7 +184,7 @@ async fn agent_config(
 ) -> anyhow::Result<kijabi_agent::Config> {
     let client =
         component::client_for(Component::Kubelet, &pki.node_kubeconfig(node_name)?, None).await?;
-    let agent = data.join(AGENT_FOLDER);
+    let agent = data.join(AGENT_DIR);
     std::fs::create_dir_all(&agent).context("cannot create the agent's directory")?;
     let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
     addresses.extend(args.api.advertise_address);

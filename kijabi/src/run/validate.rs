@@ -62,7 +62,7 @@ pub(crate) fn api_server(of: &Configuration) -> anyhow::Result<()> {
         listen: (Ipv4Addr::UNSPECIFIED, 0).into(),
         advertise_address: Some(of.settings.node_ip),
         etcd_endpoints: vec![layout::store_socket("/nonexistent".as_ref())],
-        pki_dir: scratch.join(layout::PKI_FOLDER),
+        pki_dir: scratch.join(layout::PKI_DIR),
         ..given
     };
     config.history.directory = None;

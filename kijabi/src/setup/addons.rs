@@ -30,11 +30,11 @@ pub(crate) async fn take_over(
         }
     }
     // A second copy would bring back the manifests that were removed since.
-    let copied = data.join(layout::STORE_FOLDER).join("k3s-manifests-copied");
+    let copied = data.join(layout::STORE_DIR).join("k3s-manifests-copied");
     if copied.exists() {
         return Ok(());
     }
-    let target = data.join(layout::MANIFESTS_FOLDER);
+    let target = data.join(layout::MANIFESTS_DIR);
     if let Err(why) = takeover::adopt_objects(client, server, &target).await {
         postpone("the manifests are not copied", &why);
         return Ok(());

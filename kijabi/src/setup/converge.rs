@@ -9,13 +9,13 @@ use kijabi_common::clock;
 use kube::Api;
 use tokio::time::sleep;
 
-use super::{given, preflight};
+use super::{from_flags, preflight};
 use crate::cli::machine::Machine;
 use crate::cluster::report;
-use crate::cluster::rollout::{Rollout, Slot, TURN_MAX};
+use crate::cluster::rollout::{Rollout, Slot, TURN_TIMEOUT};
 use crate::cluster::survey::Survey;
 use crate::cluster::voters::{self, Effect};
-use crate::machine::api::{self, CLUSTER_MAX, CLUSTER_POLL};
+use crate::machine::api::{self, CLUSTER_POLL, CLUSTER_TIMEOUT};
 use crate::machine::applied::Applied;
 use crate::machine::configuration::Configuration;
 use crate::machine::table;
@@ -26,7 +26,7 @@ use crate::program::previous::Previous;
 use crate::run::{reconfigure, validate};
 
 /// A process that has not begun a trial by then is of an earlier release, or hangs.
-const RESTART_MAX: Duration = Duration::from_secs(45);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(super) struct Request<'a> {
     pub(super) data: &'a Path,
@@ -61,7 +61,7 @@ pub(super) async fn repeat(
         row.fixed.is_none() && !edits.contains_key(name) && (reach != Reach::Machine || !is_taken)
     });
     if !rest.is_empty() {
-        let names = given::names(rest.keys());
+        let names = from_flags::names(rest.keys());
         say(format_args!("[settings] not given, and kept until `kijabi settings unset`: {names}"));
     }
     Request { data: &now.data, edits, reach, dry_run: flags.dry_run, detached: flags.detached }
@@ -173,12 +173,12 @@ impl Request<'_> {
         }
         while trial::exists(data) {
             let is_stuck = trial::is_ordered(data) || pid::running(data).is_none();
-            if is_stuck && !is_started && start.elapsed() > RESTART_MAX {
+            if is_stuck && !is_started && start.elapsed() > RESTART_TIMEOUT {
                 service::restart_with(data, &std::env::current_exe()?).await?;
                 (is_started, start) = (true, clock::now());
             }
             ensure!(
-                start.elapsed() < TURN_MAX,
+                start.elapsed() < TURN_TIMEOUT,
                 "this machine has not returned; see `kijabi status`"
             );
             sleep(CLUSTER_POLL).await;
@@ -320,17 +320,17 @@ async fn when_idle<T>(
     data: &Path,
     act: impl AsyncFn(&mut Slot, Option<Rollout>) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let (mut seen, mut deadline) = (0, clock::now() + CLUSTER_MAX);
+    let (mut seen, mut deadline) = (0, clock::now() + CLUSTER_TIMEOUT);
     loop {
         let attempt = async {
             let mut slot = Slot::open(data).await?;
             let rollout = slot.read().await?;
             let busy = rollout.as_ref().and_then(|it| it.queue.first());
             if std::mem::replace(&mut seen, slot.revision) != slot.revision {
-                deadline = clock::now() + CLUSTER_MAX;
+                deadline = clock::now() + CLUSTER_TIMEOUT;
                 if let Some(name) = busy {
                     say(format_args!("[settings] waiting for {name}"));
-                    deadline += TURN_MAX;
+                    deadline += TURN_TIMEOUT;
                 }
             }
             ensure!(busy.is_none(), "another change is under way");
@@ -364,7 +364,7 @@ async fn change_cluster(data: &Path, edits: &Values, queue: &[String]) -> anyhow
         "{}; the cluster keeps its previous settings, and a machine that may not restart now returns to them later",
         ended.failure.as_deref().unwrap_or("the change has failed or was replaced")
     );
-    let of_nodes = given::names(
+    let of_nodes = from_flags::names(
         edits.keys().filter(|it| ["disable", "ipv6-masquerade"].contains(&table::split(it).0)),
     );
     if !of_nodes.is_empty() {

@@ -14,7 +14,7 @@ use kube::{Api, Client};
 
 use super::converge::{self, Reach};
 use super::preflight::{self, Plan};
-use super::{addons, components, given};
+use super::{addons, components, from_flags};
 use crate::backup::cluster as cluster_backup;
 use crate::backup::cluster::original;
 use crate::cli::machine as flags;
@@ -22,8 +22,8 @@ use crate::cluster::{bootstrap_token, discovery, kubeadm, level};
 use crate::machine::address;
 use crate::machine::api::{ready, until, wait_for_api};
 use crate::machine::applied::Applied;
+use crate::machine::backup_location::Location;
 use crate::machine::configuration::Configuration;
-use crate::machine::location::Location;
 use crate::machine::node_flags::CONTROL_PLANE_TAINT;
 use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::{ControlPlane, Settings};
@@ -81,7 +81,7 @@ pub(crate) async fn init(mut args: flags::Init) -> anyhow::Result<()> {
             "[init] this node also runs ordinary pods; --node-taint {CONTROL_PLANE_TAINT} keeps them off"
         ));
     }
-    say_how_to_go_on(&data, &join, args.upload_certs.then_some(&key));
+    print_next_steps(&data, &join, args.upload_certs.then_some(&key));
     Ok(())
 }
 
@@ -108,7 +108,7 @@ async fn populate(
                 .await?;
         }
         if args.machine.backup_dir.is_none() {
-            cluster_backup::shared::leave_behind(data).await?;
+            cluster_backup::shared::drop_restored_schedule(data).await?;
         }
     } else if settings.plane()?.store_joins.is_empty() {
         // A cluster that was restored or taken over keeps the add-ons that it had.
@@ -132,7 +132,7 @@ pub(super) async fn publish(
 ) -> anyhow::Result<(SocketAddr, String)> {
     let settings = Settings::of_machine(data)?.1;
     let server = SocketAddr::new(settings.node_ip, settings.plane()?.bind_port);
-    let ca = data.join(layout::PKI_FOLDER).join("ca.crt");
+    let ca = data.join(layout::PKI_DIR).join("ca.crt");
     let ca_pem =
         std::fs::read_to_string(&ca).with_context(|| format!("cannot read {}", ca.display()))?;
     kubeadm::publish(client, server, &ca_pem, &settings.cluster).await?;
@@ -160,15 +160,15 @@ async fn dry_run(args: &flags::Init) -> anyhow::Result<()> {
 fn configure(
     args: &flags::Init,
     data: &Path,
-    old: Option<&takeover::Old>,
+    old: Option<&takeover::OldCluster>,
     backup: Option<&Path>,
 ) -> anyhow::Result<Configuration> {
     let (machine, settings) = (&args.machine, first_machine(args, old, backup)?);
-    let saved = backup.map(|it| given::of_backup(it, machine, &settings)).transpose()?;
+    let saved = backup.map(|it| from_flags::of_backup(it, machine, &settings)).transpose()?;
     // The only control plane machine may have lost nothing but machine.yaml.
     let has_run = data.join(layout::ADMIN_KUBECONFIG).exists();
     let saved = saved.or_else(|| Applied::load(data).started_with.filter(|_| has_run));
-    let all = given::for_new_machine(machine, data, settings, saved.unwrap_or_default())?;
+    let all = from_flags::for_new_machine(machine, data, settings, saved.unwrap_or_default())?;
     let tuning = all.components.controllers.tuning(&all.settings.cluster.pod_network_cidr)?;
     let node_prefixes = backup.is_none().then_some(tuning.node_prefixes);
     preflight::check(
@@ -198,7 +198,7 @@ fn wants_copy(args: &flags::Init) -> bool {
 async fn repeat(
     args: &flags::Init,
     data: &Path,
-    old: Option<&takeover::Old>,
+    old: Option<&takeover::OldCluster>,
     backup: Option<&Path>,
 ) -> anyhow::Result<()> {
     let now = Configuration::load(data)?;
@@ -213,7 +213,7 @@ async fn repeat(
         data.display()
     );
     ensure!(
-        !args.secrets_encryption || encryption::find(&data.join(layout::PKI_FOLDER)).is_some(),
+        !args.secrets_encryption || encryption::find(&data.join(layout::PKI_DIR)).is_some(),
         "this cluster was made without --secrets-encryption: kijabi secrets-encrypt enable"
     );
     if source.is_some() {
@@ -222,10 +222,10 @@ async fn repeat(
     } else {
         say(format_args!("[init] resuming an earlier run"));
     }
-    let edits = given::edits(&args.machine, Some(args), &now)?;
+    let edits = from_flags::edits(&args.machine, Some(args), &now)?;
     check_detector(args, now.clone().changed(&edits)?.settings.plane()?)?;
     if !args.machine.dry_run {
-        cluster_backup::put_in_place(data)?;
+        cluster_backup::commit_staged(data)?;
     }
     converge::repeat(&args.machine, &now, edits, Reach::ClusterIfNew).await
 }
@@ -256,14 +256,14 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
             cluster_backup::restore(backup, data, &all.settings, wants_copy(args))?;
         }
         (None, Some(old)) => old.take_over(data, &all.settings)?,
-        (None, None) => cluster_backup::refuse_rest(data)?,
+        (None, None) => cluster_backup::reject_leftovers(data)?,
     }
     if args.secrets_encryption {
-        encryption::ensure(&data.join(layout::PKI_FOLDER))?;
+        encryption::ensure(&data.join(layout::PKI_DIR))?;
     }
     Applied::default().save(data)?;
     all.save()?;
-    cluster_backup::put_in_place(data)?;
+    cluster_backup::commit_staged(data)?;
     if backup.is_none() && args.machine.backup_dir.is_none() {
         let place = data.join("backups");
         say(format_args!(
@@ -275,7 +275,7 @@ async fn prepare(args: &flags::Init, data: &Path) -> anyhow::Result<Settings> {
 }
 
 /// `key` is the certificate key, if the control plane's certificates were uploaded.
-fn say_how_to_go_on(data: &Path, join: &str, key: Option<&CertificateKey>) {
+fn print_next_steps(data: &Path, join: &str, key: Option<&CertificateKey>) {
     say(format_args!("\nThe control plane runs. To use it:"));
     say(format_args!("  export KUBECONFIG={}", data.join(layout::ADMIN_KUBECONFIG).display()));
     say(format_args!("\nTo add a worker, run there as root:"));
@@ -328,10 +328,10 @@ fn restored(args: &flags::Init, backup: &Path) -> anyhow::Result<cluster_backup:
 
 fn first_machine(
     args: &flags::Init,
-    old: Option<&takeover::Old>,
+    old: Option<&takeover::OldCluster>,
     backup: Option<&Path>,
 ) -> anyhow::Result<Settings> {
-    let mut plane = given::control_plane(&args.machine)?;
+    let mut plane = from_flags::control_plane(&args.machine)?;
     check_detector(args, &plane)?;
     let mut machine = args.machine.clone();
     let (cluster, names, time) = if let Some(old) = old {
@@ -354,12 +354,12 @@ fn first_machine(
         let saved = restored(args, backup)?;
         (saved.cluster, saved.cert_extra_sans, Some(saved.time))
     } else {
-        (given::new_cluster(args), Vec::new(), None)
+        (from_flags::new_cluster(args), Vec::new(), None)
     };
     let more = names.into_iter().filter(|name| !plane.cert_extra_sans.contains(name));
     let more: Vec<_> = more.collect();
     plane.cert_extra_sans.extend(more);
-    let mut settings = given::machine_settings(&machine, cluster)?;
+    let mut settings = from_flags::machine_settings(&machine, cluster)?;
     settings.cluster.wireguard = settings.network.backend == Backend::Wireguard;
     if let Some(endpoint) = &args.control_plane_endpoint {
         settings.cluster.control_plane_endpoint = Some(endpoint.clone());
@@ -389,7 +389,7 @@ pub(crate) fn plan<'a>(data: &'a Path, settings: &'a Settings) -> Plan<'a> {
         node_name: &settings.node_name,
         ports: plane.chain([settings.kubelet_port, settings.local_api_port]).collect(),
         own_runtime: settings.container_runtime_endpoint.is_none(),
-        misfit: None,
+        skew_error: None,
         node_prefixes: None,
         network: Some(settings),
     }

@@ -17,17 +17,17 @@ use kube::api::ListParams;
 use kube::config::AuthInfo;
 use kube::{Api, Client};
 
+use super::connectivity::{self, Joining};
 use super::converge::{self, Reach};
 use super::init::{self, start_and_wait};
-use super::paths::{self, Joining};
 use super::preflight::{self, Plan};
 use super::store_member::join_store;
-use super::{components, given};
+use super::{components, from_flags};
 use crate::cli::machine as flags;
 use crate::cluster::discovery::{self, Trust, bootstrap_client};
 use crate::cluster::handover::Handover;
 use crate::cluster::{kubeadm, skew};
-use crate::machine::api::{CLUSTER_POLL, VERIFY_MAX, api_client, first_ready, readiness};
+use crate::machine::api::{CLUSTER_POLL, VERIFY_TIMEOUT, api_client, first_ready, readiness};
 use crate::machine::applied::{Applied, Document};
 use crate::machine::configuration::Configuration;
 use crate::machine::csr::{self, Purpose};
@@ -57,7 +57,7 @@ pub(crate) async fn join(mut args: flags::Join) -> anyhow::Result<()> {
     let data = layout::folder(data)?;
     if is_new {
         say(format_args!("[join] contacting the cluster at {}", args.server));
-        patiently(&args, async || prepare(&args, &data).await).await?;
+        with_retries(&args, async || prepare(&args, &data).await).await?;
     } else {
         repeat(&args, &data).await?;
     }
@@ -81,7 +81,7 @@ pub(crate) async fn join(mut args: flags::Join) -> anyhow::Result<()> {
         let server = ([127, 0, 0, 1], settings.local_api_port).into();
         let nodes: Api<Node> = Api::all(NodeIdentity::new(&data).client(server)?);
         init::wait_for_node(&nodes, &data, &settings, since).await?;
-        paths::check_tunnel(&nodes, &settings).await;
+        connectivity::check_tunnel(&nodes, &settings).await;
     }
     say(format_args!("[join] {} is part of the cluster", settings.node_name));
     Ok(())
@@ -96,12 +96,12 @@ async fn repeat(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
         "{} belongs to a machine that joined otherwise, and --control-plane cannot change",
         data.display()
     );
-    let mut edits = given::edits(&args.machine, None, &now)?;
+    let mut edits = from_flags::edits(&args.machine, None, &now)?;
     say(format_args!("[join] resuming an earlier run"));
     if args.control_plane {
         // A master needs neither that server nor the token any more, so they may be gone.
-        if let Ok(Ok((server, _))) = tokio::time::timeout(VERIFY_MAX, discover(args)).await {
-            let ca = data.join(layout::PKI_FOLDER).join("ca.crt");
+        if let Ok(Ok((server, _))) = tokio::time::timeout(VERIFY_TIMEOUT, discover(args)).await {
+            let ca = data.join(layout::PKI_DIR).join("ca.crt");
             check_same_cluster(&server, &std::fs::read_to_string(ca).context("ca.crt")?).await?;
         }
         return converge::repeat(&args.machine, &now, edits, Reach::Machine).await;
@@ -114,7 +114,7 @@ async fn repeat(args: &flags::Join, data: &Path) -> anyhow::Result<()> {
     converge::check_fixed(&now, &edits)?;
     if !args.machine.dry_run {
         replace_expired_certificate(args, data, &now.settings.node_name).await?;
-        patiently(args, async || follow_cluster(args, data, &mut now.settings).await).await?;
+        with_retries(args, async || follow_cluster(args, data, &mut now.settings).await).await?;
         take_address(args, data, &mut now.settings).await?;
         stop_if_unregistered(args, data, &now.settings.node_name).await?;
     }
@@ -243,7 +243,7 @@ fn trust(args: &flags::Join) -> Trust {
 }
 
 /// Retries a step while the server is starting or the store is electing a leader.
-async fn patiently(
+async fn with_retries(
     args: &flags::Join,
     mut step: impl AsyncFnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
@@ -251,7 +251,7 @@ async fn patiently(
     let mut is_told = false;
     loop {
         match step().await {
-            Err(error) if may_pass(&error) && start.elapsed() < args.discovery_timeout => {
+            Err(error) if is_transient(&error) && start.elapsed() < args.discovery_timeout => {
                 if !is_told {
                     say(format_args!("[join] waiting for the cluster: {error:#}"));
                 }
@@ -264,7 +264,7 @@ async fn patiently(
 }
 
 /// Whether the API was unreachable or not ready, as opposed to rejecting the request.
-fn may_pass(error: &anyhow::Error) -> bool {
+fn is_transient(error: &anyhow::Error) -> bool {
     error.is::<discovery::Unfinished>()
         || error.chain().any(|cause| match cause.downcast_ref::<kube::Error>() {
             Some(kube::Error::Api(status)) => status.code == 429 || status.code >= 500,
@@ -296,11 +296,11 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     let given = machine.apiserver_advertise_address;
     machine.apiserver_advertise_address =
         given.or_else(|| address::toward(resolved).map(Dual::from));
-    let mut settings = given::machine_settings(&machine, cluster)?;
+    let mut settings = from_flags::machine_settings(&machine, cluster)?;
     settings.follow_node_ip = given.is_none() && !args.control_plane;
     settings.api_servers = vec![resolved];
     if args.control_plane {
-        settings.control_plane = Some(given::control_plane(&args.machine)?);
+        settings.control_plane = Some(from_flags::control_plane(&args.machine)?);
     } else {
         let backs_up = args.machine.backup_dir.is_some();
         ensure!(!backs_up, "--backup-dir is for machines of the control plane");
@@ -319,18 +319,18 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     let changed = changed.filter(|name| table::find(name).is_ok_and(|it| it.is_described()));
     let changed = changed.map(|it| (it.clone(), values.get(it).cloned().unwrap_or_default()));
     let settings = Configuration::new(data, settings).changed(&changed.collect())?.settings;
-    let all = given::for_new_machine(&machine, data, settings, values)?;
+    let all = from_flags::for_new_machine(&machine, data, settings, values)?;
     say(format_args!("[preflight] checking this machine"));
     let version = client.apiserver_version().await.context("cannot get the server's version")?;
     let own = kijabi_agent::KUBELET_VERSION;
-    let misfit = skew::check(own, &version.git_version, args.control_plane).err();
+    let skew_error = skew::check(own, &version.git_version, args.control_plane).err();
     let level = Level::of_server(&version.minor, version.emulation_minor.as_deref());
     if let Some(level) = level.filter(|it| args.control_plane && *it > Level::CURRENT) {
         bail!("the cluster's API level is {level}: a master needs a newer version of kijabi");
     }
-    let plan = Plan { misfit, ..init::plan(data, &all.settings) };
+    let plan = Plan { skew_error, ..init::plan(data, &all.settings) };
     preflight::check(&plan, &args.machine.ignore_preflight_errors)?;
-    refuse_second(&client, &all.settings, data).await?;
+    reject_duplicate_name(&client, &all.settings, data).await?;
     Ok(Examined { all, server, ca_pem, client, document })
 }
 
@@ -404,7 +404,11 @@ async fn resolve(server: &str) -> anyhow::Result<SocketAddr> {
 }
 
 /// Rejects a duplicate node name: two machines would share one Node.
-async fn refuse_second(client: &Client, settings: &Settings, data: &Path) -> anyhow::Result<()> {
+async fn reject_duplicate_name(
+    client: &Client,
+    settings: &Settings,
+    data: &Path,
+) -> anyhow::Result<()> {
     let name = &settings.node_name;
     let nodes: Api<Node> = Api::all(client.clone());
     let Some(node) =

@@ -4,11 +4,11 @@
 
 pub(crate) mod addons;
 mod components;
+mod connectivity;
 mod converge;
-mod given;
+mod from_flags;
 pub(crate) mod init;
 pub(crate) mod join;
-mod paths;
 pub(crate) mod preflight;
 mod preflight_network;
 pub(crate) mod reset;

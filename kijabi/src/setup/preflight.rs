@@ -36,7 +36,7 @@ pub(crate) struct Plan<'a> {
     /// Whether the agent is to run its own containerd.
     pub(crate) own_runtime: bool,
     /// The version skew violation, if any.
-    pub(crate) misfit: Option<String>,
+    pub(crate) skew_error: Option<String>,
     /// The prefix lengths of a node's IPv4 and IPv6 range, unless the cluster has them already.
     pub(crate) node_prefixes: Option<(u8, u8)>,
     /// The settings that the machine's network is checked against.
@@ -58,7 +58,9 @@ pub(crate) async fn check_addresses(
         (&settings.cluster.control_plane_endpoint, &settings.restored_from)
     {
         let client = api::api_client(endpoint, None, kube::config::AuthInfo::default())?;
-        if let Ok(Ok(_)) = tokio::time::timeout(api::VERIFY_MAX, client.apiserver_version()).await {
+        if let Ok(Ok(_)) =
+            tokio::time::timeout(api::VERIFY_TIMEOUT, client.apiserver_version()).await
+        {
             let text = format!(
                 "a cluster already answers at {endpoint}: add this machine to it with `kijabi join --control-plane`"
             );
@@ -76,7 +78,7 @@ async fn check_floating(
     ignored: &[String],
 ) -> anyhow::Result<()> {
     let Some(address) = settings.cluster.floating_address else { return Ok(()) };
-    if crate::machine::place::assigned().iter().any(|own| own.net.addr() == address) {
+    if crate::machine::address_state::assigned().iter().any(|own| own.net.addr() == address) {
         return Ok(());
     }
     let connecting = tokio::net::TcpStream::connect((address, settings.plane()?.bind_port));
@@ -132,7 +134,7 @@ fn findings(plan: &Plan<'_>) -> Vec<Finding> {
         );
         add(true, "Hostname", text);
     }
-    if let Some(text) = &plan.misfit {
+    if let Some(text) = &plan.skew_error {
         add(true, "KubeletVersion", text.clone());
     }
     for port in &plan.ports {
@@ -212,7 +214,7 @@ fn check_runtime(data: &Path, add: &mut impl FnMut(bool, &str, String)) {
         let text = "SELinux is on, but pods are not confined by it, and their seLinuxOptions have no effect";
         add(false, "SELinux", text.into());
     }
-    let paths = Paths::new(&data.join(crate::machine::layout::AGENT_FOLDER));
+    let paths = Paths::new(&data.join(crate::machine::layout::AGENT_DIR));
     if let Some(file) = registries::file(&paths) {
         let texts = match registries::read(&file) {
             Ok(read) => {
@@ -265,7 +267,7 @@ mod tests {
             ports: vec![port],
             own_runtime: false,
             node_prefixes: None,
-            misfit: Some("it is too new".into()),
+            skew_error: Some("it is too new".into()),
             network: None,
         };
         let error = check(&plan, &["IsPrivilegedUser".into()]).unwrap_err().to_string();

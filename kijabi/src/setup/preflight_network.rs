@@ -9,7 +9,7 @@ use kijabi_network::preflight::{self, Conflict};
 use kijabi_network::{Backend, wireguard};
 
 use crate::machine::address;
-use crate::machine::layout::AGENT_FOLDER;
+use crate::machine::layout::AGENT_DIR;
 use crate::machine::settings::Settings;
 
 /// Reports each finding to `add`: whether it is an error, the name of its check, and its text.
@@ -19,7 +19,7 @@ pub(super) fn check(
     node_prefixes: Option<(u8, u8)>,
     add: &mut impl FnMut(bool, &str, String),
 ) {
-    let own = Paths::new(&data.join(AGENT_FOLDER)).network();
+    let own = Paths::new(&data.join(AGENT_DIR)).network();
     let (Ok(pods), Ok(services)) =
         (settings.cluster.pod_ranges(), settings.cluster.service_ranges())
     else {

@@ -20,11 +20,11 @@ use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
 use crate::cluster::survey::Survey;
 use crate::cluster::voters::{self, Effect};
-use crate::cluster::{description, split};
-use crate::machine::place::Place;
+use crate::cluster::{cluster_info, split};
+use crate::machine::address_state::AddressState;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
-use crate::machine::{address, api, layout, pid, service, stored};
+use crate::machine::{address, api, layout, pid, service, store_marker};
 use crate::process::{component, confirm, say};
 use crate::run::{down, fence};
 
@@ -95,7 +95,7 @@ pub(crate) async fn reset(args: flags::Reset) -> anyhow::Result<()> {
     down::down(cli::Down { data: cli::DataDir { data_dir: data.clone() } }).await?;
     unlink_kubeconfig(&data);
     layout::remove(&data, args.delete_volumes)?;
-    say_what_stays(&data);
+    print_kept_files(&data);
     say(format_args!("[reset] this machine belongs to no cluster"));
     Ok(())
 }
@@ -107,7 +107,7 @@ fn entries(directory: &Path) -> Vec<String> {
     names.filter(|name| name != "lost+found").collect()
 }
 
-fn say_what_stays(data: &Path) {
+fn print_kept_files(data: &Path) {
     let (volumes, left) = (layout::volumes(data).len(), entries(data));
     if volumes > 0 {
         say(format_args!(
@@ -135,7 +135,7 @@ async fn retire_member(data: &Path, settings: &Settings) -> anyhow::Result<Left>
         }
         return Ok(Left::Nobody);
     }
-    let knew_split = Place::load(data).store.is_some_and(|it| !it.other_side.is_empty());
+    let knew_split = AddressState::load(data).store.is_some_and(|it| !it.other_side.is_empty());
     let other_side = split::find(data, settings).await;
     if let Some(other) = other_side.iter().find(|it| it.has_quorum) {
         say(format_args!("[reset] {other}; this side is given up"));
@@ -165,10 +165,10 @@ async fn retire_member(data: &Path, settings: &Settings) -> anyhow::Result<Left>
 
 async fn check_quorum(data: &Path, settings: &Settings, effect: Effect) -> anyhow::Result<()> {
     let can_leave = pid::running(data).is_some();
-    if stored::check(data).is_err() || (matches!(effect, Effect::Removal) && !can_leave) {
+    if store_marker::check(data).is_err() || (matches!(effect, Effect::Removal) && !can_leave) {
         return Ok(());
     }
-    let (survey, id) = (Survey::take(data, Some(settings)).await, Place::load(data).member);
+    let (survey, id) = (Survey::take(data, Some(settings)).await, AddressState::load(data).member);
     let own = survey.members.iter().find(|it| match id {
         Some(id) => it.id == format!("{id:x}"),
         None => it.name == settings.node_name,
@@ -183,11 +183,11 @@ async fn check_quorum(data: &Path, settings: &Settings, effect: Effect) -> anyho
 /// Stops the machine, so that the backup has its last write.
 async fn back_up(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     service::stop(data).await?;
-    if stored::check(data).is_err() {
+    if store_marker::check(data).is_err() {
         return Ok(());
     }
     let file = stopped::save(data, settings).await.with_context(|| {
-        let store = data.join(layout::STORE_FOLDER).join("member");
+        let store = data.join(layout::STORE_DIR).join("member");
         format!(
             "cannot save a backup, so nothing was removed (to do without, move {} away)",
             store.display()
@@ -249,7 +249,7 @@ async fn delete_node(data: &Path, settings: &Settings) -> anyhow::Result<()> {
 
 async fn delete_via(client: Client, server: SocketAddr, settings: &Settings) -> anyhow::Result<()> {
     let (name, own) = (&settings.node_name, SocketAddr::new(settings.node_ip, server.port()));
-    description::forget_machines(&client, &[format!("https://{own}")], server).await;
+    cluster_info::forget_machines(&client, &[format!("https://{own}")], server).await;
     let nodes: Api<Node> = Api::all(client);
     let Some(node) = nodes.get_opt(name).await? else { return Ok(()) };
     if let Some(other) = api::agent_of(&node).filter(|at| at.ip() != own.ip()) {
@@ -257,12 +257,12 @@ async fn delete_via(client: Client, server: SocketAddr, settings: &Settings) -> 
         return Ok(());
     }
     nodes.delete(name, &DeleteParams::default()).await?;
-    say_what_the_node_had(&node);
+    print_node_metadata(&node);
     Ok(())
 }
 
 /// Prints the commands that bring back the labels and taints that are not set by Kijabi.
-fn say_what_the_node_had(node: &Node) {
+fn print_node_metadata(node: &Node) {
     for command in node_marks::commands(node) {
         say(format_args!("[reset] if this machine joins again: {command}"));
     }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::converge::{Reach, Request};
-use super::{addons, given, init};
+use super::{addons, from_flags, init};
 use crate::backup::cluster::shared;
 use crate::cli::machine::{Init, Output};
 use crate::cli::settings::{self as flags, Action, OF_COMMAND};
@@ -68,7 +68,7 @@ async fn set(mut args: Init) -> anyhow::Result<()> {
     }
     args.machine.components.resolve()?;
     let now = Configuration::load(&args.machine.data.data_dir)?;
-    let mut edits = given::edits(&args.machine, Some(&args), &now)?;
+    let mut edits = from_flags::edits(&args.machine, Some(&args), &now)?;
     // Each machine gets a copy, so that a file that was made for this command may be deleted.
     for item in edits.values_mut().filter_map(Value::as_array_mut).flatten() {
         if let Some(text) = File::of(item).and_then(|it| it.text) {
@@ -100,7 +100,7 @@ async fn print(data: &Path, output: Output) -> anyhow::Result<()> {
     let mut cluster = applied.document.clone().map(|it| it.values);
     if now.is_master() {
         let read = async { Slot::open(data).await.ok()?.read().await.ok()? };
-        if let Ok(Some(rollout)) = tokio::time::timeout(api::VERIFY_MAX, read).await {
+        if let Ok(Some(rollout)) = tokio::time::timeout(api::VERIFY_TIMEOUT, read).await {
             notes.extend(
                 rollout.queue.first().map(|it| format!("A change is under way, now at {it}.")),
             );

@@ -25,13 +25,13 @@ pub(super) async fn join_store(
     settings: &mut Settings,
 ) -> anyhow::Result<()> {
     let key = args.machine.certificate_key.as_deref().context("--certificate-key is missing")?;
-    let store = data.join(layout::STORE_FOLDER);
+    let store = data.join(layout::STORE_DIR);
     ensure!(
         !store.join("member/identity").exists(),
         "{} has the data of an earlier store member: `kijabi reset` removes it",
         store.display()
     );
-    let pki = data.join(layout::PKI_FOLDER);
+    let pki = data.join(layout::PKI_DIR);
     kubeadm::download_certs(client, &pki, &key.parse()?).await?;
     say(format_args!("[join] the control plane's certificates are here"));
     let plane = settings.control_plane.as_mut().context("the machine has no control plane")?;
@@ -42,7 +42,7 @@ pub(super) async fn join_store(
     };
     let access = Access::new(servers.map(endpoint).collect(), Some(&store_pki));
     let own = format!("https://{}", SocketAddr::new(settings.node_ip, plane.store_peer_port));
-    refuse_living(&access, &settings.node_name, &own).await?;
+    reject_live_member(&access, &settings.node_name, &own).await?;
     plane.store_joins = become_member(&access, &settings.node_name, &own).await?;
     say(format_args!("[join] the store knows this machine as a member"));
     Ok(())
@@ -56,7 +56,7 @@ fn predecessors<'a>(members: &'a [pb::Member], name: &str, own: &str) -> Vec<&'a
 }
 
 /// Only a machine that is gone may be replaced.
-async fn refuse_living(access: &Access, name: &str, own: &str) -> anyhow::Result<()> {
+async fn reject_live_member(access: &Access, name: &str, own: &str) -> anyhow::Result<()> {
     let members = until_done(async || StoreClient::connect(access).await?.list().await).await?;
     for member in predecessors(&members, name, own) {
         ensure!(

@@ -76,7 +76,7 @@ fn join_command(data: &Path, token: &BootstrapToken) -> anyhow::Result<String> {
     let settings =
         Settings::load(data)?.context("only a cluster of `kijabi init` takes more machines")?;
     let plane = settings.control_plane.context("this is not a control plane machine")?;
-    let ca = data.join(layout::PKI_FOLDER).join("ca.crt");
+    let ca = data.join(layout::PKI_DIR).join("ca.crt");
     let ca_pem =
         std::fs::read_to_string(&ca).with_context(|| format!("cannot read {}", ca.display()))?;
     init::join_command(SocketAddr::new(settings.node_ip, plane.bind_port), token, &ca_pem)

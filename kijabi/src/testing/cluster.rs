@@ -30,7 +30,7 @@ const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Small, because on tmpfs each cluster holds a whole file in memory.
 const WAL_FILE_BYTES: u64 = 1 << 20;
 /// How long a command has between SIGTERM and SIGKILL.
-const COMMAND_STOP_MAX: Duration = Duration::from_secs(10);
+const COMMAND_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the cluster, removes it, and ends the process with the command's status.
 pub(crate) fn main(args: TestCluster, log: &str) -> anyhow::Result<()> {
@@ -199,7 +199,7 @@ async fn hand_over(
                 // It may have ended just now.
                 let _ = kill_process(pid, Signal::TERM);
             }
-            let ended = tokio::time::timeout(COMMAND_STOP_MAX, child.wait()).await;
+            let ended = tokio::time::timeout(COMMAND_STOP_TIMEOUT, child.wait()).await;
             ended.context("the command did not stop and was killed")??
         }
     };

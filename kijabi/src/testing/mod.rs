@@ -25,7 +25,7 @@ use crate::process::component;
 use crate::run::assembly::Assembly;
 
 const POLL: Duration = Duration::from_millis(1);
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the controllers as the user of `kubeconfig` until they stop or fail. `ready` is
 /// triggered once pods can be created and every node is Ready; the controllers may still be filling
@@ -74,7 +74,7 @@ pub(crate) async fn run(
 
 /// Waits without requests, which would ask the store and slow the start down.
 async fn wait_for_bootstrap(server: &ApiServer) {
-    let deadline = clock::now() + START_MAX;
+    let deadline = clock::now() + START_TIMEOUT;
     while !server.is_bootstrapped() && clock::now() < deadline {
         tokio::time::sleep(POLL).await;
     }
@@ -148,7 +148,7 @@ async fn wait_for(
     is_wanted: impl Fn(&str) -> bool,
 ) -> anyhow::Result<()> {
     let start = clock::now();
-    let deadline = start + START_MAX;
+    let deadline = start + START_TIMEOUT;
     loop {
         let answer = client.request_text(http::Request::get(path).body(Vec::new())?).await;
         if answer.as_deref().is_ok_and(&is_wanted) {

@@ -15,9 +15,9 @@ use tokio::net::TcpSocket;
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::master::{POD_RANGE, url};
-use super::{WAIT_MAX, prompt, until};
+use super::{WAIT_TIMEOUT, prompt, until};
 use crate::machine::api;
-use crate::machine::layout::{ADMIN_KUBECONFIG, PKI_FOLDER};
+use crate::machine::layout::{ADMIN_KUBECONFIG, PKI_DIR};
 use crate::process::{component, say};
 use crate::run::assembly::Assembly;
 use crate::run::balancer::{self, Balancer};
@@ -64,7 +64,7 @@ impl Cluster {
             let (store, peer, api) = (reserve()?, reserve()?, reserve()?);
             masters.push(Master { name, store, peer, api, process: None });
         }
-        let pki = Pki::ensure(&directory.path().join(PKI_FOLDER), &PkiOptions::default())?;
+        let pki = Pki::ensure(&directory.path().join(PKI_DIR), &PkiOptions::default())?;
         let program = std::env::current_exe().context("cannot find this program")?;
         Ok(Self { masters, pki, program, directory, _reservations: sockets })
     }
@@ -147,7 +147,7 @@ impl Cluster {
     /// Prints a command, runs it, and prints and returns its output.
     pub(super) async fn kijabi(&self, line: &str) -> anyhow::Result<String> {
         prompt(&format!("kijabi {line}"));
-        let output = tokio::time::timeout(WAIT_MAX, self.command(line).output()).await;
+        let output = tokio::time::timeout(WAIT_TIMEOUT, self.command(line).output()).await;
         let output = output.with_context(|| format!("`kijabi {line}` does not end"))??;
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         say(format_args!("{}", text.trim_end()));

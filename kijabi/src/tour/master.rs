@@ -9,7 +9,7 @@ use kijabi_server::config::Options;
 
 use crate::cli::testing::DemoMaster;
 use crate::machine::ingress::IngressPorts;
-use crate::machine::layout::{HISTORY_FOLDER, PKI_FOLDER, STORE_FOLDER};
+use crate::machine::layout::{HISTORY_DIR, PKI_DIR, STORE_DIR};
 use crate::run::assembly::Assembly;
 use crate::run::clients::ControlPlaneClients;
 
@@ -39,7 +39,7 @@ async fn serve(args: &DemoMaster, roles: &Assembly) -> anyhow::Result<()> {
     let own = args.directory.join(&args.name);
     let store = kijabi_server::Config {
         name: args.name.clone(),
-        data_dir: own.join(STORE_FOLDER),
+        data_dir: own.join(STORE_DIR),
         listen_client_urls: vec![url(args.store)],
         advertise_client_urls: vec![url(args.store)],
         listen_peer_urls: vec![url(args.peer)],
@@ -52,11 +52,11 @@ async fn serve(args: &DemoMaster, roles: &Assembly) -> anyhow::Result<()> {
         listen: args.api,
         advertise_address: Some(args.api.ip()),
         etcd_endpoints: vec![url(args.store)],
-        pki_dir: args.directory.join(PKI_FOLDER),
+        pki_dir: args.directory.join(PKI_DIR),
         cluster_defaults: ClusterDefaults::Never,
         ..kijabi_apiserver::Config::default()
     };
-    config.history.directory = Some(own.join(HISTORY_FOLDER));
+    config.history.directory = Some(own.join(HISTORY_DIR));
     config.history.asks_peers = false;
     let services = SERVICE_RANGE.parse().map_err(anyhow::Error::msg)?;
     let api = roles.start_api(config, services, None).await?;

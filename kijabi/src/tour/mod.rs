@@ -21,7 +21,7 @@ use crate::process::say;
 use crate::run::assembly::Assembly;
 
 /// How long one wait may take. It is generous, because a slow machine is no failure.
-const WAIT_MAX: Duration = Duration::from_secs(180);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(100);
 
 /// Runs the tour. However it ends, its processes and files are gone afterwards.
@@ -98,6 +98,6 @@ async fn until<T>(what: &str, attempt: impl AsyncFn() -> anyhow::Result<T>) -> a
             tokio::time::sleep(POLL).await;
         }
     };
-    let done = tokio::time::timeout(WAIT_MAX, trying).await;
-    done.map_err(|_| reason).with_context(|| format!("waited {WAIT_MAX:?} for {what}"))
+    let done = tokio::time::timeout(WAIT_TIMEOUT, trying).await;
+    done.map_err(|_| reason).with_context(|| format!("waited {WAIT_TIMEOUT:?} for {what}"))
 }

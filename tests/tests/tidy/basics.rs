@@ -145,7 +145,7 @@ fn roles_are_assembled_in_one_place() {
 /// A test in `commands/data_dir.rs` covers the commands of the main parser.
 #[test]
 fn data_directories_are_told_apart_in_one_place() {
-    let marks = ["\"store/member\"", "stored::MARK", "containerd/config.toml\""];
+    let marks = ["\"store/member\"", "store_marker::MARK", "containerd/config.toml\""];
     assert_none(&in_program(&marks, &["machine/directory.rs"]));
     let unchecked = product().into_iter().filter(|(name, text)| {
         let parses =

@@ -21,7 +21,7 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::runtime::watcher;
 use serde_json::Value;
 
-use self::plan::{Around, Chart};
+use self::plan::{Chart, HostSettings};
 use self::reconcile::{Progress, Release};
 use crate::api::{self, Api, text};
 use crate::definitions;
@@ -67,8 +67,8 @@ pub(crate) async fn run(api: Api, identity: &str, api_port: u16, shutdown: &Shut
         () = shutdown.wait() => return,
         both = first => both,
     };
-    let around = Around { api_port, proxy_variables: proxy_variables() };
-    let controller = Controller { api: &api, around, charts, configs, queue: queue.clone() };
+    let host = HostSettings { api_port, proxy_variables: proxy_variables() };
+    let controller = Controller { api: &api, host, charts, configs, queue: queue.clone() };
     let election = Election {
         client: api.client.clone(),
         namespace: "kube-system",
@@ -95,7 +95,7 @@ fn proxy_variables() -> Vec<(&'static str, String)> {
 
 struct Controller<'a> {
     api: &'a Api,
-    around: Around,
+    host: HostSettings,
     charts: Arc<Cache<DynamicObject>>,
     configs: Arc<Cache<DynamicObject>>,
     queue: Arc<WorkQueue<Key>>,
@@ -178,7 +178,7 @@ impl Controller<'_> {
             }
             is_approved &= !chart.reads_its_namespace();
             chart.is_elevated = has_moved || (is_approved && !chart.stays_limited());
-            Release { api: self.api, around: &self.around, chart, is_approved, has_moved }
+            Release { api: self.api, host: &self.host, chart, is_approved, has_moved }
                 .reconcile()
                 .await
         };
@@ -190,7 +190,7 @@ impl Controller<'_> {
 }
 
 /// Gets the object with this name. Fails if the chart does not own it.
-async fn own(api: &Api, chart: &Chart<'_>, like: &Value) -> Result<Option<Value>, String> {
+async fn get_owned(api: &Api, chart: &Chart<'_>, like: &Value) -> Result<Option<Value>, String> {
     let (kind, name) = (text(&like["kind"]), text(&like["metadata"]["name"]));
     match api.get(&api::path_of(like)).await? {
         Some(found) if !chart.owns(&found) => {

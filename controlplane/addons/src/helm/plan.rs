@@ -38,7 +38,7 @@ pub(super) struct Chart<'a> {
 }
 
 /// The host settings that a Job inherits.
-pub(super) struct Around {
+pub(super) struct HostSettings {
     pub(super) api_port: u16,
     pub(super) proxy_variables: Vec<(&'static str, String)>,
 }
@@ -92,7 +92,7 @@ impl Chart<'_> {
 
     /// The copy, without data, that an elevated Job gets of one of the [`LOGINS`].
     pub(super) fn login_copy(&self, field: &str) -> Value {
-        self.made("v1", "Secret", &format!("chart-{}", field.to_lowercase()))
+        self.skeleton("v1", "Secret", &format!("chart-{}", field.to_lowercase()))
     }
 
     fn login(&self, field: &str) -> Option<Value> {
@@ -109,7 +109,7 @@ impl Chart<'_> {
     }
 
     /// Why it cannot be installed, if it cannot.
-    pub(super) fn objection(&self) -> Option<&'static str> {
+    pub(super) fn validation_error(&self) -> Option<&'static str> {
         let (chart, has_content) =
             (text(&self.spec()["chart"]), !text(&self.spec()["chartContent"]).is_empty());
         let timeout = text(&self.spec()["timeout"]);
@@ -143,14 +143,14 @@ impl Chart<'_> {
 
     /// A skeleton object for this chart. It has no owner reference, because the uninstall Job needs
     /// it during a foreground deletion.
-    pub(super) fn made(&self, api_version: &str, kind: &str, prefix: &str) -> Value {
+    pub(super) fn skeleton(&self, api_version: &str, kind: &str, prefix: &str) -> Value {
         let name = format!("{prefix}-{}", self.id());
         let metadata = json!({"namespace": self.job_namespace(), "name": name, "labels": {CHART_LABEL: self.id()}});
         json!({"apiVersion": api_version, "kind": kind, "metadata": metadata})
     }
 
     pub(super) fn account(&self) -> Value {
-        self.made("v1", "ServiceAccount", "helm")
+        self.skeleton("v1", "ServiceAccount", "helm")
     }
 
     pub(super) fn binding(&self, is_cluster_wide: bool) -> Value {
@@ -160,7 +160,7 @@ impl Chart<'_> {
             ("RoleBinding", "edit")
         };
         let mut binding =
-            self.made(&format!("{RBAC}/v1"), kind, &format!("helm-{}", self.job_namespace()));
+            self.skeleton(&format!("{RBAC}/v1"), kind, &format!("helm-{}", self.job_namespace()));
         if is_cluster_wide {
             binding["metadata"]["namespace"] = "".into();
         }
@@ -173,11 +173,11 @@ impl Chart<'_> {
 
     /// The Secret with the values, and the ConfigMap with `chartContent`.
     pub(super) fn inputs(&self) -> [Value; 2] {
-        let mut values = self.made("v1", "Secret", "chart-values");
+        let mut values = self.skeleton("v1", "Secret", "chart-values");
         values["type"] = "helmcharts.helm.cattle.io/values".into();
         values["data"] =
             self.files().into_iter().map(|(name, it)| (name, STANDARD.encode(it))).collect();
-        let mut content = self.made("v1", "ConfigMap", "chart-content");
+        let mut content = self.skeleton("v1", "ConfigMap", "chart-content");
         if !text(&self.spec()["chartContent"]).is_empty() {
             content["data"] =
                 json!({format!("{}.tgz.base64", self.name()): self.spec()["chartContent"]});
@@ -210,11 +210,11 @@ impl Chart<'_> {
 
     /// A Job without its spec; `action` is `install` or `delete`.
     pub(super) fn job_named(&self, action: &str) -> Value {
-        self.made("batch/v1", "Job", &format!("helm-{action}"))
+        self.skeleton("batch/v1", "Job", &format!("helm-{action}"))
     }
 
     /// `secrets` is the data of [`Self::followed_secrets`].
-    pub(super) fn job(&self, around: &Around, secrets: &[Value]) -> Value {
+    pub(super) fn job(&self, host: &HostSettings, secrets: &[Value]) -> Value {
         let (spec, or) =
             (
                 self.spec(),
@@ -244,7 +244,7 @@ impl Chart<'_> {
             "containers": [{
                 "name": "helm", "image": or(&text(&spec["jobImage"]).trim().into(), IMAGE.into()),
                 "imagePullPolicy": "IfNotPresent", "volumeMounts": mounts,
-                "args": self.arguments(), "env": self.variables(around),
+                "args": self.arguments(), "env": self.variables(host),
                 "securityContext": or(&spec["securityContext"], confined),
             }],
         });
@@ -350,8 +350,8 @@ impl Chart<'_> {
         all.into_iter().map(str::to_owned).chain(set).map(|it| it.replace('$', "$$")).collect()
     }
 
-    fn variables(&self, around: &Around) -> Vec<Value> {
-        let (spec, port) = (self.spec(), around.api_port.to_string());
+    fn variables(&self, host: &HostSettings) -> Vec<Value> {
+        let (spec, port) = (self.spec(), host.api_port.to_string());
         let switch = |field: &str| if spec[field] == true { "true" } else { "false" };
         // The repository is added under the release's name.
         let chart = match text(&spec["repo"]) {
@@ -387,7 +387,7 @@ impl Chart<'_> {
         }
         // A proxy's URL may have a password.
         if self.is_privileged() {
-            all.extend(around.proxy_variables.iter().map(|(name, value)| (*name, value.as_str())));
+            all.extend(host.proxy_variables.iter().map(|(name, value)| (*name, value.as_str())));
         }
         all.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
     }

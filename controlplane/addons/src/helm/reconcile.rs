@@ -3,8 +3,8 @@
 use kijabi_client::events::EventType;
 use serde_json::{Value, json};
 
-use super::plan::{self, Around, Chart, HASH, LOGINS};
-use super::{FINALIZER, MANAGED_BY, MANAGER, MANAGER_OF_MOVED, failure, own, records};
+use super::plan::{self, Chart, HASH, HostSettings, LOGINS};
+use super::{FINALIZER, MANAGED_BY, MANAGER, MANAGER_OF_MOVED, failure, get_owned, records};
 use crate::api::{self, Api, items, path_of, text};
 use crate::definitions::TRUST_RELEASE;
 
@@ -27,7 +27,7 @@ pub(super) enum Progress {
 
 pub(super) struct Release<'a> {
     pub(super) api: &'a Api,
-    pub(super) around: &'a Around,
+    pub(super) host: &'a HostSettings,
     pub(super) chart: Chart<'a>,
     /// Whether its Job may move to kube-system.
     pub(super) is_approved: bool,
@@ -55,7 +55,7 @@ impl Release<'_> {
     }
 
     async fn install(&self) -> Result<Progress, String> {
-        if let Some(why) = self.chart.objection() {
+        if let Some(why) = self.chart.validation_error() {
             return Err(why.to_owned());
         }
         let mut secrets = Vec::new();
@@ -65,7 +65,7 @@ impl Release<'_> {
             let missing = || format!("the Secret {name} of valuesSecrets does not exist");
             secrets.push(secret.ok_or_else(missing)?["data"].take());
         }
-        let job = self.chart.job(self.around, &secrets);
+        let job = self.chart.job(self.host, &secrets);
         if let Some(other) = self.elsewhere().filter(|_| !self.has_moved) {
             let earlier = other.install_job().await?;
             // A change of permissions alone does not upgrade a release, unless more of them may fix it.
@@ -138,7 +138,7 @@ impl Release<'_> {
         let namespace = self.api.get(&api::path("v1", "namespaces", "", chart.namespace())).await?;
         let takes_jobs = namespace.is_some_and(|it| it["metadata"]["deletionTimestamp"].is_null());
         let runs_helm = takes_jobs && has_run && !self.hand_over().await?;
-        if runs_helm && self.run(&chart.job(self.around, &[])).await? == Progress::Running {
+        if runs_helm && self.run(&chart.job(self.host, &[])).await? == Progress::Running {
             return Ok(Progress::Running);
         }
         if runs_helm && failure::has_release(self.api, chart).await? {
@@ -158,7 +158,7 @@ impl Release<'_> {
     async fn hand_over(&self) -> Result<bool, String> {
         let chart = &self.chart;
         let (name, target) = (chart.name(), chart.target_namespace());
-        if own(self.api, chart, &chart.job_named("delete")).await?.is_some() {
+        if get_owned(self.api, chart, &chart.job_named("delete")).await?.is_some() {
             return Ok(false);
         }
         for namespace in ["kube-system", target] {
@@ -209,7 +209,7 @@ impl Release<'_> {
                     text(&pod["metadata"]["name"]),
                 );
                 let path = format!("{path}?gracePeriodSeconds={ATTEMPT_SECONDS_MAX}");
-                api::unless(
+                api::ignore_codes(
                     &[404],
                     api::send(&self.api.client, http::Method::DELETE, &path, None).await,
                 )?;
@@ -220,7 +220,7 @@ impl Release<'_> {
 
     /// Runs `job` once, after deleting any Job with different inputs.
     async fn run(&self, job: &Value) -> Result<Progress, String> {
-        let found = own(self.api, &self.chart, job).await?;
+        let found = get_owned(self.api, &self.chart, job).await?;
         // Such a Job may still need the guard of another target namespace.
         if found.as_ref().map(|it| &it["metadata"]).is_some_and(|it| {
             it["annotations"][HASH] != job["metadata"]["annotations"][HASH]
@@ -282,7 +282,8 @@ impl Release<'_> {
         needed.extend([chart.account(), chart.binding(chart.is_privileged())]);
         for object in &mut needed {
             // Older releases of k3s gave the Secret of values another type, which cannot be changed.
-            if let Some(kind) = own(self.api, chart, object).await?.unwrap_or_default().get("type")
+            if let Some(kind) =
+                get_owned(self.api, chart, object).await?.unwrap_or_default().get("type")
             {
                 object["type"] = kind.clone();
             }

@@ -9,7 +9,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::plan::{CHART_LABEL, Chart};
-use super::{failure, own};
+use super::{failure, get_owned};
 use crate::api::{self, Api, items, path_of, text};
 use crate::definitions::TRUST_RELEASE;
 
@@ -32,7 +32,7 @@ const MAY_WRITE: &str = "authorizer.group('*').resource('*').check('*').allowed(
 pub(super) fn policy(chart: &Chart<'_>) -> [Value; 2] {
     let [mut policy, mut binding] =
         ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"].map(|kind| {
-            let mut made = chart.made("admissionregistration.k8s.io/v1", kind, "helm-records");
+            let mut made = chart.skeleton("admissionregistration.k8s.io/v1", kind, "helm-records");
             made["metadata"]["namespace"] = "".into();
             made
         });
@@ -83,7 +83,7 @@ pub(super) async fn guard(api: &Api, chart: &Chart<'_>) -> Result<Option<String>
     let (both, place) = (policy(chart), format!("{target}/{}", chart.driver()));
     let (mut is_accepted, mut tenant, doubted) = (true, None, format!("not {place}: "));
     for object in &both {
-        let found = own(api, chart, object).await?.unwrap_or_default();
+        let found = get_owned(api, chart, object).await?.unwrap_or_default();
         let state = text(&found["metadata"]["annotations"][ACCEPTED]);
         is_accepted &= state == place;
         tenant = state.strip_prefix(&doubted).map(str::to_owned);

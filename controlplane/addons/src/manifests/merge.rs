@@ -9,13 +9,13 @@ use crate::api::{items, text};
 
 /// The schema at one path in an object.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Schema {
     field: Option<&'static Field>,
     /// The type of the value, or of a list's items.
     structure: Option<&'static Type>,
 }
 
-impl Place {
+impl Schema {
     pub(super) fn root(object: &Value) -> Self {
         let version = text(&object["apiVersion"]);
         let (group, version) = version.split_once('/').unwrap_or(("", version));
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     fn merged(before: &Value, wanted: &Value, live: &Value) -> Value {
-        let root = Place::root(&json!({"apiVersion": "v1", "kind": "Pod"}));
+        let root = Schema::root(&json!({"apiVersion": "v1", "kind": "Pod"}));
         let place = root.below("spec").below("containers");
         place.merge(&place.outline(before), wanted, live)
     }
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_null_or_a_map_that_has_left_takes_nothing_of_others() {
-        let root = Place::root(&json!({"apiVersion": "v1", "kind": "ConfigMap"}));
+        let root = Schema::root(&json!({"apiVersion": "v1", "kind": "ConfigMap"}));
         let (null, live) = (json!({"data": null}), json!({"data": {"own": "1", "other": "2"}}));
         for before in [json!({}), json!({"data": {}})] {
             assert_eq!(root.merge(&before, &null, &live), live);

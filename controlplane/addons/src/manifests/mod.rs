@@ -23,10 +23,10 @@ use self::files::Stamp;
 use crate::api::{Api, MESSAGE_MAX};
 use crate::{definitions, failures};
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// How many scans a file waits for others that keep changing.
-const LOOKS_WAITED_MAX: u32 = 5;
+const SCANS_WAITED_MAX: u32 = 5;
 const READ: &str = "ReadManifestFailed";
 const PARSE: &str = "ParseManifestFailed";
 const APPLY: &str = "ApplyManifestFailed";
@@ -65,7 +65,7 @@ pub(crate) async fn run(api: Api, root: &Path, disabled: &[String]) {
         match blocking(move || files::find(&owned)).await {
             Ok(found) => {
                 waited = if directory.notice(found) { waited + 1 } else { 0 };
-                if waited == 0 || waited > LOOKS_WAITED_MAX {
+                if waited == 0 || waited > SCANS_WAITED_MAX {
                     let has_tried = directory.sync(began).await;
                     directory.report(has_tried).await;
                 }
@@ -75,7 +75,7 @@ pub(crate) async fn run(api: Api, root: &Path, disabled: &[String]) {
                 tokio::time::sleep(RETRY.max).await;
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(SCAN_INTERVAL).await;
     }
 }
 
@@ -93,7 +93,7 @@ impl<'a> Directory<'a> {
         for (path, stamp) in found {
             self.files.entry(path).or_insert(File {
                 stamp,
-                due: Some(clock::now() + LOOK_EVERY),
+                due: Some(clock::now() + SCAN_INTERVAL),
                 failures: 0,
                 error: None,
             });

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::files;
-use super::merge::{Place, outline_of_managed};
+use super::merge::{Schema, outline_of_managed};
 use crate::api::{Api, items, text};
 use crate::definitions::TRUST_RELEASE;
 
@@ -107,7 +107,7 @@ impl Object<'_> {
 
     fn recorded(&self, mut object: Value) -> Value {
         let (mut all, name) = (records(&object["metadata"]), files::name(self.file));
-        let fields = Place::root(&self.wanted).outline(&self.wanted);
+        let fields = Schema::root(&self.wanted).outline(&self.wanted);
         all.insert(name.clone(), json!({"fields": fields, "fixed": self.fixed().map(|it| it.1)}));
         if json!(all).to_string().len() > RECORD_BYTES_MAX {
             all.remove(&name);
@@ -133,7 +133,7 @@ impl Object<'_> {
 
     fn merged(&self, live: &Value) -> Value {
         let before = self.before(live).unwrap_or_default();
-        let mut merged = Place::root(&self.wanted).merge(&before, &self.wanted, live);
+        let mut merged = Schema::root(&self.wanted).merge(&before, &self.wanted, live);
         if self.wanted["kind"] == "Secret"
             && let Some(Value::Object(data)) = merged.get_mut("data")
         {

@@ -3,12 +3,12 @@
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 
-use super::{ACME, Asked, Forwarder};
+use super::{ACME, Forwarder, RequestInfo};
 use crate::access;
 use crate::failure::Failure;
 use crate::routes::Found;
 use crate::site::Site;
-use crate::snippet::{self, Edit, How};
+use crate::snippet::{self, Edit, Operation};
 use crate::template::Values;
 
 /// The changes to the headers of one request and of its response.
@@ -23,7 +23,7 @@ pub(super) struct Edits {
 impl Forwarder {
     pub(super) async fn admit(
         &self,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         found: &Found<'_>,
         parts: &Parts,
         edits: &mut Edits,
@@ -40,7 +40,7 @@ impl Forwarder {
             let verdict = if is_own && is_challenge {
                 access::check(settings, None, values.client, values.headers).await.map(|()| None)
             } else {
-                self.judge(asked, site, &values, &mut edits.response).await
+                self.authorize(asked, site, &values, &mut edits.response).await
             };
             let answer = verdict.as_ref().ok().and_then(Option::as_ref).unwrap_or(&none);
             let values = Values { answer, ..values };
@@ -51,7 +51,11 @@ impl Forwarder {
             verdict.as_ref().map_err(Failure::clone)?;
             if site.users.is_some() {
                 let value = HeaderValue::from_static("");
-                edits.request.push(Edit { how: How::Set, name: header::AUTHORIZATION, value });
+                edits.request.push(Edit {
+                    operation: Operation::Set,
+                    name: header::AUTHORIZATION,
+                    value,
+                });
             }
             // Also where the service was not asked: that removes the client's headers of these names.
             if let Some(auth) = &settings.external_auth {
@@ -70,9 +74,9 @@ impl Forwarder {
     }
 
     /// Returns the authentication service's response headers, if it was called.
-    async fn judge(
+    async fn authorize(
         &self,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         site: &Site,
         values: &Values<'_>,
         response: &mut Vec<Edit>,
@@ -89,14 +93,18 @@ impl Forwarder {
             }
             _ => {}
         }
-        let answer = Box::pin(self.ask_service(asked, site, auth, values)).await?;
-        let mut pass = |name: header::HeaderName, how| {
+        let answer = Box::pin(self.call_auth_service(asked, site, auth, values)).await?;
+        let mut pass = |name: header::HeaderName, operation| {
             let all = answer.headers.get_all(&name).iter();
-            response.extend(all.map(|it| Edit { how, name: name.clone(), value: it.clone() }));
+            response.extend(all.map(|it| Edit {
+                operation,
+                name: name.clone(),
+                value: it.clone(),
+            }));
         };
         pass(
             header::SET_COOKIE,
-            if settings.always_sets_cookie { How::AddAlways } else { How::Add },
+            if settings.always_sets_cookie { Operation::AddAlways } else { Operation::Add },
         );
         match (answer.status, &auth.sign_in, checked) {
             (status, ..) if status.is_success() => Ok(Some(answer.headers)),
@@ -109,7 +117,7 @@ impl Forwarder {
                 Err(challenge @ Failure::Unauthorized(_)),
             ) => Err(challenge),
             (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), ..) => {
-                pass(header::WWW_AUTHENTICATE, How::AddAlways);
+                pass(header::WWW_AUTHENTICATE, Operation::AddAlways);
                 Err(Failure::Denied(status))
             }
             (status, ..) => Err(Failure::AuthService(format!("it answered {status}"))),

@@ -12,7 +12,7 @@ use super::{Forwarder, Origin};
 use crate::access;
 use crate::body::BoxError;
 use crate::failure::Failure;
-use crate::limits::{CONNECT_MAX, HANDSHAKE_MAX, HELLO_BYTES_MAX, IDLE_TIME};
+use crate::limits::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX, IDLE_TIME};
 
 impl Forwarder {
     pub(crate) fn passes_any_host(&self) -> bool {
@@ -25,7 +25,7 @@ impl Forwarder {
         client: &mut TcpStream,
         from: &Origin,
     ) -> Result<Option<Accepted>, BoxError> {
-        let (hello, bytes) = tokio::time::timeout(HANDSHAKE_MAX, read_hello(client)).await??;
+        let (hello, bytes) = tokio::time::timeout(HANDSHAKE_TIMEOUT, read_hello(client)).await??;
         let host = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
         let routes = self.routes.read().clone();
         let Some(found) = routes.passthrough(&host) else { return Ok(Some(hello)) };
@@ -38,7 +38,7 @@ impl Forwarder {
                 .await?;
         }
         let target = found.rule.target.clone().ok_or(Failure::NotAService)?;
-        let timeout = found.rule.site.settings.connect_timeout.unwrap_or(CONNECT_MAX);
+        let timeout = found.rule.site.settings.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
         drop(routes);
         let endpoints = self.backends.find(&target)?;
         let mut backend = self.upstream.connect(&target.service, &endpoints, timeout).await?;

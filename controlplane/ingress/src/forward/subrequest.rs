@@ -7,12 +7,12 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Uri, header};
 use http_body_util::BodyExt as _;
 
-use super::{Answer, Asked, Forwarder, Origin, count_hop};
+use super::{Answer, Forwarder, Origin, RequestInfo, count_hop};
 use crate::backends::Endpoints;
 use crate::external_auth::ExternalAuth;
 use crate::failure::Failure;
 use crate::headers::{self, Host};
-use crate::limits::{ANSWER_MAX, AUTH_BODY_WAIT_MAX, CONNECT_MAX};
+use crate::limits::{AUTH_BODY_WAIT_MAX, CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::path::Path;
 use crate::site::Site;
 use crate::template::Values;
@@ -21,17 +21,19 @@ use crate::{access, body, snippet};
 
 impl Forwarder {
     /// Returns the service's response head. Redirects are not followed.
-    pub(super) async fn ask_service(
+    pub(super) async fn call_auth_service(
         &self,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         site: &Site,
         auth: &ExternalAuth,
         values: &Values<'_>,
     ) -> Result<http::response::Parts, Failure> {
         let parts = subrequest(auth, values).ok_or(Failure::LONG_HEADER)?;
-        let patience = site.settings.read_timeout.unwrap_or(ANSWER_MAX).min(ANSWER_MAX);
-        let answer = tokio::time::timeout(patience, self.reach(asked, site, auth, parts)).await;
-        let silent = |_| Failure::AuthService(format!("no answer within {} s", patience.as_secs()));
+        let idle_timeout =
+            site.settings.read_timeout.unwrap_or(RESPONSE_TIMEOUT).min(RESPONSE_TIMEOUT);
+        let answer = tokio::time::timeout(idle_timeout, self.reach(asked, site, auth, parts)).await;
+        let silent =
+            |_| Failure::AuthService(format!("no answer within {} s", idle_timeout.as_secs()));
         let answer = answer.map_err(silent)?.map_err(|failure| match failure {
             Failure::AuthService(_) | Failure::Forbidden | Failure::Unauthorized(_) => failure,
             Failure::ExternalName(_, why) => Failure::AuthService(format!("its name {why}")),
@@ -46,7 +48,7 @@ impl Forwarder {
 
     async fn reach(
         &self,
-        asked: &Asked<'_>,
+        asked: &RequestInfo<'_>,
         site: &Site,
         auth: &ExternalAuth,
         mut parts: Parts,
@@ -76,9 +78,9 @@ impl Forwarder {
             service: &service,
             endpoints: &endpoints,
             protocol: Protocol { is_tls: auth.is_tls, is_http2: false },
-            connect_timeout: CONNECT_MAX,
-            send_timeout: ANSWER_MAX,
-            read_timeout: ANSWER_MAX,
+            connect_timeout: CONNECT_TIMEOUT,
+            send_timeout: RESPONSE_TIMEOUT,
+            read_timeout: RESPONSE_TIMEOUT,
             progress: &progress,
         };
         match self.upstream.ask(&call, body).await {
@@ -107,7 +109,7 @@ impl Forwarder {
             access::check(&site.settings, site.users.as_ref(), from.client, &parts.headers).await?;
         }
         let host = Host { given: host.to_owned(), name: host.to_owned(), port: None };
-        let asked = Asked { host, path, uri: &uri, from };
+        let asked = RequestInfo { host, path, uri: &uri, from };
         let edits = asked.expand(found.rule, &parts, &found.rule.site.settings.snippet.request)?;
         Box::pin(self.deliver(&asked, found.rule, parts, body::full(""), &edits)).await
     }
@@ -120,7 +122,7 @@ fn subrequest(auth: &ExternalAuth, values: &Values<'_>) -> Option<Parts> {
     parts.uri = Uri::try_from(auth.path.expand(values)?.as_bytes()).ok()?;
     for (name, value) in values.headers {
         let text = name.as_str();
-        let is_dropped = headers::OF_PROXIES.contains(&text)
+        let is_dropped = headers::PROXY_HEADERS.contains(&text)
             || ["x-forwarded-", "x-original-"].iter().any(|it| text.starts_with(it))
             || matches!(text, "content-length" | "expect" | "te")
             || text.contains('_');

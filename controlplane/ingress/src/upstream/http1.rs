@@ -10,7 +10,7 @@ use hyper::client::conn::http1::{Builder, SendRequest};
 use kijabi_common::tasks;
 
 use super::idle::{Idle, Keep, State};
-use super::{Call, Connector, Unanswered};
+use super::{Call, Connector, UpstreamError};
 use crate::body::{Body, BoxError};
 use crate::limits::{HEADERS_MAX, IDLE_MAX};
 
@@ -32,7 +32,7 @@ impl Pool {
         mut request: Request<Body>,
         call: &Call<'_>,
         is_fresh: bool,
-    ) -> Result<Response<Body>, Unanswered> {
+    ) -> Result<Response<Body>, UpstreamError> {
         loop {
             let kept = if is_fresh { None } else { self.idle.take(address) };
             let is_reused = kept.is_some();
@@ -40,12 +40,12 @@ impl Pool {
                 Some(sender) => sender,
                 None => Box::pin(self.connect(address, call)).await?,
             };
-            let mut error = match call.patiently(sender.try_send_request(request)).await? {
+            let mut error = match call.with_idle_timeout(sender.try_send_request(request)).await? {
                 Ok(response) => {
-                    let lent = Lent(Some((address.clone(), sender)), self.idle.clone());
+                    let pooled = Pooled(Some((address.clone(), sender)), self.idle.clone());
                     let hold = move |error| {
                         // The closure owns it, and is dropped with the body.
-                        let _ = &lent;
+                        let _ = &pooled;
                         BoxError::from(error)
                     };
                     return Ok(response.map(|body| body.map_err(hold).boxed()));
@@ -54,7 +54,7 @@ impl Pool {
             };
             // The request comes back if the backend had closed the idle connection.
             let unsent = error.take_message().filter(|_| is_reused);
-            request = unsent.ok_or_else(|| Unanswered::Exchange(error.into_error().into()))?;
+            request = unsent.ok_or_else(|| UpstreamError::Exchange(error.into_error().into()))?;
         }
     }
 
@@ -62,13 +62,13 @@ impl Pool {
         &self,
         address: &str,
         call: &Call<'_>,
-    ) -> Result<SendRequest<Body>, Unanswered> {
+    ) -> Result<SendRequest<Body>, UpstreamError> {
         let connecting = self.connector.connect(address);
         // A timeout that could end while connecting must not count yet: nothing was sent.
         let stream = if call.read_timeout.min(call.send_timeout) <= call.connect_timeout {
             call.connecting(connecting).await?
         } else {
-            call.patiently(connecting).await?
+            call.with_idle_timeout(connecting).await?
         };
         let mut builder = Builder::new();
         builder
@@ -77,8 +77,8 @@ impl Pool {
             .allow_spaces_after_header_name_in_responses(true)
             .allow_obsolete_multiline_headers_in_responses(true)
             .ignore_invalid_headers_in_responses(true);
-        let opened = builder.handshake(stream.map_err(Unanswered::Connect)?).await;
-        let (sender, running) = opened.map_err(|error| Unanswered::Connect(error.into()))?;
+        let opened = builder.handshake(stream.map_err(UpstreamError::Connect)?).await;
+        let (sender, running) = opened.map_err(|error| UpstreamError::Connect(error.into()))?;
         // It ends with its sender, or when a request is given up.
         tasks::detach("ingress-backend", running.with_upgrades());
         Ok(sender)
@@ -96,9 +96,9 @@ impl Keep for SendRequest<Body> {
 }
 
 /// Returns a connection to its pool. hyper closes one whose response was not read to the end.
-struct Lent(Option<(Arc<str>, SendRequest<Body>)>, Arc<Idle<SendRequest<Body>>>);
+struct Pooled(Option<(Arc<str>, SendRequest<Body>)>, Arc<Idle<SendRequest<Body>>>);
 
-impl Drop for Lent {
+impl Drop for Pooled {
     fn drop(&mut self) {
         if let Some((address, sender)) = self.0.take() {
             self.1.put(address, sender);

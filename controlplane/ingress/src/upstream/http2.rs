@@ -19,7 +19,7 @@ use kijabi_common::tasks::{self, Shutdown};
 use kijabi_net::shares::{Shares, Slot, host};
 
 use super::idle::{Idle, Keep, State};
-use super::{Call, Connector, Unanswered};
+use super::{Call, Connector, UpstreamError};
 use crate::body::{Body, BoxError, Polled};
 use crate::limits::{HTTP2_IDLE_MAX, HTTP2_WINDOW_BYTES};
 
@@ -40,9 +40,9 @@ impl Pool {
         address: &Arc<str>,
         mut request: Request<Body>,
         call: &Call<'_>,
-    ) -> Result<Response<Body>, Unanswered> {
-        let slot = self.requests.take(host(call.client)).ok_or(Unanswered::TooMany)?;
-        let target = self.connector.uri(address).map_err(Unanswered::Connect)?;
+    ) -> Result<Response<Body>, UpstreamError> {
+        let slot = self.requests.take(host(call.client)).ok_or(UpstreamError::TooMany)?;
+        let target = self.connector.uri(address).map_err(UpstreamError::Connect)?;
         move_host(&mut request, target);
         let (mut request, upload) = track_upload(request);
         loop {
@@ -51,11 +51,11 @@ impl Pool {
             let mut connection = match kept {
                 Some(connection) => connection,
                 None => {
-                    call.connecting(self.connect(address)).await?.map_err(Unanswered::Connect)?
+                    call.connecting(self.connect(address)).await?.map_err(UpstreamError::Connect)?
                 }
             };
             let mut error =
-                match call.patiently(connection.sender.try_send_request(request)).await? {
+                match call.with_idle_timeout(connection.sender.try_send_request(request)).await? {
                     Ok(response) => {
                         let (connection, idle) =
                             (Some((address.clone(), connection)), self.idle.clone());
@@ -67,7 +67,7 @@ impl Pool {
                 };
             // The request comes back if the backend had closed the idle connection.
             let unsent = error.take_message().filter(|_| is_reused);
-            request = unsent.ok_or_else(|| Unanswered::Exchange(error.into_error().into()))?;
+            request = unsent.ok_or_else(|| UpstreamError::Exchange(error.into_error().into()))?;
         }
     }
 

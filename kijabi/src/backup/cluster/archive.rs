@@ -158,7 +158,7 @@ fn add(
     header.set_size(bytes);
     header.set_mode(0o600);
     header.set_mtime(kijabi_common::clock::wall_ms() / 1_000);
-    let mut from = Summed::new(from.take(bytes));
+    let mut from = HashingReader::new(from.take(bytes));
     archive.append_data(&mut header, name, &mut from)?;
     ensure!(from.bytes == bytes, "{name} became shorter while it was read");
     writeln!(sums, "{}  {name}", from.sum()).expect("a String takes all");
@@ -183,8 +183,8 @@ fn description_in(
     let mut text = Vec::new();
     if let Some(entry) = first.filter(|entry| name_of(entry) == DESCRIPTION) {
         let bytes = entry.size();
-        entry.take(TEXT_BYTES_MAX).read_to_end(&mut text).with_context(|| cut_short(path))?;
-        ensure!(text.len() as u64 == bytes, cut_short(path));
+        entry.take(TEXT_BYTES_MAX).read_to_end(&mut text).with_context(|| truncated(path))?;
+        ensure!(text.len() as u64 == bytes, truncated(path));
     }
     ensure!(
         !text.is_empty(),
@@ -216,10 +216,10 @@ fn read(path: &Path, snapshot: Option<&Path>) -> anyhow::Result<Contents> {
     let description = describe(path)?;
     let mut archive = open(path)?;
     let (mut files, mut found) = (BTreeMap::new(), String::new());
-    for entry in archive.entries().with_context(|| cut_short(path))? {
-        let mut entry = entry.with_context(|| cut_short(path))?;
+    for entry in archive.entries().with_context(|| truncated(path))? {
+        let mut entry = entry.with_context(|| truncated(path))?;
         let (name, bytes) = (name_of(&entry), entry.size());
-        let mut from = Summed::new(&mut entry);
+        let mut from = HashingReader::new(&mut entry);
         let is_large = name == SNAPSHOT || name == HISTORY;
         if let Some(snapshot) = snapshot.filter(|_| is_large) {
             let file = if name == HISTORY { history_beside(snapshot) } else { snapshot.to_owned() };
@@ -227,14 +227,14 @@ fn read(path: &Path, snapshot: Option<&Path>) -> anyhow::Result<Contents> {
             let mut to = made.with_context(|| format!("cannot create {}", file.display()))?;
             io::copy(&mut from, &mut to).with_context(|| format!("cannot unpack {name}"))?;
         } else if is_large {
-            io::copy(&mut from, &mut io::sink()).with_context(|| cut_short(path))?;
+            io::copy(&mut from, &mut io::sink()).with_context(|| truncated(path))?;
         } else {
             ensure!(bytes <= TEXT_BYTES_MAX, "{name} in {} is too large", path.display());
             let mut text = Vec::new();
-            from.read_to_end(&mut text).with_context(|| cut_short(path))?;
+            from.read_to_end(&mut text).with_context(|| truncated(path))?;
             files.insert(name.clone(), text);
         }
-        ensure!(from.bytes == bytes, cut_short(path));
+        ensure!(from.bytes == bytes, truncated(path));
         if name == SUMS {
             let sums = files.remove(SUMS).unwrap_or_default();
             compare(&String::from_utf8_lossy(&sums), &found)
@@ -244,7 +244,7 @@ fn read(path: &Path, snapshot: Option<&Path>) -> anyhow::Result<Contents> {
         }
         writeln!(found, "{}  {name}", from.sum()).expect("a String takes all");
     }
-    bail!(cut_short(path))
+    bail!(truncated(path))
 }
 
 fn compare(wanted: &str, found: &str) -> anyhow::Result<()> {
@@ -265,18 +265,18 @@ fn name_of(entry: &tar::Entry<'_, impl Read>) -> String {
     String::from_utf8_lossy(&entry.path_bytes()).into_owned()
 }
 
-fn cut_short(path: &Path) -> String {
+fn truncated(path: &Path) -> String {
     format!("{} was cut short or damaged: it ends too early", path.display())
 }
 
 /// A reader that counts and hashes its bytes.
-struct Summed<R> {
+struct HashingReader<R> {
     from: R,
     hash: digest::Context,
     bytes: u64,
 }
 
-impl<R: Read> Summed<R> {
+impl<R: Read> HashingReader<R> {
     fn new(from: R) -> Self {
         Self { from, hash: digest::Context::new(&digest::SHA256), bytes: 0 }
     }
@@ -290,7 +290,7 @@ impl<R: Read> Summed<R> {
     }
 }
 
-impl<R: Read> Read for Summed<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(buffer)?;
         self.hash.update(&buffer[..read]);

@@ -16,18 +16,18 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::transport::{Hashes, Https};
-use crate::machine::location::Variables;
+use crate::machine::backup_location::Variables;
 
 /// Names a file of CAs to trust in addition to the system's.
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 /// The EC2 instance metadata service.
-const ROLES: &str = "//169.254.169.254/";
+const METADATA_SERVICE: &str = "//169.254.169.254/";
 /// The part size of a multipart upload. S3 allows 10,000 parts per object.
 const PART_BYTES: usize = 8 << 20;
 /// The idle timeout while reading an object.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(30);
-const ABORT_MAX: Duration = Duration::from_secs(5);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRIES_MAX: usize = 4;
 
 /// This process's endpoint and credential variables, with file paths made absolute.
@@ -68,9 +68,9 @@ pub(super) async fn abort_unfinished(journal: &Path, variables: &Variables) -> a
     let Ok(text) = std::fs::read(journal) else { return Ok(()) };
     let Unfinished { bucket, key, id } = serde_json::from_slice(&text)?;
     let (store, path) = (Bucket::open(&bucket, variables)?.store, Key::parse(key)?);
-    match timeout(ABORT_MAX, store.abort_multipart(&path, &id)).await.context("no answer")? {
+    match timeout(ABORT_TIMEOUT, store.abort_multipart(&path, &id)).await.context("no answer")? {
         Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(std::fs::remove_file(journal)?),
-        Err(error) => Err(told(error)),
+        Err(error) => Err(concise(error)),
     }
 }
 
@@ -110,18 +110,20 @@ impl Bucket {
         let (mut from, key) = (tokio::fs::File::open(file).await?, Key::parse(key)?);
         let first = next_part(&mut from).await?;
         if first.len() < PART_BYTES {
-            self.store.put(&key, first.into()).await.map_err(told)?;
+            self.store.put(&key, first.into()).await.map_err(concise)?;
             return Ok(());
         }
-        let id = self.store.create_multipart(&key).await.map_err(told)?;
+        let id = self.store.create_multipart(&key).await.map_err(concise)?;
         let begun = Unfinished { bucket: self.name.clone(), key: key.to_string(), id: id.clone() };
         kijabi_pki::write_private(journal, &serde_json::to_vec(&begun)?)?;
         let (mut part, mut sent) = (first, Vec::new());
         while !part.is_empty() {
-            sent.push(self.store.put_part(&key, &id, sent.len(), part.into()).await.map_err(told)?);
+            sent.push(
+                self.store.put_part(&key, &id, sent.len(), part.into()).await.map_err(concise)?,
+            );
             part = next_part(&mut from).await?;
         }
-        self.store.complete_multipart(&key, &id, sent).await.map_err(told)?;
+        self.store.complete_multipart(&key, &id, sent).await.map_err(concise)?;
         Ok(std::fs::remove_file(journal)?)
     }
 
@@ -133,14 +135,14 @@ impl Bucket {
         }
         let made = std::fs::File::options().write(true).create_new(true).mode(0o600).open(file);
         let mut to = tokio::fs::File::from_std(made?);
-        let found = self.store.get(&Key::parse(key)?).await.map_err(told)?;
+        let found = self.store.get(&Key::parse(key)?).await.map_err(concise)?;
         let bytes = found.meta.size;
         let (mut parts, mut written) = (found.into_stream(), 0);
-        while let Some(part) = timeout(SILENCE_MAX, parts.next())
+        while let Some(part) = timeout(IDLE_TIMEOUT, parts.next())
             .await
             .context("the object store stopped responding")?
         {
-            let part = part.map_err(told)?;
+            let part = part.map_err(concise)?;
             to.write_all(&part).await?;
             written += part.len() as u64;
         }
@@ -151,12 +153,12 @@ impl Bucket {
 
     /// Reads at least the first `bytes` of an object.
     pub(super) async fn head(&self, key: &str, bytes: usize) -> anyhow::Result<Vec<u8>> {
-        let mut parts = self.store.get(&Key::parse(key)?).await.map_err(told)?.into_stream();
+        let mut parts = self.store.get(&Key::parse(key)?).await.map_err(concise)?.into_stream();
         let mut head = Vec::new();
         while head.len() < bytes
-            && let Some(part) = timeout(SILENCE_MAX, parts.next()).await?
+            && let Some(part) = timeout(IDLE_TIMEOUT, parts.next()).await?
         {
-            head.extend_from_slice(&part.map_err(told)?);
+            head.extend_from_slice(&part.map_err(concise)?);
         }
         Ok(head)
     }
@@ -164,13 +166,13 @@ impl Bucket {
     /// Names of the objects directly below a key.
     pub(super) async fn list(&self, key: &str) -> anyhow::Result<Vec<String>> {
         let found = self.store.list_with_delimiter(Some(&Key::parse(key)?)).await;
-        let found = found.map_err(told)?;
+        let found = found.map_err(concise)?;
         let names = found.objects.iter().filter_map(|object| object.location.filename());
         Ok(names.map(str::to_owned).collect())
     }
 
     pub(super) async fn remove(&self, key: &str) -> anyhow::Result<()> {
-        self.store.delete(&Key::parse(key)?).await.map_err(told)
+        self.store.delete(&Key::parse(key)?).await.map_err(concise)
     }
 }
 
@@ -181,13 +183,13 @@ async fn next_part(from: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {
 }
 
 /// Shortens an `object_store` error, which repeats itself and includes the response's XML.
-fn told(error: object_store::Error) -> anyhow::Error {
+fn concise(error: object_store::Error) -> anyhow::Error {
     let text = error.to_string();
     let element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split_once("</").map(|(inner, _)| inner)
     };
-    if text.contains(ROLES) {
+    if text.contains(METADATA_SERVICE) {
         return anyhow!(
             "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are not set, and this machine has no role"
         );

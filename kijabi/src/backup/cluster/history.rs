@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use kijabi_common::tasks;
 
 use super::archive::history_beside;
-use crate::machine::layout::HISTORY_FOLDER;
+use crate::machine::layout::HISTORY_DIR;
 
 /// The dump beside a snapshot, which is removed when this is dropped.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(super) struct Dump(PathBuf);
 impl Dump {
     /// Dumps the history of a machine, if it has one.
     pub(super) async fn make(data: &Path, snapshot: &Path) -> Option<Self> {
-        let (directory, dump) = (data.join(HISTORY_FOLDER), Self(history_beside(snapshot)));
+        let (directory, dump) = (data.join(HISTORY_DIR), Self(history_beside(snapshot)));
         let dumped = tasks::blocking(move || {
             let mut options = File::options();
             let file = options.write(true).create(true).truncate(true).mode(0o600).open(&dump.0)?;
@@ -40,7 +40,7 @@ impl Drop for Dump {
 /// Leaves the dump beside an unpacked snapshot for the API server to import. If the machine already
 /// has a history, that is kept instead, because it covers more.
 pub(super) fn restore(snapshot: &Path, data: &Path) -> anyhow::Result<()> {
-    let (directory, dump) = (data.join(HISTORY_FOLDER), Dump(history_beside(snapshot)));
+    let (directory, dump) = (data.join(HISTORY_DIR), Dump(history_beside(snapshot)));
     if !dump.0.exists() || kijabi_history::exists(&directory) {
         return Ok(());
     }

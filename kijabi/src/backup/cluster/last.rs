@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Keeper;
-use crate::machine::location::Location;
+use super::BackupRunner;
+use crate::machine::backup_location::Location;
 use crate::machine::settings::Settings;
 
 const FILE: &str = "backup.last";
 /// How long the listing of a bucket may take.
-const LIST_MAX: Duration = Duration::from_secs(3);
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LastBackup {
@@ -40,12 +40,12 @@ impl LastBackup {
         let scheduled = async {
             let schedule = match &settings?.control_plane.as_ref()?.backup {
                 Some(own) => own.clone(),
-                None => {
-                    tokio::time::timeout(LIST_MAX, super::shared::schedule(data)).await.ok()??
-                }
+                None => tokio::time::timeout(LIST_TIMEOUT, super::shared::schedule(data))
+                    .await
+                    .ok()??,
             };
-            let keeper = Keeper::new(&schedule, data, "").ok()?;
-            let (time, name) = tokio::time::timeout(LIST_MAX, keeper.last()).await.ok()??;
+            let keeper = BackupRunner::new(&schedule, data, "").ok()?;
+            let (time, name) = tokio::time::timeout(LIST_TIMEOUT, keeper.last()).await.ok()??;
             Some(Self { time: time.to_string(), location: schedule.folder.join(&name).to_string() })
         };
         Self::noted(data).into_iter().chain(scheduled.await).max_by(|a, b| a.time.cmp(&b.time))

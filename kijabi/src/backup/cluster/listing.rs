@@ -7,7 +7,7 @@ use kijabi_common::tasks;
 use tokio::io::AsyncReadExt as _;
 
 use super::bucket::Bucket;
-use crate::machine::location::{Location, Variables};
+use crate::machine::backup_location::{Location, Variables};
 
 /// A backup's description ends well before this.
 const HEAD_BYTES: usize = 64 << 10;

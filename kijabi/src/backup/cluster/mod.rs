@@ -37,7 +37,7 @@ use crate::cluster::access::Access;
 use crate::cluster::handover::{self, Handover};
 use crate::cluster::key_sync;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::location::{Location, SCHEME, Variables};
+use crate::machine::backup_location::{Location, SCHEME, Variables};
 use crate::machine::settings::Settings;
 use crate::machine::{components, encryption, layout, lock, sealed, table};
 use crate::process::say;
@@ -45,8 +45,8 @@ use crate::process::say;
 pub(crate) use archive::{Description, describe, is_backup, verify};
 pub(crate) use bucket::variables;
 pub(crate) use last::LastBackup;
-pub(crate) use schedule::{Keeper, every};
-pub(crate) use staging::{put_in_place, refuse_rest, replace_store, staged};
+pub(crate) use schedule::{BackupRunner, every};
+pub(crate) use staging::{commit_staged, reject_leftovers, replace_store, staged};
 
 const CONNECT_SECONDS: u64 = 10;
 const LOCK: &str = "backup.lock";
@@ -183,7 +183,7 @@ async fn save_store(data: &Path) -> anyhow::Result<(PathBuf, FileStatus)> {
 }
 
 fn pack(data: &Path, description: Description, snapshot: &Path, to: &Path) -> anyhow::Result<()> {
-    let files = sealed::read_files(&data.join(layout::PKI_FOLDER))?.into_iter();
+    let files = sealed::read_files(&data.join(layout::PKI_DIR))?.into_iter();
     let files = files.map(|(name, bytes)| (format!("pki/{name}"), bytes));
     let settings = [components::FILE, components::SCHEDULER_FILE].into_iter().filter_map(|name| {
         let text = kijabi_common::config_text::read(data.join(name)).ok()?;
@@ -236,7 +236,7 @@ pub(crate) async fn fetch(from: Option<&Location>, data: &Path) -> anyhow::Resul
     }
 }
 
-/// Restores the keys and stages the store of the backup `from`. Call [`put_in_place`] once the
+/// Restores the keys and stages the store of the backup `from`. Call [`commit_staged`] once the
 /// settings are saved.
 ///
 /// A copy that will run beside the original gets none of its CAs, so that neither trusts the other.
@@ -246,7 +246,7 @@ pub(crate) fn restore(
     settings: &Settings,
     is_copy: bool,
 ) -> anyhow::Result<()> {
-    let pki = data.join(layout::PKI_FOLDER);
+    let pki = data.join(layout::PKI_DIR);
     staged(data, |staging| {
         let files = restore_in(staging, from, data, Some(settings))?;
         if !is_copy {
@@ -262,7 +262,7 @@ pub(crate) fn restore(
 
 /// Restores a backup into an empty scratch directory.
 pub(crate) fn restore_for_drill(from: &Path, data: &Path) -> anyhow::Result<()> {
-    sealed::write_files(&data.join(layout::PKI_FOLDER), &restore_in(data, from, data, None)?)
+    sealed::write_files(&data.join(layout::PKI_DIR), &restore_in(data, from, data, None)?)
 }
 
 /// Verifies that a backup is intact and belongs to this cluster, and returns its creation time.
@@ -271,7 +271,7 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
     // The CA may have been rotated since.
     let is_own = |file: &str| {
         let key = contents.files.get(&format!("pki/{file}"));
-        let found = std::fs::read(data.join(layout::PKI_FOLDER).join(file)).unwrap_or_default();
+        let found = std::fs::read(data.join(layout::PKI_DIR).join(file)).unwrap_or_default();
         key.is_some_and(|key| *key == found || (found.is_empty() && file == "ca.key"))
     };
     anyhow::ensure!(
@@ -284,7 +284,7 @@ pub(crate) fn check_own(backup: &Path, data: &Path) -> anyhow::Result<String> {
 /// Builds a store from a backup of this machine's cluster, and restores the keys that are lost.
 /// [`replace_store`] finishes it.
 pub(crate) fn restore_own(from: &Path, data: &Path, settings: &Settings) -> anyhow::Result<()> {
-    let pki = data.join(layout::PKI_FOLDER);
+    let pki = data.join(layout::PKI_DIR);
     staging::beside(data, |staging| {
         let mut files = restore_in(staging, from, data, Some(settings))?;
         for (name, text) in &mut files {
@@ -365,7 +365,7 @@ fn make_member(
         initial_cluster: format!("{name}={peer_url}"),
         initial_cluster_token: "etcd-cluster".into(),
         initial_advertise_peer_urls: peer_url.to_owned(),
-        data_dir: staging.join(layout::STORE_FOLDER),
+        data_dir: staging.join(layout::STORE_DIR),
         wal_dir: None,
         bump_revision: if raise { super::bump_by_clock(source.path())? } else { 0 },
         mark_compacted: raise,
@@ -383,7 +383,7 @@ pub(crate) async fn forget_old_machines(
 ) -> anyhow::Result<()> {
     // Release their Leases, so that leader election need not wait for them to expire.
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-system");
-    for office in ["kube-scheduler", "kube-controller-manager", schedule::OFFICE] {
+    for office in ["kube-scheduler", "kube-controller-manager", schedule::LEASE] {
         let lease =
             leases.get_opt(office).await.context("cannot list the leader election Leases")?;
         let renewed = lease.and_then(|lease| lease.spec?.renew_time);

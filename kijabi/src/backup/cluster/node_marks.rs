@@ -16,13 +16,13 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 
-use crate::machine::api::{CLUSTER_POLL, VERIFY_MAX};
+use crate::machine::api::{CLUSTER_POLL, VERIFY_TIMEOUT};
 use crate::machine::identity::NodeIdentity;
 use crate::machine::settings::Settings;
 use crate::process::say;
 
 /// How long the start of the agent may be held up.
-const RESTORE_MAX: Duration = Duration::from_secs(20);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Annotations that an agent sets only when it creates the Node itself.
 const REGISTERED: [(&str, &str); 2] = [
     ("node.alpha.kubernetes.io/ttl", "0"),
@@ -99,9 +99,9 @@ pub(crate) async fn restore(admin: &Client, data: &Path, settings: &Settings) {
     if NodeIdentity::new(data).can_serve() {
         return;
     }
-    let deadline = clock::now() + RESTORE_MAX;
+    let deadline = clock::now() + RESTORE_TIMEOUT;
     loop {
-        let attempt = tokio::time::timeout(VERIFY_MAX, create_node(admin, settings)).await;
+        let attempt = tokio::time::timeout(VERIFY_TIMEOUT, create_node(admin, settings)).await;
         match attempt.context("the API does not answer").and_then(|it| it) {
             Ok(()) => return,
             Err(_) if clock::now() < deadline => tokio::time::sleep(CLUSTER_POLL).await,

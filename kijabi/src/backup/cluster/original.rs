@@ -10,7 +10,7 @@ use futures::future::join_all;
 use kijabi_server::backup::{HashCheck, Import};
 
 use super::{archive, staging};
-use crate::machine::place::Place;
+use crate::machine::address_state::AddressState;
 use crate::machine::servers::{self, Servers};
 use crate::machine::settings::Settings;
 use crate::machine::{api, layout};
@@ -28,7 +28,7 @@ pub(crate) fn is_waived(ignored: &[String]) -> bool {
 /// The addresses of this cluster's API servers, including those that are down.
 pub(super) fn api_servers(data: &Path, settings: &Settings, port: u16) -> Vec<SocketAddr> {
     let servers = Servers::new(data, Some((settings.node_ip, port).into()), &settings.node_name);
-    let members = Place::load(data).store.into_iter().flat_map(|store| store.peers);
+    let members = AddressState::load(data).store.into_iter().flat_map(|store| store.peers);
     let members = members.map(|peer| SocketAddr::new(peer.ip(), port));
     servers.in_order(members.chain(servers.known(&settings.api_servers)).collect())
 }
@@ -45,7 +45,7 @@ pub(crate) async fn check_gone(
     let mut all = description.api_servers;
     if all.is_empty() {
         // A dry run must not create the data directory, and /tmp may be small or in memory.
-        let store = std::path::absolute(data.join(layout::STORE_FOLDER))?;
+        let store = std::path::absolute(data.join(layout::STORE_DIR))?;
         let near = store.ancestors().find(|it| it.is_dir()).context("no directory")?;
         let scratch = tempfile::tempdir_in(near).context("cannot unpack the backup")?;
         all = in_snapshot(backup, scratch.path(), settings)?;
@@ -77,7 +77,7 @@ fn in_snapshot(
         archive::unpack(backup, &path)?;
         let source = Import { path, wal_dir: None, check: HashCheck::Required }.open()?;
         super::make_store(staging, &source, settings, false)?;
-        let keys = kijabi_server::backup::keys(&staging.join(layout::STORE_FOLDER), |_| ())?;
+        let keys = kijabi_server::backup::keys(&staging.join(layout::STORE_DIR), |_| ())?;
         found.extend(keys.keys().filter_map(|key| {
             let address = std::str::from_utf8(key).ok()?.strip_prefix(LEASES)?;
             Some(SocketAddr::new(address.parse().ok()?, port))

@@ -10,10 +10,10 @@ use kube::{Api, Client};
 use serde::{Deserialize, Serialize};
 
 use super::every;
-use super::schedule::OFFICE;
+use super::schedule::LEASE;
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::location::Variables;
+use crate::machine::backup_location::Variables;
 use crate::machine::settings::Schedule;
 
 pub(super) const KEY: &str = "/kijabi/backup";
@@ -48,7 +48,7 @@ pub(super) async fn publish(data: &Path, machine: &str, of: &Schedule, failure: 
 
 async fn load(access: &Access) -> anyhow::Result<Option<Record>> {
     let store = StoreClient::connect(access).await?;
-    if store.get(&format!("/registry/leases/kube-system/{OFFICE}")).await?.is_none() {
+    if store.get(&format!("/registry/leases/kube-system/{LEASE}")).await?.is_none() {
         return Ok(None);
     }
     Ok(store.get(KEY).await?.map(|text| serde_json::from_slice(&text)).transpose()?)
@@ -66,7 +66,7 @@ pub(crate) async fn problem(
     client: &Client,
 ) -> anyhow::Result<Option<(Option<String>, String, String)>> {
     let Some(record) = load(&Access::of_machine(data)).await? else { return Ok(None) };
-    let lease = Api::<Lease>::namespaced(client.clone(), "kube-system").get_opt(OFFICE).await?;
+    let lease = Api::<Lease>::namespaced(client.clone(), "kube-system").get_opt(LEASE).await?;
     let Some(renewed) = lease.and_then(|it| it.spec?.renew_time) else { return Ok(None) };
     let Record { machine, schedule, time: written, failure } = record;
     let (now, folder) = (time::now().as_second(), &schedule.folder);

@@ -24,11 +24,11 @@ use crate::cluster::access::Access;
 use crate::cluster::bootstrap_token;
 use crate::cluster::store::Client as StoreClient;
 use crate::machine::api;
-use crate::machine::location::Location;
+use crate::machine::backup_location::Location;
 use crate::machine::settings::Schedule;
 
 /// The Lease of the machine that makes backups.
-pub(super) const OFFICE: &str = "kijabi-backup";
+pub(super) const LEASE: &str = "kijabi-backup";
 /// Names of the files, with their time in UTC.
 const NAME: &str = "cluster-%Y%m%dT%H%M%SZ.tar";
 /// The maximum delay before a failed backup is retried.
@@ -53,7 +53,7 @@ static LAST: LazyLock<IntGauge> = LazyLock::new(|| {
 
 /// Makes backups while this machine holds the Lease.
 #[derive(Clone, Debug)]
-pub(crate) struct Keeper {
+pub(crate) struct BackupRunner {
     data: PathBuf,
     node_name: String,
     schedule: Schedule,
@@ -61,7 +61,7 @@ pub(crate) struct Keeper {
     every: Duration,
 }
 
-impl Keeper {
+impl BackupRunner {
     pub(crate) fn new(schedule: &Schedule, data: &Path, node_name: &str) -> anyhow::Result<Self> {
         Ok(Self {
             data: data.to_owned(),
@@ -82,12 +82,11 @@ impl Keeper {
         };
         LAST.set(last.map_or(0, |(last, _)| last.as_second()));
         let (name, api) = (self.node_name.clone(), EventApi::Core);
-        let events = Recorder::spawn(client.clone(), OFFICE, name, api, shutdown.clone());
-        let election =
-            Election { client, namespace: "kube-system", name: OFFICE, identity: holder };
+        let events = Recorder::spawn(client.clone(), LEASE, name, api, shutdown.clone());
+        let election = Election { client, namespace: "kube-system", name: LEASE, identity: holder };
         election
             .run(&shutdown, |term| {
-                let (work, this) = (self.go_on(&events), &self);
+                let (work, this) = (self.back_up_periodically(&events), &self);
                 async move {
                     tokio::select! {
                         () = term.wait() => {}
@@ -99,7 +98,7 @@ impl Keeper {
             .await;
     }
 
-    async fn go_on(&self, events: &Recorder) {
+    async fn back_up_periodically(&self, events: &Recorder) {
         let publish =
             |failure| record::publish(&self.data, &self.node_name, &self.schedule, failure);
         // Only a successful backup clears a failure; a restart or a new leader does not.
@@ -117,7 +116,7 @@ impl Keeper {
                     tokio::time::sleep(self.every.min(RETRY_MAX) / 2).await;
                 }
                 Err(error) => {
-                    self.complain(events, &error);
+                    self.report_failure(events, &error);
                     publish(Some(format!("{error:#}"))).await;
                     tokio::time::sleep(self.every.min(RETRY_MAX)).await;
                 }
@@ -125,7 +124,7 @@ impl Keeper {
         }
     }
 
-    fn complain(&self, events: &Recorder, error: &anyhow::Error) {
+    fn report_failure(&self, events: &Recorder, error: &anyhow::Error) {
         FAILURES.inc();
         tracing::error!("the cluster could not be backed up: {error:#}");
         events.send(Note {
@@ -253,7 +252,7 @@ mod tests {
             every: "1h30m".into(),
             keep: 2,
         };
-        let keeper = Keeper::new(&schedule, folder.path(), "m1").unwrap();
+        let keeper = BackupRunner::new(&schedule, folder.path(), "m1").unwrap();
         assert_eq!(keeper.found().await.unwrap(), [], "there is not even a folder");
         std::fs::create_dir(folder.path().join("backups")).unwrap();
         for name in ["cluster-20260102T110000Z.tar", "cluster-20260102T100000Z.tar", "other.tar"] {

@@ -12,11 +12,11 @@ use kijabi_common::tasks::Shutdown;
 use kube::Client;
 use serde::{Deserialize, Serialize};
 
-use super::{Keeper, bucket, record};
+use super::{BackupRunner, bucket, record};
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
+use crate::machine::backup_location::{Location, Variables};
 use crate::machine::layout;
-use crate::machine::location::{Location, Variables};
 use crate::machine::sealed::CertificateKey;
 use crate::machine::settings::{Schedule, Settings};
 use crate::process::say;
@@ -26,7 +26,7 @@ const KEY: &str = "/kijabi/schedule";
 const LOCAL_KEY: &str = "/kijabi/local-backups";
 /// A backup of a cluster that is still empty would only hide its predecessor's.
 const LOCAL_AFTER_SECONDS: i64 = 3_600;
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
 struct Published {
@@ -49,7 +49,7 @@ impl Slot {
         Ok(Self {
             store,
             cluster_id,
-            key: CertificateKey::of_cluster(&data.join(layout::PKI_FOLDER))?,
+            key: CertificateKey::of_cluster(&data.join(layout::PKI_DIR))?,
         })
     }
 
@@ -113,7 +113,8 @@ impl Backups {
     pub(crate) async fn run(self, stop: Shutdown) -> anyhow::Result<()> {
         let (slot, mut schedule) = (Slot::open(&self.data).await?, self.own.clone());
         while !stop.is_triggered() {
-            let keeper = schedule.as_ref().map(|it| Keeper::new(it, &self.data, &self.node_name));
+            let keeper =
+                schedule.as_ref().map(|it| BackupRunner::new(it, &self.data, &self.node_name));
             let (keeper, turn) = (keeper.transpose()?, stop.child());
             let kept = async {
                 if let Some(keeper) = keeper {
@@ -145,7 +146,7 @@ impl Backups {
                 Ok(_) => is_first = false,
                 Err(error) => tracing::debug!("cannot share the backup schedule: {error:#}"),
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -189,7 +190,7 @@ pub(crate) async fn carry_over(data: &Path) -> anyhow::Result<()> {
 }
 
 /// After a restore on a new machine, disables the backup's schedule and tells the user.
-pub(crate) async fn leave_behind(data: &Path) -> anyhow::Result<()> {
+pub(crate) async fn drop_restored_schedule(data: &Path) -> anyhow::Result<()> {
     let slot = Slot::open(data).await?;
     let Some(old) = slot.load().await?.filter(|it| it.cluster_id != slot.cluster_id) else {
         return Ok(());

@@ -14,7 +14,7 @@ const MEMBER: &str = "member";
 const REPLACED: &str = "member.replaced";
 
 fn staging(data: &Path) -> PathBuf {
-    data.join(layout::STORE_FOLDER).join("restore.new")
+    data.join(layout::STORE_DIR).join("restore.new")
 }
 
 /// Runs `make` with an empty directory for the store of a machine that has none.
@@ -22,7 +22,7 @@ pub(crate) fn staged(
     data: &Path,
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let store = data.join(layout::STORE_FOLDER);
+    let store = data.join(layout::STORE_DIR);
     ensure!(
         !store.join(MEMBER).exists(),
         "{} has the data of another cluster: `kijabi reset` removes it",
@@ -51,11 +51,11 @@ pub(super) fn beside(
 /// Removes what was built. If that fails, the next run does it.
 fn discard(data: &Path) {
     let _ = kijabi_files::remove_tree(&staging(data));
-    let _ = std::fs::remove_dir(data.join(layout::STORE_FOLDER));
+    let _ = std::fs::remove_dir(data.join(layout::STORE_DIR));
 }
 
 /// Fails if an interrupted run left another cluster's data here.
-pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
+pub(crate) fn reject_leftovers(data: &Path) -> anyhow::Result<()> {
     ensure!(
         !staging(data).exists(),
         "an earlier restore or migration was interrupted: run it again, or `kijabi reset`"
@@ -64,9 +64,9 @@ pub(crate) fn refuse_rest(data: &Path) -> anyhow::Result<()> {
 }
 
 /// Moves a staged store into place, unless a store already exists.
-pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
-    let (staging, store) = (staging(data), data.join(layout::STORE_FOLDER));
-    let (made, place) = (staging.join(layout::STORE_FOLDER).join(MEMBER), store.join(MEMBER));
+pub(crate) fn commit_staged(data: &Path) -> anyhow::Result<()> {
+    let (staging, store) = (staging(data), data.join(layout::STORE_DIR));
+    let (made, place) = (staging.join(layout::STORE_DIR).join(MEMBER), store.join(MEMBER));
     if made.exists() && !place.exists() {
         let moved = std::fs::rename(&made, &place);
         let moved = moved.and_then(|()| std::fs::File::open(&store)?.sync_all());
@@ -78,12 +78,12 @@ pub(crate) fn put_in_place(data: &Path) -> anyhow::Result<()> {
 
 /// Sets the stopped store aside and moves the restored one to its place.
 pub(crate) fn replace_store(data: &Path) -> anyhow::Result<()> {
-    let store = data.join(layout::STORE_FOLDER);
+    let store = data.join(layout::STORE_DIR);
     let (place, aside) = (store.join(MEMBER), store.join(REPLACED));
     if place.exists() {
         let _ = kijabi_files::remove_tree(&aside);
         std::fs::rename(&place, &aside)
             .with_context(|| format!("cannot create {}", aside.display()))?;
     }
-    put_in_place(data)
+    commit_staged(data)
 }

@@ -12,7 +12,7 @@ const NAME: &str = "given-up-%Y%m%dT%H%M%SZ.tar";
 pub(crate) async fn save(data: &Path, settings: &Settings) -> anyhow::Result<PathBuf> {
     let (_held, plane, snapshot) = (lock::hold(data)?, settings.plane()?, data.join(SNAPSHOT));
     let _history = history::Dump::make(data, &snapshot).await;
-    let (store, to) = (data.join(layout::STORE_FOLDER), snapshot.clone());
+    let (store, to) = (data.join(layout::STORE_DIR), snapshot.clone());
     kijabi_common::tasks::blocking(move || kijabi_server::backup::export(&store, None, &to))
         .await??;
     let names = plane.cert_extra_sans.clone();

@@ -18,9 +18,9 @@ use object_store::client::{
 use object_store::{ClientOptions, Error, Result};
 use ring::{digest, hmac};
 
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for response headers, after the request has been sent.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The slowest upload rate that the timeout allows for, in bytes per second.
 const UPLINK_MIN: usize = 16 << 10;
 
@@ -33,7 +33,7 @@ impl Https {
     pub(super) fn new(more: Option<&str>) -> anyhow::Result<Self> {
         let more = more.unwrap_or_default().as_bytes();
         let tls = tls::client(Trust::SystemAnd(more), None, &[])?;
-        let connector = HttpsConnector::from((Dialer(CONNECT_MAX), tls));
+        let connector = HttpsConnector::from((Dialer(CONNECT_TIMEOUT), tls));
         Ok(Self(kijabi_net::http::client().build(connector)))
     }
 }
@@ -49,21 +49,21 @@ impl HttpService for Https {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let agent = http::HeaderValue::from_static(concat!("kijabi/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().entry(http::header::USER_AGENT).or_insert(agent);
-        let patience = patience(request.body().content_length());
+        let request_timeout = request_timeout(request.body().content_length());
         let sent = self.0.request(request).map_err(|error| {
             let kind =
                 if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };
             HttpError::new(kind, std::io::Error::other(format!("{:#}", anyhow::Error::new(error))))
         });
-        let answer = tokio::time::timeout(patience, sent).await;
+        let answer = tokio::time::timeout(request_timeout, sent).await;
         let answer = answer.map_err(|late| HttpError::new(HttpErrorKind::Timeout, late))??;
         let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
         Ok(answer.map(|body| HttpResponseBody::new(body.map_err(broken))))
     }
 }
 
-fn patience(body_bytes: usize) -> Duration {
-    ANSWER_MAX + Duration::from_secs((body_bytes / UPLINK_MIN) as u64)
+fn request_timeout(body_bytes: usize) -> Duration {
+    RESPONSE_TIMEOUT + Duration::from_secs((body_bytes / UPLINK_MIN) as u64)
 }
 
 /// Hashes by ring.
@@ -137,7 +137,10 @@ mod tests {
     #[test]
     fn a_part_has_time_to_go_up_at_150_kilobits_a_second() {
         let bytes = 8 << 20;
-        assert!(patience(bytes) > ANSWER_MAX + Duration::from_secs(bytes as u64 * 8 / 150_000));
-        assert_eq!(patience(0), ANSWER_MAX);
+        assert!(
+            request_timeout(bytes)
+                > RESPONSE_TIMEOUT + Duration::from_secs(bytes as u64 * 8 / 150_000)
+        );
+        assert_eq!(request_timeout(0), RESPONSE_TIMEOUT);
     }
 }

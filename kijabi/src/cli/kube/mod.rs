@@ -59,7 +59,7 @@ pub(crate) fn parse_linked(
                 own.mut_arg(id, |flag| flag.default_value(value))
             })
     });
-    let all = [program, command].map(OsString::from).into_iter().chain(translated.told());
+    let all = [program, command].map(OsString::from).into_iter().chain(translated.print_warnings());
     match parser.try_get_matches_from_mut(all) {
         Ok(matches) => Ok(Some(with_flags(&parser, &matches)?)),
         Err(help) if !help.use_stderr() => help.exit(),
@@ -132,14 +132,14 @@ pub(crate) fn expand(mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsStrin
         |(_, command): &(&str, &str)| arguments.get(at).is_some_and(|one| one == *command);
     if let Some((_, command)) = PROGRAMS.into_iter().find(is_named) {
         let own = arguments.split_off(at + 1);
-        arguments.extend(translate(command, own)?.told());
+        arguments.extend(translate(command, own)?.print_warnings());
     }
     Ok(arguments)
 }
 
 impl Translated {
     /// Prints the warnings; logging has not started yet.
-    fn told(self) -> Vec<OsString> {
+    fn print_warnings(self) -> Vec<OsString> {
         for warning in &self.warnings {
             eprintln!("kijabi: warning: {warning}");
         }

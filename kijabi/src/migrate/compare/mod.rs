@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 
 use self::findings::{Findings, items, text};
 use super::survey::{DEFINITIONS, ROOT};
-use super::{Old, decode, names_in};
+use super::{OldCluster, decode, names_in};
 use crate::cli::machine::Init;
-use crate::machine::api::CLUSTER_MAX;
+use crate::machine::api::CLUSTER_TIMEOUT;
 use crate::machine::layout;
 use crate::process::say;
 
@@ -47,9 +47,9 @@ pub(crate) async fn compare(args: &Init, client: &Client, data: &Path) {
     }
 }
 
-async fn examine(old: &Old, client: &Client, data: &Path) -> anyhow::Result<Vec<String>> {
+async fn examine(old: &OldCluster, client: &Client, data: &Path) -> anyhow::Result<Vec<String>> {
     let (stored, mut findings) = (old.objects.open()?.values(&[ROOT])?, Findings::default());
-    let (names, _) = names_in(&data.join(layout::PKI_FOLDER).join("apiserver.crt"))?;
+    let (names, _) = names_in(&data.join(layout::PKI_DIR).join("apiserver.crt"))?;
     findings.certificate(&old.names, &names, &old.cluster.service_dns_domain);
     for resource in resources(&stored) {
         if let Err(error) = compare_all(client, &resource, &stored, &mut findings).await {
@@ -119,7 +119,7 @@ async fn compare_all(
     let mut params = ListParams::default().limit(PAGE_OBJECTS_MAX);
     while !left.is_empty() {
         let request = kube::core::Request::new(&resource.url).list(&params)?;
-        let page = tokio::time::timeout(CLUSTER_MAX, client.request::<Value>(request)).await;
+        let page = tokio::time::timeout(CLUSTER_TIMEOUT, client.request::<Value>(request)).await;
         let page = page
             .context("no answer")?
             .map_err(|it| anyhow::anyhow!(kijabi_client::errors::message_of(&it)))?;

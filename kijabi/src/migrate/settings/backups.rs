@@ -6,9 +6,9 @@ use std::time::Duration;
 use jiff::ToSpan as _;
 use kijabi_model::cron::{self, Schedule};
 
-use super::ledger::{Fate, Ledger};
+use super::ledger::{Ledger, Outcome};
 use crate::cli::machine::Machine;
-use crate::machine::location::Location;
+use crate::machine::backup_location::Location;
 
 const CRON: &str = "etcd-snapshot-schedule-cron";
 const DIRECTORY: &str = "etcd-snapshot-dir";
@@ -20,12 +20,12 @@ pub(super) const SETTINGS: [&str; 5] = [CRON, DIRECTORY, OFF, RETENTION, S3];
 /// The defaults of `--backup-every` and `--backup-keep` are k3s', too.
 pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, server: &Path) {
     if ledger.is_given("backup-dir") {
-        ledger.settle(OFF, Fate::Overridden);
-        ledger.settle(S3, Fate::Overridden);
+        ledger.settle(OFF, Outcome::Overridden);
+        ledger.settle(S3, Outcome::Overridden);
     }
     if ledger.take_switch(OFF) {
         for name in SETTINGS {
-            ledger.settle(name, Fate::NotNeeded);
+            ledger.settle(name, Outcome::NotNeeded);
         }
         return;
     }

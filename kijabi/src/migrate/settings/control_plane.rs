@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kijabi_apiserver::admission::AdmissionConfig;
 
-use super::ledger::{Fate, Ledger};
+use super::ledger::{Ledger, Outcome};
 use crate::cli::kube::{apiserver_args, table};
 use crate::cli::machine::Machine;
 use crate::machine::store_args;
@@ -25,8 +25,8 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine) {
     for name in ledger.names(ETCD).into_iter().filter(|it| k3s_config::row(it).is_none()) {
         let flag = name.trim_start_matches(ETCD);
         if has(&machine.etcd_arg, flag) {
-            ledger.settle(&name, Fate::Overridden);
-        } else if let Some(value) = ledger.settle(&name, Fate::Kept).pop() {
+            ledger.settle(&name, Outcome::Overridden);
+        } else if let Some(value) = ledger.settle(&name, Outcome::Kept).pop() {
             machine.etcd_arg.push(format!("{flag}={value}"));
             if store_args::config(&machine.etcd_arg).is_err() {
                 machine.etcd_arg.pop();
@@ -47,14 +47,14 @@ fn components(ledger: &mut Ledger, machine: &mut Machine) {
             let (flag, value) = (&name[prefix.len()..], ledger.left.get(&name).unwrap_or_default());
             let is_vital =
                 flag == "config" || table::rows(command).iter().any(|it| it.name == flag);
-            let fate = match flags.set(command, flag, value) {
-                _ if has(&given, flag) => Fate::Overridden,
-                Ok(warnings) if warnings.is_empty() => Fate::Kept,
-                Ok(warnings) => Fate::Lost(warnings.join("; ")),
-                Err(why) if is_vital => Fate::Refused(format!("{why:#}")),
-                Err(why) => Fate::Lost(format!("{why:#}")),
+            let outcome = match flags.set(command, flag, value) {
+                _ if has(&given, flag) => Outcome::Overridden,
+                Ok(warnings) if warnings.is_empty() => Outcome::Kept,
+                Ok(warnings) => Outcome::Lost(warnings.join("; ")),
+                Err(why) if is_vital => Outcome::Refused(format!("{why:#}")),
+                Err(why) => Outcome::Lost(format!("{why:#}")),
             };
-            ledger.settle(&name, fate);
+            ledger.settle(&name, outcome);
         }
     }
 }
@@ -69,7 +69,7 @@ fn api_server(ledger: &mut Ledger, machine: &mut Machine) {
     for name in ledger.names(API_SERVER).into_iter().chain(ledger.names(PORT_RANGE)) {
         let flag = name.trim_start_matches(API_SERVER);
         if has(&machine.apiserver_arg, flag) {
-            ledger.settle(&name, Fate::Overridden);
+            ledger.settle(&name, Outcome::Overridden);
         } else if name == PORT_RANGE || k3s_config::row(&name).is_none() {
             kept.push((api_server_flag(ledger, &name, flag), name));
         }
@@ -110,7 +110,7 @@ fn api_server_flag(ledger: &mut Ledger, name: &str, flag: &str) -> Vec<String> {
         }
         known
     } else {
-        ledger.settle(name, Fate::Kept)
+        ledger.settle(name, Outcome::Kept)
     };
     let is_input =
         flag.ends_with("file") || (flag.ends_with("-config") && flag != "runtime-config");

@@ -5,7 +5,7 @@ use std::path::Path;
 use kijabi_agent::node::settings::Settings;
 use serde_json::{Map, Value};
 
-use super::ledger::{Fate, Ledger};
+use super::ledger::{Ledger, Outcome};
 use crate::cli::component_flags::{kubelet_file, set_kubelet_flag};
 use crate::cli::machine::Machine;
 use crate::migrate::arguments::is_unset;
@@ -19,7 +19,8 @@ const STATIC_PODS: &str = "staticPodPath";
 /// `k3s` is its data directory, if the kubelet was k3s'.
 pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, root: &Path, k3s: Option<&Path>) {
     let given = machine.components.kubelet_fields().unwrap_or_default();
-    let fate = |field: &str| if given.contains_key(field) { Fate::Overridden } else { Fate::Kept };
+    let outcome =
+        |field: &str| if given.contains_key(field) { Outcome::Overridden } else { Outcome::Kept };
     let (known, mut kept) = (serde_json::json!(Settings::default()), Map::new());
     for (field, value) in configuration(ledger, root, k3s) {
         let name = format!("{FIELD}{field}");
@@ -29,7 +30,7 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, root: &Path, k3s
             || field == "resolvConf"
             || field == "imageGCLowThresholdPercent"
         {
-            ledger.fates.insert(name, fate(&field));
+            ledger.outcomes.insert(name, outcome(&field));
             kept.insert(field, value);
         }
     }
@@ -38,7 +39,7 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, root: &Path, k3s
         for value in ledger.left.values(&name).to_vec() {
             match set_kubelet_flag(&mut of_flags, name.trim_start_matches(FLAG), &value) {
                 Ok(None) => {}
-                Ok(Some(field)) => drop(ledger.settle(&name, fate(field))),
+                Ok(Some(field)) => drop(ledger.settle(&name, outcome(field))),
                 Err(why) => {
                     ledger.left.remove(&name);
                     ledger.lose(&name, &why.to_string());
@@ -65,7 +66,7 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, root: &Path, k3s
         Some(data) => (!kept.contains_key(STATIC_PODS)).then(|| data.join("agent/pod-manifests")),
         None => {
             for name in [format!("{FIELD}{STATIC_PODS}"), format!("{FLAG}pod-manifest-path")] {
-                ledger.fates.entry(name).and_modify(|it| *it = Fate::NotNeeded);
+                ledger.outcomes.entry(name).and_modify(|it| *it = Outcome::NotNeeded);
             }
             kept.remove(STATIC_PODS).and_then(|it| Some(below(root, it.as_str()?)))
         }
@@ -87,9 +88,10 @@ fn configuration(ledger: &mut Ledger, root: &Path, k3s: Option<&Path>) -> Map<St
     const FILE: &str = "kubelet-arg:config";
     let usual =
         Some(root.join("var/lib/kubelet/config.yaml")).filter(|it| k3s.is_none() && it.exists());
-    let mut files =
-        Vec::from_iter(ledger.settle(FILE, Fate::Kept).pop().map(|it| below(root, &it)).or(usual));
-    if let Some(directory) = ledger.settle("kubelet-arg:config-dir", Fate::Kept).pop() {
+    let mut files = Vec::from_iter(
+        ledger.settle(FILE, Outcome::Kept).pop().map(|it| below(root, &it)).or(usual),
+    );
+    if let Some(directory) = ledger.settle("kubelet-arg:config-dir", Outcome::Kept).pop() {
         files.extend(files_in(&below(root, &directory), &["conf"]));
     }
     let of_k3s =

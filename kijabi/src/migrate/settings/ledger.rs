@@ -14,7 +14,7 @@ use crate::migrate::k3s_config::{FLAGS, row};
 use crate::process::say;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Outcome {
     Kept,
     /// By a flag of the user.
     Overridden,
@@ -28,13 +28,13 @@ pub(super) enum Fate {
 pub(super) struct Ledger {
     /// The settings that have no outcome yet.
     pub(super) left: Arguments,
-    pub(super) fates: BTreeMap<String, Fate>,
+    pub(super) outcomes: BTreeMap<String, Outcome>,
     given: Vec<String>,
 }
 
 impl Ledger {
     pub(super) fn new(left: Arguments, machine: &Machine) -> Self {
-        Self { left, fates: BTreeMap::new(), given: machine.given.clone() }
+        Self { left, outcomes: BTreeMap::new(), given: machine.given.clone() }
     }
 
     /// Whether the user has given this flag of Kijabi.
@@ -43,28 +43,28 @@ impl Ledger {
     }
 
     /// Records a setting's outcome, if it is set, and returns its values.
-    pub(super) fn settle(&mut self, name: &str, fate: Fate) -> Vec<String> {
+    pub(super) fn settle(&mut self, name: &str, outcome: Outcome) -> Vec<String> {
         let values = self.left.remove(name);
         if !values.is_empty() {
-            self.fates.insert(name.to_owned(), fate);
+            self.outcomes.insert(name.to_owned(), outcome);
         }
         values
     }
 
     pub(super) fn lose(&mut self, name: &str, why: &str) {
-        self.fates.insert(name.to_owned(), Fate::Lost(why.to_owned()));
+        self.outcomes.insert(name.to_owned(), Outcome::Lost(why.to_owned()));
     }
 
     pub(super) fn refuse(&mut self, name: &str, why: &str) {
-        self.fates.insert(name.to_owned(), Fate::Refused(why.to_owned()));
+        self.outcomes.insert(name.to_owned(), Outcome::Refused(why.to_owned()));
     }
 
     /// The value for Kijabi's `flag`, unless the user has given that.
     pub(super) fn take<T: FromStr>(&mut self, name: &str, flag: &str) -> Option<T> {
         if self.is_given(flag) {
-            self.settle(name, Fate::Overridden);
+            self.settle(name, Outcome::Overridden);
         }
-        let value = self.settle(name, Fate::Kept).pop()?.parse().ok();
+        let value = self.settle(name, Outcome::Kept).pop()?.parse().ok();
         if value.is_none() {
             self.lose(name, &format!("--{flag} does not take its value"));
         }
@@ -74,12 +74,12 @@ impl Ledger {
     /// The entries of a list.
     pub(super) fn take_all(&mut self, name: &str) -> Vec<String> {
         let all = self.left.all(name);
-        self.settle(name, Fate::Kept);
+        self.settle(name, Outcome::Kept);
         all
     }
 
     pub(super) fn take_switch(&mut self, name: &str) -> bool {
-        let value = self.settle(name, Fate::Kept).pop().map_or(Ok(false), |it| boolean(&it));
+        let value = self.settle(name, Outcome::Kept).pop().map_or(Ok(false), |it| boolean(&it));
         value.inspect_err(|why| self.lose(name, why)).unwrap_or(false)
     }
 
@@ -96,39 +96,39 @@ impl Ledger {
                 "kubelet-arg:container-runtime-endpoint",
                 "KubeletConfiguration:containerRuntimeEndpoint",
             ] {
-                self.settle(name, Fate::Overridden);
+                self.settle(name, Outcome::Overridden);
             }
         }
         for name in self.names("") {
-            let fate = by_table(&name, self.left.get(&name).unwrap_or_default());
-            self.settle(&name, fate);
+            let outcome = by_table(&name, self.left.get(&name).unwrap_or_default());
+            self.settle(&name, outcome);
         }
         self
     }
 
     /// Prints all outcomes. Fails if a refused setting is not among the `accepted` losses.
     pub(super) fn report(&self, accepted: &[String]) -> anyhow::Result<()> {
-        let list = |heading: &str, is_listed: fn(&Fate) -> bool| {
-            let names = self.fates.iter().filter(|it| is_listed(it.1)).map(|it| it.0.as_str());
+        let list = |heading: &str, is_listed: fn(&Outcome) -> bool| {
+            let names = self.outcomes.iter().filter(|it| is_listed(it.1)).map(|it| it.0.as_str());
             let names = names.collect::<Vec<_>>().join(", ");
             if !names.is_empty() {
                 say(format_args!("[takeover] settings that {heading}: {names}"));
             }
         };
-        list("are kept", |it| *it == Fate::Kept);
-        list("your flags override", |it| *it == Fate::Overridden);
-        list("are not needed", |it| *it == Fate::NotNeeded);
+        list("are kept", |it| *it == Outcome::Kept);
+        list("your flags override", |it| *it == Outcome::Overridden);
+        list("are not needed", |it| *it == Outcome::NotNeeded);
         list("were not taken over (see --apiserver-arg)", |it| {
-            matches!(it, Fate::Lost(_) | Fate::Refused(_))
+            matches!(it, Outcome::Lost(_) | Outcome::Refused(_))
         });
         let mut refused = Vec::new();
-        for (name, fate) in &self.fates {
-            match fate {
-                Fate::Refused(why) if !accepted.iter().any(|it| it == name || it == "all") => {
+        for (name, outcome) in &self.outcomes {
+            match outcome {
+                Outcome::Refused(why) if !accepted.iter().any(|it| it == name || it == "all") => {
                     say(format_args!("\t[ERROR {name}]: {why}"));
                     refused.push(name.as_str());
                 }
-                Fate::Lost(why) | Fate::Refused(why) => {
+                Outcome::Lost(why) | Outcome::Refused(why) => {
                     say(format_args!("\t[WARNING {name}]: {why}"));
                 }
                 _ => {}
@@ -143,27 +143,27 @@ impl Ledger {
     }
 }
 
-fn by_table(name: &str, value: &str) -> Fate {
+fn by_table(name: &str, value: &str) -> Outcome {
     if name.starts_with('$') {
-        return Fate::Lost("set proxy variables in /etc/default/kijabi".to_owned());
+        return Outcome::Lost("set proxy variables in /etc/default/kijabi".to_owned());
     }
     let groups = name.rmatch_indices([':', '.']).map(|(at, _)| &name[..at]);
     let Some(found) = [name].into_iter().chain(groups).find_map(row) else {
         let hint = kijabi_common::spelling::hint(name, FLAGS.iter().map(|it| it.name));
-        return Fate::Lost(format!("it is not a known setting{hint}"));
+        return Outcome::Lost(format!("it is not a known setting{hint}"));
     };
     match found.verdict() {
-        ("same", _) => Fate::Kept,
-        ("skip", _) => Fate::NotNeeded,
-        _ if found.name == name && found.is_met_by(value).unwrap_or(false) => Fate::Kept,
-        ("refuse", why) => Fate::Refused(why.to_owned()),
+        ("same", _) => Outcome::Kept,
+        ("skip", _) => Outcome::NotNeeded,
+        _ if found.name == name && found.is_met_by(value).unwrap_or(false) => Outcome::Kept,
+        ("refuse", why) => Outcome::Refused(why.to_owned()),
         (_, why) => {
             let hint = match name.split_once(':') {
                 Some(("kubelet-arg", flag)) => kubelet_hint(flag),
                 Some(("KubeletConfiguration", field)) => Settings::hint(field),
                 _ => String::new(),
             };
-            Fate::Lost(format!("{why}{hint}"))
+            Outcome::Lost(format!("{why}{hint}"))
         }
     }
 }

@@ -17,7 +17,7 @@ use std::path::Path;
 use anyhow::ensure;
 use kijabi_network::Backend;
 
-use self::ledger::{Fate, Ledger};
+use self::ledger::{Ledger, Outcome};
 use super::arguments::Arguments;
 use super::{Cluster, k3s_config, kubeadm};
 use crate::cli::machine::{Init, Join, Machine, grace_period};
@@ -84,7 +84,7 @@ pub(crate) fn carry_into_join(args: &mut Join) -> anyhow::Result<()> {
     // The first machine has decided on these.
     let more = [GRACE_PERIOD, "datastore-endpoint", "flannel-ipv6-masq"];
     for name in OF_CLUSTER.into_iter().chain(backups::SETTINGS).chain(DNS).chain(more) {
-        ledger.settle(name, Fate::NotNeeded);
+        ledger.settle(name, Outcome::NotNeeded);
     }
     if args.control_plane {
         control_plane::carry(&mut ledger, &mut args.machine);
@@ -121,19 +121,19 @@ fn say_if_empty(ledger: &Ledger) {
 /// The settings of the whole cluster, whose files are in `server`.
 fn first_server(ledger: &mut Ledger, args: &mut Init, server: &Path) {
     if args.pod_network_cidr.is_some() {
-        ledger.settle("cluster-cidr", Fate::Overridden);
+        ledger.settle("cluster-cidr", Outcome::Overridden);
     }
     for name in OF_CLUSTER {
-        ledger.settle(name, Fate::Kept);
+        ledger.settle(name, Outcome::Kept);
     }
     if args.etcd_snapshot.is_some() {
-        ledger.settle("datastore-endpoint", Fate::Overridden);
+        ledger.settle("datastore-endpoint", Outcome::Overridden);
     }
     let used =
         ledger.left.get("data-dir").and_then(|it| Path::new(it).join("server").canonicalize().ok());
     if let Some(used) = used.filter(|it| server.canonicalize().ok().as_ref() != Some(it)) {
         let why = format!("k3s' data is elsewhere; give --from-k3s={}", used.display());
-        ledger.settle("data-dir", Fate::Refused(why));
+        ledger.settle("data-dir", Outcome::Refused(why));
     }
     args.machine.components.settings.ipv6_masquerade = ledger.take_switch("flannel-ipv6-masq");
     backups::carry(ledger, &mut args.machine, server);

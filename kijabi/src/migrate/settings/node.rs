@@ -8,9 +8,9 @@ use kijabi_common::ip::Dual;
 use kijabi_network::Backend;
 
 use super::kubelet;
-use super::ledger::{Fate, Ledger};
+use super::ledger::{Ledger, Outcome};
 use crate::cli::machine::Machine;
-use crate::machine::{address, node_flags, place};
+use crate::machine::{address, address_state, node_flags};
 use crate::migrate::k3s_config::{add_kubelet_flags, below};
 use crate::process::component;
 
@@ -45,7 +45,7 @@ pub(super) fn carry(ledger: &mut Ledger, machine: &mut Machine, root: &Path) -> 
     pod_network(ledger, machine);
     machine.local_api_port =
         ledger.take("lb-server-port", "local-api-port").unwrap_or(machine.local_api_port);
-    let data = ledger.settle("data-dir", Fate::NotNeeded).pop();
+    let data = ledger.settle("data-dir", Outcome::NotNeeded).pop();
     let data = below(root, data.as_deref().unwrap_or("/var/lib/rancher/k3s"));
     kubelet::carry(ledger, machine, root, Some(&data));
     identity(ledger, machine, root);
@@ -75,7 +75,7 @@ pub(super) fn spare_manifests(ledger: &mut Ledger, machine: &mut Machine, server
 fn name(ledger: &mut Ledger, machine: &mut Machine, root: &Path) {
     let mut name: Option<String> = ledger.take("node-name", "node-name");
     if ledger.is_given("node-name") {
-        ledger.settle("with-node-id", Fate::Overridden);
+        ledger.settle("with-node-id", Outcome::Overridden);
     }
     if ledger.take_switch("with-node-id") {
         match kijabi_common::config_text::read(root.join("etc/rancher/node/id")) {
@@ -116,12 +116,12 @@ fn labels_and_taints(ledger: &mut Ledger, machine: &mut Machine) {
 fn own_address(ledger: &mut Ledger, machine: &mut Machine) {
     for name in ["node-ip", "kubelet-arg:node-ip", "flannel-iface", "advertise-address"] {
         if ledger.is_given("apiserver-advertise-address") {
-            ledger.settle(name, Fate::Overridden);
+            ledger.settle(name, Outcome::Overridden);
         }
         let (values, is_device) = (ledger.take_all(name), name == "flannel-iface");
         let Some(last) = values.last() else { continue };
         let own: Vec<IpAddr> = if is_device {
-            let all = place::assigned().into_iter();
+            let all = address_state::assigned().into_iter();
             all.filter(|it| it.device == *last).map(|it| it.net.addr()).collect()
         } else {
             let all = values.iter().filter_map(|it| it.parse::<IpAddr>().ok());
@@ -177,13 +177,13 @@ fn disabled(ledger: &mut Ledger, machine: &mut Machine) {
 
 fn pod_network(ledger: &mut Ledger, machine: &mut Machine) {
     const NAME: &str = "flannel-backend";
-    let Some(old) = ledger.settle(NAME, Fate::Kept).pop() else { return };
+    let Some(old) = ledger.settle(NAME, Outcome::Kept).pop() else { return };
     let is_replaced =
         machine.plugins.cni_conf.is_some() || machine.container_runtime_endpoint.is_some();
     let backend = &mut machine.network.pod_network_backend;
     let is_encrypted = old.starts_with("wireguard") || old == "ipsec";
     if is_replaced || ledger.is_given("pod-network-backend") {
-        ledger.fates.insert(NAME.to_owned(), Fate::Overridden);
+        ledger.outcomes.insert(NAME.to_owned(), Outcome::Overridden);
     } else if old.starts_with("wireguard") {
         *backend = Backend::Wireguard;
     } else if let Ok(same) = old.parse() {
@@ -219,7 +219,7 @@ fn plugins(ledger: &mut Ledger, machine: &mut Machine) {
             ledger.take(PROVIDER, "cloud-provider").or(plugins.cloud_provider.take());
     }
     if ledger.is_given("node-external-ip") {
-        ledger.settle("node-external-ip", Fate::Overridden);
+        ledger.settle("node-external-ip", Outcome::Overridden);
     } else if plugins.cloud_provider.is_none() {
         let all = ledger.take_all("node-external-ip");
         plugins.node_external_ip = all.first().and_then(|it| it.parse().ok());

@@ -5,7 +5,7 @@ use kijabi_client::well_known::CONTROL_PLANE;
 use kijabi_server::backup::Import;
 use serde_json::Value;
 
-use super::ledger::{Fate, Ledger};
+use super::ledger::{Ledger, Outcome};
 use crate::cli::machine::Init;
 use crate::cluster::skew;
 use crate::machine::node_flags::CONTROL_PLANE_TAINT;
@@ -66,7 +66,7 @@ pub(super) fn carry(ledger: &mut Ledger, args: &mut Init, objects: &[Value]) {
         }
     }
     if args.control_plane_endpoint.is_some() {
-        ledger.settle("ClusterConfiguration:controlPlaneEndpoint", Fate::Overridden);
+        ledger.settle("ClusterConfiguration:controlPlaneEndpoint", Outcome::Overridden);
     }
     if ledger.take_switch("ClusterConfiguration:proxy.disabled")
         && !args.machine.disabled.has("kube-proxy")
@@ -90,7 +90,7 @@ fn keep_taint(ledger: &mut Ledger, args: &mut Init, objects: &[Value]) {
     if tainted.is_empty() {
         return;
     }
-    ledger.fates.insert(NAME.to_owned(), Fate::Kept);
+    ledger.outcomes.insert(NAME.to_owned(), Outcome::Kept);
     let taints = &mut args.machine.node_taint;
     if open.is_empty() && !taints.iter().any(|it| it.starts_with(CONTROL_PLANE)) {
         taints.push(CONTROL_PLANE_TAINT.to_owned());

@@ -36,7 +36,7 @@ fn ordinary_settings_are_kept_unless_flags_override_them() {
         kube-apiserver-arg: [--oidc-client-id=b, 'oidc-issuer-url=https://a', profiling=false]\n\
         etcd-arg: quota-backend-bytes=9000000\ncluster-dns: 10.43.0.10\nselinux: false\n";
     let (args, ledger) = carried(&[(CONFIG, config)], "");
-    assert!(ledger.fates.values().all(|it| *it == Fate::Kept), "{:?}", ledger.fates);
+    assert!(ledger.outcomes.values().all(|it| *it == Outcome::Kept), "{:?}", ledger.outcomes);
     assert_eq!(
         join_flags(&args),
         " --from-k3s --disable servicelb --disable traefik --disable helm-controller"
@@ -59,7 +59,7 @@ fn ordinary_settings_are_kept_unless_flags_override_them() {
     let flags =
         "--node-name two --backup-dir /b --backup-keep 5 --kube-apiserver-arg oidc-client-id=c";
     let (Init { machine, .. }, ledger) = carried(&[(CONFIG, config)], flags);
-    assert_eq!(ledger.fates.values().filter(|it| **it == Fate::Overridden).count(), 4);
+    assert_eq!(ledger.outcomes.values().filter(|it| **it == Outcome::Overridden).count(), 4);
     assert_eq!((machine.node_name.as_deref(), machine.backup_keep), (Some("two"), 5));
 }
 
@@ -79,13 +79,13 @@ fn every_flag_of_the_table_has_its_fate() {
             None => format!("{}: {value}", row.name),
         };
         let ((verdict, why), ledger) = (row.verdict(), carried(&[(CONFIG, &config)], "").1);
-        let fate = &ledger.fates[row.name];
+        let outcome = &ledger.outcomes[row.name];
         match verdict {
-            "keep" => assert_ne!(*fate, Fate::Lost(why.into()), "no step consumes {config}"),
-            "same" => assert_eq!(*fate, Fate::Kept, "{config}"),
-            "skip" => assert_eq!(*fate, Fate::NotNeeded, "{config}"),
-            "warn" => assert_eq!(*fate, Fate::Lost(why.into()), "{config}"),
-            _ => assert_eq!(*fate, Fate::Refused(why.into()), "{config}"),
+            "keep" => assert_ne!(*outcome, Outcome::Lost(why.into()), "no step consumes {config}"),
+            "same" => assert_eq!(*outcome, Outcome::Kept, "{config}"),
+            "skip" => assert_eq!(*outcome, Outcome::NotNeeded, "{config}"),
+            "warn" => assert_eq!(*outcome, Outcome::Lost(why.into()), "{config}"),
+            _ => assert_eq!(*outcome, Outcome::Refused(why.into()), "{config}"),
         }
     }
 }
@@ -126,7 +126,9 @@ fn a_lost_protection_needs_consent() {
         ledger.report(&[name.into()]).unwrap();
     }
     let (args, ledger) = carried(&[(CONFIG, "nod-name: a\ndisable: network-policy")], "");
-    assert!(args.machine.disabled.is_empty() && matches!(ledger.fates["nod-name"], Fate::Lost(_)));
+    assert!(
+        args.machine.disabled.is_empty() && matches!(ledger.outcomes["nod-name"], Outcome::Lost(_))
+    );
     ledger.report(&[]).unwrap();
 }
 
@@ -214,7 +216,8 @@ fn arguments_of_components_are_kept_or_named() {
 }
 
 fn lost(ledger: &Ledger) -> Vec<&String> {
-    let lost = ledger.fates.iter().filter(|it| matches!(it.1, Fate::Lost(_) | Fate::Refused(_)));
+    let lost =
+        ledger.outcomes.iter().filter(|it| matches!(it.1, Outcome::Lost(_) | Outcome::Refused(_)));
     lost.map(|it| it.0).collect()
 }
 
@@ -272,6 +275,6 @@ fn images_are_named_and_no_more_manifests_are_disabled_than_in_k3s() {
     ];
     let (args, ledger) = carried(&files, "");
     assert_eq!(args.machine.disabled.disable, ["traefik", "old"]);
-    assert!(matches!(ledger.fates["disable:shop"], Fate::Refused(_)));
-    assert!(matches!(ledger.fates["agent/images"], Fate::Lost(_)));
+    assert!(matches!(ledger.outcomes["disable:shop"], Outcome::Refused(_)));
+    assert!(matches!(ledger.outcomes["agent/images"], Outcome::Lost(_)));
 }

@@ -17,7 +17,7 @@ use kijabi_common::ip::Dual;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt as _};
 
-use super::vantage::Vantage;
+use super::netns::Netns;
 use super::{host, verdict};
 use crate::machine::api;
 use crate::machine::servers::Servers;
@@ -27,7 +27,7 @@ use crate::machine::settings::Settings;
 const NODES_MAX: u32 = 100;
 const PODS_MAX: u32 = 500;
 /// How long a node may take to answer through an API server.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nodes stamp their Leases with their own clocks, every 10 s.
 const LEASE_AGE_SECONDS: std::ops::RangeInclusive<i64> = -2..=20;
 
@@ -40,7 +40,7 @@ pub(super) async fn ready_nodes(client: &Client) -> anyhow::Result<Vec<String>> 
 /// Tries one pod of each other node: the doctor's own, or any that runs if it has none.
 pub(super) async fn pod_network(
     client: &Client,
-    (from, own): (&Vantage, &str),
+    (from, own): (&Netns, &str),
     mut pods: Vec<Pod>,
 ) -> anyhow::Result<String> {
     if pods.is_empty() {
@@ -89,7 +89,7 @@ async fn unreached(
     let client = &api::client_via(data, server).await?;
     let failure = |path: String| async move {
         let answer = client.request_text(http::Request::get(path).body(Vec::new()).ok()?);
-        match tokio::time::timeout(ANSWER_MAX, answer).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, answer).await {
             Ok(answer) => answer.err().map(|error| error.to_string()),
             Err(_) => Some("no answer in time".to_owned()),
         }

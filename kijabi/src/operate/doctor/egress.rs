@@ -11,10 +11,10 @@ use rustix::net::{SocketType, ipproto};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use super::vantage::Vantage;
+use super::netns::Netns;
 use super::{host, verdict};
 
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const PINGS: usize = 3;
 /// RFC 792: an echo request with its checksum, and the identifier 1.
 const ECHO: [u8; 8] = [8, 0, 0xf7, 0xfe, 0, 1, 0, 0];
@@ -25,7 +25,7 @@ const REMEDY: &str = "look for a NetworkPolicy, a firewall that drops forwarded 
 
 /// `targets` are `HOST:PORT`. `families` are those of pods.
 pub(super) async fn check(
-    from: &Vantage,
+    from: &Netns,
     families: Dual<Family>,
     targets: &[String],
 ) -> anyhow::Result<String> {
@@ -39,7 +39,7 @@ pub(super) async fn check(
     verdict(&failed, format!("{} connects to {}", from.name, targets.join(", ")))
 }
 
-async fn to_target(from: &Vantage, families: Dual<Family>, target: &str) -> anyhow::Result<()> {
+async fn to_target(from: &Netns, families: Dual<Family>, target: &str) -> anyhow::Result<()> {
     let found = tokio::net::lookup_host(target).await;
     let found: Vec<_> =
         found.with_context(|| format!("the machine cannot resolve {target}"))?.collect();
@@ -48,13 +48,13 @@ async fn to_target(from: &Vantage, families: Dual<Family>, target: &str) -> anyh
     if host::connects(from, address).await? {
         return Ok(());
     }
-    if host::connects(&Vantage::machine(), address).await? {
+    if host::connects(&Netns::machine(), address).await? {
         bail!("the machine connects to {target}, but {} does not: {REMEDY}", from.name);
     }
     bail!("not even the machine connects to {target}: check that, and the machine's routes")
 }
 
-async fn to_gateway(from: &Vantage, families: Dual<Family>) -> anyhow::Result<String> {
+async fn to_gateway(from: &Netns, families: Dual<Family>) -> anyhow::Result<String> {
     let of_family = |family: Family| {
         let routes =
             std::fs::read_to_string(family.pick("/proc/net/route", "/proc/net/ipv6_route")).ok()?;
@@ -66,7 +66,7 @@ async fn to_gateway(from: &Vantage, families: Dual<Family>) -> anyhow::Result<St
     if pings(from, gateway).await? {
         return Ok(format!("{} reaches the gateway {gateway}", from.name));
     }
-    if pings(&Vantage::machine(), gateway).await? {
+    if pings(&Netns::machine(), gateway).await? {
         bail!("the machine reaches the gateway {gateway}, but {} does not: {REMEDY}", from.name);
     }
     Ok(format!("not tried: the gateway {gateway} answers no ping; --egress names a target"))
@@ -93,7 +93,7 @@ fn ipv6_gateway(routes: &str) -> Option<IpAddr> {
     })
 }
 
-async fn pings(from: &Vantage, target: IpAddr) -> anyhow::Result<bool> {
+async fn pings(from: &Netns, target: IpAddr) -> anyhow::Result<bool> {
     let family = target.family();
     let socket = from
         .socket(family, SocketType::RAW, Some(family.pick(ipproto::ICMP, ipproto::ICMPV6)))
@@ -112,7 +112,7 @@ async fn pings(from: &Vantage, target: IpAddr) -> anyhow::Result<bool> {
                 }
             }
         };
-        if matches!(timeout(ANSWER_MAX, replied).await, Ok(Ok(()))) {
+        if matches!(timeout(RESPONSE_TIMEOUT, replied).await, Ok(Ok(()))) {
             return Ok(true);
         }
     }

@@ -15,12 +15,12 @@ use tokio::io::Interest;
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::timeout;
 
-use super::vantage::Vantage;
+use super::netns::Netns;
 use crate::machine::layout;
 use crate::machine::settings::Settings;
 use crate::run::up;
 
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const SYNCS: usize = 50;
 /// A slow disk gets fewer syncs, so that it is reported before the check times out.
 const MEASURE_MAX: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ const UDP_HEADER_BYTES: usize = 8;
 
 /// Times small writes with `fdatasync`, like those of the WAL, in an unlinked file.
 pub(super) async fn disk(data: &Path) -> anyhow::Result<String> {
-    let store = data.join(layout::STORE_FOLDER);
+    let store = data.join(layout::STORE_DIR);
     let measured = tasks::blocking(move || {
         let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::open(&store, flags, Mode::RUSR)?);
@@ -53,14 +53,14 @@ pub(super) async fn disk(data: &Path) -> anyhow::Result<String> {
 }
 
 /// Whether a TCP connection is accepted.
-pub(super) async fn connects(from: &Vantage, to: SocketAddr) -> anyhow::Result<bool> {
+pub(super) async fn connects(from: &Netns, to: SocketAddr) -> anyhow::Result<bool> {
     let socket =
         from.socket(to.ip().family(), SocketType::STREAM, None).context("cannot open a socket")?;
     let socket = TcpSocket::from_std_stream(socket.into());
-    Ok(matches!(timeout(ANSWER_MAX, socket.connect(to)).await, Ok(Ok(_))))
+    Ok(matches!(timeout(RESPONSE_TIMEOUT, socket.connect(to)).await, Ok(Ok(_))))
 }
 
-pub(super) async fn service(from: &Vantage, settings: &Settings) -> anyhow::Result<String> {
+pub(super) async fn service(from: &Netns, settings: &Settings) -> anyhow::Result<String> {
     let address = settings.cluster.service_ranges()?.api_address();
     let address = SocketAddr::new(address, 443);
     ensure!(
@@ -72,7 +72,7 @@ pub(super) async fn service(from: &Vantage, settings: &Settings) -> anyhow::Resu
     Ok(format!("{address} takes connections from {}", from.name))
 }
 
-pub(super) async fn dns(from: &Vantage, settings: &Settings) -> anyhow::Result<String> {
+pub(super) async fn dns(from: &Netns, settings: &Settings) -> anyhow::Result<String> {
     let servers = up::dns_address(&settings.cluster.service_cidr);
     let server = *servers.first().context("the service range has no room for DNS")?;
     let name = format!("kubernetes.default.svc.{}", settings.cluster.service_dns_domain);
@@ -86,7 +86,7 @@ pub(super) async fn dns(from: &Vantage, settings: &Settings) -> anyhow::Result<S
     let socket = connect(from, server, 53).await?;
     socket.send(&query).await?;
     let mut answer = [0; 512];
-    let Ok(Ok(length)) = timeout(ANSWER_MAX, socket.recv(&mut answer)).await else {
+    let Ok(Ok(length)) = timeout(RESPONSE_TIMEOUT, socket.recv(&mut answer)).await else {
         bail!(
             "the cluster's DNS ({server}) does not answer {}: see the Service kube-system/kube-dns, \
              the machine's firewall and NetworkPolicies",
@@ -104,7 +104,7 @@ pub(super) async fn dns(from: &Vantage, settings: &Settings) -> anyhow::Result<S
     Ok(format!("{server} resolves {name} for {}", from.name))
 }
 
-async fn connect(from: &Vantage, address: IpAddr, port: u16) -> std::io::Result<UdpSocket> {
+async fn connect(from: &Netns, address: IpAddr, port: u16) -> std::io::Result<UdpSocket> {
     let socket =
         UdpSocket::from_std(from.socket(address.family(), SocketType::DGRAM, None)?.into())?;
     socket.connect((address, port)).await?;
@@ -113,13 +113,13 @@ async fn connect(from: &Vantage, address: IpAddr, port: u16) -> std::io::Result<
 
 /// Sends a small and a full-size packet to a pod, whose kernel answers "port unreachable". Returns
 /// the path's MTU.
-pub(super) async fn reach(from: &Vantage, pod: IpAddr) -> anyhow::Result<usize> {
+pub(super) async fn reach(from: &Netns, pod: IpAddr) -> anyhow::Result<usize> {
     let socket = connect(from, pod, CLOSED_PORT).await?;
     let mtu =
         if pod.is_ipv4() { sockopt::ip_mtu(&socket) } else { sockopt::ipv6_mtu(&socket) }? as usize;
     let is_answered = async |bytes: usize| {
         socket.send(&vec![0; bytes]).await?;
-        let _ = timeout(ANSWER_MAX, socket.ready(Interest::ERROR)).await;
+        let _ = timeout(RESPONSE_TIMEOUT, socket.ready(Interest::ERROR)).await;
         let error = socket.take_error()?;
         // Clear the readiness, so that the next wait is for a new packet.
         let _ = socket.try_io(Interest::ERROR, || Err::<(), _>(ErrorKind::WouldBlock.into()));

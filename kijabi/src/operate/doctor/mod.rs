@@ -5,7 +5,7 @@
 mod cluster;
 mod egress;
 mod host;
-mod vantage;
+mod netns;
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kijabi_common::tasks::Shutdown;
 use kube::Client;
 
-use self::vantage::{TestPods, Vantage};
+use self::netns::{Netns, TestPods};
 use super::status;
 use crate::cli::machine as flags;
 use crate::machine::api;
@@ -26,11 +26,11 @@ use crate::process::{interruptible, say};
 /// How long the API may take to list or delete a few pods.
 const PODS_MAX: Duration = Duration::from_secs(5);
 /// How long one check may take.
-const CHECK_MAX: Duration = Duration::from_secs(30);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Prints a check's line and returns whether it passed.
 async fn run(name: &str, check: impl Future<Output = anyhow::Result<String>>) -> bool {
-    let outcome = tokio::time::timeout(CHECK_MAX, check).await;
+    let outcome = tokio::time::timeout(CHECK_TIMEOUT, check).await;
     match outcome.unwrap_or_else(|_| Err(anyhow::anyhow!("no answer in time"))) {
         Ok(found) => {
             say(format_args!("ok    {name:<14}{found}"));
@@ -91,8 +91,8 @@ async fn check_all(
     let is_here =
         |pod: &&Pod| pod.spec.as_ref().and_then(|it| it.node_name.as_deref()) == Some(own);
     let mut here: Vec<Pod> = started.iter().filter(is_here).cloned().collect();
-    here.extend(listed(vantage::running(client, own)).await);
-    let from = Vantage::of_any(&here).unwrap_or_else(Vantage::machine);
+    here.extend(listed(netns::running(client, own)).await);
+    let from = Netns::of_any(&here).unwrap_or_else(Netns::machine);
     passed.extend([
         run("service", host::service(&from, settings)).await,
         run("dns", host::dns(&from, settings)).await,

@@ -21,7 +21,7 @@ const CONVERSION: &str = "conversion webhook";
 const PAGE: u32 = 200;
 const PAGE_MAX: Duration = Duration::from_secs(60);
 /// An API server that cannot decrypt a resource never gets ready, but serves the others.
-const READY_MAX: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Keys by the resource version and the name of their objects.
 type Keys = BTreeMap<(String, String), String>;
@@ -97,7 +97,7 @@ impl Census {
     /// Prints what was read and returns the verdict; an error if an object cannot be read.
     pub(super) async fn compare(mut self, client: &Client) -> anyhow::Result<String> {
         let ready = api::until_done(async || api::is_ready(client).await);
-        let ready = tokio::time::timeout(READY_MAX, ready).await;
+        let ready = tokio::time::timeout(READY_TIMEOUT, ready).await;
         let (all, mut served, mut errors) = (self.unread.len(), BTreeSet::new(), BTreeMap::new());
         for resource in resources(client).await? {
             let (before, ApiResource { group, plural, .. }) = (self.unread.len(), &resource);

@@ -25,7 +25,7 @@ use crate::backup::cluster::{self as backup, Description};
 use crate::cli::backup::Drill;
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::{encryption, layout, place};
+use crate::machine::{address_state, encryption, layout};
 use crate::process::{component, say};
 use crate::run::assembly::Assembly;
 
@@ -78,7 +78,7 @@ async fn wait_for(command: &mut Command, stop: &Shutdown) -> anyhow::Result<Exit
         // It may have ended just now.
         let _ = rustix::process::kill_process(pid, Signal::TERM);
     }
-    if tokio::time::timeout(crate::machine::api::VERIFY_MAX, child.wait()).await.is_err() {
+    if tokio::time::timeout(crate::machine::api::VERIFY_TIMEOUT, child.wait()).await.is_err() {
         child.kill().await?;
     }
     bail!("interrupted")
@@ -91,7 +91,10 @@ async fn isolated(
     data: &Path,
     stop: &Shutdown,
 ) -> anyhow::Result<()> {
-    ensure!(place::assigned().is_empty(), "--isolated needs a network namespace without addresses");
+    ensure!(
+        address_state::assigned().is_empty(),
+        "--isolated needs a network namespace without addresses"
+    );
     kijabi_network::interfaces::set_up("lo")
         .await
         .context("cannot set up the loopback interface")?;
@@ -100,12 +103,12 @@ async fn isolated(
     let opened = std::fs::File::open(data)?;
     let socket = format!("unix:///proc/self/fd/{}/store.sock", opened.as_raw_fd());
     let store = kijabi_server::Config {
-        data_dir: data.join(layout::STORE_FOLDER),
+        data_dir: data.join(layout::STORE_DIR),
         listen_client_urls: vec![socket.clone()],
         listen_peer_urls: Vec::new(),
         ..crate::machine::store_args::config(&[format!("--quota-backend-bytes={}", 1_u64 << 40)])?
     };
-    let pki_dir = data.join(layout::PKI_FOLDER);
+    let pki_dir = data.join(layout::PKI_DIR);
     let mut config = kijabi_apiserver::Config {
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         etcd_endpoints: vec![socket.clone()],
@@ -119,7 +122,7 @@ async fn isolated(
     };
     config.admission.disable = WEBHOOKS.map(String::from).into();
     (config.history.directory, config.history.asks_peers) =
-        (Some(data.join(layout::HISTORY_FOLDER)), false);
+        (Some(data.join(layout::HISTORY_DIR)), false);
     Assembly::run(OnError::Return, stop, async |assembly| {
         assembly.start_store(store, Options::default()).await?;
         let census =

@@ -13,7 +13,7 @@ use kube::{Api, ResourceExt as _};
 
 use super::Driver;
 use crate::cli::rotation::RotateCa;
-use crate::cluster::description;
+use crate::cluster::cluster_info;
 use crate::cluster::rotation::Change;
 use crate::machine::{api, layout};
 use crate::process::say;
@@ -106,7 +106,7 @@ async fn finish(driver: &Driver, all: &[Replacement], force: bool) -> anyhow::Re
         );
     }
     go_to(driver, Stage::Drop, force).await?;
-    driver.wait(async || tell_extensions(driver, all).await).await?;
+    driver.wait(async || update_extension_cas(driver, all).await).await?;
     driver.end().await?;
     say(format_args!(
         "The old CA is no longer trusted. Make a new backup: older ones bring it back."
@@ -129,7 +129,7 @@ async fn go_to(driver: &Driver, stage: Stage, force: bool) -> anyhow::Result<boo
     if stage == Stage::Switch && !is_issued_by(&serving, &ca_pem) {
         say(format_args!("[rotate] apiserver.crt is from another CA and stays as it is"));
     }
-    driver.wait(async || description::publish_ca(&driver.client().await?, &ca_pem).await).await?;
+    driver.wait(async || cluster_info::publish_ca(&driver.client().await?, &ca_pem).await).await?;
     if force {
         return Ok(true);
     }
@@ -155,10 +155,11 @@ fn bundle(driver: &Driver) -> anyhow::Result<String> {
 
 /// The workers that do not run with this machine's bundle.
 async fn behind(driver: &Driver, only_ready: bool) -> anyhow::Result<Vec<String>> {
-    let (wanted, machines) = (description::fingerprint(&bundle(driver)?), driver.machines().await?);
+    let (wanted, machines) =
+        (cluster_info::fingerprint(&bundle(driver)?), driver.machines().await?);
     let nodes = Api::<Node>::all(driver.client().await?).list(&ListParams::default()).await?;
     let nodes = nodes.iter().filter(|node| {
-        node.annotations().get(description::CA_ANNOTATION) != Some(&wanted)
+        node.annotations().get(cluster_info::CA_ANNOTATION) != Some(&wanted)
             && (!only_ready || api::ready(node).is_ok())
     });
     Ok(nodes.map(Node::name_any).filter(|name| !machines.contains(name)).collect())
@@ -170,7 +171,7 @@ fn names(all: &[String]) -> String {
 }
 
 /// Updates the CAs that extension API servers trust. The API servers only ever add to that bundle.
-async fn tell_extensions(driver: &Driver, all: &[Replacement]) -> anyhow::Result<()> {
+async fn update_extension_cas(driver: &Driver, all: &[Replacement]) -> anyhow::Result<()> {
     const NAME: &str = "extension-apiserver-authentication";
     let maps: Api<ConfigMap> = Api::namespaced(driver.client().await?, "kube-system");
     let Some(mut map) = maps.get_opt(NAME).await? else { return Ok(()) };

@@ -57,7 +57,7 @@ impl Driver {
         let (data, settings) = Settings::of_machine(data)?;
         settings.plane()?;
         layout::check_keys(&data, true)?;
-        Ok(Self { pki: data.join(layout::PKI_FOLDER), data, settings, timeout })
+        Ok(Self { pki: data.join(layout::PKI_DIR), data, settings, timeout })
     }
 
     /// A new client each time, because the administrator's certificate changes during a rotation.
@@ -177,7 +177,7 @@ impl Driver {
 
 /// The rotation in progress, and the command that resumes it.
 pub(super) async fn in_progress(data: &Path) -> anyhow::Result<Option<&'static str>> {
-    let record = Record::load(&api::client(data).await?, &data.join(layout::PKI_FOLDER)).await?;
+    let record = Record::load(&api::client(data).await?, &data.join(layout::PKI_DIR)).await?;
     Ok(record.map(|record| match (record.change, record.stage) {
         (Change::EncryptionKey(_), _) => {
             "of the encryption key: kijabi secrets-encrypt rotate-keys"

@@ -12,7 +12,7 @@ use kube::ResourceExt as _;
 use serde::Serialize;
 
 use crate::cluster::report::{self, Report};
-use crate::machine::reach::{self, Port, Target};
+use crate::machine::reachability::{self, Port, Target};
 use crate::machine::settings::Settings;
 
 /// How many neighbours, in name order, a node probes over the pod network.
@@ -41,7 +41,9 @@ impl Reporter {
 
 fn running(nodes: &[Node]) -> Vec<&Node> {
     let is_asked = |it: &&Node| {
-        reach::is_up(it) && it.labels().contains_key(AGENT_LABEL) && Target::agent(it).is_some()
+        reachability::is_up(it)
+            && it.labels().contains_key(AGENT_LABEL)
+            && Target::agent(it).is_some()
     };
     nodes.iter().filter(is_asked).collect()
 }
@@ -51,7 +53,7 @@ pub(super) async fn ask_all(data: &Path, nodes: &[Node], shared: &[Target]) -> V
     let nodes = running(nodes);
     let silent = |it: &&Node| Reporter {
         name: it.name_any(),
-        control_plane: reach::is_master(it),
+        control_plane: reachability::is_master(it),
         report: None,
         error: Some("timed out".to_owned()),
     };
@@ -91,7 +93,7 @@ pub(super) fn shared_targets(
     settings: &Settings,
 ) -> Vec<Target> {
     let (Some(plane), mut all) = (&settings.control_plane, Vec::new()) else { return Vec::new() };
-    for node in running(nodes).into_iter().filter(|it| reach::is_master(it)) {
+    for node in running(nodes).into_iter().filter(|it| reachability::is_master(it)) {
         let Some(own) = crate::machine::api::agent_of(node).map(|it| it.ip()) else { continue };
         let machine = node.name_any();
         let mut members = status.store.iter().flat_map(|it| &it.members);
@@ -100,7 +102,8 @@ pub(super) fn shared_targets(
         };
         let listed = status.api_servers.iter().map(|it| it.address).find(|it| it.ip() == own);
         let api = listed.unwrap_or(SocketAddr::new(own, plane.bind_port));
-        let external = reach::external_address(node).filter(|_| reach::uses_wireguard(node));
+        let external =
+            reachability::external_address(node).filter(|_| reachability::uses_wireguard(node));
         let api = std::iter::once(api).chain(external.map(|it| SocketAddr::new(it, api.port())));
         let mut add =
             |port, addresses| all.push(Target { machine: machine.clone(), port, addresses });
@@ -118,7 +121,7 @@ pub(super) fn shared_targets(
 
 /// The probe targets of `nodes[at]`. A reply proves both directions, so only one of each pair probes.
 fn targets(nodes: &[&Node], at: usize, shared: &[Target]) -> Vec<Target> {
-    let (is_master, count) = (reach::is_master(nodes[at]), nodes.len());
+    let (is_master, count) = (reachability::is_master(nodes[at]), nodes.len());
     let mut all: Vec<_> =
         shared.iter().filter(|it| is_master || it.port == Port::ApiServer).cloned().collect();
     if Target::pod_network(nodes[at]).is_some() {

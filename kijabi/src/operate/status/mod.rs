@@ -32,18 +32,18 @@ use super::rotation;
 use crate::backup::cluster::{LastBackup, record as backups};
 use crate::cli::machine as flags;
 use crate::cluster::survey::Survey;
-use crate::cluster::{description, key_sync, split};
+use crate::cluster::{cluster_info, key_sync, split};
 use crate::machine::api::{self, api_client};
 use crate::machine::identity::{NodeIdentity, REFUSED};
 use crate::machine::node_flags::host_of;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
-use crate::machine::{address, expiry, layout, pid, reach};
+use crate::machine::{address, expiry, layout, pid, reachability};
 use crate::process::say;
 use crate::run::{assembly, fence, floating};
 
 /// How long an API server may take to answer.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The whole report, which `-o json` serializes directly.
 #[derive(Debug, Default, Serialize)]
@@ -323,7 +323,7 @@ impl Report {
             }),
         );
         if !is_worker && settings.is_some() && self.nodes.is_some() && self.rotation.is_none() {
-            let unknown = soon(description::unknown_ca(data)).await.flatten();
+            let unknown = soon(cluster_info::unknown_ca(data)).await.flatten();
             found.extend(
                 unknown.map(|it| {
                     self.own(Kind::Certificate, it, "a restart of kijabi here corrects it")
@@ -335,7 +335,8 @@ impl Report {
             && self.nodes.is_none()
         {
             let identity = NodeIdentity::new(data);
-            let refused = tokio::time::timeout(ANSWER_MAX, identity.is_refused(server.address));
+            let refused =
+                tokio::time::timeout(RESPONSE_TIMEOUT, identity.is_refused(server.address));
             let remedy = "run here what `kijabi token create --print-join-command` prints";
             found.extend(
                 (refused.await == Ok(true)).then(|| self.own(Kind::Certificate, REFUSED, remedy)),
@@ -403,7 +404,7 @@ async fn api_server(address: SocketAddr, ca_pem: &str) -> ApiServer {
     let ready = async { soon(api::is_ready(client.as_ref().ok()?)).await };
     let version = async {
         let client = client.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
-        let answer = tokio::time::timeout(ANSWER_MAX, client.apiserver_version()).await;
+        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.apiserver_version()).await;
         anyhow::Ok(answer.ok().context("timed out")??)
     };
     let offset = async { soon(clock_offset(client.as_ref().ok()?)).await };
@@ -425,7 +426,7 @@ async fn clock_offset(client: &Client) -> anyhow::Result<i64> {
 }
 
 async fn soon<T, E>(answer: impl Future<Output = Result<T, E>>) -> Option<T> {
-    tokio::time::timeout(ANSWER_MAX, answer).await.ok()?.ok()
+    tokio::time::timeout(RESPONSE_TIMEOUT, answer).await.ok()?.ok()
 }
 
 async fn nodes(
@@ -455,7 +456,7 @@ async fn nodes(
 impl NodeState {
     fn of(node: &Node) -> Self {
         Self {
-            is_master: reach::is_master(node),
+            is_master: reachability::is_master(node),
             name: node.name_any(),
             ready: api::ready(node).is_ok(),
             suspected: kijabi_controllers::suspects::is_suspected(node),

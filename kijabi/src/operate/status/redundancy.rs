@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::machines::Reporter;
 use super::problem::{Kind, Problem, listed};
 use crate::cluster::survey::Survey;
-use crate::machine::reach::Port;
+use crate::machine::reachability::Port;
 use crate::run::assembly::{CONTROLLERS, SCHEDULER};
 
 /// Prefixes of the settings without which users cannot log in or Secrets cannot be read.
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
     use crate::cluster::report::{Probed, Report};
     use crate::cluster::survey::{Member, Status};
-    use crate::machine::reach::Target;
+    use crate::machine::reachability::Target;
 
     /// Of these masters and the worker `w`. A fault is `a-b` for a closed peer port, `w>a` for a closed
     /// API port, `a!` for a failed scheduler, `a?` for no report and `a.` for a machine that is off.

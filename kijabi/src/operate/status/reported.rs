@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::machines::Reporter;
 use super::problem::{Kind, Problem, Severity, listed};
-use crate::cluster::older_forms::{NAMES, Reported};
-use crate::machine::reach::{self, Port, Target};
+use crate::cluster::legacy_formats::{NAMES, Reported};
+use crate::machine::reachability::{self, Port, Target};
 use crate::machine::{api, store_args};
 
 pub(super) fn of_roles(machines: &[Reporter], nodes: &[Node]) -> Vec<Problem> {
@@ -93,10 +93,10 @@ fn of_path(from: &[&Reporter], to: &Target, node: &Node) -> Option<Problem> {
         Port::Agent => closed("which serves logs and exec on"),
         Port::PodNetwork => (
             format!("the pod network does not work between {name} and {names}"),
-            format!("{}; the probe goes to {at}", reach::pod_network_remedy(node)),
+            format!("{}; the probe goes to {at}", reachability::pod_network_remedy(node)),
         ),
     };
-    let is_master = reach::is_master(node);
+    let is_master = reachability::is_master(node);
     let machine = match from {
         [only] if is_master && !only.control_plane => &only.name,
         _ => name,
@@ -164,5 +164,5 @@ pub(super) fn of_settings(machines: &[Reporter], nodes: &[Node]) -> Vec<Problem>
 /// Whether a SAN refers only to this machine, so that the others do not need it.
 pub(super) fn is_own_name(node: &Node, name: &str) -> bool {
     let mut addresses = node.status.iter().flat_map(|it| it.addresses.iter().flatten());
-    reach::is_master(node) && addresses.any(|it| it.address == name)
+    reachability::is_master(node) && addresses.any(|it| it.address == name)
 }

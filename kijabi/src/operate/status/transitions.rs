@@ -6,8 +6,8 @@ use futures::future::join_all;
 use kijabi_meta::version::Level;
 
 use super::{ApiServer, Kind, Problem, Report, Severity};
+use crate::machine::address_state::OtherSide;
 use crate::machine::identity::NodeIdentity;
-use crate::machine::place::OtherSide;
 use crate::machine::servers::Servers;
 use crate::machine::settings::Settings;
 use crate::machine::side::Side;

@@ -26,7 +26,7 @@ const UNASKED: Canary = Canary {
     ignores_roles: false,
 };
 /// The timeout of one check, which may include a handover of the Leases.
-const LOOK_MAX: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many checks, about a second apart, may find a failed role. One restart causes fewer.
 const FAILURES_MAX: u32 = 8;
 
@@ -141,12 +141,12 @@ async fn lead_for(
             let failed = own.state().await?.failed_roles;
             lead::take(data, &settings.node_name, &failed, std::mem::take(&mut is_first)).await
         };
-        match timeout(LOOK_MAX, look).await.context("no answer").flatten() {
+        match timeout(CHECK_TIMEOUT, look).await.context("no answer").flatten() {
             Ok(()) if good >= order.duration => return Ok(()),
             Ok(()) => good += began.elapsed(),
             Err(error) => {
                 bad += began.elapsed();
-                ensure!(bad < order.timeout.max(LOOK_MAX), "{error:#}");
+                ensure!(bad < order.timeout.max(CHECK_TIMEOUT), "{error:#}");
             }
         }
     }

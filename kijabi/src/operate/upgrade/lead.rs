@@ -14,7 +14,7 @@ use kube::api::PostParams;
 
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::{api, holder};
+use crate::machine::{api, lease_identity};
 use crate::run::assembly::{CONTROLLERS, SCHEDULER};
 
 const REQUIRED: [&str; 2] = [SCHEDULER, CONTROLLERS];
@@ -35,7 +35,7 @@ pub(super) async fn take(
     with_optional: bool,
 ) -> anyhow::Result<()> {
     let leases = Api::<Lease>::namespaced(api::client(data).await?, "kube-system");
-    let identity = holder::name(data, node_name)?;
+    let identity = lease_identity::name(data, node_name)?;
     let of_store = take_store(data).await.context("it does not lead the store");
     let optional = OPTIONAL.into_iter().filter(|_| with_optional);
     let take = async |(role, lease): (&str, &str)| {

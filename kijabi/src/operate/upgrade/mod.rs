@@ -29,7 +29,7 @@ use self::remote::Remote;
 use crate::backup::cluster as backup;
 use crate::cli::upgrade::{self as flags, Upgrade};
 use crate::machine::api;
-use crate::machine::location::Location;
+use crate::machine::backup_location::Location;
 use crate::machine::settings::Settings;
 use crate::process::say;
 use crate::program::previous::Previous;
@@ -105,7 +105,7 @@ pub(crate) async fn upgrade(args: Upgrade) -> anyhow::Result<()> {
             return Ok(());
         }
         back_up(&args, &data).await.context("no backup, so nothing was changed")?;
-        carry_out(&args, &gate, &plan, nodes.len()).await
+        execute(&args, &gate, &plan, nodes.len()).await
     };
     let outcome = outcome.await;
     // What cannot be discarded now is replaced by the next run.
@@ -188,7 +188,7 @@ async fn stage(nodes: &[Node], steps: &[Step<'_>]) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn carry_out(
+async fn execute(
     args: &Upgrade,
     gate: &Gate<'_>,
     plan: &Plan<'_>,

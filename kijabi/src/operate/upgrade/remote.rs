@@ -10,12 +10,12 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use serde::de::DeserializeOwned;
 
-use crate::machine::{layout, reach};
+use crate::machine::{layout, reachability};
 use crate::process::component;
 use crate::program::{DIGEST_HEADER, ORDERS_CANARY, PATH, State, Versions};
 
-const ANSWER_MAX: Duration = Duration::from_secs(60);
-const UPLOAD_MAX: Duration = Duration::from_secs(1_800);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Remote {
@@ -25,7 +25,7 @@ pub(super) struct Remote {
 
 impl Remote {
     pub(super) async fn new(data: &Path, node: &Node) -> anyhow::Result<Self> {
-        let address = reach::agent(node).await.context("its Node has no address")?;
+        let address = reachability::agent(node).await.context("its Node has no address")?;
         let kubeconfig = std::fs::read_to_string(data.join(layout::ADMIN_KUBECONFIG))?;
         let mut config = component::config(&kubeconfig, Some(address)).await?;
         config.tls_server_name = Some(node.name_any());
@@ -35,12 +35,12 @@ impl Remote {
 
     pub(super) async fn state(&self) -> anyhow::Result<State> {
         let request = http::Request::get(format!("{PATH}?{ORDERS_CANARY}"));
-        self.send(request.body(Vec::new().into())?, ANSWER_MAX).await
+        self.send(request.body(Vec::new().into())?, RESPONSE_TIMEOUT).await
     }
 
     pub(super) async fn stage(&self, file: Vec<u8>, digest: &str) -> anyhow::Result<Versions> {
         let request = http::Request::put(PATH).header(DIGEST_HEADER, digest);
-        self.send(request.body(file.into())?, UPLOAD_MAX).await
+        self.send(request.body(file.into())?, UPLOAD_TIMEOUT).await
     }
 
     /// The machine may stop before it responds, so only its state shows the outcome.
@@ -51,7 +51,7 @@ impl Remote {
         body: Vec<u8>,
     ) -> anyhow::Result<()> {
         let request = http::Request::builder().method(method).uri(path).body(body.into())?;
-        match self.send(request, ANSWER_MAX).await {
+        match self.send(request, RESPONSE_TIMEOUT).await {
             Err(error) if error.is::<kube::Error>() => Ok(()),
             ordered => ordered,
         }

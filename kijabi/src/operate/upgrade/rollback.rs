@@ -21,7 +21,7 @@ use crate::program::previous::{NONE_KEPT, Previous};
 use crate::program::{self, PREVIOUS_PATH, State};
 
 /// An API that takes longer counts as down.
-const API_MAX: Duration = Duration::from_secs(10);
+const API_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Machine {
     remote: Remote,
@@ -31,7 +31,7 @@ struct Machine {
 
 pub(super) async fn run(args: &Upgrade, data: &Path, settings: &Settings) -> anyhow::Result<()> {
     if !args.local && settings.control_plane.is_some() {
-        if let Ok(Ok(nodes)) = tokio::time::timeout(API_MAX, list_nodes(data)).await {
+        if let Ok(Ok(nodes)) = tokio::time::timeout(API_TIMEOUT, list_nodes(data)).await {
             return everywhere(args, data, &settings.node_name, nodes).await;
         }
         say(format_args!(
@@ -102,7 +102,7 @@ async fn everywhere(
         if *is_master {
             wait(args.timeout, async || keeps_quorum(machine).await).await.with_context(stopped)?;
         }
-        go_back(args, data, remote, state).await.with_context(stopped)?;
+        roll_back(args, data, remote, state).await.with_context(stopped)?;
     }
     let done = chosen.len();
     ensure!(left.is_empty(), "run `kijabi upgrade --rollback --local` on {}", left.join(", "));
@@ -144,7 +144,7 @@ async fn examine(args: &Upgrade, data: &Path, node: &Node) -> anyhow::Result<(Re
     Ok((remote, state))
 }
 
-async fn go_back(
+async fn roll_back(
     args: &Upgrade,
     data: &Path,
     remote: &Remote,

@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use self::probes::{Alive, Answer, Endpoints};
 use crate::cluster::access::Access;
 use crate::cluster::store::Client as StoreClient;
-use crate::machine::reach::{self, Target};
+use crate::machine::reachability::{self, Target};
 use crate::machine::settings::ControlPlane;
 use crate::machine::{api, store_args};
 
@@ -154,7 +154,7 @@ async fn detect(options: &Options, store: &StoreClient, nodes: &Cache<Node>) {
 /// A node that another control plane machine reaches is not down. No verdict waits for the answers.
 fn consult(options: &Options, all: &[Watched]) {
     let is_witness = |it: &&Watched| {
-        it.answers && reach::is_master(&it.node) && it.node.name_any() != options.node_name
+        it.answers && reachability::is_master(&it.node) && it.node.name_any() != options.node_name
     };
     for silent in all.iter().filter(|it| it.misses == CONSULT_AFTER).take(CONSULTED_MAX) {
         for witness in all.iter().filter(is_witness) {

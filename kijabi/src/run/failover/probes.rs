@@ -20,12 +20,12 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::report;
-use crate::machine::reach::Target;
+use crate::machine::reachability::Target;
 
-const ANSWER_MAX: Duration = Duration::from_millis(900);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 const LATE_MAX: Duration = Duration::from_secs(3);
 const HEAD_START: Duration = Duration::from_millis(50);
-const LIST_MAX: Duration = Duration::from_secs(2);
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pods that are probed on one node.
 const PODS_MAX: usize = 8;
 
@@ -39,7 +39,7 @@ pub(super) enum Answer {
 }
 
 async fn connect(at: SocketAddr) -> Answer {
-    timeout(ANSWER_MAX, dial(at)).await.unwrap_or(Answer::Silent)
+    timeout(RESPONSE_TIMEOUT, dial(at)).await.unwrap_or(Answer::Silent)
 }
 
 async fn dial(at: SocketAddr) -> Answer {
@@ -71,7 +71,7 @@ impl Alive {
                 else => Answer::Silent,
             }
         });
-        if let Ok(answer) = timeout(ANSWER_MAX, &mut answer).await {
+        if let Ok(answer) = timeout(RESPONSE_TIMEOUT, &mut answer).await {
             return answer;
         }
         self.set_if(answer.map(|it| it == Answer::Accepted));
@@ -121,7 +121,7 @@ impl Endpoints {
             .fields("metadata.namespace!=kube-system")
             .match_any();
         let slices = Api::<EndpointSlice>::all(client.clone());
-        let slices = timeout(LIST_MAX, slices.list(&params)).await.ok().and_then(Result::ok);
+        let slices = timeout(LIST_TIMEOUT, slices.list(&params)).await.ok().and_then(Result::ok);
         for node in nodes {
             let found = slices.iter().flatten().filter_map(|slice| endpoint_on(slice, &node));
             let found = found.take(PODS_MAX).collect();

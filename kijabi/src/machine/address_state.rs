@@ -16,7 +16,7 @@ const FORMER_MAX: usize = 8;
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
-pub(crate) struct Place {
+pub(crate) struct AddressState {
     address: Option<IpAddr>,
     prefix: u8,
     pub(super) device: String,
@@ -97,7 +97,7 @@ pub(crate) struct Assigned {
     pub(crate) device: String,
     pub(crate) net: IpNet,
     /// False for an IPv6 address that is temporary, deprecated or a duplicate.
-    is_lasting: bool,
+    is_stable: bool,
 }
 
 /// The machine's addresses; none if the kernel does not tell.
@@ -105,7 +105,7 @@ pub(crate) fn assigned() -> Vec<Assigned> {
     kijabi_network::interfaces::global_addresses()
         .into_iter()
         .filter(|it| !it.device.starts_with(OFFLINE_DEVICE))
-        .map(|it| Assigned { device: it.device, net: it.net, is_lasting: it.is_lasting })
+        .map(|it| Assigned { device: it.device, net: it.net, is_stable: it.is_stable })
         .collect()
 }
 
@@ -117,12 +117,12 @@ pub(super) fn device_of(address: IpAddr, all: &[Assigned]) -> Option<&str> {
 pub(super) fn companion(beside: IpAddr, family: Family, all: &[Assigned]) -> Option<IpAddr> {
     let device = device_of(beside, all)?;
     let same = all.iter().filter(|it| it.device == device && it.net.family() == family);
-    let mut same: Vec<_> = same.filter(|it| it.is_lasting).map(|it| it.net.addr()).collect();
+    let mut same: Vec<_> = same.filter(|it| it.is_stable).map(|it| it.net.addr()).collect();
     same.sort_by_key(|it| *it != beside);
     same.first().copied()
 }
 
-impl Place {
+impl AddressState {
     /// A missing or damaged file reads as empty; the next start rewrites it.
     pub(crate) fn load(data: &Path) -> Self {
         let bytes = std::fs::read(data.join(FILE)).unwrap_or_default();
@@ -177,7 +177,7 @@ impl Place {
             net.family() == lost.family() && (net.prefix_len() < bits || self.prefix == bits)
         };
         let on_device =
-            all.iter().filter(|one| one.device == self.device && one.is_lasting).map(|one| one.net);
+            all.iter().filter(|one| one.device == self.device && one.is_stable).map(|one| one.net);
         let mut new = on_device.filter(fits).map(|net| net.addr());
         let new = new.find(|one| !self.others.contains(one) && !ip::is_link_local(*one))?;
         (self.address == Some(lost)).then_some(new)
@@ -194,7 +194,7 @@ mod tests {
             .map(|(it, net)| Assigned {
                 device: it.into(),
                 net: net.parse().unwrap(),
-                is_lasting: true,
+                is_stable: true,
             })
             .collect()
     }
@@ -202,19 +202,19 @@ mod tests {
     #[test]
     fn only_a_new_address_on_the_same_device_is_a_successor() {
         let (old, new) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 7]));
-        let mut place = Place::default();
-        assert_eq!(place.successor(old, &all("a=192.0.2.7/24")), None, "nothing is known");
-        place.note(old, &all("a=192.0.2.1/24 a=192.0.2.2/24 b=198.51.100.1/24"));
+        let mut state = AddressState::default();
+        assert_eq!(state.successor(old, &all("a=192.0.2.7/24")), None, "nothing is known");
+        state.note(old, &all("a=192.0.2.1/24 a=192.0.2.2/24 b=198.51.100.1/24"));
         for (now, expected) in [
             ("a=192.0.2.2/24 b=198.51.100.1/24 b=198.51.100.2/24", None),
             ("a=192.0.2.9/32 a=169.254.3.4/16", None),
             ("a=192.0.2.2/24 a=192.0.2.7/24", Some(new)),
         ] {
-            assert_eq!(place.successor(old, &all(now)), expected, "{now}");
+            assert_eq!(state.successor(old, &all(now)), expected, "{now}");
         }
         for (address, former) in [(new, old), (new, old), (old, new)] {
-            place.note(address, &all(&format!("a={address}/24")));
-            assert_eq!(place.former, [former]);
+            state.note(address, &all(&format!("a={address}/24")));
+            assert_eq!(state.former, [former]);
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::cluster::discovery::bootstrap_client;
 use crate::cluster::report;
-use crate::machine::reach::{self, Port, Target};
+use crate::machine::reachability::{self, Port, Target};
 use crate::machine::settings::Settings;
 use crate::machine::{address, api, nat, store_args};
 use crate::process::say;
@@ -58,7 +58,7 @@ impl Joining<'_> {
     async fn seen_as(&self, server: SocketAddr) -> Option<IpAddr> {
         let request = http::Request::get("/kijabi/ca.crt").body(Vec::new().into()).ok()?;
         let answer =
-            timeout(api::VERIFY_MAX, self.client(server)?.send(request)).await.ok()?.ok()?;
+            timeout(api::VERIFY_TIMEOUT, self.client(server)?.send(request)).await.ok()?.ok()?;
         let seen = answer.headers().get("x-kijabi-client-address")?.to_str().ok()?.parse().ok();
         seen.filter(|it| address::is_gone(*it))
     }
@@ -74,7 +74,7 @@ impl Joining<'_> {
         const DIRECT: &str =
             "control plane machines must reach each other at their own addresses, without NAT";
         let plane = self.settings.control_plane.as_ref()?;
-        let told = timeout(api::VERIFY_MAX, self.client(server)?.list_core_api_versions())
+        let told = timeout(api::VERIFY_TIMEOUT, self.client(server)?.list_core_api_versions())
             .await
             .ok()?
             .ok()?;
@@ -155,7 +155,7 @@ impl Joining<'_> {
     async fn obstacle_across_nat(&self, nodes: &[Node], seen: Option<IpAddr>) -> Option<String> {
         let Settings { node_name, node_ip, network, cloud, .. } = self.settings;
         let others = || nodes.iter().filter(|it| it.name_any() != *node_name);
-        if network.backend != Backend::Wireguard || !others().any(reach::uses_wireguard) {
+        if network.backend != Backend::Wireguard || !others().any(reachability::uses_wireguard) {
             return Some(
                 "which only a cluster with --pod-network-backend wireguard crosses".to_owned(),
             );
@@ -173,7 +173,9 @@ impl Joining<'_> {
         }
         // Nobody can begin a handshake with this machine, so it has to reach everybody.
         let hidden = others().filter(|it| {
-            reach::is_up(it) && !reach::is_master(it) && reach::external_address(it).is_none()
+            reachability::is_up(it)
+                && !reachability::is_master(it)
+                && reachability::external_address(it).is_none()
         });
         let direct = hidden
             .filter_map(Target::agent)
@@ -207,7 +209,7 @@ pub(super) async fn check_tunnel(nodes: &Api<Node>, settings: &Settings) {
             return;
         }
     }
-    let remedy = reach::pod_network_remedy(&masters.items[0]);
+    let remedy = reachability::pod_network_remedy(&masters.items[0]);
     warn(&format!(
         "the pod network does not work between this machine and the control plane: {remedy}"
     ));

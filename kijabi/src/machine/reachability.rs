@@ -18,9 +18,9 @@ use tokio::time::{sleep, timeout};
 use super::api;
 
 const ATTEMPTS: u32 = 3;
-const ATTEMPT_EVERY: Duration = Duration::from_secs(1);
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// For all attempts together.
-const ANSWER_MAX: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A longer round trip may be this machine's own load, so it is measured again.
 const NEAR: Duration = Duration::from_millis(50);
 /// The delay before trying a machine's next address, as in Happy Eyeballs.
@@ -75,12 +75,12 @@ impl Target {
         for (rank, at) in (0..ADDRESSES_MAX).zip(self.addresses.iter().copied()) {
             for attempt in 0..ATTEMPTS {
                 attempts.push(async move {
-                    sleep(HEAD_START * rank + ATTEMPT_EVERY * attempt).await;
+                    sleep(HEAD_START * rank + ATTEMPT_INTERVAL * attempt).await;
                     Some((at, self.time(at).await?))
                 });
             }
         }
-        timeout(ANSWER_MAX, attempts.filter_map(std::future::ready).next()).await.ok()?
+        timeout(RESPONSE_TIMEOUT, attempts.filter_map(std::future::ready).next()).await.ok()?
     }
 
     /// `None` if it does not answer.
@@ -88,7 +88,7 @@ impl Target {
         let (at, mut least) = self.first_answer().await?;
         for _ in 1..ATTEMPTS {
             if least > NEAR
-                && let Ok(Some(again)) = timeout(least.min(ATTEMPT_EVERY), self.time(at)).await
+                && let Ok(Some(again)) = timeout(least.min(ATTEMPT_INTERVAL), self.time(at)).await
             {
                 least = least.min(again);
             }

@@ -19,7 +19,7 @@ const REMEDY: &str = "run `kijabi reset` and then `kijabi join`, or on the only 
 
 /// Fails if the marker exists but the store's data does not.
 pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
-    let store = data.join(layout::STORE_FOLDER);
+    let store = data.join(layout::STORE_DIR);
     // A member restores its identity from the other file, or refuses to start.
     let has = |file: &&str| store.join("member").join(file).exists();
     ensure!(
@@ -34,7 +34,7 @@ pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
 /// Fails if a supposed worker has had a store, which means that its settings were truncated.
 pub(crate) fn check_worker(data: &Path) -> anyhow::Result<()> {
     ensure!(
-        !data.join(MARK).exists() || !data.join(layout::STORE_FOLDER).exists(),
+        !data.join(MARK).exists() || !data.join(layout::STORE_DIR).exists(),
         "{} has no section control-plane, but this machine has a store: correct the file, or run \
          `kijabi reset` and then `kijabi join`",
         Settings::path(data).display()

@@ -13,13 +13,13 @@ use kube::{Api, Client};
 use tokio::time::timeout;
 
 use super::fence;
+use crate::machine::address_state::{self, AddressState};
 use crate::machine::api;
 use crate::machine::identity::NodeIdentity;
-use crate::machine::place::{self, Place};
 use crate::machine::settings::Settings;
 
 /// Static pods start later by this much if the API does not answer.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Before the Node is written: an error if the worker is fenced, or its Node is another machine's.
 pub(super) async fn check_start(
@@ -32,8 +32,9 @@ pub(super) async fn check_start(
         let nodes = Api::<Node>::all(NodeIdentity::new(data).client(server).ok()?);
         api::agent_of(&nodes.get(&settings.node_name).await.ok()?)
     };
-    let former = Place::load(data).former.first().map(|old| (*old, settings.kubelet_port).into());
-    match timeout(ANSWER_MAX, registered).await.ok().flatten().or(former) {
+    let former =
+        AddressState::load(data).former.first().map(|old| (*old, settings.kubelet_port).into());
+    match timeout(RESPONSE_TIMEOUT, registered).await.ok().flatten().or(former) {
         Some(at) => check(data, settings, at).await,
         None => Ok(()),
     }
@@ -42,7 +43,7 @@ pub(super) async fn check_start(
 /// Handles clones that started while partitioned. The one that moved away from the other's address
 /// yields when the other writes the Node.
 pub(super) async fn watch(data: &Path, settings: &Settings, client: &Client) -> anyhow::Error {
-    let former = Place::load(data).former;
+    let former = AddressState::load(data).former;
     if !former.is_empty() {
         let nodes = Api::<Node>::all(client.clone());
         let mut changes = kijabi_client::watch::object_paced(nodes, &settings.node_name);
@@ -59,7 +60,8 @@ pub(super) async fn watch(data: &Path, settings: &Settings, client: &Client) -> 
 }
 
 async fn check(data: &Path, settings: &Settings, at: SocketAddr) -> anyhow::Result<()> {
-    if at.ip() == settings.node_ip || place::assigned().iter().any(|own| at.ip() == own.net.addr())
+    if at.ip() == settings.node_ip
+        || address_state::assigned().iter().any(|own| at.ip() == own.net.addr())
     {
         return Ok(());
     }
@@ -68,7 +70,7 @@ async fn check(data: &Path, settings: &Settings, at: SocketAddr) -> anyhow::Resu
     config.tls_server_name = Some(settings.node_name.clone());
     let (client, request) =
         (api::plain_client(&config)?, http::Request::get("/healthz").body(Vec::new().into())?);
-    match timeout(ANSWER_MAX, client.send(request)).await {
+    match timeout(RESPONSE_TIMEOUT, client.send(request)).await {
         Ok(Ok(_)) => Err(fence::as_copy(data, at)),
         _ => Ok(()),
     }

@@ -11,13 +11,13 @@ use crate::metrics::{CONNECTIONS, CONNECTIONS_REFUSED};
 
 /// One connection's share of the limit, released on drop.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Permit {
     _slot: Slot<IpAddr>,
 }
 
-impl Place {
-    pub(crate) fn take(places: &Arc<Shares<IpAddr>>, client: IpAddr) -> Option<Arc<Self>> {
-        let Some(slot) = places.take(host(client)) else {
+impl Permit {
+    pub(crate) fn take(permits: &Arc<Shares<IpAddr>>, client: IpAddr) -> Option<Arc<Self>> {
+        let Some(slot) = permits.take(host(client)) else {
             CONNECTIONS_REFUSED.inc();
             return None;
         };
@@ -26,7 +26,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         CONNECTIONS.dec();
     }

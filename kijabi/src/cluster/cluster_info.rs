@@ -61,7 +61,7 @@ pub(crate) async fn unknown_ca(data: &Path) -> anyhow::Result<Option<String>> {
     let maps: Api<ConfigMap> = Api::namespaced(api::client(data).await?, "kube-system");
     let told = maps.get_opt(CA_MAP).await?.and_then(|map| map.data?.remove(CA_KEY));
     let Some(told) = told else { return Ok(None) };
-    let own = std::fs::read_to_string(data.join(layout::PKI_FOLDER).join(CA_KEY))?;
+    let own = std::fs::read_to_string(data.join(layout::PKI_DIR).join(CA_KEY))?;
     let own = pem::certificates(&own)?;
     let is_known = pem::certificates(&told).is_ok_and(|all| all.iter().all(|it| own.contains(it)));
     Ok((!is_known).then(|| {

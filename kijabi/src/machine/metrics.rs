@@ -13,8 +13,8 @@ use prometheus::{IntCounter, IntGaugeVec};
 
 use super::expiry;
 
-const STORE_EVERY: Duration = Duration::from_secs(5);
-const CERTIFICATES_EVERY: Duration = Duration::from_secs(60);
+const STORE_INTERVAL: Duration = Duration::from_secs(5);
+const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(60);
 const NONE: &[&str] = &[];
 
 static STORE: LazyLock<[IntGaugeVec; 4]> = LazyLock::new(|| {
@@ -66,7 +66,7 @@ static CERTIFICATES: LazyLock<Certificates> = LazyLock::new(|| {
 
 /// Keeps the store's metrics up to date until dropped.
 pub(crate) async fn follow_store(member: &Member) -> Infallible {
-    let mut ticks = clock::every(STORE_EVERY);
+    let mut ticks = clock::every(STORE_INTERVAL);
     loop {
         ticks.tick().await;
         let troubles = member.troubles();
@@ -89,7 +89,7 @@ pub(crate) async fn follow_store(member: &Member) -> Infallible {
 
 /// Keeps the metrics of the certificates in this data directory up to date until dropped.
 pub(crate) async fn follow_certificates(data: PathBuf) {
-    let mut ticks = clock::every(CERTIFICATES_EVERY);
+    let mut ticks = clock::every(CERTIFICATES_INTERVAL);
     loop {
         ticks.tick().await;
         let (found, now) = (expiry::all(&data), (clock::wall_ms() / 1_000) as i64);

@@ -25,19 +25,19 @@ use super::cluster;
 const LABEL: &str = "kijabi.io/doctor";
 /// Nodes that get a pod.
 const PODS_MAX: usize = 20;
-const START_MAX: Duration = Duration::from_secs(15);
+const START_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(200);
 /// The pods of an interrupted run end by themselves.
 const LIFE_SECONDS: u32 = 300;
 
 /// A network namespace.
-pub(super) struct Vantage {
+pub(super) struct Netns {
     namespace: Option<File>,
     /// Such as `pod default/web`.
     pub(super) name: String,
 }
 
-impl Vantage {
+impl Netns {
     pub(super) fn machine() -> Self {
         Self { namespace: None, name: "the machine".to_owned() }
     }
@@ -121,7 +121,7 @@ impl TestPods {
             .await
             .into_iter()
             .try_for_each(|it| it)?;
-        let deadline = clock::now() + START_MAX;
+        let deadline = clock::now() + START_TIMEOUT;
         loop {
             let started = self.started().await?;
             let placed = started.iter().filter_map(|pod| pod.spec.as_ref()?.node_name.as_ref());
