@@ -15,7 +15,8 @@ use crate::foreign::{self, Meaning};
 use crate::limits::{CONNECT_SECONDS_MAX, RANGES_MAX, RESPONSE_TIMEOUT};
 use crate::rewrite::Rewrite;
 use crate::snippet::Snippet;
-use crate::upstream::Protocol;
+use crate::target::Protocol;
+use crate::template::Invalid;
 
 const NGINX: &str = "nginx.ingress.kubernetes.io/";
 /// Lists the namespaces, or `*`, that may use an Ingress's hosts or a Service.
@@ -79,7 +80,7 @@ pub(crate) struct Redirect {
 }
 
 /// Whether an annotation is known, or what is wrong with its value.
-type Parsed = Result<bool, String>;
+type Parsed = Result<bool, Invalid>;
 
 impl Settings {
     pub(crate) fn parse(annotations: &BTreeMap<String, String>) -> Self {
@@ -149,7 +150,7 @@ impl Settings {
             "whitelist-source-range" => self.ignored.push(format!("{NGINX}{name} (overridden)")),
             "denylist-source-range" => self.denied = ranges(value)?,
             "auth-type" if value == "basic" => self.has_basic_auth = true,
-            "auth-type" => return Err("only basic is supported".to_owned()),
+            "auth-type" => return Err(Invalid::Form("only basic is supported")),
             "auth-secret" => self.auth_secret = Some(value.to_owned()),
             "auth-secret-type" => self.is_auth_map = is_second(value, ["auth-file", "auth-map"])?,
             "auth-realm" => value.clone_into(&mut self.realm),
@@ -157,9 +158,7 @@ impl Settings {
                 self.always_sets_cookie = boolean(value)?;
             }
             _ if self.has_auth_url && (name == "auth-url" || COMPANIONS.contains(&name)) => {}
-            "configuration-snippet" => {
-                self.snippet = Snippet::parse(value).map_err(|it| it.to_string())?;
-            }
+            "configuration-snippet" => self.snippet = Snippet::parse(value)?,
             // Any other closes the host. nginx's locations inherit no `proxy_set_header` from here.
             "server-snippet" => match Snippet::parse(value) {
                 Ok(mut snippet) if snippet.request.is_empty() => {
@@ -184,7 +183,9 @@ impl Settings {
                     "HTTPS" => (true, false),
                     "GRPC" => (false, true),
                     "GRPCS" => (true, true),
-                    _ => return Err("must be HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS".to_owned()),
+                    _ => {
+                        return Err(Invalid::Form("must be HTTP, HTTPS, AUTO_HTTP, GRPC or GRPCS"));
+                    }
                 };
                 self.follows_scheme = value.eq_ignore_ascii_case("AUTO_HTTP");
                 self.protocol = Some(Protocol { is_tls, is_http2 });
@@ -201,7 +202,9 @@ impl Settings {
             "use-port-in-redirects" => self.redirects_with_port = boolean(value)?,
             "permanent-redirect-code" => self.permanent.code = Some(redirect_code(value)?),
             "temporal-redirect-code" => self.temporal.code = Some(redirect_code(value)?),
-            "app-root" if !value.starts_with('/') => return Err("not an absolute path".to_owned()),
+            "app-root" if !value.starts_with('/') => {
+                return Err(Invalid::Form("not an absolute path"));
+            }
             "app-root" => self.app_root = Some(header(value).map(|_| value.to_owned())?),
             "x-forwarded-prefix" => self.forwarded_prefix = Some(header(value)?),
             "upstream-vhost" => self.upstream_host = Some(header(value)?),
@@ -218,7 +221,9 @@ impl Settings {
             _ if self.has_auth_url
                 && (name.starts_with("auth-cache-") || name.starts_with("auth-keepalive")) =>
             {
-                return Err("each request is judged, over connections that are kept".to_owned());
+                return Err(Invalid::Form(
+                    "each request is judged, over connections that are kept",
+                ));
             }
             "enable-cors" => return boolean(value).map(|_| true),
             _ if self.cors.is_some() && Cors::is_companion(name) => {}
@@ -235,13 +240,13 @@ pub(crate) fn is_shared_with(list: &str, namespace: &str) -> bool {
     list.split(',').map(str::trim).any(|one| one == "*" || one == namespace)
 }
 
-fn ranges(list: &str) -> Result<Vec<IpNet>, String> {
+fn ranges(list: &str) -> Result<Vec<IpNet>, Invalid> {
     if list.split(',').count() > RANGES_MAX {
-        return Err(format!("more than {RANGES_MAX} ranges"));
+        return Err(Invalid::TooManyRanges);
     }
     let range = |text: &str| {
         let range = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-        let range = range.map_err(|_| format!("{text:?} is neither an address nor a CIDR"))?;
+        let range = range.map_err(|_| Invalid::Range(text.to_owned()))?;
         // Clients' addresses are compared in their IPv4 form.
         let address = range.addr().to_canonical();
         let bits = range.prefix_len().checked_sub(96).filter(|_| address != range.addr());
@@ -250,53 +255,54 @@ fn ranges(list: &str) -> Result<Vec<IpNet>, String> {
     list.split(',').map(str::trim).map(range).collect()
 }
 
-fn is_second(value: &str, [first, second]: [&str; 2]) -> Result<bool, String> {
+fn is_second(value: &str, [first, second]: [&'static str; 2]) -> Result<bool, Invalid> {
     let is_known = value == first || value == second;
-    is_known.then_some(value == second).ok_or_else(|| format!("must be {first} or {second}"))
+    is_known.then_some(value == second).ok_or(Invalid::Choice(first, second))
 }
 
 /// As Go's `strconv.ParseBool`.
-fn boolean(value: &str) -> Result<bool, String> {
+fn boolean(value: &str) -> Result<bool, Invalid> {
     match value {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
-        _ => Err("must be true or false".to_owned()),
+        _ => Err(Invalid::Form("must be true or false")),
     }
 }
 
-fn seconds(value: &str) -> Result<Duration, String> {
+fn seconds(value: &str) -> Result<Duration, Invalid> {
     let seconds = value.parse::<u32>().ok().filter(|it| *it > 0);
-    let seconds = seconds.ok_or("not a positive number of seconds without a unit")?;
+    let seconds =
+        seconds.ok_or(Invalid::Form("not a positive number of seconds without a unit"))?;
     Ok(Duration::from_secs(seconds.into()))
 }
 
-fn size(value: &str) -> Result<u64, String> {
+fn size(value: &str) -> Result<u64, Invalid> {
     let lower = value.to_ascii_lowercase();
     let units = [('k', 1 << 10), ('m', 1 << 20), ('g', 1 << 30), ('b', 1)];
     let with_unit =
         units.iter().find_map(|(unit, bytes)| Some((lower.strip_suffix(*unit)?, *bytes)));
     let (number, unit) = with_unit.unwrap_or((lower.as_str(), 1_u64));
     let bytes = number.parse::<u64>().ok().and_then(|it| it.checked_mul(unit));
-    bytes.ok_or_else(|| "not a size such as 512k, 8m or 1g".to_owned())
+    bytes.ok_or(Invalid::Form("not a size such as 512k, 8m or 1g"))
 }
 
-fn header(value: &str) -> Result<HeaderValue, String> {
+fn header(value: &str) -> Result<HeaderValue, Invalid> {
     if value.contains('$') {
-        return Err("nginx variables are not supported".to_owned());
+        return Err(Invalid::Form("nginx variables are not supported"));
     }
     let header = HeaderValue::from_str(value).ok().filter(|_| !value.is_empty());
-    header.ok_or_else(|| "not a valid header value".to_owned())
+    header.ok_or(Invalid::Form("not a valid header value"))
 }
 
-fn url(value: &str) -> Result<String, String> {
+fn url(value: &str) -> Result<String, Invalid> {
     header(&value.replace("$request_uri", "/"))?;
     let is_url = value.starts_with("http://") || value.starts_with("https://");
-    is_url.then(|| value.to_owned()).ok_or_else(|| "not an http or https URL".to_owned())
+    is_url.then(|| value.to_owned()).ok_or(Invalid::Form("not an http or https URL"))
 }
 
-fn redirect_code(value: &str) -> Result<StatusCode, String> {
+fn redirect_code(value: &str) -> Result<StatusCode, Invalid> {
     let code = value.parse::<StatusCode>().ok().filter(|it| (300..=308).contains(&it.as_u16()));
-    code.ok_or_else(|| "not between 300 and 308".to_owned())
+    code.ok_or(Invalid::Form("not between 300 and 308"))
 }
 
 #[cfg(test)]

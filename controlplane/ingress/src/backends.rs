@@ -4,13 +4,11 @@
 //! pod that refuses the connection can be skipped.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::IngressBackend;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kijabi_client::well_known::SERVICE_LABEL;
 use kijabi_client::{Cache, Key};
@@ -21,6 +19,7 @@ use parking_lot::Mutex;
 use crate::annotations::{SHARE_WITH, is_shared_with};
 use crate::failure::Failure;
 use crate::limits::{HOPS_MAX, KNOWN_ADDRESSES_MAX, TRIES_MAX};
+use crate::target::{Port, Target};
 
 const BY_SERVICE: &str = "service";
 /// The `appProtocol` for cleartext HTTP/2, such as gRPC.
@@ -42,20 +41,6 @@ struct Known {
     changes: u64,
     endpoints: BTreeMap<Target, Arc<Endpoints>>,
     addresses: usize,
-}
-
-/// A service and its port.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Target {
-    pub(crate) service: Key,
-    pub(crate) port: Port,
-}
-
-/// A port of a service.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Port {
-    Name(String),
-    Number(i32),
 }
 
 /// The endpoints of a target.
@@ -83,25 +68,6 @@ impl Endpoints {
         let first = rng::below(self.addresses.len() as u64) as usize;
         let (last, first) = self.addresses.split_at(first);
         first.iter().chain(last).take(TRIES_MAX)
-    }
-}
-
-impl Target {
-    pub(crate) fn of(namespace: &str, backend: &IngressBackend) -> Option<Self> {
-        let service = backend.service.as_ref()?;
-        let port = service.port.as_ref()?;
-        let name = port.name.clone().filter(|name| !name.is_empty()).map(Port::Name);
-        let port = name.or_else(|| port.number.map(Port::Number))?;
-        Some(Self { service: Key::new(namespace, &service.name), port })
-    }
-}
-
-impl fmt::Display for Port {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Name(name) => f.write_str(name),
-            Self::Number(number) => write!(f, "{number}"),
-        }
     }
 }
 

@@ -16,7 +16,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
 
-use crate::report::Problem;
+use crate::failure::Problem;
 use crate::routes::{Routes, wildcard};
 
 const OWN_NAME: &str = "Kijabi Ingress default certificate";

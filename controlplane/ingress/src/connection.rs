@@ -31,3 +31,18 @@ impl Drop for Permit {
         CONNECTIONS.dec();
     }
 }
+
+/// The client connection of a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Origin {
+    pub(crate) client: IpAddr,
+    pub(crate) port: u16,
+    pub(crate) is_tls: bool,
+    pub(crate) permit: Arc<Permit>,
+}
+
+impl Origin {
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
+    }
+}

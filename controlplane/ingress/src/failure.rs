@@ -1,9 +1,10 @@
-//! The error responses that the controller generates itself.
+//! The error responses that the controller generates itself, and the problems that it reports.
 
 use http::{HeaderValue, StatusCode};
 use kijabi_client::Key;
 
-use crate::backends::Port;
+use crate::limits::MESSAGE_MAX;
+use crate::target::Port;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
@@ -95,5 +96,22 @@ impl Failure {
             Self::ConnectTimeout(..) => (StatusCode::GATEWAY_TIMEOUT, "connect_timeout"),
             Self::Timeout(..) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
         }
+    }
+}
+
+/// A problem with an Ingress, reported as a Warning event.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Problem {
+    pub(crate) ingress: Key,
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl Problem {
+    pub(crate) fn new(ingress: &Key, reason: &'static str, mut message: String) -> Self {
+        if let Some((end, _)) = message.char_indices().nth(MESSAGE_MAX) {
+            message = format!("{}...", &message[..end]);
+        }
+        Self { ingress: ingress.clone(), reason, message }
     }
 }

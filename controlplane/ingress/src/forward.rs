@@ -5,7 +5,6 @@ mod passthrough;
 mod subrequest;
 
 use std::borrow::Cow;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -26,7 +25,7 @@ use crate::backends::Backends;
 use crate::body::{self, Body, BoxError};
 use crate::buffer::Buffers;
 use crate::certificates::Certificates;
-use crate::connection::Permit;
+use crate::connection::{Origin, Permit};
 use crate::failure::Failure;
 use crate::headers::{self, Host};
 use crate::limits::{CONNECT_TIMEOUT, HOPS_MAX, RESPONSE_TIMEOUT};
@@ -36,8 +35,9 @@ use crate::request_line::BodyWasRead;
 use crate::routes::{Found, Routes};
 use crate::site::Rule;
 use crate::snippet::{self, Edit, Operation};
+use crate::target::Protocol;
 use crate::template::{REQUEST_ID, Template, Values};
-use crate::upstream::{Call, Protocol, Upstream};
+use crate::upstream::{Call, Upstream};
 
 const NAME: HeaderValue = HeaderValue::from_static("kijabi");
 const HSTS: HeaderValue = HeaderValue::from_static("max-age=31536000; includeSubDomains");
@@ -45,21 +45,6 @@ const HSTS: HeaderValue = HeaderValue::from_static("max-age=31536000; includeSub
 const LOOP: &str = "cdn-loop";
 /// Certificate authorities fetch this over plain HTTP.
 const ACME: &str = "/.well-known/acme-challenge";
-
-/// The client connection of a request.
-#[derive(Clone, Debug)]
-pub(crate) struct Origin {
-    pub(crate) client: IpAddr,
-    pub(crate) port: u16,
-    pub(crate) is_tls: bool,
-    pub(crate) permit: Arc<Permit>,
-}
-
-impl Origin {
-    pub(crate) fn scheme(&self) -> &'static str {
-        if self.is_tls { "https" } else { "http" }
-    }
-}
 
 /// A request's parsed host and path.
 struct RequestInfo<'a> {

@@ -4,8 +4,8 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
 
+use crate::connection::Origin;
 use crate::failure::Failure;
-use crate::forward::Origin;
 
 /// Headers that backends expect from a proxy. `proxy` becomes `HTTP_PROXY` under CGI.
 pub(crate) const PROXY_HEADERS: [&str; 14] = [

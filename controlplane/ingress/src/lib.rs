@@ -25,6 +25,7 @@ mod backends;
 mod body;
 mod buffer;
 mod certificates;
+mod compat;
 mod connection;
 mod cors;
 mod external_auth;
@@ -41,10 +42,12 @@ mod report;
 mod request_line;
 mod rewrite;
 mod routes;
+mod rule_stats;
 mod serve;
 mod site;
 mod snippet;
 mod status;
+mod target;
 mod template;
 #[cfg(test)]
 mod tests;
@@ -68,12 +71,14 @@ use tokio::sync::Notify;
 
 use self::backends::Backends;
 use self::certificates::Certificates;
+use self::failure::Problem;
 use self::forward::Forwarder;
 use self::metrics::Meter;
-use self::report::{Problem, Reporter};
+use self::report::Reporter;
 use self::routes::Routes;
 use self::serve::Server;
 use self::site::Compiled;
+pub use crate::compat::run;
 
 /// The IngressClass that is created if missing.
 const CLASS: &str = "kijabi";
@@ -121,11 +126,6 @@ struct Watched {
     secrets: Arc<Cache<Secret>>,
     backends: Backends,
     wake: Arc<Notify>,
-}
-
-/// Serves Ingresses until `shutdown`, in a cluster whose DNS domain is not known.
-pub async fn run(options: Options, shutdown: Shutdown) -> Result<(), Error> {
-    run_in_domain(options, None, shutdown).await
 }
 
 /// Serves Ingresses until `shutdown`. The cluster's DNS domain tells Services from outside names.

@@ -11,7 +11,7 @@ use kijabi_client::events::{EventApi, EventType, Recorder};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks::Shutdown;
 
-use crate::limits::MESSAGE_MAX;
+use crate::failure::Problem;
 use crate::metrics;
 use crate::site::Compiled;
 
@@ -19,22 +19,6 @@ use crate::site::Compiled;
 pub(crate) const REPEAT: Duration = Duration::from_secs(20 * 60);
 const NO_TRAEFIK: &str = "there is no IngressClass traefik: install Traefik, set ingressClassName \
     to kijabi, or create that class with the controller kijabi/ingress";
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Problem {
-    ingress: Key,
-    reason: &'static str,
-    pub(crate) message: String,
-}
-
-impl Problem {
-    pub(crate) fn new(ingress: &Key, reason: &'static str, mut message: String) -> Self {
-        if let Some((end, _)) = message.char_indices().nth(MESSAGE_MAX) {
-            message = format!("{}...", &message[..end]);
-        }
-        Self { ingress: ingress.clone(), reason, message }
-    }
-}
 
 pub(crate) struct Reporter {
     events: Recorder,

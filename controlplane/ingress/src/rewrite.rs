@@ -5,6 +5,7 @@ use regex::bytes::Captures;
 
 use crate::limits::{REWRITE_BYTES_MAX, REWRITE_CAPTURES_MAX};
 use crate::path::{ESCAPED, ILLEGAL};
+use crate::template::Invalid;
 
 const ESCAPED_IN_QUERY: &AsciiSet = &ESCAPED.add(b'&').add(b'+').add(b';').add(b'=');
 
@@ -14,15 +15,13 @@ pub(crate) struct Rewrite {
 }
 
 impl Rewrite {
-    pub(crate) fn parse(target: &str) -> Result<Self, String> {
+    pub(crate) fn parse(target: &str) -> Result<Self, Invalid> {
         let is_capture = |rest: &str| rest.starts_with(|it: char| matches!(it, '1'..='9'));
         if !target.split('$').skip(1).all(is_capture) {
-            return Err("of nginx's variables only $1 to $9 are supported".to_owned());
+            return Err(Invalid::Form("of nginx's variables only $1 to $9 are supported"));
         }
         if target.len() > REWRITE_BYTES_MAX || target.matches('$').count() > REWRITE_CAPTURES_MAX {
-            return Err(format!(
-                "more than {REWRITE_BYTES_MAX} bytes or {REWRITE_CAPTURES_MAX} captures"
-            ));
+            return Err(Invalid::RewriteTooLarge);
         }
         Ok(Self { target: target.to_owned() })
     }

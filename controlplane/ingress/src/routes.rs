@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::annotations::{SHARE_WITH, is_shared_with};
+use crate::failure::Problem;
 use crate::path::Path;
-use crate::report::Problem;
 use crate::site::{Compiled, Kind, Pattern, Rule, Site};
 
 #[derive(Debug, Default)]

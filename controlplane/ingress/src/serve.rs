@@ -19,8 +19,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{StartHandshake, TlsAcceptor};
 
 use crate::certificates::Certificates;
-use crate::connection::Permit;
-use crate::forward::{Forwarder, Origin};
+use crate::connection::{Origin, Permit};
+use crate::forward::Forwarder;
 use crate::limits::{
     CONNECTIONS_MAX, DRAIN_TIMEOUT, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT,
     HEADERS_MAX, STREAMS_MAX,

@@ -11,12 +11,12 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use crate::access::Users;
 use crate::annotations::{PASSTHROUGH, SHARE_WITH, Settings};
-use crate::backends::Target;
+use crate::failure::Problem;
 use crate::limits::{REGEX_BYTES_MAX, REGEXES_MAX};
 use crate::metrics::Meter;
-use crate::outcomes::Outcomes;
 use crate::path;
-use crate::report::Problem;
+use crate::rule_stats::Outcomes;
+use crate::target::Target;
 
 /// Characters that make a path look like a regular expression. A dot alone does not.
 const REGEX_MARKS: [char; 10] = ['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'];

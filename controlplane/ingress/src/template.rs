@@ -9,7 +9,9 @@ use kijabi_client::Key;
 use kijabi_common::clock;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_PARTS_MAX};
+use crate::limits::{
+    RANGES_MAX, REWRITE_BYTES_MAX, REWRITE_CAPTURES_MAX, TEMPLATE_BYTES_MAX, TEMPLATE_PARTS_MAX,
+};
 
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -18,7 +20,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 pub(crate) type Aliases = BTreeMap<String, HeaderName>;
 
 /// What is wrong with an annotation's value.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Invalid {
     #[error("the variable ${0} is not supported")]
     Variable(String),
@@ -26,6 +28,14 @@ pub(crate) enum Invalid {
     Directive(String),
     #[error("{0:?} is not a header that can be set")]
     Header(String),
+    #[error("more than {RANGES_MAX} ranges")]
+    TooManyRanges,
+    #[error("{0:?} is neither an address nor a CIDR")]
+    Range(String),
+    #[error("must be {0} or {1}")]
+    Choice(&'static str, &'static str),
+    #[error("more than {REWRITE_BYTES_MAX} bytes or {REWRITE_CAPTURES_MAX} captures")]
+    RewriteTooLarge,
     #[error("{0}")]
     Form(&'static str),
 }

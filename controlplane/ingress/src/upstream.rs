@@ -31,19 +31,13 @@ use crate::backends::{Backends, Endpoints};
 use crate::body::{Body, BoxError, Progress};
 use crate::failure::Failure;
 use crate::limits::{HTTP2_REQUESTS_MAX, LOOKUPS_MAX, RESPONSE_TIMEOUT};
+use crate::target::Protocol;
 
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
 /// A pool's protocol, its connect timeout, which is a bounded number of seconds, and the seconds for
 /// which a backend may refuse to read.
 type PoolKey = (Protocol, Duration, u64);
-
-/// The protocol used to a backend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Protocol {
-    pub(crate) is_tls: bool,
-    pub(crate) is_http2: bool,
-}
 
 /// Where and how one request is sent.
 pub(crate) struct Call<'a> {

@@ -15,8 +15,9 @@ use crate::headers::{self, Host};
 use crate::limits::{AUTH_BODY_WAIT_MAX, CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::path::Path;
 use crate::site::Site;
+use crate::target::Protocol;
 use crate::template::Values;
-use crate::upstream::{Call, Protocol, leads_inside};
+use crate::upstream::{Call, leads_inside};
 use crate::{access, body, snippet};
 
 impl Forwarder {
