@@ -1,5 +1,6 @@
 //! An untyped API client that addresses objects by path. Its errors are shown in Events.
 
+use anyhow::{Result, anyhow};
 use http::Method;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kijabi_client::errors::{code_of, message_of};
@@ -72,26 +73,28 @@ pub(crate) async fn send(
     client.request(request.body(bytes.into_bytes()).map_err(kube::Error::HttpError)?).await
 }
 
+/// Keeps only the server's message, because Events and conditions show the error as it is.
+fn api_error(error: kube::Error) -> anyhow::Error {
+    anyhow!(message_of(&error))
+}
+
 /// Maps the given HTTP status codes to `None`.
-pub(crate) fn ignore_codes(
-    codes: &[u16],
-    answer: kube::Result<Value>,
-) -> Result<Option<Value>, String> {
+pub(crate) fn ignore_codes(codes: &[u16], answer: kube::Result<Value>) -> Result<Option<Value>> {
     match answer {
         Err(error) if codes.contains(&code_of(&error)) => Ok(None),
-        answer => answer.map(Some).map_err(|error| message_of(&error)),
+        answer => answer.map(Some).map_err(api_error),
     }
 }
 
 impl Api {
-    pub(crate) async fn get(&self, path: &str) -> Result<Option<Value>, String> {
+    pub(crate) async fn get(&self, path: &str) -> Result<Option<Value>> {
         ignore_codes(&[404], send(&self.client, Method::GET, path, None).await)
     }
 
     /// Like `get`, with `managedFields`, which the client drops if only JSON is accepted.
-    pub(crate) async fn get_whole(&self, path: &str) -> Result<Option<Value>, String> {
+    pub(crate) async fn get_whole(&self, path: &str) -> Result<Option<Value>> {
         let request = http::Request::get(path).header("accept", "application/json, */*");
-        let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
+        let request = request.body(Vec::new())?;
         ignore_codes(&[404], self.client.request(request).await)
     }
 
@@ -100,17 +103,17 @@ impl Api {
         &self,
         path: &str,
         user: Option<&str>,
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Value>> {
         let mut request = http::Request::get(path).header("accept", METADATA);
         if let Some(user) = user {
             request = request.header("impersonate-user", user);
         }
-        let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
+        let request = request.body(Vec::new())?;
         ignore_codes(&[403], self.client.request(request).await)
     }
 
     /// Creates an object unless it already exists.
-    pub(crate) async fn create(&self, object: &Value) -> Result<(), String> {
+    pub(crate) async fn create(&self, object: &Value) -> Result<()> {
         let path = path_of(object);
         let collection = path.rsplit_once('/').unwrap_or_default().0;
         ignore_codes(
@@ -127,48 +130,34 @@ impl Api {
         path: &str,
         object: &Value,
         warnings: &mut Vec<String>,
-    ) -> Result<(u16, Value), String> {
+    ) -> Result<(u16, Value)> {
         let request =
             http::Request::builder().method(method).uri(path).header("content-type", JSON);
-        let request =
-            request.body(object.to_string().into_bytes().into()).map_err(|it| it.to_string())?;
-        let (head, body) =
-            self.client.send(request).await.map_err(|it| message_of(&it))?.into_parts();
+        let request = request.body(object.to_string().into_bytes().into())?;
+        let (head, body) = self.client.send(request).await.map_err(api_error)?.into_parts();
         let given = head.headers.get_all("warning").iter().filter_map(|it| it.to_str().ok());
         warnings.extend(
             given.filter_map(|it| serde_json::from_str::<String>(it.splitn(3, ' ').last()?).ok()),
         );
-        let body = body.collect_bytes().await.map_err(|it| message_of(&it))?;
+        let body = body.collect_bytes().await.map_err(api_error)?;
         let answer =
-            serde_json::from_slice(&body).map_err(|_| format!("the answer is {}", head.status))?;
+            serde_json::from_slice(&body).map_err(|_| anyhow!("the answer is {}", head.status))?;
         Ok((head.status.as_u16(), answer))
     }
 
     /// Server-side apply with `force`.
-    pub(crate) async fn apply(
-        &self,
-        path: &str,
-        manager: &str,
-        object: &Value,
-    ) -> Result<Value, String> {
+    pub(crate) async fn apply(&self, path: &str, manager: &str, object: &Value) -> Result<Value> {
         let path = format!("{path}?force=true&fieldManager={manager}");
         let body = Some(("application/apply-patch+yaml", object));
-        send(&self.client, Method::PATCH, &path, body).await.map_err(|error| message_of(&error))
+        send(&self.client, Method::PATCH, &path, body).await.map_err(api_error)
     }
 
-    pub(crate) async fn merge(&self, path: &str, patch: &Value) -> Result<Value, String> {
-        send(&self.client, Method::PATCH, path, Some((MERGE, patch)))
-            .await
-            .map_err(|error| message_of(&error))
+    pub(crate) async fn merge(&self, path: &str, patch: &Value) -> Result<Value> {
+        send(&self.client, Method::PATCH, path, Some((MERGE, patch))).await.map_err(api_error)
     }
 
     /// Deletes the object with this UID, if it is still there.
-    pub(crate) async fn delete(
-        &self,
-        path: &str,
-        uid: &str,
-        propagation: &str,
-    ) -> Result<(), String> {
+    pub(crate) async fn delete(&self, path: &str, uid: &str, propagation: &str) -> Result<()> {
         let options = json!({"preconditions": {"uid": uid}, "propagationPolicy": propagation});
         ignore_codes(
             &[404, 409],

@@ -35,7 +35,7 @@ pub(crate) async fn ensure(api: &Api, definition: &Value) {
         match served.await {
             Ok(Some(_)) => return,
             Err(error) if wait > RETRY.max / 2 => {
-                tracing::warn!(error, list, "cannot define a kind for add-ons");
+                tracing::warn!(error = error.to_string(), list, "cannot define a kind for add-ons");
             }
             _ => {}
         }

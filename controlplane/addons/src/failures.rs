@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anyhow::Result;
 use http::Method;
 use kijabi_pki::approval;
 use serde_json::json;
@@ -16,6 +17,7 @@ pub async fn failures(client: &kube::Client) -> Result<Vec<String>, String> {
     let list = async |path| {
         ignore_codes(&[404], send(client, Method::GET, path, None).await)
             .map(Option::unwrap_or_default)
+            .map_err(|error| error.to_string())
     };
     let mut all = Vec::new();
     for addon in items(&list(ADDONS).await?["items"]) {
@@ -46,7 +48,7 @@ pub(crate) async fn report(
     api: &Api,
     now: &BTreeMap<String, String>,
     before: Option<&BTreeMap<String, String>>,
-) -> Result<(), String> {
+) -> Result<()> {
     for addon in items(&api.get(ADDONS).await?.unwrap_or_default()["items"]) {
         let name = text(&addon["metadata"]["name"]);
         let wanted = now.get(name).map(String::as_str);

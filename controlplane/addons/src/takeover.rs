@@ -3,6 +3,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
@@ -40,7 +41,7 @@ const ARCHIVE_BYTES_MAX: u64 = 750_000;
 /// Copies the user's manifests from the server's directory into `target`, and returns how many.
 pub fn copy_manifests(server: &Path, target: &Path) -> Result<usize, String> {
     let (source, mut count) = (server.join("manifests"), 0);
-    for (path, stamp) in files::find(&source)? {
+    for (path, stamp) in files::find(&source).map_err(|error| error.to_string())? {
         let relative = path.strip_prefix(&source).unwrap_or(&path);
         let copy = target.join(relative);
         if stamp.is_none() || is_packaged(relative) || copy.exists() {
@@ -81,6 +82,10 @@ pub async fn adopt_objects(
     server: &Path,
     target: &Path,
 ) -> Result<(), String> {
+    adopt_all(client, server, target).await.map_err(|error| error.to_string())
+}
+
+async fn adopt_all(client: &kube::Client, server: &Path, target: &Path) -> Result<()> {
     let source = server.join("manifests");
     for path in files::find(&source)?.keys() {
         let relative = path.strip_prefix(&source).unwrap_or(path);
@@ -105,6 +110,7 @@ pub async fn adopt_objects(
             match owned_objects(client, path, version, kind).await {
                 Ok(found) => owned.extend(found),
                 Err(error) => {
+                    let error = error.to_string();
                     tracing::warn!(kind, error, "objects that have left their manifest will stay");
                 }
             }
@@ -134,7 +140,7 @@ async fn owned_objects(
     file: &Path,
     version: &str,
     kind: &str,
-) -> Result<Vec<(String, Value)>, String> {
+) -> Result<Vec<(String, Value)>> {
     let root = api::root(version);
     let served = get(client, &root).await?;
     let names = items(&served["resources"]).iter().filter(|it| it["kind"] == kind);
@@ -157,7 +163,7 @@ async fn owned_objects(
 }
 
 /// Null for what is not found.
-async fn get(client: &kube::Client, path: &str) -> Result<Value, String> {
+async fn get(client: &kube::Client, path: &str) -> Result<Value> {
     ignore_codes(&[404], send(client, Method::GET, path, None).await).map(Option::unwrap_or_default)
 }
 

@@ -1,5 +1,6 @@
 //! Detects failed Helm releases, and decides whether one may be reinstalled.
 
+use anyhow::{Result, anyhow, bail};
 use serde_json::Value;
 
 use super::plan::Chart;
@@ -22,7 +23,7 @@ struct Revision {
 
 /// The `failurePolicy` of the next Job. Unless the user has chosen one, only a release that has never
 /// worked is reinstalled, because uninstalling deletes its claims.
-pub(super) async fn policy(api: &Api, chart: &Chart<'_>) -> Result<String, String> {
+pub(super) async fn policy(api: &Api, chart: &Chart<'_>) -> Result<String> {
     for plural in ["helmchartconfigs", "helmcharts"] {
         if let Some(policy) = chosen_policy(api, chart, plural).await? {
             return Ok(policy);
@@ -31,7 +32,7 @@ pub(super) async fn policy(api: &Api, chart: &Chart<'_>) -> Result<String, Strin
     Ok(if may_have_worked(api, chart).await? { "retry" } else { REINSTALL }.to_owned())
 }
 
-async fn may_have_worked(api: &Api, chart: &Chart<'_>) -> Result<bool, String> {
+async fn may_have_worked(api: &Api, chart: &Chart<'_>) -> Result<bool> {
     let is_new = latest(api, chart).await?.is_some_and(|it| {
         // A release that was installed by hand may be serving although `--wait` timed out.
         !it.is_adopted
@@ -42,14 +43,14 @@ async fn may_have_worked(api: &Api, chart: &Chart<'_>) -> Result<bool, String> {
 }
 
 /// Whether a failure of the next Job would uninstall a release that has worked.
-pub(super) async fn would_uninstall(api: &Api, chart: &Chart<'_>) -> Result<bool, String> {
+pub(super) async fn would_uninstall(api: &Api, chart: &Chart<'_>) -> Result<bool> {
     Ok(may_have_worked(api, chart).await? && policy(api, chart).await? == REINSTALL)
 }
 
-/// An error if the release has failed: under `retry` the Job succeeds whatever helm does.
-pub(super) async fn check(api: &Api, chart: &Chart<'_>) -> Result<(), String> {
+/// Fails if the release has failed: under `retry` the Job succeeds whatever helm does.
+pub(super) async fn check(api: &Api, chart: &Chart<'_>) -> Result<()> {
     match latest(api, chart).await? {
-        Some(Revision { number, status, .. }) if status == "failed" => Err(format!(
+        Some(Revision { number, status, .. }) if status == "failed" => Err(anyhow!(
             "revision {number} of the release has failed; the log of the Job {} says why. \
              For a conflict, as after `kubectl scale`, set forceConflicts. Delete the Job to try again",
             text(&chart.job_named("install")["metadata"]["name"])
@@ -59,16 +60,16 @@ pub(super) async fn check(api: &Api, chart: &Chart<'_>) -> Result<(), String> {
 }
 
 /// The Job that uninstalls succeeds whatever helm does.
-pub(super) async fn has_release(api: &Api, chart: &Chart<'_>) -> Result<bool, String> {
+pub(super) async fn has_release(api: &Api, chart: &Chart<'_>) -> Result<bool> {
     Ok(latest(api, chart).await?.is_some_and(|it| it.number > 0))
 }
 
-pub(super) async fn is_deployed(api: &Api, chart: &Chart<'_>) -> Result<bool, String> {
+pub(super) async fn is_deployed(api: &Api, chart: &Chart<'_>) -> Result<bool> {
     Ok(latest(api, chart).await?.is_some_and(|it| it.status == "deployed"))
 }
 
 /// The pods of a Job.
-pub(super) async fn pods(api: &Api, job: &Value) -> Result<Value, String> {
+pub(super) async fn pods(api: &Api, job: &Value) -> Result<Value> {
     let (namespace, uid) = (text(&job["metadata"]["namespace"]), text(&job["metadata"]["uid"]));
     let path = format!(
         "/api/v1/namespaces/{namespace}/pods?labelSelector=batch.kubernetes.io%2Fcontroller-uid%3D{uid}"
@@ -76,31 +77,25 @@ pub(super) async fn pods(api: &Api, job: &Value) -> Result<Value, String> {
     Ok(api.get(&path).await?.unwrap_or_default()["items"].take())
 }
 
-/// An error while a Job retries, which it does for days before it counts as failed.
-pub(super) async fn check_attempts(api: &Api, job: &Value) -> Result<(), String> {
+/// Fails while a Job retries, which it does for days before it counts as failed.
+pub(super) async fn check_attempts(api: &Api, job: &Value) -> Result<()> {
     let (namespace, name) = (text(&job["metadata"]["namespace"]), text(&job["metadata"]["name"]));
     for pod in
         items(&pods(api, job).await?).iter().filter(|it| it["status"]["phase"] != "Succeeded")
     {
         let status = &pod["status"]["containerStatuses"][0];
         if status["lastState"]["terminated"].is_object() {
-            return Err(format!(
-                "helm has failed and is retried: kubectl -n {namespace} logs job/{name}"
-            ));
+            bail!("helm has failed and is retried: kubectl -n {namespace} logs job/{name}");
         }
         if text(&status["state"]["waiting"]["reason"]).contains("Image") {
-            return Err(format!("the image of the Job {name} cannot be pulled"));
+            bail!("the image of the Job {name} cannot be pulled");
         }
     }
     Ok(())
 }
 
 /// k3s' CRDs default every object to `reinstall`, so there it counts only if it was set explicitly.
-async fn chosen_policy(
-    api: &Api,
-    chart: &Chart<'_>,
-    plural: &str,
-) -> Result<Option<String>, String> {
+async fn chosen_policy(api: &Api, chart: &Chart<'_>, plural: &str) -> Result<Option<String>> {
     let path = api::path("helm.cattle.io/v1", plural, chart.namespace(), chart.name());
     let object = api.get_whole(&path).await?.unwrap_or_default();
     let policy = text(&object["spec"]["failurePolicy"]);
@@ -126,7 +121,7 @@ fn was_applied(metadata: &Value) -> bool {
 }
 
 /// `None` if the chart's account may not read the records: its author learns nothing of others' releases.
-async fn latest(api: &Api, chart: &Chart<'_>) -> Result<Option<Revision>, String> {
+async fn latest(api: &Api, chart: &Chart<'_>) -> Result<Option<Revision>> {
     let (name, own, target) = (chart.name(), chart.namespace(), chart.target_namespace());
     let plural =
         if chart.object["spec"]["driver"] == "configmap" { "configmaps" } else { "secrets" };

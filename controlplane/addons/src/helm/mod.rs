@@ -11,6 +11,7 @@ mod records;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use kijabi_client::cache::spawn_watch;
 use kijabi_client::election::Election;
 use kijabi_client::events::EventType;
@@ -182,19 +183,19 @@ impl Controller<'_> {
                 .reconcile()
                 .await
         };
-        let outcome = outcome
-            .await
-            .inspect_err(|error| tracing::debug!(%key, error, "a HelmChart has failed"));
-        Some(if outcome == Ok(Progress::Running) { POLL_RUNNING } else { POLL_IDLE })
+        let outcome = outcome.await.inspect_err(|error| {
+            tracing::debug!(%key, error = error.to_string(), "a HelmChart has failed");
+        });
+        Some(if matches!(outcome, Ok(Progress::Running)) { POLL_RUNNING } else { POLL_IDLE })
     }
 }
 
 /// Gets the object with this name. Fails if the chart does not own it.
-async fn get_owned(api: &Api, chart: &Chart<'_>, like: &Value) -> Result<Option<Value>, String> {
+async fn get_owned(api: &Api, chart: &Chart<'_>, like: &Value) -> Result<Option<Value>> {
     let (kind, name) = (text(&like["kind"]), text(&like["metadata"]["name"]));
     match api.get(&api::path_of(like)).await? {
         Some(found) if !chart.owns(&found) => {
-            Err(format!("the {kind} {name} exists and was not made for this HelmChart"))
+            Err(anyhow!("the {kind} {name} exists and was not made for this HelmChart"))
         }
         found => Ok(found),
     }

@@ -1,5 +1,6 @@
 //! Reconciles one HelmChart's Job and its supporting objects.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use kijabi_client::events::EventType;
 use serde_json::{Value, json};
 
@@ -36,7 +37,7 @@ pub(super) struct Release<'a> {
 }
 
 impl Release<'_> {
-    pub(super) async fn reconcile(&self) -> Result<Progress, String> {
+    pub(super) async fn reconcile(&self) -> Result<Progress> {
         let metadata = &self.chart.object["metadata"];
         let is_claimed = items(&metadata["finalizers"]).iter().any(|it| it == FINALIZER);
         let outcome = match (self.chart.is_deleted(), is_claimed) {
@@ -48,22 +49,25 @@ impl Release<'_> {
         };
         match &outcome {
             Ok(Progress::Done) if self.chart.is_deleted() => self.set_finalizer(false).await?,
-            Err(why) => self.report(&self.chart.object["status"]["jobName"], Some(why)).await?,
+            Err(why) => {
+                self.report(&self.chart.object["status"]["jobName"], Some(&why.to_string()))
+                    .await?;
+            }
             Ok(_) => {}
         }
         outcome
     }
 
-    async fn install(&self) -> Result<Progress, String> {
+    async fn install(&self) -> Result<Progress> {
         if let Some(why) = self.chart.validation_error() {
-            return Err(why.to_owned());
+            bail!(why);
         }
         let mut secrets = Vec::new();
         for name in self.chart.followed_secrets() {
             let secret =
                 self.api.get(&api::path("v1", "secrets", self.chart.namespace(), name)).await?;
             let missing = || format!("the Secret {name} of valuesSecrets does not exist");
-            secrets.push(secret.ok_or_else(missing)?["data"].take());
+            secrets.push(secret.with_context(missing)?["data"].take());
         }
         let job = self.chart.job(self.host, &secrets);
         if let Some(other) = self.elsewhere().filter(|_| !self.has_moved) {
@@ -87,7 +91,7 @@ impl Release<'_> {
             self.annotate(MANAGED_BY, MANAGER_OF_MOVED).await?;
         } else if self.is_approved {
             return self.run_limited(&job).await.map_err(|why| {
-                format!(
+                anyhow!(
                     "{why}. helm has the role edit; for cluster-admin, check `helm get all` of each \
                      revision and add the annotation {TRUST_RELEASE}: \"true\""
                 )
@@ -97,13 +101,11 @@ impl Release<'_> {
     }
 
     /// Runs an administrator's chart that has kept the role `edit`.
-    async fn run_limited(&self, job: &Value) -> Result<Progress, String> {
+    async fn run_limited(&self, job: &Value) -> Result<Progress> {
         if self.install_job().await?.is_null()
             && failure::would_uninstall(self.api, &self.chart).await?
         {
-            return Err(
-                "under failurePolicy reinstall, a lack of rights would delete the release".into()
-            );
+            bail!("under failurePolicy reinstall, a lack of rights would delete the release");
         }
         self.run(job).await
     }
@@ -115,12 +117,12 @@ impl Release<'_> {
     }
 
     /// Null if there is none.
-    async fn install_job(&self) -> Result<Value, String> {
+    async fn install_job(&self) -> Result<Value> {
         let found = self.api.get(&path_of(&self.chart.job_named("install"))).await?;
         Ok(found.filter(|it| self.chart.owns(it)).unwrap_or_default())
     }
 
-    async fn uninstall(&self) -> Result<Progress, String> {
+    async fn uninstall(&self) -> Result<Progress> {
         let (chart, other, mut has_run) = (&self.chart, self.elsewhere(), false);
         let places: Vec<_> = other.iter().chain([self]).collect();
         for place in &places {
@@ -155,7 +157,7 @@ impl Release<'_> {
 
     /// Leaves the release to another HelmChart that has it, and returns whether there is one. Only
     /// those count whose authors control the release anyway. An uninstall that has begun goes on.
-    async fn hand_over(&self) -> Result<bool, String> {
+    async fn hand_over(&self) -> Result<bool> {
         let chart = &self.chart;
         let (name, target) = (chart.name(), chart.target_namespace());
         if get_owned(self.api, chart, &chart.job_named("delete")).await?.is_some() {
@@ -177,7 +179,7 @@ impl Release<'_> {
         Ok(false)
     }
 
-    async fn clean_up(&self) -> Result<(), String> {
+    async fn clean_up(&self) -> Result<()> {
         let chart = &self.chart;
         let rest =
             [chart.account(), chart.binding(true), chart.binding(false), chart.job_named("delete")];
@@ -196,7 +198,7 @@ impl Release<'_> {
 
     /// Deletes a Job, but lets helm finish its attempt: the image ignores SIGTERM, and a container
     /// of a terminating pod is not restarted.
-    async fn retire(&self, job: &Value) -> Result<Progress, String> {
+    async fn retire(&self, job: &Value) -> Result<Progress> {
         if job["metadata"]["deletionTimestamp"].is_null() {
             self.api
                 .merge(&path_of(job), &json!({"spec": {"podReplacementPolicy": "Failed"}}))
@@ -219,7 +221,7 @@ impl Release<'_> {
     }
 
     /// Runs `job` once, after deleting any Job with different inputs.
-    async fn run(&self, job: &Value) -> Result<Progress, String> {
+    async fn run(&self, job: &Value) -> Result<Progress> {
         let found = get_owned(self.api, &self.chart, job).await?;
         // Such a Job may still need the guard of another target namespace.
         if found.as_ref().map(|it| &it["metadata"]).is_some_and(|it| {
@@ -232,7 +234,7 @@ impl Release<'_> {
             match &found {
                 Some(found) if has(found, "Complete") => {}
                 Some(found) => return self.retire(found).await,
-                None => return Err(risk),
+                None => bail!(risk),
             }
         }
         let Some(found) = found else {
@@ -242,7 +244,7 @@ impl Release<'_> {
         let (metadata, name) = (&found["metadata"], &job["metadata"]["name"]);
         let is = |kind| has(&found, kind);
         if is("Failed") {
-            return Err(format!("the Job {} has failed; delete it to try again", text(name)));
+            bail!("the Job {} has failed; delete it to try again", text(name));
         }
         if !self.chart.is_deleted() {
             if is("Complete") {
@@ -267,7 +269,7 @@ impl Release<'_> {
         Ok(if is("Complete") { Progress::Done } else { Progress::Running })
     }
 
-    async fn start(&self, job: &Value) -> Result<(), String> {
+    async fn start(&self, job: &Value) -> Result<()> {
         let chart = &self.chart;
         let mut needed = if chart.is_deleted() { Vec::new() } else { chart.inputs().into() };
         for field in LOGINS.into_iter().filter(|_| chart.is_elevated && !chart.is_deleted()) {
@@ -275,7 +277,7 @@ impl Release<'_> {
             let secret = self.api.get(&api::path("v1", "secrets", chart.namespace(), name)).await?;
             let mut copy = chart.login_copy(field);
             let mut secret =
-                secret.ok_or_else(|| format!("the Secret {name} of {field} does not exist"))?;
+                secret.with_context(|| format!("the Secret {name} of {field} does not exist"))?;
             copy["data"] = plan::login_data(secret["data"].take());
             needed.push(copy);
         }
@@ -326,7 +328,7 @@ impl Release<'_> {
     }
 
     /// Deletes the chart's object of this name, and returns whether there was one. A Job outlasts its pods.
-    async fn remove(&self, like: &Value) -> Result<bool, String> {
+    async fn remove(&self, like: &Value) -> Result<bool> {
         let path = path_of(like);
         let Some(found) = self.api.get(&path).await?.filter(|it| self.chart.owns(it)) else {
             return Ok(false);
@@ -335,7 +337,7 @@ impl Release<'_> {
         self.api.delete(&path, text(&found["metadata"]["uid"]), propagation).await.map(|()| true)
     }
 
-    async fn annotate(&self, key: &str, value: &str) -> Result<(), String> {
+    async fn annotate(&self, key: &str, value: &str) -> Result<()> {
         let metadata = &self.chart.object["metadata"];
         if metadata["annotations"][key] == value {
             return Ok(());
@@ -344,7 +346,7 @@ impl Release<'_> {
         self.api.merge(&path_of(self.chart.object), &patch).await.map(drop)
     }
 
-    async fn set_finalizer(&self, is_wanted: bool) -> Result<(), String> {
+    async fn set_finalizer(&self, is_wanted: bool) -> Result<()> {
         let metadata = &self.chart.object["metadata"];
         let others = items(&metadata["finalizers"]).iter().map(text).filter(|it| *it != FINALIZER);
         let finalizers: Vec<_> = others.chain(is_wanted.then_some(FINALIZER)).collect();
@@ -355,7 +357,7 @@ impl Release<'_> {
         self.api.merge(&path_of(self.chart.object), &patch).await.map(drop)
     }
 
-    async fn report(&self, job: &Value, failure: Option<&str>) -> Result<(), String> {
+    async fn report(&self, job: &Value, failure: Option<&str>) -> Result<()> {
         let condition =
             |kind, holds| json!({"type": kind, "status": if holds { "True" } else { "False" }});
         let mut conditions = json!([

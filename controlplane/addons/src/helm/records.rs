@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use http::Method;
 use serde_json::{Value, json};
 
@@ -65,7 +66,7 @@ fn is_guarded(chart: &Chart<'_>) -> bool {
 
 /// The `failurePolicy` of the next Job. The Job goes by `helm list`, in which a tenant's record under
 /// another name can make the release look failed. So it may reinstall only if the guarded records agree.
-pub(super) async fn failure_policy(api: &Api, chart: &Chart<'_>) -> Result<String, String> {
+pub(super) async fn failure_policy(api: &Api, chart: &Chart<'_>) -> Result<String> {
     let chosen = failure::policy(api, chart).await?;
     let is_unsafe = chosen == failure::REINSTALL
         && is_guarded(chart)
@@ -75,7 +76,7 @@ pub(super) async fn failure_policy(api: &Api, chart: &Chart<'_>) -> Result<Strin
 }
 
 /// Puts the policy in force. Returns why helm must not run, if a tenant may have written before that.
-pub(super) async fn guard(api: &Api, chart: &Chart<'_>) -> Result<Option<String>, String> {
+pub(super) async fn guard(api: &Api, chart: &Chart<'_>) -> Result<Option<String>> {
     let (name, target) = (chart.name(), chart.target_namespace());
     if !is_guarded(chart) {
         return Ok(None);
@@ -112,7 +113,7 @@ pub(super) async fn guard(api: &Api, chart: &Chart<'_>) -> Result<Option<String>
     apply(api, chart, &place).await.map(|()| None)
 }
 
-async fn apply(api: &Api, chart: &Chart<'_>, accepted: &str) -> Result<(), String> {
+async fn apply(api: &Api, chart: &Chart<'_>, accepted: &str) -> Result<()> {
     for mut object in policy(chart) {
         object["metadata"]["annotations"][ACCEPTED] = accepted.into();
         api.apply(&path_of(&object), "helm-controller", &object).await?;
@@ -121,7 +122,7 @@ async fn apply(api: &Api, chart: &Chart<'_>, accepted: &str) -> Result<(), Strin
 }
 
 /// A RoleBinding of the target namespace, other than those for viewers and for this chart's accounts.
-async fn tenants_binding(api: &Api, chart: &Chart<'_>) -> Result<Option<String>, String> {
+async fn tenants_binding(api: &Api, chart: &Chart<'_>) -> Result<Option<String>> {
     let path =
         api::path("rbac.authorization.k8s.io/v1", "rolebindings", chart.target_namespace(), "");
     let all = api.get(path.trim_end_matches('/')).await?.unwrap_or_default();
@@ -139,7 +140,7 @@ async fn tenants_binding(api: &Api, chart: &Chart<'_>) -> Result<Option<String>,
     Ok(found.map(|it| text(&it["metadata"]["name"]).to_owned()))
 }
 
-async fn is_enforced(api: &Api, chart: &Chart<'_>) -> Result<bool, String> {
+async fn is_enforced(api: &Api, chart: &Chart<'_>) -> Result<bool> {
     let all = api::path("v1", "secrets", chart.target_namespace(), "");
     let path = format!("{}?dryRun=All", all.trim_end_matches('/'));
     let probe = json!({"metadata": {"name": PROBE, "labels": labels(chart)}});

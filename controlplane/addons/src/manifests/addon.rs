@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, Result, anyhow};
 use kijabi_client::events::EventType;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -29,14 +30,14 @@ fn inventory(addon: &Value) -> Inventory {
 
 impl<'a> Addon<'a> {
     /// The Addon of this file's name, which is created if it is missing.
-    pub(super) async fn open(api: &'a Api, file: &Path) -> Result<Self, String> {
+    pub(super) async fn open(api: &'a Api, file: &Path) -> Result<Self> {
         let new = json!({
             "apiVersion": "k3s.cattle.io/v1", "kind": "Addon",
             "metadata": {"namespace": "kube-system", "name": files::name(file)},
             "spec": {"source": file.to_string_lossy()},
         });
         api.create(&new).await?;
-        let object = api.get(&path_of(&new)).await?.ok_or("its Addon was deleted")?;
+        let object = api.get(&path_of(&new)).await?.context("its Addon was deleted")?;
         Ok(Self { api, object, file: file.to_owned() })
     }
 
@@ -52,7 +53,7 @@ impl<'a> Addon<'a> {
     }
 
     /// Records a Warning event, and returns `why`.
-    pub(super) fn failed(&self, reason: &str, why: String) -> String {
+    pub(super) fn failed(&self, reason: &str, why: anyhow::Error) -> anyhow::Error {
         self.api.note(
             &self.object,
             EventType::Warning,
@@ -63,7 +64,7 @@ impl<'a> Addon<'a> {
     }
 
     /// Applies all objects, also after one has failed, and returns them.
-    pub(super) async fn apply(&mut self, objects: Vec<Value>) -> Result<Inventory, String> {
+    pub(super) async fn apply(&mut self, objects: Vec<Value>) -> Result<Inventory> {
         let (mut applied, mut errors, mut groups) = (Inventory::new(), Vec::new(), BTreeMap::new());
         let mut remarks = Vec::new();
         for mut object in objects {
@@ -75,7 +76,7 @@ impl<'a> Addon<'a> {
                 let mut warnings = Vec::new();
                 let uid = object.apply(&mut warnings).await?;
                 remarks.extend(warnings.iter().map(|it| format!("{title}: {it}")));
-                Ok::<_, String>((uid, path))
+                anyhow::Ok((uid, path))
             };
             match outcome.await {
                 Ok(entry) => applied.extend([entry]),
@@ -83,23 +84,23 @@ impl<'a> Addon<'a> {
             }
         }
         if !remarks.is_empty() {
-            self.failed("ManifestWarning", remarks.join("; "));
+            self.failed("ManifestWarning", anyhow!(remarks.join("; ")));
         }
         let mut both = self.applied();
         both.retain(|_, path| !applied.values().any(|it| it == path));
         both.extend(applied.clone());
         self.record(&both, self.object["spec"]["checksum"].clone()).await?;
-        if errors.is_empty() { Ok(applied) } else { Err(errors.join("; ")) }
+        if errors.is_empty() { Ok(applied) } else { Err(anyhow!(errors.join("; "))) }
     }
 
     /// Deletes the objects that are neither in `kept` nor in another manifest.
-    pub(super) async fn prune(&self, kept: &Inventory) -> Result<(), String> {
+    pub(super) async fn prune(&self, kept: &Inventory) -> Result<()> {
         let mut stale = self.applied();
         stale.retain(|uid, _| !kept.contains_key(uid));
         if stale.is_empty() {
             return Ok(());
         }
-        let all = self.api.get(ADDONS).await?.ok_or("Addons are not served")?;
+        let all = self.api.get(ADDONS).await?.context("Addons are not served")?;
         let others = items(&all["items"])
             .iter()
             .filter(|it| it["metadata"]["uid"] != self.object["metadata"]["uid"]);
@@ -117,7 +118,7 @@ impl<'a> Addon<'a> {
     }
 
     /// Records that the manifest with this checksum has been applied.
-    pub(super) async fn finish(&mut self, kept: &Inventory, checksum: &str) -> Result<(), String> {
+    pub(super) async fn finish(&mut self, kept: &Inventory, checksum: &str) -> Result<()> {
         self.record(kept, checksum.into()).await?;
         let message = format!("Applied {} objects of {}", kept.len(), self.file.display());
         self.api.note(&self.object, EventType::Normal, "AppliedManifest", &message);
@@ -125,14 +126,14 @@ impl<'a> Addon<'a> {
     }
 
     /// Deletes its objects and itself.
-    pub(super) async fn remove(&self) -> Result<(), String> {
+    pub(super) async fn remove(&self) -> Result<()> {
         self.prune(&Inventory::new()).await?;
         self.api
             .delete(&path_of(&self.object), text(&self.object["metadata"]["uid"]), "Background")
             .await
     }
 
-    async fn record(&mut self, objects: &Inventory, checksum: Value) -> Result<(), String> {
+    async fn record(&mut self, objects: &Inventory, checksum: Value) -> Result<()> {
         let patch = json!({
             "metadata": {"annotations": {OBJECTS: json!(objects).to_string()}},
             "spec": {"source": self.file.to_string_lossy(), "checksum": checksum},
@@ -151,7 +152,7 @@ async fn locate(
     api: &Api,
     object: &mut Value,
     groups: &mut BTreeMap<String, Value>,
-) -> Result<String, String> {
+) -> Result<String> {
     let version = text(&object["apiVersion"]).to_owned();
     if !groups.contains_key(&version) {
         let document = api.get(&api::root(&version)).await?;
@@ -160,8 +161,9 @@ async fn locate(
     let mut served = items(&groups[&version]["resources"]).iter();
     let resource =
         served.find(|it| it["kind"] == object["kind"] && !text(&it["name"]).contains('/'));
-    let resource = resource
-        .ok_or_else(|| format!("no matches for kind {} in version {version:?}", object["kind"]))?;
+    let resource = resource.with_context(|| {
+        format!("no matches for kind {} in version {version:?}", object["kind"])
+    })?;
     let metadata = &mut object["metadata"];
     if resource["namespaced"] != true {
         metadata["namespace"] = "".into();

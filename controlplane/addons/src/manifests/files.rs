@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use anyhow::{Result, bail};
+
 /// The maximum number of directory entries scanned.
 const ENTRIES_MAX: usize = 10_000;
 /// The length of an Addon's name, which is part of a field manager's.
@@ -18,7 +20,7 @@ pub(crate) fn stamp(path: &Path) -> Stamp {
 }
 
 /// The manifests below `root`, following symlinks.
-pub(crate) fn find(root: &Path) -> Result<BTreeMap<PathBuf, Stamp>, String> {
+pub(crate) fn find(root: &Path) -> Result<BTreeMap<PathBuf, Stamp>> {
     let (mut found, mut seen, mut count) = (BTreeMap::new(), BTreeSet::new(), 0);
     let mut directories = vec![root.to_owned()];
     while let Some(directory) = directories.pop() {
@@ -28,7 +30,7 @@ pub(crate) fn find(root: &Path) -> Result<BTreeMap<PathBuf, Stamp>, String> {
         for entry in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
             count += 1;
             if count > ENTRIES_MAX {
-                return Err(format!("{} has more than {ENTRIES_MAX} entries", root.display()));
+                bail!("{} has more than {ENTRIES_MAX} entries", root.display());
             }
             let (path, mut name) = (entry.path(), entry.file_name());
             let ending = path.extension().unwrap_or_default().to_ascii_lowercase();

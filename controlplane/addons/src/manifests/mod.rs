@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, anyhow, ensure};
 use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::{config_text, tasks};
@@ -71,7 +72,7 @@ pub(crate) async fn run(api: Api, root: &Path, disabled: &[String]) {
                 }
             }
             Err(error) => {
-                tracing::warn!(error, "no manifests are applied");
+                tracing::warn!(error = error.to_string(), "no manifests are applied");
                 tokio::time::sleep(RETRY.max).await;
             }
         }
@@ -80,9 +81,9 @@ pub(crate) async fn run(api: Api, root: &Path, disabled: &[String]) {
 }
 
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tasks::blocking(work).await.map_err(|error| error.to_string())?
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    tasks::blocking(work).await?
 }
 
 impl<'a> Directory<'a> {
@@ -110,7 +111,9 @@ impl<'a> Directory<'a> {
         if has_tried || self.reported.as_ref() != Some(&now) {
             match failures::report(self.api, &now, self.reported.as_ref()).await {
                 Ok(()) => self.reported = Some(now),
-                Err(error) => tracing::debug!(error, "cannot report on manifests"),
+                Err(error) => {
+                    tracing::debug!(error = error.to_string(), "cannot report on manifests");
+                }
             }
         }
     }
@@ -146,18 +149,18 @@ impl<'a> Directory<'a> {
     }
 
     /// `None` for a file that is disabled.
-    async fn apply(&self, path: &Path, has_writer: bool) -> Result<Option<Applied<'a>>, String> {
+    async fn apply(&self, path: &Path, has_writer: bool) -> Result<Option<Applied<'a>>> {
         let mut addon = Addon::open(self.api, path).await?;
         if let Some(other) = addon.other_source().filter(|it| self.files.contains_key(*it)) {
             return Err(
-                addon.failed(READ, format!("{} has the same name: rename one", other.display()))
+                addon.failed(READ, anyhow!("{} has the same name: rename one", other.display()))
             );
         }
         if self.disabled.iter().any(|name| files::is_named(self.root, path, name)) {
             return addon.remove().await.map(|()| None).map_err(|why| addon.failed(APPLY, why));
         }
         if has_writer {
-            return Err(addon.failed(READ, "a process has it open for writing".to_owned()));
+            return Err(addon.failed(READ, anyhow!("a process has it open for writing")));
         }
         let (file, stamp) = (path.to_owned(), self.files[path].stamp);
         let manifest =
@@ -167,8 +170,9 @@ impl<'a> Directory<'a> {
             .await
             .map_err(|why| addon.failed(PARSE, why))?;
         let cut_off = || {
-            "it lacks objects that it had, and may be cut off: end its last line to delete them"
-                .to_owned()
+            anyhow!(
+                "it lacks objects that it had, and may be cut off: end its last line to delete them"
+            )
         };
         if is_abrupt && objects.len() < addon.applied().len() {
             return Err(addon.failed(PARSE, cut_off()));
@@ -181,10 +185,10 @@ impl<'a> Directory<'a> {
         Ok(Some(Applied { addon, objects, checksum }))
     }
 
-    fn settle(&mut self, path: &Path, outcome: Result<(), String>) {
+    fn settle(&mut self, path: &Path, outcome: Result<()>) {
         let Some(file) = self.files.get_mut(path) else { return };
         file.due = outcome.is_err().then(|| clock::now() + RETRY.exact(file.failures));
-        file.error = outcome.err();
+        file.error = outcome.err().map(|error| error.to_string());
         if let Some(error) = &file.error {
             file.failures = file.failures.saturating_add(1);
             if file.failures.is_power_of_two() {
@@ -194,8 +198,9 @@ impl<'a> Directory<'a> {
     }
 }
 
-fn read(path: &Path, stamp: Stamp) -> Result<String, String> {
-    stamp.ok_or("it is not a regular file")?;
-    let manifest = config_text::read(path).map_err(|error| error.to_string())?;
-    if files::stamp(path) == stamp { Ok(manifest) } else { Err("it is being changed".to_owned()) }
+fn read(path: &Path, stamp: Stamp) -> Result<String> {
+    stamp.context("it is not a regular file")?;
+    let manifest = config_text::read(path)?;
+    ensure!(files::stamp(path) == stamp, "it is being changed");
+    Ok(manifest)
 }

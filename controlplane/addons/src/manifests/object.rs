@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use anyhow::{Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use http::Method;
@@ -45,13 +46,13 @@ pub(crate) fn records(metadata: &Value) -> Map<String, Value> {
 
 impl Object<'_> {
     /// Returns the object's UID.
-    pub(super) async fn apply(mut self, warnings: &mut Vec<String>) -> Result<String, String> {
+    pub(super) async fn apply(mut self, warnings: &mut Vec<String>) -> Result<String> {
         // If the last of its own labels leaves the file, those of others stay.
         for name in ["annotations", "labels"] {
             match &mut self.wanted["metadata"][name] {
                 Value::Object(all) => drop(all.remove(APPLIED)),
                 none @ Value::Null => *none = json!({}),
-                _ => return Err(format!("metadata.{name} is not a map")),
+                _ => bail!("metadata.{name} is not a map"),
             }
         }
         let collection = self.path.rsplit_once('/').unwrap_or_default().0;
@@ -77,7 +78,7 @@ impl Object<'_> {
                     let (code, answer) =
                         self.api.write(Method::POST, &trial, &new, warnings).await?;
                     if code != 409 {
-                        return Err(answer["message"].as_str().unwrap_or(&why).to_owned());
+                        bail!("{}", answer["message"].as_str().unwrap_or(&why));
                     }
                     tracing::info!(manifest = %self.file.display(), path = self.path, "replacing an object");
                     self.api
@@ -87,7 +88,7 @@ impl Object<'_> {
                 _ => break,
             }
         }
-        Err(why)
+        bail!(why)
     }
 
     fn manager(&self) -> String {

@@ -1,5 +1,6 @@
 //! Parses a manifest into objects, as kubectl does.
 
+use anyhow::{Result, anyhow, bail};
 use kijabi_model::codec::{untyped, yaml};
 use serde_json::Value;
 
@@ -11,24 +12,21 @@ const OBJECTS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 32 << 20;
 
 /// The objects in the order in which they can be created.
-pub(super) fn objects(manifest: &str) -> Result<Vec<Value>, String> {
+pub(super) fn objects(manifest: &str) -> Result<Vec<Value>> {
     let (mut all, mut bytes, mut is_blank) = (Vec::new(), 0, true);
     for (line, document) in yaml::documents(manifest) {
-        let here = |why: String| format!("the document at line {line}: {why}");
+        let here = |why: anyhow::Error| anyhow!("the document at line {line}: {why}");
         for value in values(document).map_err(here)?.into_iter().filter(|it| !it.is_null()) {
             is_blank = false;
             bytes += value.to_string().len();
             add(value, &mut all).map_err(here)?;
         }
         if all.len() > OBJECTS_MAX || bytes > BYTES_MAX {
-            return Err(format!(
-                "it has more than {OBJECTS_MAX} objects or {} MiB",
-                BYTES_MAX >> 20
-            ));
+            bail!("it has more than {OBJECTS_MAX} objects or {} MiB", BYTES_MAX >> 20);
         }
     }
     if is_blank {
-        return Err("it is empty; a List with `items: []` deletes all of its objects".to_owned());
+        bail!("it is empty; a List with `items: []` deletes all of its objects");
     }
     all.sort_by_key(|it| !matches!(text(&it["kind"]), "Namespace" | "CustomResourceDefinition"));
     Ok(all)
@@ -40,24 +38,24 @@ pub(super) fn ends_abruptly(manifest: &str) -> bool {
     !is_json && !manifest.ends_with('\n')
 }
 
-fn values(document: &str) -> Result<Vec<Value>, String> {
+fn values(document: &str) -> Result<Vec<Value>> {
     // JSON objects may follow each other without a separator.
     let mut stream = serde_json::Deserializer::from_str(document).into_iter::<Value>();
     if let Some(Ok(first @ Value::Object(_))) = stream.next()
         && !document[stream.byte_offset()..].trim_start().starts_with('#')
     {
         let all = [Ok(first)].into_iter().chain(stream).take(OBJECTS_MAX + 1);
-        return all.collect::<Result<_, _>>().map_err(|error| error.to_string());
+        return Ok(all.collect::<Result<_, _>>()?);
     }
-    let parsed = yaml::parse(document.as_bytes())?;
+    let parsed = yaml::parse(document.as_bytes()).map_err(anyhow::Error::msg)?;
     // A lost `---` would hide the first of two objects.
     if parsed.duplicates.is_some_and(|it| it.contains("\"apiVersion\"")) {
-        return Err("apiVersion is given twice: is a `---` missing?".to_owned());
+        bail!("apiVersion is given twice: is a `---` missing?");
     }
     Ok(vec![untyped(parsed.node).object])
 }
 
-fn add(mut object: Value, all: &mut Vec<Value>) -> Result<(), String> {
+fn add(mut object: Value, all: &mut Vec<Value>) -> Result<()> {
     if text(&object["kind"]).ends_with("List") && object["items"].is_array() {
         return items(&object["items"]).iter().try_for_each(|item| add(item.clone(), all));
     }
@@ -67,7 +65,7 @@ fn add(mut object: Value, all: &mut Vec<Value>) -> Result<(), String> {
         ("metadata.name", &object["metadata"]["name"]),
     ] {
         if text(value).is_empty() {
-            return Err(format!("an object has no {field}"));
+            bail!("an object has no {field}");
         }
     }
     // Drop the server-set fields that `kubectl get -o yaml` includes.
