@@ -116,7 +116,7 @@ pub(crate) async fn verify_server(server: &str, ca_pem: &str) -> anyhow::Result<
     }
 }
 
-/// An error until machines can join with the token.
+/// Fails until machines can join with the token.
 pub(crate) async fn is_signed(client: &Client, token: &BootstrapToken) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "kube-public");
     verified(&maps.get("cluster-info").await?.data.unwrap_or_default(), token).map(|_| ())

@@ -82,7 +82,7 @@ pub(crate) async fn note(data: &Path, settings: &Settings) -> anyhow::Result<()>
     keys.note().await
 }
 
-/// An error if this machine's member answers, and shows that the configuration is behind.
+/// Fails if this machine's member answers, and shows that the configuration is behind.
 pub(crate) async fn check(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let is_behind = async { Keys::open(data, settings).await.ok()??.is_behind().await.ok() };
     ensure!(timeout(CHECK_TIMEOUT, is_behind).await != Ok(Some(true)), BEHIND);

@@ -55,7 +55,7 @@ async fn read(data: &Path) -> anyhow::Result<Option<Versions>> {
     value.map(|it| serde_json::from_slice(&it)).transpose().context(KEY)
 }
 
-/// An error if this program is older than the level that this machine's member knows.
+/// Fails if this program is older than the level that this machine's member knows.
 pub(crate) async fn check(data: &Path) -> anyhow::Result<()> {
     let level = read(data).await;
     let level =

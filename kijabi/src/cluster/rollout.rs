@@ -92,7 +92,7 @@ impl Slot {
         Ok(Some(if is_current { rollout } else { Rollout::new(rollout.settings) }))
     }
 
-    /// An error if another machine has written since [`Self::read`].
+    /// Fails if another machine has written since [`Self::read`].
     pub(crate) async fn write(&mut self, rollout: &mut Rollout) -> anyhow::Result<()> {
         rollout.cluster_id = self.cluster_id;
         let sealed = self.key.seal(&serde_json::to_vec(rollout)?);

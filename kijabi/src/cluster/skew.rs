@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use anyhow::ensure;
 use kube::config::AuthInfo;
 
 /// How many minor versions a node may be behind the API servers.
@@ -14,36 +15,30 @@ const SERVERS_APART_MAX: u32 = 1;
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Checks that a machine of version `own` may work with an API server of version `server`.
-pub(crate) fn check(own: &str, server: &str, is_control_plane: bool) -> Result<(), String> {
+pub(crate) fn check(own: &str, server: &str, is_control_plane: bool) -> anyhow::Result<()> {
     // Unparsable versions are not checked.
     let (Some((major, minor)), Some((other_major, other))) = (parse(own), parse(server)) else {
         return Ok(());
     };
-    if major != other_major {
-        return Err(format!("{own} and the cluster's {server} do not work together"));
-    }
+    ensure!(major == other_major, "{own} and the cluster's {server} do not work together");
     if is_control_plane {
-        return if minor.abs_diff(other) <= SERVERS_APART_MAX {
-            Ok(())
-        } else {
-            Err(format!(
-                "this machine's API server is {own}, another one of the cluster is {server}: they \
-                 may be {SERVERS_APART_MAX} minor version apart"
-            ))
-        };
+        ensure!(
+            minor.abs_diff(other) <= SERVERS_APART_MAX,
+            "this machine's API server is {own}, another one of the cluster is {server}: they \
+             may be {SERVERS_APART_MAX} minor version apart"
+        );
+        return Ok(());
     }
-    if minor > other {
-        return Err(format!(
-            "this node is {own}, the cluster's API server {server}: a node must not be newer; \
-             upgrade the control plane first"
-        ));
-    }
-    if other - minor > NODE_BEHIND_MAX {
-        return Err(format!(
-            "this node is {own}, the cluster's API server {server}: a node may be \
-             {NODE_BEHIND_MAX} minor versions behind; upgrade this machine"
-        ));
-    }
+    ensure!(
+        minor <= other,
+        "this node is {own}, the cluster's API server {server}: a node must not be newer; \
+         upgrade the control plane first"
+    );
+    ensure!(
+        other - minor <= NODE_BEHIND_MAX,
+        "this node is {own}, the cluster's API server {server}: a node may be \
+         {NODE_BEHIND_MAX} minor versions behind; upgrade this machine"
+    );
     Ok(())
 }
 
@@ -100,7 +95,7 @@ mod tests {
             assert_eq!(check(own, server, false).is_ok(), node, "node {own} at {server}");
             assert_eq!(check(own, server, true).is_ok(), plane, "server {own} beside {server}");
         }
-        let error = check("v1.37.0", "v1.36.2", false).unwrap_err();
+        let error = check("v1.37.0", "v1.36.2", false).unwrap_err().to_string();
         assert!(error.contains("upgrade the control plane first"), "{error}");
     }
 }

@@ -18,7 +18,7 @@ pub(crate) enum Effect {
     Erasure,
 }
 
-/// An error if the quorum depends on the member of the machine `name`.
+/// Fails if the quorum depends on the member of the machine `name`.
 pub(crate) fn check(survey: &Survey, name: &str, effect: Effect) -> anyhow::Result<()> {
     let voters = survey.members.iter().filter(|it| !it.is_learner);
     let (own, others): (Vec<_>, Vec<_>) = voters.partition(|it| it.name == name);

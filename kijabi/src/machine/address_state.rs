@@ -105,7 +105,7 @@ pub(crate) fn assigned() -> Vec<Assigned> {
     kijabi_network::interfaces::global_addresses()
         .into_iter()
         .filter(|it| !it.device.starts_with(OFFLINE_DEVICE))
-        .map(|it| Assigned { device: it.device, net: it.net, is_stable: it.is_stable })
+        .map(|it| Assigned { device: it.device, net: it.net, is_stable: it.is_lasting })
         .collect()
 }
 

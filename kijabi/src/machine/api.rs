@@ -109,7 +109,7 @@ pub(crate) async fn wait_for_api(data: &Path) -> anyhow::Result<Client> {
     .await
 }
 
-/// An error if the API server is not ready.
+/// Fails if the API server is not ready.
 pub(crate) async fn is_ready(client: &Client) -> anyhow::Result<()> {
     client.request_text(http::Request::get("/readyz").body(Vec::new())?).await?;
     Ok(())
@@ -141,7 +141,7 @@ pub(crate) async fn first_ready(
     answers.filter_map(std::future::ready).next().await
 }
 
-/// An error if the Node is not ready.
+/// Fails if the Node is not ready.
 pub(crate) fn ready(node: &Node) -> anyhow::Result<()> {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let ready = conditions.into_iter().find(|condition| condition.type_ == "Ready");

@@ -78,7 +78,7 @@ pub(crate) fn remove_postdated(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An error if the clock shows a time before a CA was made.
+/// Fails if the clock shows a time before a CA was made.
 pub(crate) fn check_clock(all: &[Certificate]) -> anyhow::Result<()> {
     match not_yet_valid(all).find(|it| it.is_authority) {
         Some(ca) => anyhow::bail!(too_early(ca, "kijabi certs renew, then kijabi certs rotate-ca")),

@@ -147,7 +147,7 @@ fn matching(directory: &Path, names: &[&str]) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
-/// An error if a control plane that has run here has lost a key that cannot be replaced. A new one
+/// Fails if a control plane that has run here has lost a key that cannot be replaced. A new one
 /// would lock out every node and invalidate every token. `has_members`: its store speaks TLS.
 pub(crate) fn check_keys(data: &Path, has_members: bool) -> anyhow::Result<()> {
     if !data.join(ADMIN_KUBECONFIG).exists() {

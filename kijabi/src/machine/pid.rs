@@ -19,7 +19,7 @@ pub(crate) struct Claim {
     _lock: File,
 }
 
-/// An error if another process runs the directory.
+/// Fails if another process runs the directory.
 pub(crate) fn claim(data: &Path) -> anyhow::Result<Claim> {
     let (lock, pid_file) = (lock::hold(data)?, data.join(layout::PID_FILE));
     std::fs::write(&pid_file, format!("{}\n", std::process::id()))

@@ -15,7 +15,7 @@ use super::{address_state, layout};
 pub(crate) const FILE: &str = "public-interfaces";
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An error unless the machine has these interfaces, and its own address elsewhere.
+/// Fails unless the machine has these interfaces, and its own address elsewhere.
 pub(crate) fn check(interfaces: &[String], settings: &Settings) -> anyhow::Result<()> {
     for name in interfaces {
         private_ports::check_name(name)?;

@@ -160,7 +160,7 @@ pub(crate) fn write_files(pki: &Path, files: &BTreeMap<String, Vec<u8>>) -> anyh
     all.into_iter().try_for_each(|(file, text)| write_file(pki, file, text))
 }
 
-/// An error if writing the file would destroy another key or certificate.
+/// Fails if writing the file would destroy another key or certificate.
 pub(crate) fn check_free(pki: &Path, file: &str, text: &[u8]) -> anyhow::Result<()> {
     let path = pki.join(file);
     let found = match std::fs::read(&path) {

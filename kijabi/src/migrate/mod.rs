@@ -136,7 +136,7 @@ fn database(folder: &Path) -> PathBuf {
     folder.join("member/snap/db")
 }
 
-/// Where the old cluster's objects are: in etcd's data folder, or in a snapshot of it.
+/// Where the old cluster's objects are: in etcd's data directory, or in a snapshot of it.
 fn objects(folder: &Path, snapshot: Option<&Path>) -> anyhow::Result<Import> {
     if let Some(path) = snapshot {
         return Ok(Import { path: path.to_owned(), wal_dir: None, check: HashCheck::IfThere });

@@ -66,7 +66,7 @@ impl Survey {
         survey
     }
 
-    /// An error if something is encrypted.
+    /// Fails if something is encrypted.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         ensure!(
             self.encrypted.is_empty(),

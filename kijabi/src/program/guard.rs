@@ -84,7 +84,7 @@ async fn watch(args: &Guard, settings: &Settings, installed: &Installation) -> a
     }
 }
 
-/// An error unless the API and the Node are ready, and the Node has reported after `since`.
+/// Fails unless the API and the Node are ready, and the Node has reported after `since`.
 pub(crate) async fn works(
     data: &Path,
     settings: &Settings,

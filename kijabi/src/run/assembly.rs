@@ -46,7 +46,7 @@ struct Parts {
     api_stopped: Shutdown,
 }
 
-/// An error unless an API server starts with these settings. Its tasks never run, so it neither
+/// Fails unless an API server starts with these settings. Its tasks never run, so it neither
 /// accepts nor makes a connection.
 pub(super) fn check_api(
     config: kijabi_apiserver::Config,

@@ -17,7 +17,7 @@ use kijabi_common::tasks::{self, Shutdown};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use super::probe::{ANSWER_SOON, Health, Probe, RESPONSE_TIMEOUT};
+use super::probe::{Health, PROMPT_RESPONSE, Probe, RESPONSE_TIMEOUT};
 use super::round_trips::RoundTrips;
 
 /// The readiness probe interval for the server in use.
@@ -274,7 +274,7 @@ impl Balancer {
 /// `used` is its known health. `None` means not probed.
 async fn probe_all(probe: &Probe, choice: &Selection, used: Option<Health>) -> Vec<Option<Health>> {
     // If the server in use is gone, do not wait long for the others to become ready.
-    let wait = if used == Some(Health::Gone) { ANSWER_SOON } else { RESPONSE_TIMEOUT };
+    let wait = if used == Some(Health::Gone) { PROMPT_RESPONSE } else { RESPONSE_TIMEOUT };
     let only_preferred = used == Some(Health::Ready);
     let others = choice.servers.iter().enumerate().map(|(at, server)| async move {
         let asked = at != choice.in_use && (!only_preferred || at < choice.in_use);

@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A member that has run is fenced only after so long without a quorum: it may be slow, or electing.
 pub(super) const QUORUM_GRACE: Duration = Duration::from_secs(30);
 
-/// An error if the machine has been fenced.
+/// Fails if the machine has been fenced.
 pub(crate) fn check(data: &Path) -> anyhow::Result<()> {
     std::fs::read_to_string(data.join(FILE)).map_or(Ok(()), |why| Err(with_remedy(&why)))
 }
@@ -87,7 +87,7 @@ pub(super) fn as_copy(data: &Path, of: SocketAddr) -> anyhow::Error {
     fence(data, &format!("this machine is a copy of the one that runs at {}", of.ip()))
 }
 
-/// An error if the disk is from before a finished CA rotation. Peers can still be verified, by their
+/// Fails if the disk is from before a finished CA rotation. Peers can still be verified, by their
 /// cross certificate; they publish another CA and refuse this machine's administrator.
 pub(super) async fn check_ca(data: &Path, settings: &Settings) -> anyhow::Result<()> {
     let port = settings.plane()?.bind_port;

@@ -19,7 +19,7 @@ use super::round_trips::{ROUND_TRIP_MAX, RoundTrips};
 /// is sometimes slow.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this long without a response, check whether the machine accepts connections.
-pub(crate) const ANSWER_SOON: Duration = Duration::from_millis(150);
+pub(crate) const PROMPT_RESPONSE: Duration = Duration::from_millis(150);
 /// How long a machine may take to accept a connection. Its kernel does that, however busy it is.
 const ACCEPT_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -50,10 +50,10 @@ impl Probe {
         })
     }
 
-    /// Probes a server, waiting at least [`ANSWER_SOON`] for it to report ready.
+    /// Probes a server, waiting at least [`PROMPT_RESPONSE`] for it to report ready.
     pub(crate) async fn check(&self, server: SocketAddr, wait: Duration) -> Health {
         let (mut answer, trip) = (pin!(self.ask(server)), self.round_trips.to(server));
-        if let Ok(health) = tokio::time::timeout(ANSWER_SOON + trip, &mut answer).await {
+        if let Ok(health) = tokio::time::timeout(PROMPT_RESPONSE + trip, &mut answer).await {
             return health;
         }
         match select(answer, pin!(self.accepts(server))).await {
@@ -61,7 +61,7 @@ impl Probe {
             Either::Right((false, _)) => Health::Gone,
             Either::Right((true, answer)) => {
                 // A new connection takes three round trips.
-                let rest = wait.saturating_sub(ANSWER_SOON) + trip * 2;
+                let rest = wait.saturating_sub(PROMPT_RESPONSE) + trip * 2;
                 tokio::time::timeout(rest, answer).await.unwrap_or(Health::Alive)
             }
         }

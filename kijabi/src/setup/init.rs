@@ -178,7 +178,7 @@ fn configure(
     Ok(all)
 }
 
-/// An error if the backup's cluster still runs, or another host has one of the cluster's addresses.
+/// Fails if the backup's cluster still runs, or another host has one of the cluster's addresses.
 async fn check_others(
     args: &flags::Init,
     all: &Configuration,

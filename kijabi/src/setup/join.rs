@@ -323,7 +323,8 @@ async fn examine(args: &flags::Join, data: &Path) -> anyhow::Result<Examined> {
     say(format_args!("[preflight] checking this machine"));
     let version = client.apiserver_version().await.context("cannot get the server's version")?;
     let own = kijabi_agent::KUBELET_VERSION;
-    let skew_error = skew::check(own, &version.git_version, args.control_plane).err();
+    let skew_error =
+        skew::check(own, &version.git_version, args.control_plane).err().map(|it| it.to_string());
     let level = Level::of_server(&version.minor, version.emulation_minor.as_deref());
     if let Some(level) = level.filter(|it| args.control_plane && *it > Level::CURRENT) {
         bail!("the cluster's API level is {level}: a master needs a newer version of kijabi");

@@ -14,7 +14,7 @@ use crate::process::say;
 
 /// The environment file of the systemd unit.
 const ENVIRONMENT_FILE: &str = "/etc/default/kijabi";
-/// Free space that the data folder should have.
+/// Free space that the data directory should have.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 /// How long a host in the same subnet may take to answer.
 const NEIGHBOUR_MAX: std::time::Duration = std::time::Duration::from_secs(1);

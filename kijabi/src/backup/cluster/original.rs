@@ -33,7 +33,7 @@ pub(super) fn api_servers(data: &Path, settings: &Settings, port: u16) -> Vec<So
     servers.in_order(members.chain(servers.known(&settings.api_servers)).collect())
 }
 
-/// An error if an API server with the backup's CA answers at one of the backup's addresses. A backup
+/// Fails if an API server with the backup's CA answers at one of the backup's addresses. A backup
 /// of an earlier release is unpacked on the file system of `data` to find those.
 pub(crate) async fn check_gone(
     backup: &Path,

@@ -80,7 +80,7 @@ fn plan(pki: &Path, args: &RotateCa) -> anyhow::Result<Vec<Replacement>> {
     Ok(all)
 }
 
-/// An error if `--path` names other CAs than the rotation in progress has.
+/// Fails if `--path` names other CAs than the rotation in progress has.
 fn check_same(all: &[Replacement], from: Option<&Path>) -> anyhow::Result<()> {
     let Some(from) = from else { return Ok(()) };
     let first = |pem: &str| crate::machine::pem::certificates(pem).ok()?.into_iter().next();

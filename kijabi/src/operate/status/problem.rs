@@ -16,6 +16,9 @@ pub(crate) struct Problem {
     pub(crate) severity: Severity,
     pub(crate) message: String,
     pub(crate) remedy: String,
+    /// The setting in which the control plane machines differ.
+    #[serde(skip)]
+    pub(crate) setting: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -62,6 +65,7 @@ impl Problem {
             severity,
             message: message.to_string(),
             remedy: remedy.to_string(),
+            setting: None,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::machine::reachability::Port;
 use crate::run::assembly::{CONTROLLERS, SCHEDULER};
 
 /// Prefixes of the settings without which users cannot log in or Secrets cannot be read.
-const VITAL: [&str; 9] = [
+const VITAL: [&str; 8] = [
     "cert-extra-sans",
     "control-plane-endpoint",
     "floating-address",
@@ -18,8 +18,12 @@ const VITAL: [&str; 9] = [
     "--authentication-config",
     "--oidc-",
     "--requestheader-",
-    "--encryption-provider-config:",
 ];
+
+fn is_vital(setting: &str) -> bool {
+    // Not `--encryption-provider-config-automatic-reload`.
+    setting.ends_with("--encryption-provider-config") || VITAL.iter().any(|it| setting.contains(it))
+}
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -47,9 +51,7 @@ pub(super) fn judge(store: &Survey, machines: &[Reporter], problems: &[Problem])
     }
     let fatal = |lost: &&str| Some(format!("without {lost}, {}", cluster.without(lost)?));
     let mut reasons: Vec<_> = cluster.running.iter().filter_map(fatal).collect();
-    let locks_out = |it: &&Problem| {
-        it.kind == Kind::Settings && VITAL.iter().any(|key| it.message.contains(key))
-    };
+    let locks_out = |it: &&Problem| it.setting.as_deref().is_some_and(is_vital);
     reasons.extend(
         problems
             .iter()

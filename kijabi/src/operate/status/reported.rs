@@ -156,7 +156,8 @@ pub(super) fn of_settings(machines: &[Reporter], nodes: &[Node]) -> Vec<Problem>
         );
         let remedy =
             "see `kijabi settings` there; `kijabi settings set` or `unset` makes them the same";
-        Some(Problem::new(Kind::Settings, Severity::Warning, message, remedy).on(odd))
+        let problem = Problem::new(Kind::Settings, Severity::Warning, message, remedy).on(odd);
+        Some(Problem { setting: Some(key.clone()), ..problem })
     };
     keys.into_iter().filter_map(differs).collect()
 }

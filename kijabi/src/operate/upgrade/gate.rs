@@ -70,7 +70,7 @@ impl<'a> Gate<'a> {
     }
 }
 
-/// An error unless the store has a quorum, and can do without `machine` during its restart.
+/// Fails unless the store has a quorum, and can do without `machine` during its restart.
 pub(super) async fn check_quorum_without(data: &Path, machine: &str) -> anyhow::Result<()> {
     let survey = Survey::take(data, Settings::load(data)?.as_ref()).await;
     ensure!(survey.has_quorum, "the store has no quorum");

@@ -87,13 +87,13 @@ pub(super) fn is_master(node: &Node) -> bool {
     node.labels().contains_key(CONTROL_PLANE)
 }
 
-/// An error if Kubernetes `new` on `node` breaks the version skew policy towards `other`.
+/// Fails if Kubernetes `new` on `node` breaks the version skew policy towards `other`.
 pub(super) fn check_skew(
     node: &Node,
     new: &str,
     other: &Node,
     is_upgraded: bool,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let Some(info) = other.status.as_ref().and_then(|it| it.node_info.as_ref()) else {
         return Ok(());
     };

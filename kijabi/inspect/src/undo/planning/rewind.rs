@@ -172,11 +172,8 @@ impl Planner<'_> {
                 {
                     self.rewind_endpoints(&current, time)?;
                 }
-                self.restore_object(
-                    &target,
-                    Some(current),
-                    &Earlier { time, object, edited: None },
-                )?;
+                let earlier = Earlier { time, object, edited: None };
+                self.restore_object(&target, Some(current), &earlier)?;
             }
             Ok(None) if !is_new || is_generated(&current) => {}
             Ok(None) if is_programs_key => {
