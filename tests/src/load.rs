@@ -74,7 +74,6 @@ struct Account {
     told: watch::Sender<BTreeSet<u64>>,
 }
 
-
 impl Load {
     /// Starts clients; `name` is part of their objects' names.
     ///
@@ -118,7 +117,6 @@ impl Load {
         std::mem::take(&mut self.account.noticed.lock().0)
     }
 }
-
 
 impl Account {
     fn new() -> Self {

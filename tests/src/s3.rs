@@ -44,7 +44,6 @@ struct Objects {
     parts: BTreeMap<String, BTreeMap<u32, Bytes>>,
 }
 
-
 impl Store {
     /// Starts an empty store at `address`, which the machine has.
     ///

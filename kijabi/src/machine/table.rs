@@ -41,9 +41,10 @@ pub(crate) struct Setting {
 
 pub(crate) const SCHEDULER: &str = "scheduler-arg";
 pub(crate) const ENCRYPTION: &str = "apiserver-arg:encryption-provider-config";
-const RANGES: &str = "its addresses are in use; docs/networking.md says how to add a second family";
+const RANGES: &str =
+    "its addresses are in use; docs/guides/networking.md says how to add a second family";
 const REJOIN: &str = "it is chosen when a machine is set up";
-const NETWORK: &str = "all nodes must change together; see docs/networking.md";
+const NETWORK: &str = "all nodes must change together; see docs/guides/networking.md";
 const STORED: &str = "going back could lose objects; edit it on each control plane machine, and restart one at a time";
 
 #[rustfmt::skip]

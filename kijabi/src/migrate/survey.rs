@@ -71,7 +71,7 @@ impl Survey {
         ensure!(
             self.encrypted.is_empty(),
             "{} objects are encrypted, such as {}, and the old cluster's settings name no file with \
-             their keys (docs/migrate.md, \"Encrypted Secrets\")",
+             their keys (docs/guides/migrate.md, \"Encrypted Secrets\")",
             self.encrypted.len(),
             self.encrypted[0]
         );

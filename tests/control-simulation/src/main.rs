@@ -1,7 +1,7 @@
 //! Runs the control plane under seeded actions and faults on a simulated operating system.
 //!
 //! Store, API servers, controllers, scheduler and node agents are the code that ships.
-//! `docs/reliability.md` says what is simulated and checked.
+//! `tests/README.md` says what is simulated and checked.
 
 mod api;
 mod audit;

@@ -1,7 +1,7 @@
 //! Runs a store under load and faults, and checks what its clients observed.
 //!
 //! The same schedules, clients and rules serve real processes and the simulation: each implements
-//! [`Members`]. `docs/reliability.md` lists faults and rules.
+//! [`Members`]. `tests/README.md` lists faults and rules.
 
 pub mod client;
 mod damage;

@@ -1,7 +1,7 @@
 //! Runs store members under seeded faults on a simulated operating system.
 //!
 //! The members are the code that ships, with tokio, tonic and RocksDB: nothing in them knows of the
-//! simulation. `docs/reliability.md` says what is simulated and checked.
+//! simulation. `tests/README.md` says what is simulated and checked.
 
 mod bounds;
 mod cluster;

@@ -1,4 +1,4 @@
-//! Measures client stalls and leaderless time for each fault, for `docs/figures.md`.
+//! Measures client stalls and leaderless time for each fault, for `docs/reference/figures.md`.
 
 use std::path::Path;
 use std::time::Duration;

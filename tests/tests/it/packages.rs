@@ -92,7 +92,7 @@ fn packages_are_the_same_twice_and_come_and_go_without_touching_a_cluster() {
         "usr/share/man/man1/kijabi-init.1.gz",
         "usr/share/zsh/vendor-completions/_kijabi",
         "usr/share/fish/vendor_completions.d/kijabi.fish",
-        "usr/share/doc/kijabi/docs/install.md",
+        "usr/share/doc/kijabi/docs/guides/install.md",
         NOTICE,
         completion,
     ] {

@@ -2,7 +2,7 @@
 //! connected majority.
 //!
 //! `make test-all` runs most fixed schedules and a few seeds; `make prove` runs many, with exact
-//! bounds. `docs/reliability.md` has the settings.
+//! bounds. `tests/README.md` has the settings.
 
 #![allow(clippy::print_stdout, reason = "what a run was like is its result")]
 

@@ -1,4 +1,4 @@
-//! Rows E6, E10 and E15 of the list of hostile inputs (`docs/hostile.md`) at full size: what a
+//! Rows E6, E10 and E15 of the list of hostile inputs (`tests/README.md`) at full size: what a
 //! member holds in memory stays bounded, and other clients are served all the while.
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests; the memory is a result")]
 

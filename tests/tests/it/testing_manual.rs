@@ -1,4 +1,4 @@
-//! The Rust example of docs/testing.md, run under `kijabi test-cluster` as that page says.
+//! The Rust example of docs/guides/testing.md, run under `kijabi test-cluster` as that page says.
 
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client};
@@ -14,7 +14,8 @@ async fn the_rust_example_runs() {
     if std::env::var_os(INSIDE).is_some() {
         return there_is_a_node().await;
     }
-    let (_, rest) = include_str!("../../../docs/testing.md").split_once("```rust\n").unwrap();
+    let (_, rest) =
+        include_str!("../../../docs/guides/testing.md").split_once("```rust\n").unwrap();
     let example = rest.split_once("```").unwrap().0.replace("#[tokio::test]\n", "");
     assert!(include_str!("testing_manual.rs").contains(&example), "the page has another example");
     let output = std::process::Command::new(kijabi_tests::process::kijabi())

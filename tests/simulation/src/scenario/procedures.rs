@@ -28,7 +28,7 @@ pub fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<St
     let mut plan = Plan {
         value_bytes: value_bytes as usize,
         segment_bytes,
-        // As docs/store.md advises, where sixteen segments are 1 GiB.
+        // As docs/guides/store-maintenance.md advises, where sixteen segments are 1 GiB.
         disk_bytes: random.random_ratio(2, 3).then_some(5 * quota + 16 * segment_bytes),
         link_rate: random.random::<bool>().then(|| segment_bytes * random.random_range(5..50)),
         users: random.random_ratio(1, 3),

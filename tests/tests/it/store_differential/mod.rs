@@ -305,7 +305,7 @@ fn same_member(member: &mut pb::Member) {
     }
 }
 
-/// 3.7 leaves the lease out of a keys-only range (COMPATIBILITY.md).
+/// 3.7 leaves the lease out of a keys-only range (differences.md).
 fn same_range(response: &mut pb::RangeResponse) {
     same_header(&mut response.header);
     for kv in &mut response.kvs {
@@ -315,7 +315,7 @@ fn same_range(response: &mut pb::RangeResponse) {
     }
 }
 
-/// Of a put that lacks both its key and its lease, 3.7 names the lease (COMPATIBILITY.md).
+/// Of a put that lacks both its key and its lease, 3.7 names the lease (differences.md).
 fn is_other_refusal(call: &Call, ours: &str, theirs: &str) -> bool {
     other_etcd().is_some()
         && matches!(call, Call::Txn(_))

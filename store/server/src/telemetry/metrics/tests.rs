@@ -25,7 +25,7 @@ const MIXIN: &[&str] = &[
     "process_resident_memory_bytes",
 ];
 
-/// Metrics of etcd 3.4 that do not apply here; COMPATIBILITY.md has the reasons.
+/// Metrics of etcd 3.4 that do not apply here; differences.md has the reasons.
 const NOT_APPLICABLE: &[&str] = &[
     "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
     "etcd_debugging_disk_backend_commit_spill_duration_seconds",

@@ -51,7 +51,7 @@ fn hashes(script: &mut Script) {
             script.case("newer: delete", Call::Delete(erase(&format!("h{}", number % 3), "")));
         }
         script.case(format!("newer: compact, {back} ago"), Call::CompactAgo(back));
-        // At the compacted revision itself etcd remembers the hash of before (COMPATIBILITY.md).
+        // At the compacted revision itself etcd remembers the hash of before (differences.md).
         for ago in (0..5).filter(|ago| *ago != back) {
             script.case(format!("newer: hash, {ago} ago"), Call::HashAgo(ago));
         }
