@@ -170,7 +170,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_the_node_that_is_named_answers() {
+    fn only_the_annotated_node_announces_a_load_balancer_ip() {
         let service = |type_: &str| {
             serde_json::from_value(json!({"metadata": {"annotations": {ANNOUNCED_BY: "here"}},
                 "spec": {"type": type_}, "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}}))

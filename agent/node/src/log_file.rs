@@ -391,7 +391,7 @@ not a log line\n\
     }
 
     #[test]
-    fn the_last_words_are_bounded() {
+    fn the_termination_message_from_logs_is_bounded() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), LOG).unwrap();
         assert_eq!(tail_text(file.path(), 80, 2_048), "one\ntwo\nthree\n\n");

@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn upkeep_is_patient_and_its_panic_is_no_answer() {
+    async fn upkeep_runs_at_low_priority_and_returns_none_on_panic() {
         let niceness =
             || rustix::process::getpriority_process(None).expect("Linux knows the priority");
         let before = niceness();

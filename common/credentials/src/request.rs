@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_who_and_what_it_is_for() {
+    fn the_subject_and_sans_are_parsed() {
         let read = request(&["w1", "192.0.2.7", "2001:db8::7"], "system:node:w1");
         let read = CertificateRequest::parse(read.as_bytes()).unwrap();
         assert_eq!(read.common_name(), "system:node:w1");
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_refused_as_kubernetes_says_it() {
+    fn invalid_pem_is_rejected_with_the_upstream_message() {
         let good = request(&[], "x");
         let certificate = good.replace("CERTIFICATE REQUEST", "CERTIFICATE");
         for bad in ["", "nope", &certificate, &good[..good.len() / 2]] {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_have_the_key_gets_nothing() {
+    fn a_csr_with_an_invalid_signature_is_rejected() {
         let der = Pem::iter_from_buffer(request(&[], "x").as_bytes()).next().unwrap().unwrap();
         let mut der = der.contents;
         let last = der.len() - 1;

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_has_six_and_sixteen_letters() {
+    fn the_bootstrap_token_format_is_validated() {
         let token: BootstrapToken = "abcdef.0123456789abcdef".parse().unwrap();
         assert_eq!(token.secret_name(), "bootstrap-token-abcdef");
         assert!(!format!("{token:?}").contains(token.secret()));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_another_only_with_the_same_secret() {
+    fn tokens_match_only_with_the_same_id_and_secret() {
         let token: BootstrapToken = "abcdef.0123456789abcdef".parse().unwrap();
         assert!(token.is(&token.clone()));
         assert!(!token.is(&"abcdef.0123456789abcdee".parse().unwrap()));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_expired_or_absent() {
+    fn invalid_secret_fields_count_as_expired_or_absent() {
         let now: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         for (time, expired) in [
             ("", false),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_gives_no_group_but_those_of_tokens() {
+    fn extra_groups_must_have_the_bootstrappers_prefix() {
         let groups = |list: &str| secret(&[("auth-extra-groups", list)]).groups;
         assert_eq!(groups("").unwrap(), ["system:bootstrappers"]);
         assert_eq!(

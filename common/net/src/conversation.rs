@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_connection_that_said_nothing_is_given_up() {
+    async fn only_a_connection_without_a_request_times_out() {
         let patience = Duration::from_secs(10);
         let (silent, talking) = (Heard::new(), Heard::new());
         talking.mark();
@@ -84,7 +84,7 @@ mod tests {
         }
     }
     #[tokio::test]
-    async fn the_last_words_arrive_though_the_other_side_talks_on() {
+    async fn the_response_is_relayed_in_full_while_the_client_keeps_writing() {
         let (mut client, near) = tokio::io::duplex(16);
         let (mut server, far) = tokio::io::duplex(16);
         let relaying = kijabi_common::tasks::spawn("relay", relay(near, far));

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_several_streams_what_is_written_goes_out_together_at_the_turns_end() {
+    async fn writes_are_coalesced_when_several_streams_are_open() {
         let (mut gather, mut far, streams, writes) = narrow(64);
         let _two = (streams.open(), streams.open());
         let before = Arc::new(AtomicUsize::new(0));

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_host_leaves_room_for_the_next() {
+    fn a_host_gets_at_most_half_of_the_free_slots() {
         let shares = Shares::new(16);
         let take = |client: &str| -> Vec<_> {
             (0..20).filter_map(|_| shares.take(host(client.parse().unwrap()))).collect()

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_says_why() {
+    fn unsupported_keys_are_rejected_with_a_reason() {
         let weak = openssl("genrsa -traditional 1024", "");
         let odd = openssl("ecparam -name secp521r1 -genkey -noout", "");
         assert!(PrivateKey::from_pem(&weak).unwrap_err().contains("2048"));

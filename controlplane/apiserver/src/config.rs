@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_advertised_by_default_is_reached_from_elsewhere() {
+    fn the_default_advertise_address_is_not_loopback() {
         let config = |listen: [u8; 4], advertise: Option<[u8; 4]>| Config {
             listen: (listen, 6443).into(),
             advertise_address: advertise.map(IpAddr::from),

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_go_both_ways() {
+    fn property_name_escaping_round_trips() {
         for (property, name) in [
             ("plain", "plain"),
             ("a_b", "a_b"),

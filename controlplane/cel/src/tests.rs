@@ -222,7 +222,7 @@ fn kubernetes_libraries() {
 
 /// Each case is an expression, the prefix of its error, and a substring of it.
 #[test]
-fn errors_are_told_as_kubernetes_tells_them() {
+fn error_messages_match_upstream() {
     for (source, wanted) in [
         (
             "self.nothing == 1",

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_that_suits_is_taken_unless_one_is_kept() {
+    fn the_smallest_matching_volume_is_chosen_unless_one_is_pre_bound() {
         let on = |zone: &str| {
             json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
                 {"key": "zone", "operator": "In", "values": [zone]}]}]}}})

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_but_none_that_pods_have() {
+    fn history_is_truncated_oldest_first_except_for_live_revisions() {
         let old: Vec<_> = ["a", "b", "c", "d"].into_iter().zip(1..).collect();
         let old: Vec<_> = old.into_iter().map(|(image, number)| revision(image, number)).collect();
         let gone = |limit: i32, used: i64| -> Vec<i64> {

@@ -312,7 +312,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_refusal_of_all_is_asked_for_once_and_one_in_between_ends_the_batch() {
+    async fn slow_start_stops_after_the_first_failing_batch() {
         for (works_until, asked, outcome) in [(0, 1, false), (3, 7, false), (usize::MAX, 500, true)]
         {
             let calls = Cell::new(0);

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_that_stays_is_told_again_and_again_but_never_floods_the_log() {
+    fn repeated_failures_are_logged_with_a_rate_limit() {
         let log_limiter = LogLimiter::default();
         let start = clock::now();
         let logged: Vec<u32> =

@@ -347,7 +347,7 @@ fn a_newer_format_is_refused() {
 }
 
 #[test]
-fn a_crash_in_a_burst_takes_its_end_whole_and_nothing_once_it_has_settled() {
+fn a_crash_loses_only_the_unsettled_tail_of_a_burst() {
     let directory = tempfile::tempdir().unwrap();
     let history = open(directory.path(), ROOMY);
     // The files as a crash would leave them: how far they reach, and how many objects they have.

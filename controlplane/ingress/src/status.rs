@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_machine_adds_itself_and_nobody_who_is_gone_stays() {
+    fn each_machine_adds_its_address_and_removes_stale_ones() {
         let ip = |last: u8| IpAddr::from([192, 0, 2, last]);
         let machines = BTreeSet::from([ip(1), ip(2)]);
         for (shown, wanted) in [

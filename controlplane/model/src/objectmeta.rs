@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn creation_in_the_words_of_kubernetes() {
+    fn create_validation_has_upstream_messages() {
         assert_eq!(
             created(json!({"namespace": "g"})),
             ["metadata.name: Required value: name or generateName is required"]
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn no_finalizer_is_added_to_what_is_going() {
+    fn no_finalizer_can_be_added_during_deletion() {
         let old = json!({"metadata": {"name": "a", "deletionTimestamp": "2026-01-01T00:00:00Z", "resourceVersion": "7", "finalizers": ["e.com/x"]}});
         let mut new = old.clone();
         set(&mut new, "finalizers", json!(["e.com/x", "e.com/y"]));

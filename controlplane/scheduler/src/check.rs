@@ -115,7 +115,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn counts_are_as_before_after_a_pod_was_thought_away() {
+    fn counts_are_restored_after_a_simulated_pod_removal() {
         let zone = |name: &str, zone: &str| node(name, json!({"labels": {"zone": zone}}));
         let mut world = World::of(&[zone("a", "1"), zone("b", "2")]);
         let web = json!({"matchLabels": {"app": "web"}});

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn as_few_and_as_unimportant_pods_go_as_possible() {
+    fn the_fewest_and_lowest_priority_victims_are_chosen() {
         for (pods, node, victims) in [
             // The least important top victim.
             (vec![("a", 9, "2"), ("b", 8, "2")], "b", vec!["p1"]),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_spares_its_pods_if_others_can_go() {
+    fn preemption_avoids_violating_a_disruption_budget() {
         let mut world = World::of(&[node("a")]);
         let web = json!({"cpu": "2", "priority": 5, "labels": {"app": "web"}});
         world.cluster.place(pod("web", web), "a");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_goes_in_vain() {
+    fn no_pod_is_preempted_unless_it_helps() {
         let mut world = World::of(&[
             node("a"),
             node("b"),
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cleared_for_one_pod_is_not_taken_by_another() {
+    fn a_nominated_pod_reserves_the_freed_resources() {
         let mut world = World::of(&[node("a")]);
         world.cluster.place(worth("victim", "3", 0), "a");
         let new = worth("new", "3", 100);
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_more_important_takes_what_was_promised() {
+    fn a_higher_priority_pod_displaces_a_nomination() {
         let mut world = World::of(&[node("a")]);
         world.cluster.place(worth("victim", "3", 0), "a");
         world.decide(&worth("new", "3", 100)).unwrap_err();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_keep_it_away_go_too() {
+    fn pods_with_conflicting_anti_affinity_are_preempted() {
         let mut world = World::of(&[node("a")]);
         let shy = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
             {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "web"}}}]}});

@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_pod_waits_for_an_event_that_concerns_who_refused_it() {
+    fn an_unschedulable_pod_waits_for_an_event_of_the_rejecting_plugin() {
         let mut line = Timeline::new(&[("p", 0)]);
         assert_eq!(line.pop(0), "p");
         line.refuse("p", Plugin::TaintToleration, 0);

@@ -264,7 +264,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_whole_message() {
+    fn the_failure_message_has_filter_and_preemption_reasons() {
         let tainted = json!({"taints": [{"key": "k", "effect": "NoSchedule"}]});
         let small = || json!({"allocatable": {"cpu": "1", "pods": "9"}});
         let mut world = World::of(&[node("a", tainted), node("b", small()), node("c", small())]);

@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_pod_is_in_each_part_of_its_life() {
+    fn a_pod_is_queued_placed_and_dropped_over_its_lifecycle() {
         let deleted = "2026-01-01T00:00:00Z";
         let on = |phase: &str| json!({"node": "n", "phase": phase});
         for (versions, places) in [
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_promised_to_a_deleted_pod_is_free_for_others() {
+    fn deleting_a_nominated_pod_frees_its_reservation() {
         for end in [Value::Null, json!({"deleted": "2026-01-01T00:00:00Z"})] {
             let shared = Shared::default();
             let first = watched(1, json!({}));

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_new_labels_a_deletion_and_an_end_are_no_reports() {
+    fn resizes_relabels_deletions_and_terminal_phases_are_not_plain_status_updates() {
         let before = pod(Some("n"), actuated("2"));
         for (path, value, matters) in [
             ("/status", actuated("1"), true),

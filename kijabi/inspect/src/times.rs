@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn invalid_times_are_rejected() {
         let huge = "9".repeat(400);
         for text in ["", "soon", "5", "25:00", "2026-02-30", "99999999999h", "ago", "utc", &huge] {
             assert!(parse(text, &now()).is_err(), "{text}: {:?}", parse(text, &now()));

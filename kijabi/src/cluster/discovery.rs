@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_description_without_the_tokens_signature_is_another_clusters() {
+    fn cluster_info_without_a_valid_token_signature_is_rejected() {
         let mut data = BTreeMap::from([("kubeconfig".to_owned(), "clusters: []".to_owned())]);
         let refused = |data: &_| verified(data, &token()).unwrap_err().to_string();
         assert!(refused(&data).contains("does not know the token abcdef"));

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_anew_is_refused() {
+    fn a_configuration_that_cannot_be_rewritten_is_rejected() {
         let pki = tempfile::tempdir().unwrap();
         let file = pki.path().join(FILE);
         for (text, why) in [

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_begins_once() {
+    fn missing_data_of_an_initialized_store_is_an_error() {
         let folder = tempfile::tempdir().unwrap();
         check(folder.path()).unwrap();
         note(folder.path()).unwrap();

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_served_and_what_is_encrypted_is_told() {
+    fn unserved_and_encrypted_resources_are_reported() {
         let keys = [
             ("apiextensions.k8s.io/customresourcedefinitions/apples.example.org", false),
             ("apiregistration.k8s.io/apiservices/v1.apps", false),

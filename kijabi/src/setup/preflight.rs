@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_in_use_and_a_bad_name_are_both_told() {
+    fn all_preflight_errors_are_reported_together() {
         let folder = tempfile::tempdir().unwrap();
         let taken = TcpListener::bind((Family::V4.unspecified(), 0)).unwrap();
         let port = taken.local_addr().unwrap().port();

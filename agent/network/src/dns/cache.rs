@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_hold_as_long_as_they_say_and_never_fill_the_memory() {
+    fn the_cache_honours_ttls_and_is_bounded() {
         let mut answers = ResponseCache::default();
         let short = put(&mut answers, "a.example", 10);
         let long = put(&mut answers, "b.example", 3_600);

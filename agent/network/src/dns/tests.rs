@@ -96,7 +96,7 @@ async fn by_tcp(server: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_comes_by_tcp() {
+async fn a_truncated_udp_response_is_complete_over_tcp() {
     let (address, _, stop) = server(directory()).await;
     let asked = question("many.a.svc.cluster.local");
     let part = by_udp(address, &asked).await;
@@ -108,7 +108,7 @@ async fn what_does_not_fit_comes_by_tcp() {
 }
 
 #[tokio::test]
-async fn other_names_are_asked_for_once() {
+async fn external_names_are_forwarded_once_and_cached() {
     let (address, count, stop) = server(directory()).await;
     for name in ["Example.com", "example.com", "example.COM"] {
         let answer = by_udp(address, &question(name)).await;
@@ -126,7 +126,7 @@ async fn other_names_are_asked_for_once() {
 }
 
 #[tokio::test]
-async fn nonsense_is_refused_or_ignored_and_hurts_nobody() {
+async fn malformed_queries_are_rejected_or_dropped() {
     let (address, _, stop) = server(directory()).await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut answer = question("many.a.svc.cluster.local");
@@ -144,7 +144,7 @@ async fn nonsense_is_refused_or_ignored_and_hurts_nobody() {
 }
 
 #[tokio::test]
-async fn a_service_that_is_not_known_yet_is_not_denied() {
+async fn no_nxdomain_is_sent_before_the_caches_sync() {
     let directory = Directory::new();
     let (address, _, stop) = server(directory.clone()).await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();

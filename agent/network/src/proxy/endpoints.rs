@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_ones_are_taken_and_draining_ones_if_there_are_none() {
+    fn terminating_endpoints_are_used_only_if_none_is_ready() {
         let no = || Value::Null;
         let (ready, draining) =
             (endpoint(1, "there", "ready", no()), endpoint(2, "here", "draining", no()));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_count_if_all_have_them_and_one_is_near() {
+    fn topology_hints_apply_if_all_endpoints_have_them_and_one_matches() {
         let zone = |name: &str| json!({"forZones": [{"name": name}]});
         let node = |name: &str| json!({"forZones": [{"name": "a"}], "forNodes": [{"name": name}]});
         let both =

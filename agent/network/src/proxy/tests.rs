@@ -194,7 +194,7 @@ fn the_longest_names_fit_into_comments() {
 }
 
 #[test]
-fn udp_flows_are_known_by_their_fronts() {
+fn udp_flows_are_keyed_by_frontend() {
     let ports = json!({"ports": [{"port": 53, "protocol": "UDP", "nodePort": 30053}]});
     let mut slice = slice(&[(2, "here")]);
     slice.ports.as_mut().unwrap()[0].protocol = Some("UDP".into());

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_class_decides_on_protection_and_throttling() {
+    fn the_qos_class_sets_memory_protection_and_throttling() {
         let qos = MemoryQos { factor: Some(0.5), policy: Policy::TieredReservation };
         let values = |class, limit| {
             qos.files(class, 1 << 20, Some(limit)).into_iter().map(|it| it.1).collect::<Vec<_>>()

@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_addition_lasts_until_it_is_taken_back() {
+    fn a_config_addition_persists_until_it_is_removed() {
         let folder = tempfile::tempdir().unwrap();
         let paths = Paths::new(folder.path());
         std::fs::create_dir_all(paths.containerd.join("d")).unwrap();

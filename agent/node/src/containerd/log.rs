@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_writer_goes_on_in_the_emptied_file() {
+    fn writes_continue_in_the_truncated_log_after_rotation() {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("c.log");
         let mut writer = std::fs::File::options().create(true).append(true).open(&log).unwrap();

@@ -115,7 +115,7 @@ mod tests {
     use crate::runtime::{Container, Observed};
 
     #[test]
-    fn a_disk_that_is_full_is_to_have_a_fifth_free() {
+    fn image_gc_frees_down_to_the_low_threshold() {
         let policy = ImageGc::default();
         assert_eq!(excess(policy, 84, 16), None);
         assert_eq!(excess(policy, 9_000, 1_000), Some(1_000));

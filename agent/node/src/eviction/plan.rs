@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_more_than_was_asked_for_goes_first() {
+    fn pods_that_exceed_their_requests_are_evicted_first() {
         let first = |them: Vec<Candidate>| {
             first_to_evict(them, Starved::Memory).map(|it| it.pod.metadata.name.clone().unwrap())
         };
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_message_names_what_was_too_much() {
+    fn the_eviction_message_names_the_resource_and_container() {
         let one = candidate("p", 0, "1Mi", 5 << 20);
         assert_eq!(
             message(&one, Starved::Memory, Some((100 << 20, 3_000 << 10))),

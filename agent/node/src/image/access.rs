@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_pull_leaves_its_image_closed_and_a_preloaded_one_open() {
+    fn an_interrupted_pull_restricts_its_image_but_not_a_preloaded_one() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(FILE);
         let pulls = Pulls::open(file.clone(), &[]);

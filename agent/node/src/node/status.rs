@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pressure_is_told_of_when_it_begins() {
+    fn a_pressure_condition_is_reported_when_it_begins() {
         let status = |pressure, before: &[NodeCondition]| {
             status(&facts(), &Ok(Health::default()), pressure, &[], before, at(1))
         };

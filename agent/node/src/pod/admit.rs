@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_needs_what_runs_together_at_its_peak() {
+    fn pod_requests_include_init_containers_sidecars_and_overhead() {
         let needs = |init: Vec<Value>, apps: Vec<Value>| {
             Amount::of(&pod(json!({"initContainers": init, "containers": apps}))).cpu
         };
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_with_kubernetes_words() {
+    fn admission_rejects_pods_with_the_kubelets_messages() {
         let capacity = Amount { pods: 2, cpu: 1_000, memory: 1 << 20 };
         let used = Amount { pods: 1, cpu: 600, memory: 0 };
         let with = |container: Value| pod(json!({"containers": [container]}));

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_good_minutes_start_it_over() {
+    fn backoff_resets_after_ten_minutes() {
         let mut backoff = Backoff::default();
         backoff.tried(0, 0);
         backoff.tried(1_000, 11_000);

@@ -99,7 +99,7 @@ fn planned(pod: &Pod, words: &str, local: &Local) -> String {
 }
 
 #[test]
-fn a_pods_life_is_planned_move_by_move() {
+fn each_pod_state_yields_the_next_sync_actions() {
     let always = pod("Always", &[], &["web", "log"]);
     let on_failure = pod("OnFailure", &[], &["web"]);
     let never = pod("Never", &[], &["web", "log"]);

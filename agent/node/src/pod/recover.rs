@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removed_runs_count_and_starts_that_were_cut_off_do_not() {
+    fn recovery_counts_removed_containers_but_not_interrupted_starts() {
         let completed = |state: &Value, containers: Vec<Container>| {
             let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "",
                 "ready": false, "restartCount": 2, "containerID": "r://old", "state": state}]});

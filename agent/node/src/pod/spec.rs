@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_agent_rewrites_or_the_pod_locks_no_container_may_write() {
+    fn api_backed_volumes_and_read_only_claims_are_mounted_read_only() {
         let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": [
             {"name": "c", "configMap": {"name": "x"}}, {"name": "s", "secret": {"secretName": "x"}},
             {"name": "p", "projected": {"sources": []}}, {"name": "d", "downwardAPI": {}},

@@ -117,7 +117,7 @@ fn initialized_names_what_is_incomplete() {
 }
 
 #[test]
-fn a_crash_loop_shows_the_last_end_and_the_count() {
+fn a_crash_loop_shows_the_last_state_and_restart_count() {
     let why = Waiting { reason: "CrashLoopBackOff".to_owned(), message: "back-off".to_owned() };
     let waiting = [("a0".to_owned(), why)].into();
     let status =
@@ -143,7 +143,7 @@ fn a_readiness_probe_decides_once_there_is_one() {
 }
 
 #[test]
-fn a_container_that_could_not_be_started_shows_its_end_unless_it_is_started_again() {
+fn a_start_failure_shows_as_terminated_unless_the_container_restarts() {
     let why =
         Waiting { reason: "RunContainerError".to_owned(), message: "no such file".to_owned() };
     let waiting = [("a0", &why), ("i0", &why)].map(|(name, why)| (name.to_owned(), why.clone()));
@@ -177,7 +177,7 @@ fn a_container_that_could_not_be_started_shows_its_end_unless_it_is_started_agai
 }
 
 #[test]
-fn a_stopped_pod_has_come_to_an_end_whatever_became_of_its_containers() {
+fn a_stopped_pod_always_gets_a_terminal_phase() {
     // Containers: `-` never ran, a number is an exit code, `?` ended unseen.
     let cases = [
         (0, "a0=exit0", "Succeeded", "0"),
@@ -210,7 +210,7 @@ fn a_stopped_pod_has_come_to_an_end_whatever_became_of_its_containers() {
 }
 
 #[test]
-fn an_end_is_never_taken_back() {
+fn a_terminal_phase_never_reverts() {
     let mut pod = pod("Always", 0, 1);
     pod.status = Some(PodStatus { phase: Some("Failed".to_owned()), ..PodStatus::default() });
     let status = computed(&pod, "a0=run", &BTreeMap::new(), &Local::default());

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_conditions_are_the_computed_ones_and_others_the_watched() {
+    fn kubelet_conditions_are_computed_and_others_come_from_the_watch() {
         let status = |phase, both| {
             let conditions = ["Ready", "gate"].map(|kind| json!({"type": kind, "status": both}));
             json!({"phase": phase, "conditions": conditions})

@@ -413,7 +413,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_says_nothing_ends() {
+    async fn a_connection_without_a_request_times_out() {
         let (mut client, server) = tokio::io::duplex(64);
         let serving = serve_connection(server, |_request| async { text(StatusCode::OK, "ok") });
         let mut got = Vec::new();

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_tell_the_same() {
+    fn cgroup_v1_and_v2_give_the_same_stats() {
         let wanted = ByDevice::from([("254:0".to_owned(), [3, 4, 100, 200])]);
         assert_eq!(from_v2("254:0 rbytes=100 wbytes=200 rios=3 wios=4 dbytes=0 dios=0\n"), wanted);
         let requests = "254:0 Read 3\n254:0 Write 4\n254:0 Sync 7\n254:0 Total 7\nTotal 7\n";

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_tell_the_same() {
+    fn cgroup_v1_and_v2_give_the_same_stats() {
         let (v1, v2) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         write(
             v1.path(),

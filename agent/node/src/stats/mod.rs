@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_began_since_the_last_sample_has_a_rate_too() {
+    fn a_container_started_since_the_last_sample_has_a_cpu_rate() {
         let root = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| {
             let path = root.path().join(path);

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_tells_what_its_files_have() {
+    fn psi_is_read_from_the_available_cgroup_files() {
         let group = tempfile::tempdir().unwrap();
         let text = "some avg10=98.25 avg60=0.50 avg300=0.00 total=10068583305\n";
         std::fs::write(group.path().join("cpu"), text).unwrap();

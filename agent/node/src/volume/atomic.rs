@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn files_and_folders_belong_to_whom_they_are_for() {
+    fn files_and_directories_get_their_owner_group_and_mode() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let mut files = payload(&[("d/token", "1"), ("d/e/conf", "2")]);
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_died_half_way_is_made_good() {
+    fn a_write_succeeds_after_an_interrupted_one() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         std::fs::create_dir(dir.join("..1")).unwrap();

@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_the_api_refuses_is_told_and_asked_for_again() {
+    async fn an_api_error_is_reported_until_the_watch_recovers() {
         let (api, cache) = (Api::default(), WatchCache::default());
         let mut handle = api.mount(&cache);
         assert!(

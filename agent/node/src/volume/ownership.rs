@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_in_a_volume_is_given_and_nothing_outside() {
+    fn fs_group_is_applied_recursively_without_following_symlinks() {
         let outside = tempfile::tempdir().unwrap();
         let secret = outside.path().join("secret");
         std::fs::write(&secret, "x").unwrap();

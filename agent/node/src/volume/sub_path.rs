@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swapping_thread_never_gets_out() {
+    fn a_symlink_race_cannot_escape_the_volume() {
         let outside = tempfile::tempdir().unwrap();
         std::fs::write(outside.path().join("secret"), "x").unwrap();
         let volume = tempfile::tempdir().unwrap();

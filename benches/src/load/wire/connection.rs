@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_told() {
+    fn resets_disconnects_and_goaway_are_reported_as_errors() {
         let mut connection = Connection::new("h", false);
         let mut told = Vec::new();
         for _ in 0..2 {

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_power_is_found() {
+    fn the_exponent_of_a_power_law_is_fitted() {
         let of = |power: f64| -> Points {
             [10.0_f64, 100.0, 1_000.0].iter().map(|x| (*x, 3.0 * x.powf(power))).collect()
         };

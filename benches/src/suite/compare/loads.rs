@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_paced_load_brings_what_paces_it() {
+    fn selecting_a_load_includes_its_prerequisites() {
         #[derive(Parser)]
         struct Own {
             #[command(flatten)]

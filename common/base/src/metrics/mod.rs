@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn components_count_apart_under_one_name() {
+    fn each_component_has_its_own_metrics_registry() {
         for (component, count) in [(Component::Scheduler, 1), (Component::Kubelet, 2)] {
             component
                 .counter("calls_total", "Calls.", &["code"])

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leaves_the_file_goes_and_what_others_added_stays() {
+    fn merge_prunes_removed_fields_and_keeps_those_of_other_writers() {
         let [a, b, other] = ["a", "b", "other"].map(|it| json!({"name": it, "value": "1"}));
         let before = json!({"env": [a, a, b], "livenessProbe": {"exec": {}}});
         let live = json!({"env": [other, a, a, b], "livenessProbe": {"exec": {}, "periodSeconds": 10}, "tty": true});
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_null_or_a_map_that_has_left_takes_nothing_of_others() {
+    fn a_null_or_removed_map_keeps_the_keys_of_other_writers() {
         let root = Schema::root(&json!({"apiVersion": "v1", "kind": "ConfigMap"}));
         let (null, live) = (json!({"data": null}), json!({"data": {"own": "1", "other": "2"}}));
         for before in [json!({}), json!({"data": {}})] {

@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_by_place_but_unknown_places_are_one() {
+    fn requests_are_labelled_by_resource_only_if_it_is_served() {
         let metrics = Metrics::new("v1").unwrap();
         for (path, served) in [("/api/v1/namespaces/g/pods", true), ("/api/v1/evil", false)] {
             let info = RequestInfo::parse(&Method::GET, path, None).unwrap();

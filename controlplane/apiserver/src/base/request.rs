@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_proxy_hands_on_is_not_read() {
+    fn a_proxied_path_and_query_are_kept_verbatim() {
         for (front, resource) in [
             ("/api/v1/namespaces/g/services/https:s:web/proxy", "services/proxy"),
             ("/api/v1/nodes/n:10250/proxy", "nodes/proxy"),

@@ -14,7 +14,7 @@ const CLASS: &str = "/apis/storage.k8s.io/v1/storageclasses/local-path";
 const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_no_or_a_foreign_certificate_sees_health_only() {
+async fn unauthenticated_clients_reach_only_health_endpoints() {
     let cluster = Cluster::start(|_| {}).await;
     let foreign_folder = tempfile::tempdir().unwrap();
     let foreign = Pki::ensure(foreign_folder.path(), &PkiOptions::default()).unwrap();

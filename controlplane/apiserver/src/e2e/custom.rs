@@ -47,7 +47,7 @@ pub(super) async fn define(admin: &Client) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_definition_makes_a_kind_and_takes_it_along() {
+async fn a_custom_resource_is_served_until_its_crd_is_deleted() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = cluster.admin();
     let defined = define(&admin).await;

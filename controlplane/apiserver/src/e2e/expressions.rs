@@ -115,7 +115,7 @@ async fn webhooks_are_asked_only_if_their_conditions_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn policies_change_what_is_made() {
+async fn mutating_admission_policies_apply_on_create() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = cluster.admin();
     let policy = |name: &str, again: &str, condition: &str, mutation: Value| {

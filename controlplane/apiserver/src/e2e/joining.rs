@@ -39,7 +39,7 @@ async fn give_token(cluster: &Cluster) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_sees_how_to_reach_the_cluster_and_nothing_else() {
+async fn anonymous_users_can_read_cluster_info_but_no_other_config_map() {
     let cluster = Cluster::start(|_| {}).await;
     let info = json!({"metadata": {"name": "cluster-info"}, "data": {"kubeconfig": "k"}});
     assert_eq!(cluster.admin().post(INFO, info).await.0, 201);
@@ -53,7 +53,7 @@ async fn a_stranger_sees_how_to_reach_the_cluster_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_asks_for_a_certificate_in_its_own_name_until_it_is_gone() {
+async fn a_bootstrap_token_can_create_csrs_until_it_is_deleted() {
     let cluster = Cluster::start(|_| {}).await;
     assert_eq!(cluster.stranger().with_token(TOKEN).get("/api").await.0, 401);
     let joining = give_token(&cluster).await;
@@ -115,7 +115,7 @@ async fn nobody_becomes_an_administrator_by_a_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_decision_needs_a_right_on_the_signer() {
+async fn approving_and_signing_need_permission_on_the_signer() {
     let cluster = Cluster::start(|_| {}).await;
     let controllers =
         cluster.client("system:serviceaccount:kube-system:certificate-controller", None);

@@ -68,7 +68,7 @@ async fn put(etcd: &Etcd, prefix: &str, object: &Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_old_cluster_handed_out_goes_on() {
+async fn credentials_issued_before_migration_stay_valid() {
     let (etcd, folder) = (Etcd::start().await, tempfile::tempdir().unwrap());
     let pki = folder.path().join("pki");
     let [admin, of_k3s] = make_pki(&pki);

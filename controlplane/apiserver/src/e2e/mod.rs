@@ -166,7 +166,7 @@ impl Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_anonymous_access_strangers_are_known_but_may_do_nothing() {
+async fn anonymous_requests_are_authenticated_but_forbidden() {
     let cluster = Cluster::start(|config| config.anonymous_auth = true).await;
     let (code, status) = cluster.stranger().get("/api/v1/namespaces").await;
     assert_eq!(
@@ -214,7 +214,7 @@ async fn hostile_requests_are_refused_clearly() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_speaks_for_its_account_until_the_account_goes() {
+async fn a_token_authenticates_until_its_service_account_is_deleted() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = cluster.admin();
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
@@ -437,7 +437,7 @@ async fn an_agent_with_a_foreign_certificate_is_not_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn anyone_may_ask_who_he_is_and_what_he_may() {
+async fn any_user_may_create_self_subject_reviews() {
     let cluster = Cluster::start(|_| {}).await;
     let alice = cluster.client("alice", Some("devs"));
     let (code, me) =

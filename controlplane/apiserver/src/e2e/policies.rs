@@ -96,7 +96,7 @@ async fn pods_have_the_priority_of_their_class_or_of_the_default() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quota_holds_for_all_who_create_at_the_same_time_at_two_servers() {
+async fn quota_is_enforced_for_concurrent_creates_on_two_servers() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = with_account(&cluster).await;
     let second = ApiServer::start(config(&cluster.etcd, &cluster.folder)).await.unwrap();
@@ -157,7 +157,7 @@ async fn refuses(client: &Client, pods: &str, pod: Value, why: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_keeps_pods_out_that_could_leave_their_containers() {
+async fn pod_security_enforces_the_namespaces_level() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = with_account(&cluster).await;
     let pods = format!("{NAMESPACE}/pods");

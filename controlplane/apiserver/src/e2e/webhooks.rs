@@ -76,7 +76,7 @@ fn map(name: &str, key: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn webhooks_change_what_is_made_one_after_the_other() {
+async fn mutating_webhooks_run_in_order_and_are_reinvoked() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = cluster.admin();
     let server = HookServer::start(cluster.server.pki(), |path, review| match path {
@@ -130,7 +130,7 @@ async fn webhooks_change_what_is_made_one_after_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn webhooks_refuse_what_they_are_asked_about() {
+async fn validating_webhooks_deny_matching_requests() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = cluster.admin();
     for name in ["there", "fine"] {
@@ -180,7 +180,7 @@ async fn webhooks_refuse_what_they_are_asked_about() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_webhook_that_cannot_be_asked_closes_or_opens_as_it_says() {
+async fn a_failed_webhook_call_follows_the_failure_policy() {
     let cluster = Cluster::start(|_| {}).await;
     let admin = cluster.admin();
     let server = HookServer::start(cluster.server.pki(), |path, _| match path {

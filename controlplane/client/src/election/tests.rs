@@ -216,7 +216,7 @@ async fn a_leader_that_finds_another_in_its_lease_stops_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_is_asked_to_stop_makes_room_though_the_api_is_away_for_a_moment() {
+async fn a_stopping_leader_releases_its_lease_despite_a_brief_api_outage() {
     let away: Network = |since| if since.as_secs() == 20 { Link::Refused } else { Link::Open };
     let (stored, terms) = (Stored::default(), Terms::default());
     let (first, second) = (Shutdown::new(), Shutdown::new());
@@ -236,7 +236,7 @@ async fn a_leader_that_is_asked_to_stop_makes_room_though_the_api_is_away_for_a_
 /// A restarted process need not wait for its own Lease to expire, although requests of its
 /// predecessor may still be in flight.
 #[tokio::test(start_paused = true)]
-async fn who_comes_back_by_the_same_name_goes_on_at_once_and_nobody_else_does() {
+async fn only_the_same_identity_reacquires_the_lease_at_once_after_a_crash() {
     let slow: Network = |since| match since.as_secs() {
         0..20 => Link::Open,
         _ => Link::Slow(Duration::from_secs(3)),

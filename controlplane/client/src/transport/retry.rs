@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn patience_is_only_for_reads() {
+    async fn only_reads_are_retried_on_a_gateway_timeout() {
         use tower::retry::Policy as _;
         for (method, code, is_repeated) in
             [("GET", 504, true), ("GET", 500, false), ("POST", 503, false), ("POST", 504, false)]

@@ -71,7 +71,7 @@ mod tests {
 
     /// SYNC-1: the token request changes no object, so a crash after it leaves the first state.
     #[test]
-    fn a_secret_is_filled_once_and_goes_with_its_account() {
+    fn a_token_secret_is_populated_once_and_deleted_with_its_account() {
         let account = |uid: &str| -> ServiceAccount {
             serde_json::from_value(json!({"metadata": {"name": "robot", "uid": uid}})).unwrap()
         };

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn what_describes_no_cluster_is_not_signed() {
+    fn cluster_info_without_a_kubeconfig_is_not_signed() {
         assert_eq!(plan(&info(json!({"x": "y"})), &[secret("aaaaaa", "true")], at(0)), None);
         assert_eq!(plan(&ConfigMap::default(), &[], at(0)), None);
     }

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn old_jobs_go_the_good_and_the_bad_ones_apart() {
+    fn successful_and_failed_jobs_have_separate_history_limits() {
         let limits = json!({"successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 0});
         let cron = cron(limits, Some("04:00:00"));
         let jobs = [
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told() {
+    fn schedule_problems_are_reported_as_events() {
         for (spec, reason) in [
             (json!({"timeZone": "Mars/Olympus"}), "UnknownTimeZone"),
             (json!({"schedule": "now and then"}), "UnparseableSchedule"),

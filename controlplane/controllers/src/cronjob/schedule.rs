@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn schedules_come_round() {
+    fn schedules_yield_their_next_times() {
         for (schedule, expected) in [
             ("*/20 * * * *", ["2026-01-01T00:20", "2026-01-01T00:40", "2026-01-01T01:00"]),
             ("30 6-16/5 * * mon-fri", ["2026-01-01T06:30", "2026-01-01T11:30", "2026-01-01T16:30"]),

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_renews_its_own_and_others_ask_for_a_first_one() {
+    fn only_a_nodes_own_client_csr_counts_as_a_renewal() {
         let (pem, request) = parsed(&[], "system:node:w1");
         for (user, signer, wanted) in [
             ("system:node:w1", NODE_CLIENT, [RENEWAL, FIRST].as_slice()),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_for_what_is_the_nodes_alone() {
+    fn serving_certificate_sans_must_belong_to_the_node_alone() {
         let nodes = [
             node("w1", "192.0.2.1", json!({})),
             node("w2", "192.0.2.2", json!({})),

@@ -110,7 +110,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_says_its_node_and_its_template() {
+    fn a_new_pod_records_its_target_node_and_template() {
         let set: DaemonSet = serde_json::from_value(json!({
             "metadata": {"name": "agent", "namespace": "default", "uid": "u",
                 "annotations": {GENERATION_ANNOTATION: "3"}},

@@ -361,7 +361,7 @@ fn deleting_writes_the_status_and_does_nothing_else() {
 
 /// SYNC-1.
 #[test]
-fn a_crash_after_any_step_changes_nothing_about_the_end() {
+fn reconciliation_converges_after_a_crash_at_any_step() {
     type Story = fn(&mut World, bool);
     let stories: [(&str, Value, Story); 4] = [
         ("update", json!({}), |world, crashes| {

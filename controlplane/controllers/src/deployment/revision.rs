@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_rolled_back_to_is_renumbered_and_remembers() {
+    fn a_rollback_renumbers_the_replica_set_and_records_revision_history() {
         let old = map(&[(REVISION, "2"), (REVISION_HISTORY, "1")]);
         let renumbered = newest_annotations(&deployment(), &old, 4, true);
         assert_eq!(renumbered.get(REVISION).unwrap(), "4");

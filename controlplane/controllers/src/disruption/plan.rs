@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn how_many_may_go() {
+    fn disruptions_allowed_follows_min_available_and_max_unavailable() {
         for (spec, pods, scale, allowed, desired) in [
             (json!({"minAvailable": 2}), 3, 0, 1, 2),
             (json!({"minAvailable": 5}), 3, 0, 0, 5),

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_in_it() {
+    fn pods_are_listed_by_readiness_or_excluded() {
         let pods = [
             pod("b", json!({"node": "n", "phase": "Running", "ready": 1, "ip": "172.16.0.3"})),
             pod("a", json!({"node": "n", "phase": "Running", "ready": 1, "ip": "172.16.0.2"})),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ours_stays() {
+    fn unmanaged_endpoints_are_left_alone() {
         let theirs = Endpoints::default();
         assert_eq!(plan(None, &[], Some(&theirs)), None);
         assert_eq!(plan(Some(&service(json!({"selector": null}))), &[], None), None);

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_copied() {
+    fn mirroring_needs_a_selectorless_service_and_no_skip_label() {
         let subsets = || json!([{"addresses": [{"ip": "192.0.2.1"}]}]);
         let copies = |service: Option<Service>, labels: Value| {
             plan(service.as_ref(), Some(&endpoints(labels, subsets())), &[]).len()
@@ -236,7 +236,7 @@ mod tests {
 
     /// SYNC-1.
     #[test]
-    fn a_crash_after_any_write_changes_nothing_about_the_end() {
+    fn reconciliation_converges_after_a_crash_at_any_step() {
         let of = |ip: &str, ports: [i32; 2]| {
             let subsets =
                 ports.map(|port| json!({"addresses": [{"ip": ip}], "ports": [{"port": port}]}));

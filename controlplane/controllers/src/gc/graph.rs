@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_worth_a_look() {
+    fn dependents_of_missing_owners_are_queued() {
         let mut graph = Graph::default();
         assert_eq!(
             put(&mut graph, "pod", &["set"], json!({})),
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_in_another_namespace_or_under_another_name_is_worth_a_look() {
+    fn an_owner_reference_with_the_wrong_namespace_or_name_is_queued() {
         let mut graph = Graph::default();
         graph.complete();
         put(&mut graph, "owner", &[], json!({}));

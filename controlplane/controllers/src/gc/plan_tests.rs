@@ -86,7 +86,7 @@ impl World {
 }
 
 #[test]
-fn a_crash_after_any_request_changes_neither_what_goes_nor_the_order() {
+fn cascading_deletion_keeps_its_result_and_order_across_crashes() {
     // `s` has a second owner, which stays.
     let tree = "a ba cb k sak";
     for (objects, policy, gone, left) in [

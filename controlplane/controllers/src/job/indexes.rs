@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_are_read_and_written_as_kubernetes_does() {
+    fn indexes_are_parsed_and_formatted_as_upstream() {
         for (text, end, written, count) in [
             ("", 9, "", 0),
             ("1,3-5,7", 9, "1,3-5,7", 5),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_and_what_is_missing() {
+    fn index_sets_report_members_gaps_and_overlap() {
         let some = Indexes::of([4, 1, 2]);
         assert_eq!(
             [0, 1, 2, 3, 4, 5].map(|index| some.contains(index)),

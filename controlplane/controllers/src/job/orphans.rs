@@ -77,7 +77,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn whose_finalizer_goes() {
+    fn pods_of_finished_or_deleted_jobs_lose_the_finalizer() {
         let job = |name: &str, spec: Value, status: Value| -> Job {
             serde_json::from_value(json!({
                 "metadata": {"name": name, "namespace": "default", "uid": name},

@@ -119,7 +119,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_pod_knows_its_place() {
+    fn an_indexed_pod_carries_its_completion_index() {
         let name = "a".repeat(70);
         let job: Job = serde_json::from_value(json!({
             "metadata": {"name": name, "namespace": "default", "uid": "j"},

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_said() {
+    fn conditions_report_remaining_content_and_finalizers() {
         let held: ObjectMeta =
             serde_json::from_value(json!({"finalizers": ["example.com/hold"]})).unwrap();
         let findings = Findings {
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_findings_write_nothing_and_an_empty_one_lets_go() {
+    fn unchanged_conditions_are_not_written_and_an_empty_namespace_is_finalized() {
         let mut namespace = namespace(json!(["other", "kubernetes"]));
         assert!(needs_finalizing(&namespace));
         let all = conditions(&namespace, &Findings::default(), at(5)).unwrap();

@@ -167,7 +167,7 @@ fn write_one(volume: &mut Arc<PersistentVolume>, claim: &mut PersistentVolumeCla
 
 /// SYNC-1: the next sync completes a binding that was interrupted after any write.
 #[test]
-fn a_crash_after_any_write_of_a_binding_changes_nothing_about_the_end() {
+fn reconciliation_converges_after_a_crash_at_any_step() {
     let class = class("p", "Immediate");
     let mut claim = claim("c", &json!({}), &json!({}));
     let mut volume = volume("v", Value::Null, &json!({}));

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_is_used_by_pods_that_are_placed() {
+    fn only_scheduled_pods_keep_a_claim_in_use() {
         let claim: PersistentVolumeClaim =
             serde_json::from_value(json!({"metadata": {"name": "p-data"}})).unwrap();
         let named = json!({"name": "v", "persistentVolumeClaim": {"claimName": "p-data"}});

@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_direction_can_be_closed() {
+    fn a_disabled_select_policy_prevents_scaling_in_its_direction() {
         let rules = behavior(json!({
             "scaleUp": {"stabilizationWindowSeconds": 120, "policies": [
                 {"type": "Pods", "value": 100, "periodSeconds": 15}]},

@@ -73,7 +73,7 @@ fn conditions(plan: &Plan) -> Vec<String> {
 }
 
 #[test]
-fn busy_pods_get_company() {
+fn cpu_utilization_above_the_target_scales_up() {
     let plan = run(&autoscaler(json!([cpu(50)])), 2, Ok(vec![Ok(each(2, 100))]));
     let reason = "cpu resource utilization (percentage of request) above target";
     assert_eq!(plan.rescale, Some((4, reason.to_owned())));
@@ -92,7 +92,7 @@ fn busy_pods_get_company() {
 }
 
 #[test]
-fn a_metric_that_fails_keeps_replicas_from_going() {
+fn a_failing_metric_prevents_scaling_down() {
     let both = autoscaler(json!([cpu(50), queue()]));
     let lost = || Err("no metrics returned from external metrics API".to_owned());
     let fewer = run(&both, 4, Ok(vec![Ok(each(4, 5)), lost()]));
@@ -124,7 +124,7 @@ fn bounds_come_before_metrics() {
 }
 
 #[test]
-fn pods_must_be_known() {
+fn a_missing_selector_disables_scaling() {
     let problem = SelectorError {
         event: "SelectorRequired",
         reason: "InvalidSelector",
@@ -139,7 +139,7 @@ fn pods_must_be_known() {
 /// SYNC-1: after a crash between scaling and writing the status, the same load scales no further, and
 /// a dip scales nothing down, although the history is lost.
 #[test]
-fn a_crash_after_scaling_changes_nothing_about_the_end() {
+fn a_crash_after_scaling_does_not_rescale() {
     let one = autoscaler(json!([cpu(50)]));
     let (replicas, _) = run(&one, 2, Ok(vec![Ok(each(2, 100))])).rescale.unwrap();
     for measured in [each(2, 100), each(4, 50), each(4, 1)] {

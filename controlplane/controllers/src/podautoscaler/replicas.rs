@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_counted_says_why() {
+    fn missing_metrics_requests_and_containers_are_errors() {
         let missing = "did not receive metrics for targeted pods (pods might be unready)";
         assert_eq!(cpu(&["Pending"], &[], 50).unwrap_err(), missing);
         assert_eq!(
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_are_for_all_or_for_each() {
+    fn replicas_follow_value_and_average_value_targets() {
         let tolerances = Tolerances { down: 0.1, up: 0.1 };
         let pods = pods(&["Running", "Running"]);
         let present = Current { replicas: 2, pods: &pods, tolerances, now: at(1_000) };
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_warms_up_is_not_believed() {
+    fn cpu_samples_are_ignored_during_pod_initialization() {
         let (pods, value) = (pods(&["Running"]), values(&[900])["p0"]);
         let settled = |pod: &PodView, now| is_warmed_up(pod, &value, at(now));
         assert!(settled(&pods[0], 1_000));

@@ -97,7 +97,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn who_goes_and_when() {
+    fn orphaned_and_unscheduled_terminating_pods_are_collected() {
         let pods = [
             pod("on-gone", json!({"node": "gone", "phase": "Running"})),
             pod("on-there", json!({"node": "there", "phase": "Running"})),
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_of_too_many_pods_that_are_over_go() {
+    fn the_oldest_terminated_pods_above_the_threshold_are_deleted() {
         let pods: Vec<_> = (0..OVER_MAX + 2)
             .map(|number| {
                 pod(

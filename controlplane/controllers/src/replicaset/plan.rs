@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn how_many_to_make_or_take() {
+    fn pods_are_created_or_deleted_to_match_replicas() {
         let over = pod("over", json!({"phase": "Failed"}));
         let going = pod("going", json!({"phase": "Running", "deleted": 5}));
         let pending = pod("pending", json!({"phase": "Pending"}));
@@ -228,7 +228,7 @@ mod tests {
 
     /// SYNC-1: stopped after any single creation or deletion, it comes to the same number.
     #[test]
-    fn a_crash_after_any_single_request_changes_nothing_about_the_end() {
+    fn reconciliation_converges_after_a_crash_at_any_step() {
         for (start, wanted) in [(0, 5), (7, 2), (3, 3), (1, 0)] {
             let mut pods: Vec<_> =
                 (0..start).map(|number| ready(&format!("p{number}"), number)).collect();

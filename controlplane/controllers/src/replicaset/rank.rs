@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_double_up_go_first() {
+    fn colocated_pods_are_deleted_first() {
         let on = |node: &str| json!({"node": node, "phase": "Running", "ready": 0});
         let related: Vec<_> = [("x", "a"), ("y", "a"), ("z", "b")]
             .iter()

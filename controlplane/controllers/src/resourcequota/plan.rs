@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn more_counts_at_once_and_less_when_nothing_can_be_on_its_way() {
+    fn usage_rises_at_once_and_falls_only_after_in_flight_writes() {
         let hard = json!({"pods": "9", "count/boats.example.com": "2"});
         let used = |pods: &str| json!({"pods": pods, "count/boats.example.com": "0"});
         let quota = quota(json!({"hard": hard, "used": used("3")}));

@@ -50,7 +50,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn it_is_made_and_mended() {
+    fn the_root_ca_config_map_is_created_and_repaired() {
         let namespace: Namespace =
             serde_json::from_value(json!({"metadata": {"name": "a"}})).unwrap();
         let Some(RootCaWrite::Create(made)) = plan(Some(&namespace), None, "PEM") else {

@@ -35,7 +35,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn who_gets_one() {
+    fn only_active_namespaces_get_a_default_service_account() {
         let namespace =
             |extra: serde_json::Value| -> Namespace { serde_json::from_value(extra).unwrap() };
         let active = namespace(json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}}));

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_gets_the_claims_of_its_number() {
+    fn a_pod_gets_the_claims_of_its_ordinal() {
         let (set, mut pod) = (set(&json!({})), pod::<Pod>());
         mount(&set, 3, &mut pod);
         let volumes = pod.spec.unwrap().volumes.unwrap();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_go_with_whom_the_policy_says() {
+    fn claim_owners_follow_the_retention_policy() {
         let policy =
             |deleted: &str, scaled: &str| json!({"whenDeleted": deleted, "whenScaled": scaled});
         for (policy, is_wanted, expected) in [
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_others_is_left_to_them() {
+    fn claims_with_another_controller_are_left_alone() {
         let set = set(&json!({"whenDeleted": "Delete", "whenScaled": "Delete"}));
         let owned = |kind: &str, name: &str, uid: &str| -> PersistentVolumeClaim {
             let version = if kind == "Pod" { "v1" } else { "apps/v1" };

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_read_off_names() {
+    fn ordinals_are_parsed_from_pod_names() {
         let set: StatefulSet = serde_json::from_value(json!({
             "metadata": {"name": "my-db"}, "spec": {"selector": {}, "template": {}, "serviceName": "db"}}))
         .unwrap();

@@ -49,7 +49,7 @@ fn planned(set: &StatefulSet, pods: &[Arc<PodView>]) -> String {
 }
 
 #[test]
-fn what_comes_next() {
+fn each_state_yields_the_next_pods_to_create_or_delete() {
     let parallel = json!("Parallel");
     for (spec, pods, expected) in [
         (json!({"replicas": 3}), vec![], "+0"),
@@ -108,7 +108,7 @@ fn a_partition_keeps_what_is_below_at_the_template_before() {
 }
 
 #[test]
-fn as_many_are_replaced_at_once_as_may_be_missing() {
+fn a_rolling_update_respects_max_unavailable() {
     let set = set(json!({"replicas": 5, "podManagementPolicy": "Parallel",
         "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "40%"}}}));
     let of = |states: [&str; 5]| {
@@ -130,7 +130,7 @@ fn a_huge_set_is_planned_in_parts() {
 
 /// SYNC-1: grown, given a new template, and shrunk, with a crash after each single request.
 #[test]
-fn a_crash_after_any_single_request_changes_nothing_about_the_end() {
+fn reconciliation_converges_after_a_crash_at_any_step() {
     for policy in ["OrderedReady", "Parallel"] {
         let mut pods: Vec<Arc<PodView>> = Vec::new();
         for (replicas, revision) in [(4, "a"), (4, "b"), (2, "b"), (3, "a"), (0, "a")] {

@@ -143,7 +143,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn fates() {
+    fn tolerations_decide_whether_and_when_a_pod_is_evicted() {
         let unreachable = json!({"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": time(100)});
         let other = json!({"key": "other", "value": "x", "effect": "NoExecute"});
         let five_minutes = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists",
@@ -206,7 +206,7 @@ mod tests {
 
     /// SYNC-1: each second there is a new controller, which gets as far as one request.
     #[test]
-    fn restarts_neither_prolong_the_stay_nor_skip_the_mark() {
+    fn restarts_neither_delay_eviction_nor_skip_the_disruption_condition() {
         let mut pod = tolerating(&json!([{"operator": "Exists", "tolerationSeconds": 30}]));
         for now in (100..140).map(at) {
             if plan(&pod, &taint_since(100), now, now) != Decision::Evict {

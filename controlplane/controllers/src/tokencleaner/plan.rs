@@ -36,7 +36,7 @@ mod tests {
     use crate::testing::at;
 
     #[test]
-    fn a_secret_goes_when_its_token_has_ended() {
+    fn an_expired_token_secret_is_deleted() {
         let secret = |expiration: &str| {
             let data = json!({"stringData": {}, "data": {"expiration":
                 k8s_openapi::ByteString(expiration.as_bytes().to_vec())}});

@@ -29,7 +29,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left() {
+    fn only_finished_jobs_have_a_remaining_ttl() {
         for (ttl, type_, expected) in [
             (json!(10), "Complete", Some(5_000)),
             (json!(0), "Failed", Some(-5_000)),

@@ -139,7 +139,7 @@ async fn ask(at: SocketAddr, request: http::request::Builder, body: &str) -> (St
 }
 
 #[tokio::test]
-async fn a_request_reaches_a_pod_that_answers_and_says_who_asked() {
+async fn a_request_reaches_a_live_pod_with_forwarded_headers() {
     let shutdown = Shutdown::new();
     // One that nobody listens at.
     let gone = ([127, 0, 0, 1], kijabi_test_ports::free_port()).into();

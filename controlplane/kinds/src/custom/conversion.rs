@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_webhook_refuses_is_told() {
+    fn conversion_webhook_failures_are_reported() {
         for (response, text) in [
             (json!(null), "failed: no response provided"),
             (json!({"uid": "x"}), r#"failed: expected response.uid="u", got "x""#),

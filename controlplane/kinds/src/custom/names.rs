@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_kept_once() {
+    fn names_are_interned() {
         let (first, second) = (text("widgets").unwrap(), text(&["wid", "gets"].concat()).unwrap());
         assert!(std::ptr::eq(first, second));
         let (first, second) = (list(["a", "b"]).unwrap(), list(["a", "b"]).unwrap());

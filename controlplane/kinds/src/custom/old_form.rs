@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_once_goes_to_each_version() {
+    fn top_level_v1beta1_fields_are_copied_to_each_version() {
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
         let mut stored = json!({
             "apiVersion": OLD_VERSION,

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_on_the_way_is_in_the_way() {
+    fn a_value_of_the_wrong_type_on_the_path_is_an_error() {
         let path = SimplePath::new(".spec.size");
         let mut object = json!({"spec": {"size": "x"}});
         assert_eq!(

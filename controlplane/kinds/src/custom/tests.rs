@@ -56,7 +56,7 @@ fn errors(kind: &Kind, spec: Value) -> Vec<String> {
 }
 
 #[test]
-fn unknown_fields_go_and_defaults_come() {
+fn unknown_fields_are_pruned_and_defaults_applied() {
     let kind = widget();
     let mut object = object(json!({"size": 3, "junk": 1, "mode": null, "free": {"x": {"y": 1}}}));
     let gone = kind.custom.as_ref().unwrap().prune(&mut object);
@@ -67,7 +67,7 @@ fn unknown_fields_go_and_defaults_come() {
 }
 
 #[test]
-fn values_are_refused_in_the_recorded_words() {
+fn invalid_values_get_the_recorded_messages() {
     let kind = widget();
     for (spec, wanted) in [
         (
@@ -96,7 +96,7 @@ fn values_are_refused_in_the_recorded_words() {
 }
 
 #[test]
-fn what_an_update_leaves_alone_may_be_wrong() {
+fn validation_ratchets_unchanged_fields() {
     let kind = widget();
     let old = object(json!({"size": 99, "mode": "a"}));
     let mut new = old.clone();
@@ -107,7 +107,7 @@ fn what_an_update_leaves_alone_may_be_wrong() {
 }
 
 #[test]
-fn the_status_has_its_own_way() {
+fn status_changes_only_through_its_subresource() {
     let kind = widget();
     let mut new = object(json!({"size": 1}));
     new["status"] = json!({"replicas": 5});
@@ -216,7 +216,7 @@ fn ruled() -> Arc<Kind> {
 }
 
 #[test]
-fn rules_refuse_in_the_words_of_kubernetes() {
+fn cel_rules_reject_with_upstream_messages() {
     let kind = ruled();
     for (spec, wanted) in [
         (json!({"min": 1, "max": 2, "mode": "a", "tags": {"a": "b"}}), vec![]),

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_are_refused_in_the_words_of_kubernetes() {
+    fn invalid_api_services_get_upstream_messages() {
         let mut object = json!({"metadata": {"name": "v1.a.b"}, "spec": {"group": "a.b",
             "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 10,
             "service": {"namespace": "g", "name": "s", "port": 443}}});

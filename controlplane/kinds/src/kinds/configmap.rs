@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frozen_map_stays_as_it_is() {
+    fn an_immutable_config_map_rejects_updates() {
         let old = json!({"immutable": true, "data": {"a": "1"}});
         let new = json!({"data": {"a": "2"}, "binaryData": {"b": "eA=="}});
         let got: Vec<_> =

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_form_asks_for_more() {
+    fn the_events_api_validates_more_strictly_than_core() {
         let old = json!({"metadata": {"namespace": "g"}, "involvedObject": {"namespace": "g"}});
         assert_eq!(CoreEvent.validate_create(&old), []);
         let new = json!({"metadata": {"namespace": "g"}, "regarding": {"namespace": "g"},

@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_has_its_words() {
+    fn invalid_fields_get_their_validation_messages() {
         let ingress = json!({"spec": {"rules": [{"host": "10.0.0.1", "http": {"paths": [
             {"path": "x//y", "pathType": "Exact", "backend": {}},
             {"pathType": "Near", "backend": {"service": {"name": "s", "port": {}}}},

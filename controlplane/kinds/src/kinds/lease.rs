@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_has_its_words() {
+    fn invalid_fields_get_their_validation_messages() {
         let lease = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1,
             "preferredHolder": "a"}});
         let got: Vec<_> = Lease.validate_create(&lease).iter().map(ToString::to_string).collect();

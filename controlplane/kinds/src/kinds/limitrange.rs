@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_lie_in_order() {
+    fn inconsistent_limits_are_rejected() {
         let range = json!({"spec": {"limits": [
             {"type": "Pod", "min": {"cpu": "2"}, "max": {"cpu": "1"}, "default": {"cpu": "1"}},
             {"type": "Container", "maxLimitRequestRatio": {"cpu": "500m"}},

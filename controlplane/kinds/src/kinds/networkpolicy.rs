@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_has_its_words() {
+    fn invalid_fields_get_their_validation_messages() {
         let mut policy = json!({"spec": {"podSelector": {}, "policyTypes": ["Sideways"], "ingress": [{
             "ports": [{"port": "http", "endPort": 5}, {"port": 80, "endPort": 79}],
             "from": [{}, {"ipBlock": {"cidr": "10.0.0.0/8"}, "podSelector": {}}]}]}});

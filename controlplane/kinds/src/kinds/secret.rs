@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn types_ask_for_keys() {
+    fn each_secret_type_requires_its_keys() {
         let causes = |secret: Value| -> Vec<String> {
             Secret.validate_create(&secret).iter().map(ToString::to_string).collect()
         };

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn webhooks_are_refused_in_the_words_of_kubernetes() {
+    fn invalid_webhooks_get_upstream_messages() {
         let none: [&str; 0] = [];
         assert_eq!(errors(&json!({"webhooks": [hook()]}), None), none);
         let mut bad = json!({"name": "a.b", "failurePolicy": "x", "timeoutSeconds": 31,

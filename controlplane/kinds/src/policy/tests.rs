@@ -141,7 +141,7 @@ fn annotations_go_to_the_audit_log() {
 }
 
 #[test]
-fn policies_say_what_to_change() {
+fn mutations_evaluate_to_patches() {
     let change = |mutation: Value| {
         let spec = json!({"mutations": [mutation],
             "variables": [{"name": "who", "expression": "request.userInfo.username"}]});

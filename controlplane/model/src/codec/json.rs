@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_in_the_words_of_go() {
+    fn syntax_errors_match_those_of_go() {
         for (text, error) in [
             ("", "unexpected end of JSON input"),
             ("{\"metadata\":", "unexpected end of JSON input"),

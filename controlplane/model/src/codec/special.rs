@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time() {
+    fn invalid_times_are_rejected() {
         for (given, error) in [
             (
                 "x",

@@ -14,7 +14,7 @@ fn strict(body: &str, media: Media, expected: Expected<'_>) -> Result<Value, Str
 }
 
 #[test]
-fn refusals_in_the_words_of_kubernetes() {
+fn decoding_errors_match_upstream() {
     for (body, message) in [
         (
             "{\"metadata\":",
@@ -59,7 +59,7 @@ fn refusals_in_the_words_of_kubernetes() {
 }
 
 #[test]
-fn unknown_and_duplicate_fields_are_told_in_order() {
+fn unknown_and_duplicate_fields_are_reported_in_order() {
     let body = br#"{"metadata":{"name":"u5"},"data":{"k":"1","k":"2"},"zz":1}"#;
     let decoded = decode(body, Media::Json, CONFIG_MAP).unwrap();
     assert_eq!(decoded.strict, ["duplicate field \"data.k\"", "unknown field \"zz\""]);

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicates_are_told() {
+    fn duplicate_keys_are_reported() {
         let document = parse(b"a: 1\nb: 2\na: 3\n").unwrap();
         assert_eq!(Value::from(document.node), json!({"a": 3, "b": 2}));
         assert_eq!(

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_takes_what_it_asks_for_until_nothing_is_left() {
+    fn pod_requests_are_charged_until_the_quota_is_exceeded() {
         let hard = json!({"pods": "3", "requests.cpu": "1", "count/secrets": "1"});
         let used = json!({"pods": "0", "requests.cpu": "0", "count/secrets": "1"});
         let mut all = [quota("q", hard, used, json!({}))];
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn who_counts_processors_wants_them_said() {
+    fn unspecified_compute_resources_and_unknown_usage_are_rejected() {
         let mut all = [quota(
             "q",
             json!({"limits.cpu": "1", "requests.memory": "1Gi"}),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_decide_who_is_counted() {
+    fn scopes_select_the_pods_that_are_counted() {
         let best_effort = pod(json!({"containers": [{"name": "c"}]}));
         let ends = pod(json!({"containers": [{"name": "c"}], "activeDeadlineSeconds": 5,
             "priorityClassName": "high"}));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_changes_pays_the_difference() {
+    fn a_service_update_is_charged_the_usage_delta() {
         let hard =
             json!({"services": "1", "services.nodeports": "1", "services.loadbalancers": "0"});
         let used =

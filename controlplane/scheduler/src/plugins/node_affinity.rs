@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_an_affinity_does_not_name_are_refused_in_its_own_words() {
+    fn nodes_excluded_by_match_fields_get_the_prefilter_reason() {
         let spec = json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
             {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["gone"]}]}]}}}});
         let refused = World::of(&[node("n", json!({}))]).place(&pod("p", spec)).unwrap_err();

@@ -48,7 +48,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_node_that_stays_even_wins() {
+    fn the_node_with_the_most_balanced_allocation_wins() {
         // Both nodes are equally full on average, but a CPU-heavy pod balances only `b`.
         let mut world = World::of(&[node("a", json!({})), node("b", json!({}))]);
         world.cluster.place(pod("x", json!({"requests": {"cpu": "2", "memory": "1Gi"}})), "a");

@@ -132,7 +132,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_fits_and_what_is_said_when_it_does_not() {
+    fn insufficient_resources_are_named_in_the_failure_message() {
         let room = json!({"cpu": "2", "memory": "1Gi", "pods": "3", "example.com/gpu": "1"});
         for (asked, refusal) in [
             (json!({"cpu": "2", "memory": "1Gi"}), None),

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_to_be_avoided_is_taken_last() {
+    fn a_prefer_no_schedule_taint_lowers_the_score() {
         let avoided = json!({"taints": [{"key": "k", "effect": "PreferNoSchedule"}]});
         let mut world = World::of(&[node("avoided", avoided), node("plain", json!({}))]);
         assert_eq!(world.place(&pod("p", json!({}))).unwrap(), "plain");

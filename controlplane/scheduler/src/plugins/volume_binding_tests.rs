@@ -78,7 +78,7 @@ fn a_pod_goes_where_its_volume_is() {
 }
 
 #[test]
-fn a_volume_that_is_there_is_given_to_one_claim_only() {
+fn an_existing_volume_is_reserved_for_one_claim_only() {
     let mut world = world();
     volume(&mut world, "v", "by-hand", "b");
     for name in ["one", "two"] {
@@ -95,7 +95,7 @@ fn a_volume_that_is_there_is_given_to_one_claim_only() {
 }
 
 #[test]
-fn a_volume_that_can_be_made_is_made_where_the_first_pod_goes() {
+fn a_volume_is_provisioned_on_the_node_of_its_first_consumer() {
     let mut world = world();
     claim(&mut world, "c", "made", None, &json!({}));
     let first = with("first", &["c"]);

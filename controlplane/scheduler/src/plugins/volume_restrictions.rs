@@ -57,7 +57,7 @@ mod tests {
     use crate::testing::{World, node, pod};
 
     #[test]
-    fn a_second_pod_waits_for_the_first_or_takes_its_place() {
+    fn a_read_write_once_pod_conflict_waits_or_preempts() {
         let mut world = World::of(&[node("a", json!({})), node("b", json!({}))]);
         let key = Key::new("default", "c");
         let claim = json!({"metadata": {"namespace": "default", "name": "c",

@@ -56,7 +56,7 @@ fn kubeadms_flags_all_take_effect() {
 }
 
 #[test]
-fn what_has_no_effect_is_told() {
+fn flags_without_effect_are_reported() {
     for (line, text) in [
         ("--profiling", "--profiling=true has no effect: there is no Go profiler"),
         (

@@ -64,7 +64,7 @@ fn ordinary_settings_are_kept_unless_flags_override_them() {
 }
 
 #[test]
-fn every_flag_of_the_table_has_its_fate() {
+fn every_k3s_flag_has_the_outcome_that_the_table_lists() {
     for row in k3s_config::FLAGS
         .iter()
         .filter(|row| !row.name.ends_with("-arg") && !row.name.contains("Configuration"))

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_needs_a_quorum_its_roles_and_the_workers() {
+    fn surviving_a_server_loss_needs_quorum_components_and_connected_workers() {
         for (masters, faults, expected) in [
             ("abc", "", "Some(true)"),
             ("abc", "a! w>b", "Some(true)"),

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_is_not_known_whole_is_left_to_the_store() {
+    fn a_revision_that_is_not_fully_cached_falls_back_to_the_store() {
         let mut state = State::listed(Vec::new(), Revision(5));
         let is_known =
             |state: &State, at| page(state, Revision(at), &Selection::default(), "", 1).is_some();

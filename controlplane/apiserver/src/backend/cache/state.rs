@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_neither_gone_nor_left_out() {
+    fn a_corrupt_object_fails_reads_and_is_not_reported_as_deleted() {
         let mut state = State::listed(vec![delta("a/x", 3), delta("b/x", 4)], Revision(5));
         let why = StoreError::Corrupt { key: "/registry/pods/a/x".into(), why: "bad".into() };
         let broken = Delta { revision: Revision(6), place: "a/x".into(), now: Err(why.clone()) };

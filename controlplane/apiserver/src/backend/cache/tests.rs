@@ -140,7 +140,7 @@ async fn a_watch_of_what_is_no_longer_served_ends() {
 }
 
 #[tokio::test]
-async fn a_cache_on_demand_rests_until_it_is_watched_and_again_when_nobody_uses_it() {
+async fn an_on_demand_cache_is_dormant_until_watched_and_when_idle() {
     let etcd = Etcd::start().await;
     let (client, shutdown) = (etcd.client(), Shutdown::new());
     let config_maps = catalogue::lookup("", "v1", "configmaps").unwrap().into();

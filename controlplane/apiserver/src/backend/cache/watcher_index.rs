@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn only_those_are_woken_who_may_select_the_object() {
+    fn only_watchers_whose_selector_may_match_are_notified() {
         let wanted = [
             ("", ""),
             ("", "spec.nodeName=n1"),

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_window_tells_the_same_and_lets_go_of_replaced_states() {
+    fn a_packed_window_yields_the_same_events_and_frees_replaced_states() {
         let kind = kijabi_meta::catalogue::lookup("", "v1", "configmaps").unwrap();
         let (mut whole, mut packed) = (Window::default(), Window::default());
         let (mut objects, mut made) = (BTreeMap::new(), Vec::new());

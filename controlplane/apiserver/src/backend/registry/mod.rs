@@ -373,7 +373,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_requests_are_trusted_only_where_they_were_mended() {
+    fn progress_requests_are_trusted_only_on_fixed_etcd_versions() {
         for (version, want) in [
             ("3.3.27", false),
             ("3.4.23", false),

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_is_the_object_whichever_metadata_it_has() {
+    fn encodings_match_the_object_for_any_set_of_metadata_fields() {
         let names = ["labels", "managedFields", "name", VERSION, "selfLink", "uid"];
         for chosen in 0..1 << names.len() {
             let mut object =

@@ -27,7 +27,7 @@ fn done(outcome: Cas) -> Revision {
 }
 
 #[tokio::test]
-async fn a_swap_happens_once_and_shows_what_stands_in_its_way() {
+async fn compare_and_swap_succeeds_once_and_returns_the_conflicting_value() {
     let etcd = Etcd::start().await;
     let client = etcd.client();
     let a = key("a");

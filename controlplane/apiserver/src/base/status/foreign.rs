@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_has_the_words_of_the_webhook() {
+    fn a_denial_carries_the_webhooks_status_and_message() {
         let of = |status: Value| {
             let error = ApiError::denied_by("a.b.c", &status);
             (error.code(), error.reason().to_owned(), error.to_string())

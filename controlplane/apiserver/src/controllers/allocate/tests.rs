@@ -105,7 +105,7 @@ async fn one_port_may_serve_two_protocols_of_one_service() {
 }
 
 #[tokio::test]
-async fn what_a_service_no_longer_needs_is_free_again() {
+async fn unused_cluster_ips_and_node_ports_are_released() {
     let setup = setup("10.0.0.0/24", (30_000, 30_010)).await;
     let node_port = json!({"type": "NodePort", "ports": [{"port": 80}]});
     let old = setup.create("s", node_port).await.unwrap();

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_place_stays_as_it_is() {
+    fn up_to_date_default_objects_are_not_rewritten() {
         for object in defaults::objects() {
             assert_eq!(step(Some(&object), &object), None);
             assert_eq!(step(None, &object), Some(ReconcileStep::Create));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_comes_back_and_what_was_added_stays() {
+    fn reconciliation_restores_missing_rules_and_keeps_added_ones() {
         let wanted = named("system:kube-dns");
         let mut present = wanted.clone();
         let own = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});

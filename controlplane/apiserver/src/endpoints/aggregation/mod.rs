@@ -278,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_passed_on_as_it_came_but_for_who_asks() {
+    fn a_request_is_proxied_with_identity_headers_added() {
         let info =
             RequestInfo::parse(&Method::GET, "/apis/a.b/v1/x/a%20b", Some("watch=1&l=a%3Db"));
         let user = User {

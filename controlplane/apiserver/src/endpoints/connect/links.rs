@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_is_not_held() {
+    fn an_oversized_tag_is_passed_through_unbuffered() {
         let mut rewriter = Rewriter::new(url_mapping());
         let endless = [&b"<a href=\""[..], &vec![b'x'; HTML_TAG_BYTES_MAX]].concat();
         assert_eq!(rewriter.push(&endless), endless);

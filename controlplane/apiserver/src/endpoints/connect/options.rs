@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_reaches_the_node_in_its_own_words() {
+    fn options_are_translated_to_kubelet_query_parameters() {
         for (kind, query, want) in [
             (
                 "PodExecOptions",

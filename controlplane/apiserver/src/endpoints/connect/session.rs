@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_hears_its_input_to_the_end_and_tells_how_it_ended() {
+    async fn exec_relays_stdin_until_closed_and_reports_the_exit_status() {
         let (near, mut node) = tokio::io::duplex(1 << 16);
         let (to_client, heard) = queue::channel(8);
         let mut to_client = to_client.sink_map_err(|_| Error::ConnectionClosed);
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_that_nobody_told_is_no_success() {
+    fn a_missing_or_malformed_exit_status_is_a_failure() {
         for (status, want) in [
             ("", "unexpected EOF"),
             ("x", "error stream protocol error"),

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_known_form_counts() {
+    fn the_first_supported_media_type_wins() {
         let v2 = Form::AggregatedV2.content_type();
         let beta = Form::AggregatedV2Beta1.content_type();
         for (accept, want) in [

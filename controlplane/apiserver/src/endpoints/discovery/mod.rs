@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_aggregated_document_is_sent_once_and_then_known() {
+    async fn aggregated_discovery_honours_if_none_match() {
         let accept = format!("{V2},application/json");
         let first = ask("/apis", &[(header::ACCEPT, &accept)]).await.unwrap();
         assert_eq!(first.headers()[header::CONTENT_TYPE], V2);

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_form_that_is_had_wins() {
+    fn the_first_supported_media_type_wins() {
         let all = Offer { protobuf: true, tables: true, metadata: true };
         let custom = Offer { protobuf: false, ..all };
         let json =

@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_binding_gives_no_more_either() {
+    async fn a_binding_cannot_escalate_privileges() {
         let to = |kind: &str, name: &str| json!({"metadata": {"name": "x"}, "roleRef": {"kind": kind, "name": name}});
         assert_eq!(write("rolebindings", "g", None, to("Role", "r")).await, Ok(()));
         assert_eq!(

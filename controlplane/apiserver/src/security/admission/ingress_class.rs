@@ -93,7 +93,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn the_newest_default_class_is_taken_by_who_names_none() {
+    async fn an_ingress_without_a_class_gets_the_newest_default() {
         let classes = Arc::new(DefaultClasses::default());
         let plugin = DefaultIngressClass::new(classes.clone());
         let kind = KINDS.iter().find(|kind| kind.plural == "ingresses").unwrap();

@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_goes_into_its_pods() {
+    fn overhead_and_scheduling_are_merged_into_the_pod() {
         let class = Class::of(&json!({"overhead": {"podFixed": {"cpu": "250m"}}, "scheduling": {
             "nodeSelector": {"sandbox": "yes"},
             "tolerations": [{"key": "sandbox", "operator": "Exists"},

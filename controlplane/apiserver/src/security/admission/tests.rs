@@ -96,7 +96,7 @@ async fn a_plain_pod_gets_account_token_priority_and_tolerations() {
 }
 
 #[tokio::test]
-async fn what_a_pod_says_itself_stays() {
+async fn explicit_pod_settings_are_not_overridden() {
     let pod = create_pod(
         "g",
         json!({
@@ -115,7 +115,7 @@ async fn what_a_pod_says_itself_stays() {
 }
 
 #[tokio::test]
-async fn pods_are_refused_in_kubernetes_words() {
+async fn pods_are_rejected_with_upstream_messages() {
     let containers = json!([{"name": "c"}]);
     for (namespace, spec, text) in [
         (
@@ -264,7 +264,7 @@ impl Plugin for Counter {
 }
 
 #[tokio::test]
-async fn whoever_asks_for_a_second_pass_gets_one() {
+async fn the_chain_is_reinvoked_if_a_plugin_requests_it() {
     let (user, kind) = (User::default(), catalogue::lookup("", "v1", "pods").unwrap());
     for (asks, passes) in [(false, 1), (true, 2)] {
         let plugins: Vec<Box<dyn Plugin>> = vec![

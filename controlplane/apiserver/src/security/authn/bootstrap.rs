@@ -116,7 +116,7 @@ mod tests {
     const TOKEN: &str = "abcdef.0123456789abcdef";
 
     #[tokio::test]
-    async fn a_token_speaks_for_its_id_in_its_groups() {
+    async fn a_token_authenticates_as_its_bootstrap_user_and_groups() {
         let user = ask(TOKEN, |_| {}).await.unwrap();
         assert_eq!(user.name, "system:bootstrap:abcdef");
         assert_eq!(
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_that_does_not_hold_speaks_for_nobody() {
+    async fn invalid_or_expired_tokens_do_not_authenticate() {
         assert_eq!(ask("abcdef.0123456789abcdee", |_| {}).await, None);
         assert_eq!(ask("bbcdef.0123456789abcdef", |_| {}).await, None);
         let set = |field: &'static str, value: &'static str| {

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_name_a_user_and_go() {
+    fn request_headers_identify_the_user_and_are_stripped() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("x-remote-user", "ada"),

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_health_version_and_the_way_in_are_open() {
+    fn only_health_version_and_cluster_info_are_public() {
         for path in ["/healthz", "/healthz/etcd", "/readyz", "/livez/ping", "/version"] {
             assert!(is_open(path), "{path}");
         }

@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everyone_may_discover_and_strangers_only_look_at_health() {
+    async fn discovery_needs_authentication_but_health_does_not() {
         let all = [("/api", true), ("/apis/apps/v1", true), ("/openapi/v3", true), ("/", false)];
         let alice = user("alice", &["system:authenticated"]);
         for (path, allowed) in all {
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_token_leads_as_far_as_a_certificate() {
+    async fn bootstrap_permissions_cover_cluster_info_and_csrs() {
         let info = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
         table(
             &User::anonymous(),

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_told_a_thing_a_line() {
+    fn missing_permissions_are_listed_one_per_line() {
         let held = [rule(&["get", "list"], &[""], &["pods", "*/status"], &[])];
         let wanted = [
             rule(&["get", "list", "watch", "delete"], &[""], &["pods", "pods/status"], &["p"]),

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_administrator_becomes_whom_he_asks_for() {
+    async fn an_administrator_can_impersonate_any_user() {
         let admin = ["system:masters"];
         let alice = act(&admin, &[("Impersonate-User", "alice"), ("Impersonate-Group", "devs")]);
         let alice = alice.await.unwrap();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn others_become_nobody_else() {
+    async fn unauthorized_or_invalid_impersonation_is_rejected() {
         let error = act(&["devs"], &[("Impersonate-User", "alice")]).await.unwrap_err();
         assert_eq!(
             error.to_string(),

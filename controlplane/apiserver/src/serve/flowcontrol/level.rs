@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_gets_the_seats_of_those_who_leave() {
+    async fn released_seats_go_to_queued_requests() {
         let level = level(1);
         let first = level.enter(1, 1, QUEUE_WAIT_MAX).await.unwrap();
         let waiting = level.clone();

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn seats_and_queues_have_an_end() {
+    async fn seats_and_queue_lengths_are_limited() {
         let (mut all, now) = (queues(3, 1), clock::now());
         assert_eq!(all.arrive(0, 2, "a", now), Arrival::Dispatched(Some(0)));
         let Arrival::Queued(0, id) = all.arrive(0, 2, "b", now) else { panic!("it has to wait") };

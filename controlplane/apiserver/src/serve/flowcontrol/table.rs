@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn objects_change_who_waits_for_whom() {
+    async fn flow_schemas_and_priority_levels_change_classification() {
         let table = Table::new(600);
         let [(.., schemas), (.., levels)] = table.views();
         assert_eq!(classification(&table, "ada").level.name, "catch-all");

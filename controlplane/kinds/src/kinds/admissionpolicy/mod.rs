@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_refused_in_the_words_of_kubernetes() {
+    fn invalid_policies_get_upstream_messages() {
         assert_eq!(errors(&json!({})), [""; 0]);
         let unknown =
             "ERROR: <input>:1:10: undefined field 'many'\n | variables.many\n | .........^";
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn bindings_are_refused_in_the_words_of_kubernetes() {
+    fn invalid_bindings_get_upstream_messages() {
         let errors = |spec: Value| -> Vec<String> {
             let found = BINDING.validate_create(&json!({"spec": spec}));
             found.iter().map(ToString::to_string).collect()

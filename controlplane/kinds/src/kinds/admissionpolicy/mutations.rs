@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutations_are_refused_in_the_words_of_kubernetes() {
+    fn invalid_mutations_get_upstream_messages() {
         let errors = |mutation: Value| -> Vec<String> {
             let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"],
                 "resources": ["pods"]});

@@ -70,7 +70,7 @@ fn a_bad_request_gets_all_that_is_wrong_with_it() {
 }
 
 #[test]
-fn the_server_says_who_asked() {
+fn the_server_sets_the_requesters_identity() {
     let mut object = request();
     object["spec"]["username"] = "admin".into();
     object["spec"]["groups"] = json!(["system:masters"]);
@@ -80,7 +80,7 @@ fn the_server_says_who_asked() {
 }
 
 #[test]
-fn only_the_way_to_approve_leads_to_an_approval() {
+fn only_the_approval_subresource_can_approve() {
     let old = request();
     let wished = with(old.clone(), decided("Approved"));
 
@@ -103,7 +103,7 @@ fn only_the_way_to_approve_leads_to_an_approval() {
 }
 
 #[test]
-fn a_decision_stands() {
+fn an_approval_cannot_be_removed_or_reversed() {
     let approved = with(request(), decided("Approved"));
     for (status, text) in [
         (

@@ -202,7 +202,7 @@ fn a_default_must_pass_its_rules() {
 }
 
 #[test]
-fn a_name_belongs_to_who_had_it_first() {
+fn the_older_crd_wins_a_name_conflict() {
     let one = |plural: &str, kind: &str, short: &str, created: &str| {
         let mut one = definition(
             &format!("{plural}.example.com"),

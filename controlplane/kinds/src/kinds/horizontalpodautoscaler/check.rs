@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_has_its_words() {
+    fn invalid_fields_get_their_validation_messages() {
         assert!(errors(|_| {}).is_empty());
         assert_eq!(
             errors(|it| {

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_a_behaviour_is_filled_up() {
+    fn a_partial_behavior_is_defaulted() {
         let mut object = json!({"spec": {"maxReplicas": 3,
             "behavior": {"scaleDown": {"stabilizationWindowSeconds": 5}}}});
         HorizontalPodAutoscaler.default(&mut object);

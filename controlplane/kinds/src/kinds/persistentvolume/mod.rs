@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_volumes_get_kubernetes_words() {
+    fn invalid_volumes_get_upstream_messages() {
         for (spec, expected) in [
             (json!({"hostPath": {"path": "/a"}}), vec![]),
             (json!({}), vec!["spec: Required value: must specify a volume type"]),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_stays_what_it_is_and_where_it_is() {
+    fn the_volume_source_is_immutable() {
         let old = volume(json!({"hostPath": {"path": "/a"}}));
         let mut new = old.clone();
         new["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();

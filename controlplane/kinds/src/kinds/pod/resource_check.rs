@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_has_its_words() {
+    fn invalid_fields_get_their_validation_messages() {
         for (resources, wanted) in [
             (json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}), vec![]),
             (

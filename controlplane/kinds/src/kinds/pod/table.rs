@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn init_containers_speak_first() {
+    fn init_container_status_takes_precedence() {
         let inits = json!([{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]);
         let one = json!([{"name": "a"}]);
         let done =

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn open_fields_may_change() {
+    fn mutable_fields_may_change() {
         let old = pod();
         let mut new = old.clone();
         new["spec"]["containers"][0]["image"] = "b".into();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_has_its_words() {
+    fn forbidden_updates_get_their_validation_messages() {
         let old = pod();
         let cases: [Case; 5] = [
             (

@@ -436,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_has_its_words() {
+    fn invalid_fields_get_their_validation_messages() {
         for (volume, wanted) in [
             (json!({"name": "v", "emptyDir": {}}), vec![]),
             (json!({"emptyDir": {}}), vec!["v[0].name: Required value"]),

@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_likely_not_meant() {
+    fn likely_mistakes_in_a_template_get_warnings() {
         let template = json!({"nodeSelector": {"beta.kubernetes.io/os": "linux"},
             "containers": [{"env": [{"name": "A"}, {"name": "A"}],
                 "resources": {"limits": {"memory": "500m"}},

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_has_its_words() {
+    fn invalid_fields_get_their_validation_messages() {
         let one_port = json!([{"port": 80}]);
         for (spec, wanted) in [
             (json!({"ports": one_port}), vec![]),

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
+    fn malformed_protobuf_is_rejected() {
         let expected = Expected { group: "", version: "v1", kind: "Pod" };
         for (body, why) in [
             (&b""[..], "empty data"),

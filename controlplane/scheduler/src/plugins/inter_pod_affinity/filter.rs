@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn near_means_the_same_zone() {
+    fn affinity_places_a_pod_in_the_same_zone() {
         let mut world = world();
         world.cluster.place(pod("web", json!({"labels": {"app": "web"}})), "b1");
         let near = json!({"affinity": {"podAffinity": term()}});
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_a_group_may_go_anywhere_and_a_stranger_nowhere() {
+    fn unmatched_affinity_passes_only_if_the_pod_matches_its_own_terms() {
         let near = |app: &str| json!({"labels": {"app": app}, "affinity": {"podAffinity": term()}});
         assert!(world().place(&pod("first", near("web"))).is_ok());
         let refused = world().place(&pod("stranger", near("db"))).unwrap_err();
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn away_holds_both_ways() {
+    fn anti_affinity_is_symmetric() {
         let mut world = world();
         let away = json!({"labels": {"app": "web"}, "affinity": {"podAntiAffinity": term()}});
         world.cluster.place(pod("shy", away.clone()), "b1");

@@ -53,7 +53,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn preferences_pull_and_push() {
+    fn preferred_affinity_and_anti_affinity_affect_the_score() {
         let at = |name: &str| node(name, json!({"labels": {"host": name}}));
         let term = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100,
             "podAffinityTerm": {"topologyKey": "host", "labelSelector": {"matchLabels": {"app": "web"}}}}]});

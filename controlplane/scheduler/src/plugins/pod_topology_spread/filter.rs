@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_the_label_is_refused_in_its_own_words() {
+    fn a_node_without_the_topology_label_gets_its_own_reason() {
         let refused =
             World::of(&[node("a", json!({}))]).place(&pod("p", spread("zone", 1))).unwrap_err();
         assert!(refused.contains("(missing required label)"), "{refused}");

@@ -131,7 +131,7 @@ fn a_removal_names_its_dependents_and_never_takes_data() {
 }
 
 #[test]
-fn a_prune_may_be_the_accident_and_an_operators_routine_is_not() {
+fn a_prune_is_an_undo_candidate_but_routine_operator_writes_are_not() {
     let (plain, edited) = (json!({"metadata": {}}), json!({"metadata": {}, "spec": 1}));
     let with = |field: &str| json!({"metadata": {field: {"a": "b"}}});
     for (actor, before, after, expected) in [

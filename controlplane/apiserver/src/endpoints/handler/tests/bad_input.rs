@@ -133,7 +133,7 @@ async fn a_deployment_without_a_selector_is_refused_with_causes() {
 }
 
 #[tokio::test]
-async fn unknown_fields_are_refused_told_or_ignored_as_asked() {
+async fn unknown_fields_follow_the_field_validation_parameter() {
     let api = Api::start().await;
     let body = |name: &str| json!({"metadata": {"name": name}, "dat": {}});
     let strict = format!("{CONFIG_MAPS}?fieldValidation=Strict");

@@ -18,7 +18,7 @@ async fn a_list_sees_every_write_that_was_acknowledged() {
 }
 
 #[tokio::test]
-async fn selectors_choose() {
+async fn label_and_field_selectors_filter_lists() {
     let api = Api::start().await;
     for (name, label) in [("a", "x"), ("b", "y"), ("c", "x")] {
         api.config_map(name, json!({"l": label})).await;

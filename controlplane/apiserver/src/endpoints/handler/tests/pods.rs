@@ -36,7 +36,7 @@ async fn a_pod_is_bound_once() {
 }
 
 #[tokio::test]
-async fn grace_is_given_shortened_and_forced() {
+async fn the_grace_period_is_defaulted_shortened_and_forced_to_zero() {
     let api = Api::start().await;
     for name in ["p", "free"] {
         pod(&api, name).await;
@@ -108,7 +108,7 @@ async fn budget(api: &Api, name: &str, status: Value) {
 }
 
 #[tokio::test]
-async fn a_budget_lets_as_many_pods_go_as_it_can_spare() {
+async fn evictions_respect_the_disruption_budget() {
     let api = Api::start().await;
     for (name, ready) in [("a", "True"), ("b", "True"), ("c", "True"), ("sick", "False")] {
         running(&api, name, ready).await;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_watch_tells_what_is_there_and_then_every_change_in_order() {
+async fn a_watch_sends_existing_objects_and_then_changes_in_order() {
     let api = Api::start().await;
     api.config_map("a", json!({})).await;
     let mut watch = api.watch(&format!("{CONFIG_MAPS}?watch=1")).await;
@@ -63,7 +63,7 @@ async fn leaving_the_selection_is_a_deletion() {
 }
 
 #[tokio::test]
-async fn a_watch_list_marks_the_end_of_what_is_there() {
+async fn a_watch_list_sends_the_initial_events_end_bookmark() {
     let api = Api::start().await;
     let version = api.config_map("a", json!({})).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_is_looked_at_when_it_asks_for_something_else() {
+    fn a_claim_is_validated_on_create_and_when_its_request_changes() {
         let limits = limits(json!([{"type": "PersistentVolumeClaim", "min": {"storage": "2Gi"},
             "max": {"storage": "5Gi"}}]));
         let claim = |size: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}});

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_get_what_they_do_not_say() {
+    fn containers_get_default_requests_and_limits() {
         let limits =
             limits(json!([{"type": "Container", "default": {"cpu": "500m", "memory": "1Gi"},
             "defaultRequest": {"cpu": "100m"}}]));

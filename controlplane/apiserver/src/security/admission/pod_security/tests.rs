@@ -149,7 +149,7 @@ impl Namespace {
 }
 
 #[tokio::test]
-async fn pods_are_refused_and_their_makers_are_warned() {
+async fn violating_pods_are_rejected_and_workloads_get_warnings() {
     let namespace = Namespace::new(&[("enforce", "baseline"), ("warn", "restricted")], Vec::new());
     let pod = json!({"spec": {"containers": [{"name": "c", "image": "i"}], "hostIPC": true}});
     let text = "violate PodSecurity \"baseline:latest\": host namespaces (hostIPC=true)";
@@ -164,7 +164,7 @@ async fn pods_are_refused_and_their_makers_are_warned() {
 }
 
 #[tokio::test]
-async fn a_stricter_namespace_tells_of_the_pods_that_are_there() {
+async fn a_stricter_enforce_level_warns_about_existing_pods() {
     let pod = |name: &str, spec: Value| json!({"kind": "pods", "metadata": {"namespace": "g", "name": name}, "spec": spec});
     let pods = vec![
         pod("b", json!({"hostNetwork": true})),

@@ -123,7 +123,7 @@ fn pod() -> UsageChange {
 }
 
 #[tokio::test]
-async fn two_servers_let_no_more_in_than_there_is_room_for() {
+async fn two_servers_together_never_exceed_the_quota() {
     let store = Arc::new(Store::default());
     store.put(quota(30, 0));
     let servers = servers(&store, 2);
@@ -140,7 +140,7 @@ async fn two_servers_let_no_more_in_than_there_is_room_for() {
 }
 
 #[tokio::test]
-async fn what_was_given_back_elsewhere_is_known_before_anybody_is_refused() {
+async fn a_stale_quota_is_reread_before_rejecting() {
     let store = Arc::new(Store::default());
     store.put(quota(1, 1));
     let servers = servers(&store, 1);

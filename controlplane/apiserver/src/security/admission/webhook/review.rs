@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_whole_or_refused() {
+    fn invalid_webhook_responses_are_rejected() {
         let patch = STANDARD.encode("[]");
         let good = json!({"uid": "u", "allowed": true, "patch": patch, "patchType": "JSONPatch"});
         assert_eq!(read(&good, true).unwrap().patch, b"[]");
