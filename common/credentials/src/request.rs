@@ -76,8 +76,8 @@ pub struct CertificateRequest {
 
 impl CertificateRequest {
     /// Reads a request and checks that it is signed with its own key.
-    // Differs from Kubernetes: keys are RSA from 2048 bits, ECDSA on P-256 and P-384, and Ed25519;
-    // a request that cannot be parsed is rejected with this parser's message.
+    // Differs from Kubernetes: keys are RSA from 2048 bits, ECDSA on P-256, P-384 and P-521, and
+    // Ed25519; a request that cannot be parsed is rejected with this parser's message.
     pub fn parse(pem: &[u8]) -> Result<Self, RequestError> {
         let block = Pem::iter_from_buffer(pem).next().and_then(Result::ok);
         let block = block.filter(|block| block.label == LABEL).ok_or(RequestError::NotARequest)?;

@@ -170,7 +170,7 @@ fn keys(
     if let Some(path) = api.get("encryption-provider-config") {
         take(encryption::FILE, resolve_path(folder, path))?;
     }
-    // An external CA, whose key is not here, is replaced by a new one.
+    // Only the etcd and front-proxy CAs are replaced by new ones if their keys are not here.
     for authority in ["etcd/ca", "front-proxy-ca"] {
         let [certificate, key] = ["crt", "key"].map(|ending| format!("{authority}.{ending}"));
         let pki = folder.join("pki");

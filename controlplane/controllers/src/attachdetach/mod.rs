@@ -26,7 +26,7 @@ use crate::pods::{claims_of, is_finished, node_of};
 use crate::worker::Reconcile;
 use crate::{Context, worker};
 
-/// The poll interval while a volume is still in use.
+/// The poll interval while a volume is still in use, or a claim is not yet resolved to a volume.
 const REQUEUE_AFTER: Duration = Duration::from_secs(5);
 
 struct AttachDetach {
@@ -153,7 +153,7 @@ impl Reconcile for AttachDetach {
         }
         let is_open = detach.len() < steps.detach.len()
             || !steps.blocked.is_empty()
-            || self.has_unbound_claims(&key.name);
+            || self.has_unresolved_claims(&key.name);
         Ok(is_open.then_some(REQUEUE_AFTER))
     }
 }
@@ -264,7 +264,7 @@ impl AttachDetach {
     }
 
     /// Whether pods of a node have claims whose volumes are not known yet.
-    fn has_unbound_claims(&self, node: &str) -> bool {
+    fn has_unresolved_claims(&self, node: &str) -> bool {
         let pods = self.pods.indexed("node", node);
         let mut claims = pods.iter().filter(|pod| !is_finished(pod)).flat_map(|pod| claims_of(pod));
         claims.any(|claim| {

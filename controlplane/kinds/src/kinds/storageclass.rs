@@ -1,6 +1,6 @@
 //! Defaults, validation and table rows for storage.k8s.io/v1 StorageClass.
 //!
-//! The fields that volumes are provisioned from are immutable.
+//! `parameters`, `provisioner`, `reclaimPolicy` and `volumeBindingMode` are immutable.
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! NodeResourcesFit: filters nodes by free resources, and scores them by the profile's strategy.
 //!
-//! The filter uses actual requests; scores substitute a default for missing ones.
+//! The filter uses declared requests, not usage; scores substitute a default for missing ones.
 
 use crate::cluster::{Cluster, Slot};
 use crate::framework::{Filter, Plugin, Reason, Refusal, SCORE_MAX, Score, Shortage, View};
@@ -20,8 +20,8 @@ pub fn prepare(_: &PodInfo, _: &mut Cluster) -> Option<Box<dyn Filter>> {
 
 /// Applies to every pod.
 pub fn prepare_score(pod: &PodInfo, _: &mut Cluster, _: &[Slot]) -> Option<Box<dyn Score>> {
-    let all = pod.profile.args.scoring_strategy.resources.iter();
-    let scored = all.filter(|one| pod.scored.scores_on(&one.name));
+    let resources = pod.profile.args.scoring_strategy.resources.iter();
+    let scored = resources.filter(|one| pod.scored.scores_on(&one.name));
     let weighted = scored.map(|one| (Resource::named(&one.name), one.weight.max(1)));
     Some(Box::new(Weighted(weighted.collect())))
 }
@@ -38,42 +38,45 @@ fn has_no_container(pod: &PodInfo) -> bool {
 /// The insufficient resources, and whether a request exceeds the node's whole allocatable amount.
 fn shortage(view: View<'_>, slot: Slot) -> (Shortage, bool) {
     let node = view.node(slot);
-    let wanted = &view.pod.requests;
-    let is_full = |taken: usize| taken as i64 >= node.allocatable.pods;
+    let pod_request = &view.pod.requests;
+    let is_full = |requested: usize| requested as i64 >= node.allocatable.pods;
     let counted = || node.pods.values().filter(|pod| !has_no_container(pod)).count();
-    let mut short = Shortage {
+    let mut insufficient = Shortage {
         pods: is_full(node.pods.len()) && !has_no_container(view.pod) && is_full(counted()),
         ..Shortage::default()
     };
-    let mut hopeless = false;
-    let mut check = |wanted: i64, taken: i64, all: i64| {
-        let is_short = wanted > 0 && wanted > all.saturating_sub(taken);
-        hopeless |= is_short && wanted > all;
-        is_short
+    let mut unresolvable = false;
+    let mut check = |pod_request: i64, requested: i64, allocatable: i64| {
+        let is_insufficient =
+            pod_request > 0 && pod_request > allocatable.saturating_sub(requested);
+        unresolvable |= is_insufficient && pod_request > allocatable;
+        is_insufficient
     };
-    let (all, taken) = (&node.allocatable, &node.requested);
-    short.cpu = check(wanted.cpu_millis, taken.cpu_millis, all.cpu_millis);
-    short.memory = check(wanted.memory_bytes, taken.memory_bytes, all.memory_bytes);
-    short.ephemeral = check(wanted.ephemeral_bytes, taken.ephemeral_bytes, all.ephemeral_bytes);
-    for (bit, (name, amount)) in wanted.scalars.iter().enumerate().take(64) {
+    let (allocatable, requested) = (&node.allocatable, &node.requested);
+    insufficient.cpu = check(pod_request.cpu_millis, requested.cpu_millis, allocatable.cpu_millis);
+    insufficient.memory =
+        check(pod_request.memory_bytes, requested.memory_bytes, allocatable.memory_bytes);
+    insufficient.ephemeral =
+        check(pod_request.ephemeral_bytes, requested.ephemeral_bytes, allocatable.ephemeral_bytes);
+    for (bit, (name, amount)) in pod_request.scalars.iter().enumerate().take(64) {
         if !view.pod.profile.args.ignores(name)
             && !super::dynamic_resources::provides(view, node, name)
-            && check(*amount, taken.scalar(name), all.scalar(name))
+            && check(*amount, requested.scalar(name), allocatable.scalar(name))
         {
-            short.scalars |= 1 << bit;
+            insufficient.scalars |= 1 << bit;
         }
     }
-    (short, hopeless)
+    (insufficient, unresolvable)
 }
 
 impl Filter for Fit {
     fn filter(&self, view: View<'_>, slot: Slot) -> Result<(), Refusal> {
-        let (short, hopeless) = shortage(view, slot);
-        if !short.is_any() {
+        let (insufficient, unresolvable) = shortage(view, slot);
+        if !insufficient.is_any() {
             return Ok(());
         }
-        let reason = Reason::Short(short);
-        Err(Refusal { plugin: Plugin::NodeResourcesFit, reason, resolvable: !hopeless })
+        let reason = Reason::Short(insufficient);
+        Err(Refusal { plugin: Plugin::NodeResourcesFit, reason, resolvable: !unresolvable })
     }
 }
 
@@ -85,8 +88,8 @@ impl Score for Weighted {
         let scoring = &view.pod.profile.args.scoring_strategy;
         let (mut sum, mut weights) = (0_i64, 0_i64);
         for (resource, weight) in &self.0 {
-            let taken = resource.of(&node.scored).saturating_add(resource.of(pod));
-            let Some(left) = left(resource.of(&node.allocatable), taken) else { continue };
+            let requested = resource.of(&node.scored).saturating_add(resource.of(pod));
+            let Some(left) = left(resource.of(&node.allocatable), requested) else { continue };
             let score = match scoring.r#type {
                 Strategy::LeastAllocated => left,
                 Strategy::MostAllocated => SCORE_MAX - left,
@@ -114,16 +117,23 @@ pub(super) fn interpolate(shape: &[Point], utilization: i64) -> i64 {
     }
 }
 
-/// The unused share of `all`; `None` if the node lacks the resource.
-fn left(all: i64, taken: i64) -> Option<i64> {
-    if all == 0 {
+/// The unused share of `allocatable`; `None` if the node lacks the resource.
+fn left(allocatable: i64, requested: i64) -> Option<i64> {
+    if allocatable == 0 {
         return None;
     }
-    if taken > all {
+    if requested > allocatable {
         return Some(0);
     }
-    let wide = || (i128::from(all - taken) * i128::from(SCORE_MAX) / i128::from(all)) as i64;
-    Some((all - taken).checked_mul(SCORE_MAX).map_or_else(wide, |scaled| scaled / all))
+    let wide = || {
+        (i128::from(allocatable - requested) * i128::from(SCORE_MAX) / i128::from(allocatable))
+            as i64
+    };
+    Some(
+        (allocatable - requested)
+            .checked_mul(SCORE_MAX)
+            .map_or_else(wide, |scaled| scaled / allocatable),
+    )
 }
 
 #[cfg(test)]

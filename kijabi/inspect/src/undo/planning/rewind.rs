@@ -139,7 +139,8 @@ impl Planner<'_> {
             }
             return Ok(());
         };
-        // What an operator generated in response to a user's deletion is undone too.
+        // A Secret that an operator changed is kept, as its credentials may have been rotated.
+        // The exception is one regenerated after a user deleted it: that is part of the mistake.
         let is_programs_key = target.is("secrets")
             && helm::revision(&target.name).is_none()
             && changes.iter().any(|it| it.is_programs())
