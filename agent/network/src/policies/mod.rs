@@ -218,7 +218,9 @@ impl Isolation {
             let planning = move || RuleSet(Family::ALL.map(|it| this.rules(&policies, it)));
             let Ok(wanted) = tasks::blocking(planning).await else { return };
             self.report_over_budget(rules.as_ref(), &wanted, events);
-            let mut due = anew;
+            // No event marks the end of a pod that the API has never shown with an address.
+            let is_starting = !self.starting.lock().is_empty();
+            let mut due = if is_starting { anew.min(clock::now() + STARTING_MAX) } else { anew };
             match self.write(rules.take(), &wanted, &mut tables).await {
                 Ok(()) => {
                     let pods = wanted.0.iter().flat_map(|it| it.pods.keys());
