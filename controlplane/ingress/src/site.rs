@@ -186,6 +186,8 @@ impl Compiled {
     ) -> Self {
         let key = Key::of(&*ingress);
         let mut settings = Settings::parse(ingress.annotations());
+        let has_tls = ingress.spec.iter().flat_map(|it| &it.tls).any(|it| !it.is_empty());
+        settings.force_ssl_redirect |= settings.ssl_redirect && has_tls;
         let auth_secret = settings.auth_secret.as_deref().map(|name| {
             let (namespace, name) = name.split_once('/').unwrap_or((&key.namespace, name));
             let secret = Key::new(namespace, name);

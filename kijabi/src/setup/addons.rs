@@ -45,18 +45,22 @@ pub(crate) async fn take_over(
     Ok(())
 }
 
-/// Creates both workloads, unless they are disabled or already exist.
-pub(crate) async fn create(client: &Client, settings: &Settings) -> anyhow::Result<()> {
+/// Creates the workloads that `is_wanted` accepts by their names in `--disable`, unless they exist.
+pub(crate) async fn create(
+    client: &Client,
+    settings: &Settings,
+    is_wanted: impl Fn(&str) -> bool,
+) -> anyhow::Result<()> {
     let mut proxy = workload(PROXY, "kube-proxy", "system-node-critical");
     let pod = &mut proxy["spec"]["template"]["spec"];
     pod["hostNetwork"] = json!(true);
     pod["tolerations"] = json!([{"operator": "Exists"}]);
-    if !settings.disable.has(disabled::PROXY) {
+    if is_wanted(disabled::PROXY) {
         post(client, "daemonsets", &proxy)
             .await
             .context("cannot create the DaemonSet kube-proxy")?;
     }
-    if settings.disable.has(disabled::DNS) {
+    if !is_wanted(disabled::DNS) {
         return Ok(());
     }
 

@@ -106,13 +106,15 @@ async fn populate(
         if may_delete_nodes {
             cluster_backup::forget_old_machines(client, &settings.node_name, saved, !is_new)
                 .await?;
+        } else {
+            say(format_args!("[takeover] until then, the Nodes of the other servers stay"));
         }
         if args.machine.backup_dir.is_none() {
             cluster_backup::shared::drop_restored_schedule(data).await?;
         }
     } else if settings.plane()?.store_joins.is_empty() {
         // A cluster that was restored or taken over keeps the add-ons that it had.
-        addons::create(client, settings).await?;
+        addons::create(client, settings, |name| !settings.disable.has(name)).await?;
         if is_new {
             level::raise(data, &level::Versions::own()).await?;
         }

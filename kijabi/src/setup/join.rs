@@ -263,9 +263,20 @@ async fn with_retries(
     }
 }
 
+/// A server's name that the DNS does not know, perhaps because its record is still being created.
+#[derive(Debug)]
+struct Unresolved(String);
+
+impl std::fmt::Display for Unresolved {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} cannot be resolved", self.0)
+    }
+}
+
 /// Whether the API was unreachable or not ready, as opposed to rejecting the request.
 fn is_transient(error: &anyhow::Error) -> bool {
     error.is::<discovery::Unfinished>()
+        || error.is::<Unresolved>()
         || error.chain().any(|cause| match cause.downcast_ref::<kube::Error>() {
             Some(kube::Error::Api(status)) => status.code == 429 || status.code >= 500,
             Some(kube::Error::Service(_) | kube::Error::HyperError(_)) => true,
@@ -399,8 +410,7 @@ fn with_port(server: &str) -> String {
 async fn resolve(server: &str) -> anyhow::Result<SocketAddr> {
     let mut found = tokio::net::lookup_host(with_port(server))
         .await
-        .with_context(|| format!("{server} cannot be resolved"))
-        .context(discovery::Unfinished)?;
+        .with_context(|| Unresolved(server.to_owned()))?;
     found.next().with_context(|| format!("{server} has no address"))
 }
 

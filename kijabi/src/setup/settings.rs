@@ -81,15 +81,13 @@ async fn set(mut args: Init) -> anyhow::Result<()> {
 async fn change(now: &Configuration, edits: Values, dry_run: bool) -> anyhow::Result<()> {
     let (data, is_shared) = (&now.data, edits.keys().any(|it| table::is_of_cluster(it)));
     let detached = !crate::machine::service::has_unit(data);
-    let enables = edits.iter().any(|(name, it)| name.starts_with("disable:") && it.is_null());
     Request { data, edits, reach: Reach::Cluster, dry_run, detached }.run().await?;
     if is_shared && now.is_master() && !dry_run {
         api::until_done(async || init::publish(&api::client(data).await?, data, false).await)
             .await?;
-        // A cluster that was restored or taken over keeps the add-ons that it had.
-        if enables && now.settings.restored_from.is_none() {
-            addons::create(&api::client(data).await?, &Configuration::load(data)?.settings).await?;
-        }
+        let new = Configuration::load(data)?.settings;
+        let is_enabled = |name: &str| now.settings.disable.has(name) && !new.disable.has(name);
+        addons::create(&api::client(data).await?, &new, is_enabled).await?;
     }
     Ok(())
 }

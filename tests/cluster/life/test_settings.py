@@ -177,9 +177,12 @@ def test_an_add_on_comes_when_it_is_enabled_and_edits_stay(cluster):
 
 
 @long
-def test_a_masters_repeated_join_names_another_cluster(cluster, master):
-    (other := cluster.new_machine()).run(other.setup_command("kijabi init"))
-    assert "another cluster" in refused(other, other.setup_command(master.run(JOIN_MASTER).strip()))
+def test_a_join_waits_for_a_name_and_a_repeated_join_names_another_cluster(cluster, master):
+    other, line = cluster.new_machine(), master.run(JOIN_MASTER).strip()
+    unnamed = line.replace(line.split()[2], "api.invalid") + " --discovery-timeout 45s"
+    assert "waiting for the cluster: api.invalid cannot be" in refused(other, other.setup_command(unnamed))
+    other.run(other.setup_command("kijabi init"))
+    assert "another cluster" in refused(other, other.setup_command(line))
 
 
 @long
