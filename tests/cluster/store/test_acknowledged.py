@@ -64,6 +64,18 @@ def test_exports_of_killed_members_have_their_whole_logs_and_tell_which_is_ahead
     assert ends[0] < min(ends[1:])
 
 
+def test_a_forced_start_keeps_the_last_change_of_members_and_warns(servers):
+    kept, _ = members = cluster(servers, 2)
+    start(KIJABI, *members)
+    urls, own = [kept.peer, kept.peer.replace("127.0.0.1", "localhost")], kept.put("k")["member_id"]
+    eventually(lambda: kept.call("cluster/member/update", ID=own, peerURLs=urls))
+    kill(*members)
+    start((*KIJABI, "--force-new-cluster"), kept)
+    assert [it["peerURLs"] for it in kept.call("cluster/member/list")["members"]] == [urls]
+    assert kept.keys().keys() == {"k"}
+    kept.says(WARNING)
+
+
 def test_a_time_to_live_needs_a_quorum_and_the_list_of_leases_does_not(servers):
     members = cluster(servers, 2)
     start(KIJABI, *members)

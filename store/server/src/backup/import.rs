@@ -1,7 +1,4 @@
 //! Imports an etcd snapshot file, or a stopped etcd member's data directory, into an empty state.
-//!
-//! etcd's database lags behind its WAL, so all later entries are replayed: only a quorum could tell
-//! which of the last ones were committed, and they may include acknowledged writes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -189,6 +186,7 @@ pub(super) fn import_into(state: &Arc<State>, source: &Source) -> Result<ImportS
     }
     let wal = EtcdWal::open(wal, importer.consistent_index)?;
     let torn = wal.torn().map(|(path, offset)| format!("{} at {offset}", path.display()));
-    let replayed = replay::replay(&wal, state, source.minor_version()?)?;
+    let replayed =
+        replay::replay(&wal, importer.consistent_index + 1, state, source.minor_version()?)?;
     Ok(ImportStats { importer, replayed, torn })
 }

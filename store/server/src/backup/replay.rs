@@ -20,6 +20,8 @@ use kijabi_proto::etcdstorage::entry::Type;
 use prost::Message as _;
 
 use super::{BackupError, replay_auth};
+use crate::base::ids::LogIndex;
+use crate::replication::log_tail;
 
 const DEPENDS_ON_RELEASE: &str = "some releases of etcd refuse it and others apply it";
 
@@ -30,11 +32,16 @@ struct V2Request {
     method: String,
 }
 
-/// Applies all entries of a cluster at version 3.`minor`. Returns how many there were.
-pub(super) fn replay(wal: &EtcdWal, state: &Arc<State>, minor: u64) -> Result<u64, BackupError> {
+/// Applies the entries from `first` on, of a cluster at version 3.`minor`. Returns their number.
+pub(super) fn replay(
+    wal: &EtcdWal,
+    first: LogIndex,
+    state: &Arc<State>,
+    minor: u64,
+) -> Result<u64, BackupError> {
     let mut machine = Machine::open(Arc::clone(state) as _, Settings::default())?;
     let mut count = 0;
-    for entry in wal.entries() {
+    for entry in log_tail::read(first, wal.entries()) {
         let entry = entry?;
         count += 1;
         // The members of the old cluster are not the new one's.

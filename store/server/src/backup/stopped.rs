@@ -1,7 +1,4 @@
 //! Reads a stopped member, for an export or a salvage.
-//!
-//! Every entry that continues the state counts, as in an import and with `--force-new-cluster`. The
-//! stored commit index lags, so only a quorum could tell which of the last ones were acknowledged.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +8,7 @@ use kijabi_base::clock;
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
-use kijabi_disk::wal::{self, LogEntry, Wal, WalOptions};
+use kijabi_disk::wal::{self, LogEntry, WalOptions};
 use kijabi_machine::{Machine, Settings};
 use kijabi_proto::command::Batch;
 
@@ -23,12 +20,10 @@ use crate::config::{Config, ETCD_VERSION};
 use crate::hub::Hub;
 use crate::replication::apply_hooks::ApplyHooks;
 use crate::replication::consensus::Applier;
+use crate::replication::log_tail;
 use crate::replication::pending_proposals::PendingProposals;
 use crate::store::files::{CheckedFiles, FilesError, MemberFiles};
 use crate::telemetry::metrics::Metrics;
-
-/// Bytes of entries read at once.
-const READ_BYTES: usize = 4 << 20;
 
 /// A member's locked directory.
 pub(super) struct StoppedMember {
@@ -75,16 +70,20 @@ impl StoppedMember {
         let applier = applier(copy, home)?;
         let stored = || applier.applied_info(self.id).map_err(BackupError::io(&self.files.data));
         let next = stored()?.applied.map_or(0, |index| index + 1);
-        let apply = |entry| applier.replay(entry).map(|batch| observe(&batch));
+        let apply =
+            |entry: io::Result<LogEntry>| applier.replay(entry?).map(|batch| observe(&batch));
         let applied = match checked {
             Some(checked) => {
                 self.files.open_wal(checked).map_err(io::Error::other).and_then(|wal| {
-                    let read = read_log(&wal, next, apply);
+                    let read = log_tail::read_wal(&wal, next).try_for_each(apply);
                     wal.close();
                     read
                 })
             }
-            None => wal::remains(&self.files.wal, next).into_iter().try_for_each(apply),
+            None => {
+                let remains = wal::remains(&self.files.wal, next).into_iter().map(Ok);
+                log_tail::read(next, remains).try_for_each(apply)
+            }
         };
         applied.map_err(BackupError::io(&self.files.wal))?;
         let is_only_voter = stored()?.is_only_voter;
@@ -95,25 +94,6 @@ impl StoppedMember {
             is_only_voter,
         }))
     }
-}
-
-/// Visits the entries from `next` on. Fails on a gap.
-fn read_log(
-    wal: &Wal,
-    mut next: u64,
-    mut visit: impl FnMut(LogEntry) -> io::Result<()>,
-) -> io::Result<()> {
-    let end = wal.last().map_or(0, |id| id.index + 1);
-    while next < end {
-        let entries = wal.read(next..end, READ_BYTES).map_err(io::Error::other)?;
-        if entries.first().is_none_or(|entry| entry.id.index != next) {
-            let message = format!("entry {next} of the raft log is missing");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
-        next += entries.len() as u64;
-        entries.into_iter().try_for_each(&mut visit)?;
-    }
-    Ok(())
 }
 
 fn applier(state: &Arc<State>, home: StateHome) -> Result<Applier, BackupError> {

@@ -20,7 +20,10 @@ use crate::base::identity::{self, Identity};
 use crate::base::ids::Term;
 use crate::config::Config;
 use crate::replication::consensus::{Applier, LogStore, Peer};
-use crate::replication::types::{Entry, LogId, Vote, decode, to_disk, to_disk_id};
+use crate::replication::log_tail;
+use crate::replication::types::{
+    Entry, LogId, StoredMembership, Vote, decode, from_disk, to_disk, to_disk_id,
+};
 
 /// Appends a membership of only this member, in a new term. Raft then elects it and commits all
 /// earlier entries. The identity in `dir` gets a new history id.
@@ -33,7 +36,7 @@ pub(crate) async fn force_new_cluster(
 ) -> io::Result<()> {
     let member_id = identity.member_id;
     let mut log = LogStore::new(wal.clone());
-    let last = log.get_log_state().await?.last_log_id.max(applier.last_applied()?);
+    let (last, before) = read_end(wal, applier)?;
     // Without data it bootstraps a new cluster anyway.
     let Some(last) = last else { return Ok(()) };
     if !wal.has(to_disk_id(&last)) {
@@ -43,8 +46,7 @@ pub(crate) async fn force_new_cluster(
     let vote = wal.vote().map(|vote| decode::<Vote>(&vote)).transpose()?;
     let term = last.leader_id.term.max(vote.map_or(Term(0), |vote| vote.leader_id.term)).next();
     log.save_vote(&Vote::new(term, member_id)).await?;
-    let stored = applier.peer(member_id)?;
-    let peer = stored.unwrap_or_else(|| Peer {
+    let peer = before.membership().get_node(&member_id).cloned().unwrap_or_else(|| Peer {
         name: config.name.clone(),
         peer_urls: config.initial_advertise_peer_urls.clone(),
         learner: false,
@@ -69,5 +71,26 @@ pub(crate) async fn force_new_cluster(
     tracing::warn!(
         "forcing a new cluster of this member alone; the other members must never start again"
     );
+    if before.voter_ids().any(|voter| voter != member_id) {
+        tracing::warn!(
+            "the new cluster may lack acknowledged writes if this member lagged: its log ended at \
+             term {}, index {}",
+            last.leader_id.term,
+            last.index
+        );
+    }
     Ok(())
+}
+
+/// The last entry, and the membership that it leaves.
+fn read_end(wal: &Wal, applier: &Applier) -> io::Result<(Option<LogId>, StoredMembership)> {
+    let (mut last, mut membership) = applier.last_applied()?;
+    for entry in log_tail::read_wal(wal, last.map_or(0, |id| id.index + 1)) {
+        let entry = from_disk(entry?)?;
+        last = Some(entry.log_id);
+        if let EntryPayload::Membership(changed) = entry.payload {
+            membership = StoredMembership::new(last, changed);
+        }
+    }
+    Ok((last, membership))
 }

@@ -4,6 +4,7 @@ pub(crate) mod apply_hooks;
 pub(crate) mod consensus;
 pub(crate) mod failure_detector;
 pub(crate) mod force_new_cluster;
+pub(crate) mod log_tail;
 pub(crate) mod node;
 pub(crate) mod peer;
 pub(crate) mod peer_service;

@@ -133,15 +133,9 @@ impl Applier {
         &self.0.home
     }
 
-    /// The persisted last applied log id.
-    pub(crate) fn last_applied(&self) -> io::Result<Option<LogId>> {
-        Ok(Self::meta(&self.state())?.last_log_id)
-    }
-
-    /// A member's entry in the persisted membership.
-    pub(crate) fn peer(&self, member_id: MemberId) -> io::Result<Option<Peer>> {
-        let meta = Self::meta(&self.state())?;
-        Ok(meta.last_membership.membership().get_node(&member_id).cloned())
+    /// The persisted last applied log id and membership.
+    pub(crate) fn last_applied(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        Self::meta(&self.state()).map(|meta| (meta.last_log_id, meta.last_membership))
     }
 
     /// Starts the scheduled compaction, unless one is running.
