@@ -47,13 +47,27 @@ def test_it_founds_no_second_cluster_and_joins_as_told(servers):
     second.put("meanwhile")
     shutil.rmtree(first.directory)
     first.start(KIJABI)
-    assert first.process.wait(TIMEOUT) == 1
-    said = refusal(first)
-    assert CLAIMED in said
-    run("sh", "-ec", re.search("`(mv .*)`", said)[1])
+    first.says(CLAIMED)
+    assert not first.http.get(f"{first.url}/health", timeout=TIMEOUT).ok
+    kill(first)
+    run("sh", "-ec", re.search("`(mv .*)`", first.log.read_text())[1])
     first.cluster = third.cluster
     start(JOINING, first)
     assert first.keys().keys() == {"old", "meanwhile"}
+
+
+def test_unauthenticated_peers_hold_up_a_new_store_only_while_they_call(servers):
+    first, *others = grown(servers)
+    kill(first)
+    others[0].put("meanwhile")
+    shutil.rmtree(first.directory)
+    first.start(KIJABI)
+    first.says("not serving while")
+    kill(*others)
+    first.put("alone")
+    kill(first)
+    start(KIJABI, first)
+    assert first.keys().keys() == {"alone"}
 
 
 def test_an_authenticated_leader_stops_it_later_and_its_data_stays(servers):

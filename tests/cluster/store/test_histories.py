@@ -119,6 +119,38 @@ def test_there_and_back_with_one_machine_off(servers, seed, trips):
     assert not list(servers.directory.glob("*/member.kijabi*/member"))
 
 
+@pytest.mark.parametrize("first", [NEWER, pytest.param(OLDER, marks=needs_older)], ids=["newer", "older"])
+def test_a_second_founding_with_the_same_flags_is_another_history(servers, first):
+    away, *rest = members = cluster(servers, 3)
+    start(first, *members)
+    get_ahead(away, members)
+    kill(*members)
+    for member in rest:
+        shutil.rmtree(member.directory)
+    start(NEWER, *rest)
+    written = write(rest[0], "second")
+    away.start(NEWER)
+    said = last_words(away)
+    assert REFUSED in said
+    rejoin(away, said)
+    assert [(it.keys(), history(it)) for it in members] == [(written, history(away))] * 3
+
+
+@needs_older
+def test_a_founding_beside_an_older_member_and_the_way_back(servers):
+    older, *rest = members = cluster(servers, 3)
+    older.start((*OLDER, *SHORT_LOG))
+    start(NEWER, *rest)
+    written = write(older, "mixed", 40)
+    kill(older)
+    start(NEWER, older)
+    assert eventually(lambda: history(older)["founding"]) == history(rest[0])["founding"]
+    for member in members:
+        kill(member)
+        start(OLDER, member)
+        assert member.keys() == written
+
+
 @pytest.mark.long
 def test_a_second_takeover_of_the_same_files_is_another_history(servers):
     away, *rest = members = cluster(servers, 3)

@@ -1,8 +1,7 @@
 //! Tells apart Raft histories that have the same cluster id and member ids.
 //!
-//! A single member's founding, a takeover, a restore and `--force-new-cluster` each begin a history
-//! in which terms and indexes are used again for other entries, so Raft must never see messages of
-//! two histories.
+//! A founding, a takeover, a restore and `--force-new-cluster` each begin a history in which terms
+//! and indexes are used again for other entries, so Raft must never see messages of two histories.
 
 use std::fmt;
 
@@ -17,7 +16,7 @@ pub(crate) struct HistoryId {
     /// is known not to come from a takeover.
     pub(crate) origin: Option<u64>,
     /// Random; chosen by a single founder, or by the member elected at a takeover or after a restore
-    /// of several members.
+    /// of several members. Several founders take it from their log (`member/founding.rs`).
     pub(crate) founding: Option<u64>,
     /// Random; chosen at the last `--force-new-cluster`, or 0 if there was none.
     pub(crate) forced: Option<u64>,
@@ -61,6 +60,11 @@ impl HistoryId {
     /// Whether it is known to have begun with a takeover or a restore.
     pub(crate) fn is_restored_or_taken_over(self) -> bool {
         self.is_taken_over() || (self.founding.is_some() && self.origin.is_none())
+    }
+
+    /// Whether its founding has yet to be named.
+    pub(crate) fn lacks_founding(self) -> bool {
+        self.origin == Some(0) && self.founding.is_none()
     }
 
     /// Whether it is known to have replaced no other history that has the same ids.

@@ -47,8 +47,9 @@ async fn peers_report_removal(cluster: &Cluster, saved_peer_urls: &[String]) -> 
     if others.is_empty() {
         others = saved_peer_urls.iter().map(|url| vec![url.clone()]).collect();
     }
+    let remote = &cluster.remote().within(store.node().identity().history);
     let requests = others.into_iter().map(|urls| async move {
-        let response = cluster.remote().members(&urls, local_id, QUERY_TIMEOUT).await;
+        let response = remote.members(&urls, local_id, QUERY_TIMEOUT).await;
         response.is_ok_and(|response| response.cluster_id == cluster_id && response.removed)
     });
     requests.collect::<FuturesUnordered<_>>().any(std::future::ready).await

@@ -22,8 +22,8 @@ use super::{Attempt, Change, ChangeResult, Cluster, peer_urls};
 use crate::base::history_id::HistoryId;
 use crate::base::ids::MemberId;
 use crate::base::status::EtcdError;
-use crate::replication::peer::admit::check_version;
-use crate::replication::peer::client::{call, never_sent, with_version};
+use crate::replication::peer::admit::{HISTORY, PeerRejection, check_version, parse_history};
+use crate::replication::peer::client::{call, history_header, never_sent, with_version};
 use crate::replication::peer::connect::{Dial, PeerTimeouts, channel};
 use crate::replication::peer::report;
 
@@ -34,6 +34,7 @@ const LINEARIZABLE: &str = "x-kijabi-linearizable";
 #[derive(Clone)]
 pub(crate) struct MembershipRpc {
     cluster_id: u64,
+    history: HistoryId,
     dial: Dial,
     timeouts: PeerTimeouts,
 }
@@ -43,7 +44,13 @@ pub(crate) struct MembershipRpc {
 impl MembershipRpc {
     /// `cluster_id` is 0 for a member that does not know it yet.
     pub(crate) fn new(cluster_id: u64, dial: Dial, timeouts: PeerTimeouts) -> Self {
-        Self { cluster_id, dial, timeouts }
+        Self { cluster_id, history: HistoryId::default(), dial, timeouts }
+    }
+
+    /// Peers of an unrelated history refuse its [`MembershipRpc::members`]: their removals are
+    /// another cluster's.
+    pub(crate) fn within(&self, history: HistoryId) -> Self {
+        Self { history, ..self.clone() }
     }
 
     // These RPCs are rare, so each gets its own connection.
@@ -59,8 +66,9 @@ impl MembershipRpc {
         sender: MemberId,
         timeout: Duration,
     ) -> Result<wire::MembersResponse, Status> {
-        let request = wire::MembersRequest { member_id: sender.0 };
-        call(timeout, self.client(urls).members(with_version(Request::new(request)))).await
+        let mut request = with_version(Request::new(wire::MembersRequest { member_id: sender.0 }));
+        request.metadata_mut().insert(HISTORY, history_header(self.history));
+        call(timeout, self.client(urls).members(request)).await
     }
 
     /// A linearizable member list, for which the peer at `urls` needs a quorum.
@@ -79,7 +87,7 @@ impl MembershipRpc {
         report::joined_history(&self.dial, urls, id).await.ok_or_else(|| {
             format!(
                 "the members at {} have different histories: stop the one that has missed a \
-                 takeover or a restore, and start this one again",
+                 founding, a takeover or a restore, and start this one again",
                 urls.join(",")
             )
         })
@@ -184,7 +192,12 @@ impl MembershipService {
         &self,
         request: HttpRequest<Incoming>,
     ) -> HttpResponse<tonic::body::Body> {
-        if let Err(rejection) = check_version(request.headers()) {
+        let local = self.0.store().node().identity().history;
+        let checked = match parse_history(request.headers()) {
+            Some(remote) if local.is_unrelated(remote) => Err(PeerRejection::HistoryMismatch),
+            _ => check_version(request.headers()),
+        };
+        if let Err(rejection) = checked {
             return Status::failed_precondition(rejection.to_string()).into_http();
         }
         let response = MembershipServer::new(self.clone()).call(request).await;

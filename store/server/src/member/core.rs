@@ -152,7 +152,8 @@ fn run_store(
     let compacted = watch::Sender::new(machine.read().compaction_finished());
     let (proposer, barrier) = proposer_and_barrier(opened, &raft_status);
     let node = Node {
-        identity: *identity,
+        cluster_id: identity.cluster_id,
+        member_id: identity.member_id,
         router: proposer.router.clone(),
         machine: Arc::clone(machine),
         raft_status: raft_status.subscribe(),

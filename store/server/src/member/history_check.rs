@@ -68,12 +68,13 @@ pub(super) async fn resolve_id(config: &Config) -> Result<(), StartCause> {
 
 /// Stops a member that started before the majority did, or was cut off from it.
 pub(super) async fn watch(store: Store, dial: Dial, fatal: Fatal) {
-    let (local, config) = (store.node().identity.history, store.config());
-    if local == HistoryId::default() {
+    let config = store.config();
+    if store.node().identity().history == HistoryId::default() {
         return learn_id(&store, &dial).await;
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
+        let local = store.node().identity().history;
         if store.raft_status().leader.is_none()
             && let Some(remote) =
                 majority_history(config, &dial, |it| local.is_unrelated(it.history())).await
@@ -86,7 +87,7 @@ pub(super) async fn watch(store: Store, dial: Dial, fatal: Fatal) {
 /// A member upgraded before the peers that know the id saves it for its next start. By then, a
 /// majority's report would not prove that they share its log.
 async fn learn_id(store: &Store, dial: &Dial) {
-    let (identity, config) = (store.node().identity, store.config());
+    let config = store.config();
     let history = loop {
         tokio::time::sleep(LEARN_INTERVAL).await;
         if store.raft_status().leader.is_some()
@@ -96,16 +97,24 @@ async fn learn_id(store: &Store, dial: &Dial) {
             break remote;
         }
     };
-    let directory = MemberFiles::from_config(config).member;
-    let saving =
-        tasks::blocking(move || identity::save(&directory, Identity { history, ..identity }));
+    save(store, history).await;
+}
+
+/// Keeps a history id for the next start.
+pub(super) async fn save(store: &Store, history: HistoryId) {
+    let identity = Identity { history, ..store.node().identity() };
+    let directory = MemberFiles::from_config(store.config()).member;
+    let saving = tasks::blocking(move || match identity::load(&directory) {
+        Ok(Some(saved)) if saved == identity => Ok(()),
+        _ => identity::save(&directory, identity),
+    });
     if let Ok(Err(error)) = saving.await {
         tracing::warn!(%error, "cannot save the id of this member's history");
     }
 }
 
 /// The history of the other voters that have a leader and pass `filter`, if they are a majority.
-async fn majority_history(
+pub(super) async fn majority_history(
     config: &Config,
     dial: &Dial,
     filter: impl Fn(&MemberReport) -> bool,
@@ -128,7 +137,7 @@ async fn majority_history(
 fn mismatch_message(config: &Config, local: HistoryId, remote: HistoryId) -> String {
     format!(
         "the data in {} is of another history ({local}) than the majority's ({remote}): the cluster was \
-         taken over from etcd or restored again without this member. {}",
+         founded, taken over from etcd or restored again without this member. {}",
         config.data_dir.display(),
         how_to_rejoin(config)
     )

@@ -3,6 +3,7 @@
 mod core;
 mod data_dir;
 pub mod embed;
+mod founding;
 mod history_check;
 pub mod memory;
 pub mod notify;

@@ -13,8 +13,8 @@ use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal::{Wal, WalOptions};
 use kijabi_machine::{Machine, Settings};
 
-use super::data_dir;
 use super::start_error::StartCause;
+use super::{data_dir, founding};
 use crate::base::identity::{self, Identity};
 use crate::base::ids::Term;
 use crate::base::machine_lock::MachineLock;
@@ -111,6 +111,7 @@ pub(super) async fn open(config: Arc<Config>, data: DataDir) -> Result<OpenedMem
     let applier = Applier::new(Arc::clone(&machine), state, home, settings, hooks.clone());
     let log = LogStore::new(wal.clone());
     let is_new = !identity.joined && floor.is_none() && applied == 0 && log.last_index().is_none();
+    identity.history = founding::from_log(identity.history, &wal);
     if config.force_new_cluster {
         force_new_cluster::force_new_cluster(&wal, &applier, &config, &files.member, &mut identity)
             .await?;

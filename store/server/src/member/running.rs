@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::core::Core;
 use super::start_error::StartCause;
-use super::{data_dir, history_check, open, split_brain};
+use super::{data_dir, founding, history_check, open, split_brain};
 use crate::base::error::Error;
 use crate::base::fatal::Fatal;
 use crate::base::ids::MemberId;
@@ -102,7 +102,8 @@ impl RunningMember {
         let opening = Box::pin(open::open(Arc::new(config), data));
         let opened = listeners.with_probe_server(&pinned, None, opening).await?;
         let config = Arc::clone(&opened.config);
-        let (shutdown, fatal, identity) = (Shutdown::new(), Fatal::new(), opened.identity);
+        let (shutdown, fatal, dial) =
+            (Shutdown::new(), Fatal::new(), Arc::clone(&opened.legacy.dial));
         let (changes, is_repairing) = (opened.changes.clone(), opened.is_repairing);
         let (claiming, claims) = split_brain::queue();
         let (mut components, core) = Core::run(opened, claiming, &shutdown, &fatal);
@@ -122,7 +123,7 @@ impl RunningMember {
         let getting_ready = async {
             get_ready(&components, &addresses, claims, is_repairing, &fatal).await?;
             // Not earlier: until it has caught up, its membership may be outdated.
-            PeersFile::update(&files, identity, &components.raft).await;
+            PeersFile::update(&files, core.store.node().identity(), &components.raft).await;
             Ok(())
         };
         let waiting = Box::pin(async {
@@ -139,6 +140,9 @@ impl RunningMember {
             drop((core, endpoints, listeners));
             return Err(stop(components).await.map_or(cause, StartCause::Storage));
         }
+        let asking = founding::ask_peers(core.store.clone(), dial);
+        tasks::spawn_until("founding", components.stop_tasks.clone(), asking);
+        let identity = core.store.node().identity();
         let saving_peers =
             PeersFile::keep_updated(files, identity, components.raft.clone(), changes);
         tasks::spawn_until("contacts", components.stop_tasks.clone(), saving_peers);
@@ -178,6 +182,7 @@ async fn get_ready(
         tasks::spawn_until("claims", components.stop_tasks.clone(), guard.watch(fatal.clone()));
     }
     publish(store, config, &addresses.client_urls).await.map_err(StartCause::NotReady)?;
+    founding::settle(store, components.wal.clone()).await;
     if is_repairing {
         end_repair(components, &MemberFiles::from_config(config)).await?;
     }

@@ -2,14 +2,14 @@
 //!
 //! The first member of a cluster that grew keeps flags that name only itself. On an emptied
 //! directory it founds a second cluster with the same ids, and only the others' requests show that.
-//! Anyone can forge those on a port without client certificates, so there they count only against a
-//! start on an empty store.
+//! Anyone can forge those on a port without client certificates, so there they stop nothing: they
+//! only make a new, empty store wait for as long as they keep coming.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kijabi_base::tasks;
+use kijabi_base::{clock, tasks};
 use kijabi_disk::small;
 use tokio::sync::mpsc;
 
@@ -31,6 +31,8 @@ const LISTEN: Duration = Duration::from_secs(1);
 const LISTEN_ON_LOOPBACK: Duration = Duration::from_millis(250);
 /// How long after its start an empty store heeds unauthenticated claims.
 const FOUNDING_MS: u64 = 5_000;
+/// Election timeouts without such a claim that end the wait. An election is a shorter gap.
+const SILENCE_TIMEOUTS: u32 = 3;
 
 pub(super) fn queue() -> (mpsc::Sender<Claim>, mpsc::Receiver<Claim>) {
     mpsc::channel(CLAIMS_MAX)
@@ -62,49 +64,73 @@ impl Guard {
 
     /// Gives a running cluster time to claim an empty founder before that serves.
     pub(super) async fn listen(&mut self) -> Result<(), StartCause> {
-        let (config, identity) = (self.store.config(), self.store.node().identity);
+        let (config, identity) = (self.store.config(), self.store.node().identity());
         let is_founder = !identity.joined && config.initial_members().len() == 1;
         let Some(time) = listening_time(config).filter(|_| is_founder && self.is_empty()) else {
             return Ok(());
         };
-        match tokio::time::timeout(time, self.next_proof()).await {
-            Ok(Some(claim)) => Err(StartCause::History(self.record(claim).await)),
-            _ => Ok(()),
+        match tokio::time::timeout(time, self.next_claim()).await {
+            Ok(Some(claim)) if self.is_proof(claim) => {
+                return Err(StartCause::History(self.record(claim).await));
+            }
+            Ok(Some(claim)) => self.wait_for_silence(claim).await,
+            _ => {}
         }
+        Ok(())
     }
 
-    /// Stops the member if the others call later.
+    /// Weighs the calls that come later.
     pub(super) async fn watch(mut self, fatal: Fatal) {
-        if let Some(claim) = self.next_proof().await {
-            fatal.stop(self.record(claim).await);
+        while let Some(claim) = self.next_claim().await {
+            if self.is_proof(claim) {
+                return fatal.stop(self.record(claim).await);
+            } else if self.is_empty() && self.store.now_ms() < FOUNDING_MS {
+                self.wait_for_silence(claim).await;
+            } else {
+                self.warn(claim, "stop this member if the sender is right");
+            }
         }
     }
 
-    async fn next_proof(&mut self) -> Option<Claim> {
+    async fn next_claim(&mut self) -> Option<Claim> {
         loop {
             let claim = self.claims.recv().await?;
-            if !self.is_contradicted_by(claim) {
-                continue;
-            }
-            // One forgotten machine must not stop a store that is in use; a leader has a quorum.
-            let is_proof = if authenticates_peers(self.store.config()) {
-                claim.is_from_leader || self.is_empty()
-            } else {
-                self.is_empty() && self.store.now_ms() < FOUNDING_MS
-            };
-            if is_proof {
+            if self.is_contradicted_by(claim) {
                 return Some(claim);
             }
-            if let Some(omitted) = self.warnings.admit(()) {
-                let (sender, why) = (format!("{:x}", claim.sender), message(self.store.config()));
-                tracing::error!(sender, omitted, "stop this member if the sender is right: {why}");
-            }
+        }
+    }
+
+    /// One forgotten machine must not stop a store that is in use; a leader has a quorum.
+    fn is_proof(&self, claim: Claim) -> bool {
+        authenticates_peers(self.store.config()) && (claim.is_from_leader || self.is_empty())
+    }
+
+    /// Suspends the store until the calls have paused for as long as they had lasted. A stray call
+    /// costs seconds, and a cluster that has called for an hour may restart without a split.
+    async fn wait_for_silence(&mut self, first: Claim) {
+        let shortest = self.store.config().election_timeout * SILENCE_TIMEOUTS;
+        let (since, mut next) = (clock::now(), Some(first));
+        self.store.set_suspended(true);
+        while let Some(claim) = next {
+            self.warn(claim, "not serving while the sender calls; stop this member if it is right");
+            let silence = since.elapsed().max(shortest);
+            next = tokio::time::timeout(silence, self.next_claim()).await.ok().flatten();
+        }
+        self.store.set_suspended(false);
+        tracing::warn!("the calls of the other cluster have ended; serving alone");
+    }
+
+    fn warn(&self, claim: Claim, advice: &str) {
+        if let Some(omitted) = self.warnings.admit(()) {
+            let (sender, why) = (format!("{:x}", claim.sender), message(self.store.config()));
+            tracing::error!(sender, omitted, "{advice}: {why}");
         }
     }
 
     /// No membership changes without its sole voter, which thus knows everyone who was ever a member.
     fn is_contradicted_by(&self, Claim { sender, history, .. }: Claim) -> bool {
-        let local = self.store.node().identity.history;
+        let local = self.store.node().identity().history;
         // After a takeover or a forced start, calls from the abandoned history are expected.
         let is_unexpected = local.is_first() || (local.forced.is_some() && history == Some(local));
         let membership = MembershipView::current(self.store.router().raft());

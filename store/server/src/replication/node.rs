@@ -15,7 +15,8 @@ use crate::base::storage_health::StorageHealth;
 /// The member's identity, state machine, Raft status and routes to its peers. Clones share state.
 #[derive(Clone)]
 pub(crate) struct Node {
-    pub(crate) identity: Identity,
+    pub(crate) cluster_id: u64,
+    pub(crate) member_id: MemberId,
     pub(crate) router: Router,
     pub(crate) machine: Arc<MachineLock>,
     pub(crate) raft_status: watch::Receiver<RaftStatus>,
@@ -25,7 +26,12 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn id(&self) -> MemberId {
-        self.identity.member_id
+        self.member_id
+    }
+
+    /// The history id in it may be completed while the member runs.
+    pub(crate) fn identity(&self) -> Identity {
+        self.router.peers().identity()
     }
 
     pub(crate) fn raft_status(&self) -> RaftStatus {

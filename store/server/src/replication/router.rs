@@ -55,6 +55,11 @@ impl Router {
         self.peers.activity().is_unreachable(member_id, period)
     }
 
+    /// The connection pool.
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
     /// The state of the connections.
     pub(crate) fn activity(&self) -> &PeerActivity {
         self.peers.activity()

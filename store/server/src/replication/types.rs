@@ -89,7 +89,7 @@ const METADATA_BYTES_MAX: usize = 1 << 20;
 
 /// Entry kinds in the log.
 const BLANK: u8 = 0;
-const BATCH: u8 = 1;
+pub(crate) const BATCH: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
 pub(crate) fn to_disk_id(id: &LogId) -> wal::LogId {

@@ -34,7 +34,7 @@ fn report_body(store: &Store) -> String {
     let members = members.iter().map(|it| (MemberId(it.id), !it.client_urls.is_empty())).collect();
     let origin = Origin::load(&store.config().data_dir);
     let (history_id, has_leader) =
-        (store.node().identity.history, store.raft_status().leader.is_some());
+        (store.node().identity().history, store.raft_status().leader.is_some());
     serde_json::json!(Report::Running(MemberReport { origin, members, history_id, has_leader }))
         .to_string()
 }

@@ -64,6 +64,7 @@ struct Inner {
     auth: Arc<Authenticator>,
     shutdown: Shutdown,
     integrity: Integrity,
+    is_suspended: watch::Sender<bool>,
     compaction_hashes: Arc<CompactionHashes>,
 }
 
@@ -118,6 +119,7 @@ impl Store {
             auth,
             shutdown,
             integrity,
+            is_suspended: watch::Sender::new(false),
             compaction_hashes: Arc::default(),
         }))
     }
@@ -132,6 +134,9 @@ impl Store {
     ) -> Result<Outcome, Error> {
         if request_bytes(&request) > self.0.config.max_request_bytes {
             return Err(Error::RequestTooLarge);
+        }
+        if *self.0.is_suspended.borrow() {
+            Box::pin(self.resumed()).await?;
         }
         quota::check(self, &request).await?;
         self.submit(caller.clone(), request).await
@@ -173,7 +178,7 @@ impl Store {
 
     /// The error for a request timeout, given the Raft status and the time at its start.
     fn timeout_error(&self, raft_status: RaftStatus, started: Instant) -> Error {
-        let (now, local_id) = (self.raft_status(), self.0.node.identity.member_id);
+        let (now, local_id) = (self.raft_status(), self.0.node.member_id);
         let connected = match now.leader {
             // Having no leader is not blamed on a connection.
             None => true,
@@ -188,6 +193,9 @@ impl Store {
     /// The local state, once it has every write acknowledged before the call (READ-1).
     /// Concurrent callers share one ReadIndex round.
     pub(crate) async fn read_barrier(&self) -> Result<View<'_>, Error> {
+        if *self.0.is_suspended.borrow() {
+            Box::pin(self.resumed()).await?;
+        }
         let (waiter, done) = oneshot::channel();
         self.0.barriers.try_send(waiter).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::TooManyRequests,
@@ -198,6 +206,18 @@ impl Store {
             Ok(Err(_dropped)) => Err(Error::Stopped),
             Err(_elapsed) => Err(Error::Timeout),
         }
+    }
+
+    /// While it is suspended, writes and linearizable reads wait as they do without a quorum.
+    pub(crate) fn set_suspended(&self, is_suspended: bool) {
+        self.0.is_suspended.send_replace(is_suspended);
+    }
+
+    async fn resumed(&self) -> Result<(), Error> {
+        let mut is_suspended = self.0.is_suspended.subscribe();
+        let resuming = is_suspended.wait_for(|it| !it);
+        let resumed = tokio::time::timeout(self.0.config.request_timeout(), resuming).await;
+        resumed.map(drop).map_err(|_elapsed| Error::Timeout)
     }
 
     /// The local state as it is, which may lack acknowledged writes.
@@ -253,8 +273,8 @@ impl Store {
     /// A response header at `revision` (0 where etcd leaves it out).
     pub(crate) fn header(&self, revision: i64) -> pb::ResponseHeader {
         pb::ResponseHeader {
-            cluster_id: self.0.node.identity.cluster_id,
-            member_id: self.0.node.identity.member_id.0,
+            cluster_id: self.0.node.cluster_id,
+            member_id: self.0.node.member_id.0,
             revision,
             raft_term: self.raft_status().term.0,
         }
@@ -316,7 +336,7 @@ impl Store {
 
     /// This member's id.
     pub(crate) fn member_id(&self) -> MemberId {
-        self.0.node.identity.member_id
+        self.0.node.member_id
     }
 
     /// The member's metrics.
@@ -343,7 +363,7 @@ impl Store {
     pub(crate) fn alarms(&self) -> Vec<pb::AlarmMember> {
         let mut alarms = self.0.node.machine.read().alarms();
         let local = pb::AlarmMember {
-            member_id: self.0.node.identity.member_id.0,
+            member_id: self.0.node.member_id.0,
             alarm: pb::AlarmType::Corrupt.into(),
         };
         if self.0.node.health.damage().is_some() && !alarms.contains(&local) {

@@ -130,6 +130,7 @@ impl Run<'_> {
             Op::Busy(member, is_busy) => with(|kernel| kernel.machines[member].is_busy = is_busy),
             Op::Found(member) => self.found(member),
             Op::FoundAgain(member) => self.found_again(member),
+            Op::Refound(ref members) => self.refound(members),
             Op::Restore(ref members) => self.restore(members),
             Op::Force(member) => self.force(member),
             Op::Remove(member) => self.remove(member).await,

@@ -77,6 +77,15 @@ impl Run<'_> {
         }
     }
 
+    pub(super) fn refound(&mut self, members: &[usize]) {
+        (self.ledger, self.has_users) = Default::default();
+        self.begin_history(members, Data::Stale);
+        for &member in members {
+            self.cluster.wipe(member);
+            self.start_as_new(member, self.cluster.initial_cluster(0..self.machines.len()));
+        }
+    }
+
     pub(super) fn start_alone(&mut self, member: usize) {
         self.start_as_new(member, self.cluster.initial_cluster([member]));
     }

@@ -61,6 +61,8 @@ pub enum Op {
     Found(usize),
     /// Empties a founder's directory, and starts it with its first flags.
     FoundAgain(usize),
+    /// Empties these members, which are down, and founds the cluster of all anew with them.
+    Refound(Vec<usize>),
     /// Replaces the directories of these members, which are down. The others keep the old history.
     Restore(Vec<usize>),
     /// Starts a member with `--force-new-cluster`. The others keep the old history.

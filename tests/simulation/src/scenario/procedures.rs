@@ -43,13 +43,14 @@ pub fn draw(random: &mut StdRng, members: usize, episodes: u64) -> (Plan, Vec<St
     }
     for _ in 0..episodes {
         order.shuffle(random);
-        let steps = match random.random_range(0..8) {
+        let steps = match random.random_range(0..9) {
             0 => restore(random, &order),
             1 => force(random, &order),
             2 => replace(random, &order),
             3 => [vec![off(random, order[0]), Write(5)], emptying(random, &order)].concat(),
             4 => damage(random, &order),
             5 => scarcity(random, &order, &plan),
+            6 => refounding(&order),
             _ => bursts(random, &order),
         };
         plan.steps.extend(steps.into_iter().chain([Write(3), Check]));
@@ -113,6 +114,14 @@ fn restore(random: &mut StdRng, order: &[usize]) -> Vec<Op> {
     steps.extend(each(rest, Start));
     [steps, vec![Write(5), Start(absent), Wait(4000), Write(5), Empty(absent), Start(absent)]]
         .concat()
+}
+
+/// The cluster begins anew with the same flags. The absent machine has a later term and a longer log.
+fn refounding(order: &[usize]) -> Vec<Op> {
+    let (absent, rest) = (order[0], &order[1..]);
+    let old = [each(rest, Lead), vec![Lead(absent), Write(30)], each(order, Kill)].concat();
+    let new = vec![Refound(rest.into()), Write(5), Start(absent), Wait(4000), Write(5)];
+    [old, new, vec![Empty(absent), Start(absent)]].concat()
 }
 
 fn force(random: &mut StdRng, order: &[usize]) -> Vec<Op> {

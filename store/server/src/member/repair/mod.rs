@@ -102,7 +102,8 @@ pub(crate) async fn recover(
     let probe = saved.map(|saved| {
         let identity = saved.identity;
         let dial = report::fence(dial, identity.history);
-        let remote = MembershipRpc::new(identity.cluster_id, Arc::clone(&dial), timeouts);
+        let remote = MembershipRpc::new(identity.cluster_id, Arc::clone(&dial), timeouts)
+            .within(identity.history);
         let peers = Peers::new(identity, dial, timeouts, activity, task_group.spawner().clone());
         PeerProbe::new(saved, remote, peers, config.election_timeout)
     });

@@ -36,8 +36,8 @@ pub(crate) enum PeerRejection {
     TargetMismatch,
     /// It has the same ids, but another Raft history.
     #[error(
-        "the two members have different histories: one has missed a takeover, a restore or \
-         --force-new-cluster, and must join again on an empty directory"
+        "the two members have different histories: one has missed a founding, a takeover, a restore \
+         or --force-new-cluster, and must join again on an empty directory"
     )]
     HistoryMismatch,
     /// It has no history id, and the sender cannot be queried.
@@ -88,16 +88,19 @@ pub(crate) fn admit(
     let sender =
         parse_id(headers, SENDER).map(MemberId).filter(|sender| *sender != identity.member_id);
     let sender = sender.ok_or(PeerRejection::NoSender)?;
-    if let Some(value) = headers.get(HISTORY) {
-        let remote = value.to_str().ok().and_then(HistoryId::parse);
-        if remote.is_none_or(|remote| identity.history.conflicts(remote)) {
-            return Err(PeerRejection::HistoryMismatch);
-        }
+    if parse_history(headers)
+        .map_or_else(|| headers.contains_key(HISTORY), |it| identity.history.conflicts(it))
+    {
+        return Err(PeerRejection::HistoryMismatch);
     }
     if !allow_unknown && !is_member(sender) {
         return Err(PeerRejection::NotAMember);
     }
     Ok(sender)
+}
+
+pub(crate) fn parse_history(headers: &HeaderMap) -> Option<HistoryId> {
+    HistoryId::parse(headers.get(HISTORY)?.to_str().ok()?)
 }
 
 pub(crate) fn parse_id(headers: &HeaderMap, name: &str) -> Option<u64> {

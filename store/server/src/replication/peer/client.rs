@@ -28,6 +28,7 @@ use super::connect::{self, Addresses, Dial, PeerTimeouts, Stream};
 use super::forward::Forwarder;
 use super::renewals::RenewClient;
 use super::{tunnel, wire};
+use crate::base::history_id::HistoryId;
 use crate::base::identity::Identity;
 use crate::base::ids::{LogIndex, MemberId, Term};
 use crate::base::limits::PEER_MESSAGE_BYTES_MAX;
@@ -66,7 +67,8 @@ pub(crate) struct Link {
 pub(crate) struct Peers(Arc<Inner>);
 
 struct Inner {
-    identity: Identity,
+    identity: RwLock<Identity>,
+    history_header: Arc<RwLock<MetadataValue<Ascii>>>,
     dial: Dial,
     timeouts: PeerTimeouts,
     activity: PeerActivity,
@@ -88,7 +90,7 @@ struct PeerEntry {
 #[derive(Clone)]
 pub(crate) struct PeerHeaders {
     cluster: MetadataValue<Ascii>,
-    history: MetadataValue<Ascii>,
+    history: Arc<RwLock<MetadataValue<Ascii>>>,
     sender: MetadataValue<Ascii>,
     target: MetadataValue<Ascii>,
 }
@@ -97,7 +99,7 @@ impl tonic::service::Interceptor for PeerHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(CLUSTER_ID, self.cluster.clone());
-        metadata.insert(HISTORY, self.history.clone());
+        metadata.insert(HISTORY, self.history.read().clone());
         metadata.insert(SENDER, self.sender.clone());
         metadata.insert(TARGET, self.target.clone());
         Ok(with_version(request))
@@ -108,6 +110,10 @@ fn client(channel: Channel, headers: PeerHeaders) -> Client {
     PeerClient::with_interceptor(channel, headers)
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+}
+
+pub(crate) fn history_header(history: HistoryId) -> MetadataValue<Ascii> {
+    history.to_string().parse().expect("the id is ASCII")
 }
 
 /// Adds the version of the peer protocol.
@@ -127,7 +133,28 @@ impl Peers {
         task_group: Spawner,
     ) -> Self {
         let peers = Mutex::default();
-        Self(Arc::new(Inner { identity, dial, timeouts, activity, task_group, peers }))
+        let history_header = Arc::new(RwLock::new(history_header(identity.history)));
+        let identity = RwLock::new(identity);
+        Self(Arc::new(Inner {
+            identity,
+            history_header,
+            dial,
+            timeouts,
+            activity,
+            task_group,
+            peers,
+        }))
+    }
+
+    /// What this member tells its peers about itself.
+    pub(crate) fn identity(&self) -> Identity {
+        *self.0.identity.read()
+    }
+
+    /// Applies to existing links too.
+    pub(crate) fn set_history(&self, history: HistoryId) {
+        self.0.identity.write().history = history;
+        *self.0.history_header.write() = history_header(history);
     }
 
     /// Which peers are connected.
@@ -193,9 +220,9 @@ impl Peers {
 
     fn connect(&self, target: MemberId, urls: &Addresses) -> Link {
         let headers = PeerHeaders {
-            cluster: hexadecimal(self.0.identity.cluster_id),
-            history: self.0.identity.history.to_string().parse().expect("the id is ASCII"),
-            sender: hexadecimal(self.0.identity.member_id),
+            cluster: hexadecimal(self.identity().cluster_id),
+            history: Arc::clone(&self.0.history_header),
+            sender: hexadecimal(self.identity().member_id),
             target: hexadecimal(target),
         };
         let tracked_dial = self.dial(target, urls, headers.clone());

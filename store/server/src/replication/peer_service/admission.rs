@@ -5,7 +5,9 @@ use http::HeaderMap;
 use super::{PeerService, is_member};
 use crate::base::history_id::HistoryId;
 use crate::base::ids::MemberId;
-use crate::replication::peer::admit::{HISTORY, PeerRejection, SENDER, admit, parse_id};
+use crate::replication::peer::admit::{
+    HISTORY, PeerRejection, SENDER, admit, parse_history, parse_id,
+};
 
 /// A refused request that had this member's cluster id and member id: its sender counts this member
 /// as part of another membership or history.
@@ -28,7 +30,7 @@ impl Claim {
             _ => return None,
         };
         let headers = request.headers();
-        let history = headers.get(HISTORY).and_then(|it| HistoryId::parse(it.to_str().ok()?));
+        let history = parse_history(headers);
         Some(Self { sender: MemberId(parse_id(headers, SENDER)?), history, is_from_leader })
     }
 }
@@ -54,7 +56,7 @@ impl PeerService {
         );
         let node = &self.0.parts.node;
         let sender =
-            admit(headers, node.identity, allow_unknown, |id| is_member(&self.0.raft, id))?;
+            admit(headers, node.identity(), allow_unknown, |id| is_member(&self.0.raft, id))?;
         if !headers.contains_key(HISTORY) {
             self.0.parts.legacy.admit(node, sender, path).await?;
         }

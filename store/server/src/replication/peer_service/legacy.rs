@@ -27,7 +27,7 @@ impl LegacySenders {
         sender: MemberId,
         path: &str,
     ) -> Result<(), PeerRejection> {
-        let local = node.identity.history;
+        let local = node.identity().history;
         // A connection to the sender has passed the fence. `kijabi status` asks `Gone` in the name
         // of any member, and changes nothing.
         if !local.is_taken_over()

@@ -312,7 +312,7 @@ impl Peer for PeerService {
         }
         let reply = self.0.raft.pre_vote(rpc).await.map_err(stopped)?;
         if reply.vote_granted {
-            let local_rank = (reply.last_log_id, self.0.parts.node.identity.member_id);
+            let local_rank = (reply.last_log_id, self.0.parts.node.member_id);
             self.0.parts.vote_guard.pre_vote_granted(term, rank > local_rank);
         }
         let mut response = Response::new(wire::from_vote_response(&reply));

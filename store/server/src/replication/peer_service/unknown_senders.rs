@@ -71,7 +71,7 @@ impl UnknownSenders {
         let others = local.members.iter().filter(|id| **id != local_id);
         let requests = others.filter_map(|id| node.router.link(*id)).map(|link| async move {
             let response = link.members(timeout).await.ok()?;
-            lists_sender(&response, node.identity.cluster_id, local_id, sender)
+            lists_sender(&response, node.cluster_id, local_id, sender)
         });
         let mut responses: FuturesUnordered<_> = requests.collect();
         let mut denied = false;
