@@ -98,6 +98,12 @@ mod tests {
         batch
     }
 
+    /// Members of different versions compare digests. The value is SplitMix64's first for seed 0.
+    #[test]
+    fn the_mixing_function_is_fixed() {
+        assert_eq!(mix(0), 0xe220_a839_7b1d_cdaf);
+    }
+
     #[test]
     fn digests_agree_until_the_first_difference_and_never_again() {
         let state = MemoryState::default();

@@ -88,6 +88,21 @@ fn pairs_out_of_order_are_not_written() {
 }
 
 #[test]
+fn the_later_transaction_counts_on_either_meta_page() {
+    for page in [0, 4096] {
+        let mut bytes = write_file(&[("key", pairs(3, 3))]);
+        let valid = Meta::parse(&bytes[page::HEADER_BYTES..]).unwrap();
+        let (later, earlier) = (Meta { txid: 8, ..valid }, Meta { txid: 7, root: 0, ..valid });
+        for (at, meta) in [(page, later), (4096 - page, earlier)] {
+            let mut encoded = Vec::new();
+            meta.write(&mut encoded);
+            bytes[at + page::HEADER_BYTES..][..encoded.len()].copy_from_slice(&encoded);
+        }
+        assert_eq!(read(&bytes).unwrap()[0].1, pairs(3, 3));
+    }
+}
+
+#[test]
 fn falls_back_to_the_second_meta_page() {
     let mut bytes = write_file(&[("key", pairs(3, 3))]);
     bytes[20] ^= 1;

@@ -260,6 +260,17 @@ mod tests {
     }
 
     #[test]
+    fn a_row_of_a_closed_state_can_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, state) = StateHome::open(dir.path()).unwrap();
+        populate(&state, 1, b"v");
+        state.flush().unwrap();
+        drop(state);
+        let (manifest, row) = StateHome::read_row(dir.path(), Table::Meta, &[0; 4]).unwrap();
+        assert!(manifest.is_file() && row.unwrap() == "m");
+    }
+
+    #[test]
     fn missing_pointer_is_reported_and_the_state_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let (home, first) = StateHome::open(dir.path()).unwrap();

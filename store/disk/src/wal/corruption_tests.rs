@@ -183,3 +183,24 @@ fn oversized_or_symlinked_segment_is_rejected() {
     assert_eq!(std::fs::read(&elsewhere).unwrap(), before);
     assert_eq!(Bytes::from(before).len() as u64, size);
 }
+
+#[test]
+fn an_entry_too_large_to_read_back_is_not_written() {
+    let options = WalOptions { frame_bytes_max: 200, ..tests::options() };
+    let wal = Wal::open(Arc::new(SimVfs::default()), Path::new(DIR), options).unwrap();
+    let sized = |bytes| vec![entry(1, 0, &"x".repeat(bytes - frame::ENTRY_PREFIX_BYTES))];
+    assert!(matches!(append(&wal, sized(201)), Err(WalError::TooLarge { .. })));
+    append(&wal, sized(200)).unwrap();
+}
+
+#[test]
+fn damage_that_a_read_meets_is_remembered() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = Wal::open(Arc::new(RealVfs), dir.path(), tests::options()).unwrap();
+    append(&wal, vec![entry(1, 0, "a")]).unwrap();
+    wal.forget_old();
+    wal.forget_old();
+    assert!(wal.read(0..1, 1).is_ok() && wal.damage().is_none());
+    std::fs::write(dir.path().join(segment::file_name(1)), [1; 4096]).unwrap();
+    assert!(wal.read(0..1, 1).is_err() && wal.damage().is_some());
+}

@@ -308,3 +308,27 @@ impl LogIndex {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::segment;
+    use super::super::tests::{DIR, entry, id};
+    use super::*;
+    use crate::vfs::sim::SimVfs;
+
+    #[test]
+    fn a_late_write_of_a_truncated_entry_does_not_place_its_successor() {
+        let created =
+            segment::create(&SimVfs::default(), DIR.as_ref(), 1, &HardState::default(), 4096);
+        let segment = Arc::new(created.unwrap().0);
+        let mut index = LogIndex::new(HardState::default(), 0);
+        let truncated = index.push(&entry(1, 0, "old"), None).unwrap();
+        index.truncate(0);
+        index.push(&entry(2, 0, "new"), None).unwrap();
+        index.set_location(0, truncated, EntryLocation { segment, offset: 0, data_bytes: 3 });
+        index.evict();
+        assert!(matches!(&index.read(0, 1, 3)[..], [Lookup::Cached(it)] if it.data == "new"));
+        index.purge(id(2, 0));
+        assert_eq!(index.cached_bytes, 0);
+    }
+}

@@ -51,7 +51,7 @@ pub(super) fn all(wal: &Wal) -> Vec<LogEntry> {
 fn an_empty_log_has_nothing() {
     let wal = open(&SimVfs::default()).unwrap();
     assert_eq!((wal.last(), wal.vote(), wal.purged(), wal.committed()), (None, None, None, None));
-    assert_eq!(all(&wal), []);
+    assert_eq!((all(&wal), wal.write_under_way()), (Vec::new(), None));
 }
 
 #[test]
@@ -115,6 +115,7 @@ fn truncation_persists_and_indexes_are_reused() {
     append(&wal, vec![entry(2, 1, "B")]).unwrap();
     let expected = [entry(1, 0, "a"), entry(2, 1, "B")];
     assert_eq!(all(&wal), expected);
+    assert_eq!([id(2, 1), id(1, 1), id(1, 2)].map(|it| wal.has(it)), [true, false, false]);
     wal.close();
     assert_eq!(all(&open(&vfs).unwrap()), expected);
 }

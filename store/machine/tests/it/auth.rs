@@ -267,6 +267,19 @@ fn admin_requests_need_root_unless_sent_by_a_member() {
 }
 
 #[test]
+fn users_and_roles_read_back() {
+    let mut fixture = Fixture::with_auth(&[(Type::Read, "a", "b")]);
+    let bob = AuthUserCreate { name: "bob".into(), no_password: true, ..Default::default() };
+    fixture.change(Change::UserCreate(bob)).unwrap();
+    let auth = fixture.0.machine.auth();
+    assert_eq!(auth.password_hash("alice").unwrap().hash, "$2a$");
+    assert_eq!(auth.password_hash("bob").err(), Some(AuthError::NoPasswordUser));
+    assert_eq!(auth.user_roles("alice").unwrap(), ["r"]);
+    let read = Permission { perm_type: Type::Read.into(), key: "a".into(), range_end: "b".into() };
+    assert_eq!(auth.role_permissions("r").unwrap(), [read]);
+}
+
+#[test]
 fn lease_use_needs_write_permission_on_all_attached_keys() {
     let mut fixture = Fixture::with_auth(&[(Type::Readwrite, "a", "b")]);
     let (alice, root) = (fixture.caller("alice"), fixture.caller("root"));
@@ -289,6 +302,7 @@ fn lease_use_needs_write_permission_on_all_attached_keys() {
     assert_eq!(auth_error(fixture.apply_as(&alice, revoke(8))), AuthError::PermissionDenied);
     let machine = &fixture.0.machine;
     let id = kijabi_machine::LeaseId;
+    assert_eq!(auth_error(machine.permit_lease_ids(&alice)), AuthError::PermissionDenied);
     assert!(machine.permit_lease_renew(&alice, id(7)).is_ok());
     assert!(machine.permit_lease_renew(&alice, id(8)).is_err());
     let auth = machine.auth();

@@ -169,14 +169,21 @@ fn oversized_response_is_rejected_before_any_write() {
         success: vec![pb::RequestOp { request: Some(Op::RequestRange(range.clone())) }],
         ..Default::default()
     };
+    let overwrite = |number| {
+        let key = format!("k{number:06}").into();
+        let put = pb::PutRequest { key, prev_kv: true, ..Default::default() };
+        pb::RequestOp { request: Some(Op::RequestPut(put)) }
+    };
+    let success = (0..before.1).map(overwrite).collect();
     for request in [
+        Request::Txn(pb::TxnRequest { success, ..Default::default() }),
         Request::DeleteRange(delete_all(true)),
         txn(Op::RequestDeleteRange(delete_all(true))),
         txn(Op::RequestRange(range.clone())),
         txn(Op::RequestTxn(nested)),
     ] {
         let applied = fixture.apply(vec![request]);
-        assert!(matches!(applied.outcomes[0], Err(Error::AnswerTooLarge)), "{applied:?}");
+        assert!(matches!(applied.outcomes[0], Err(Error::AnswerTooLarge)));
         assert!(applied.events.is_empty());
         assert_eq!((fixture.machine.revision(), fixture.machine.key_count()), before);
         let read = fixture.read_bytes();

@@ -6,6 +6,7 @@ mod auth;
 mod bounds;
 mod indexed;
 mod model;
+mod reads;
 mod support;
 mod transcripts;
 mod versions;
