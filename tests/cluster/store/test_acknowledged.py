@@ -9,7 +9,7 @@ import shutil
 from harness import eventually
 from harness.lab import run
 from harness.members import KIJABI, attempt, cluster, kill, start
-from harness.takeover import leads
+from harness.takeover import leads, refusal
 from harness.wait import TIMEOUT
 
 WARNING = "may lack acknowledged writes"
@@ -74,6 +74,16 @@ def test_a_forced_start_keeps_the_last_change_of_members_and_warns(servers):
     assert [it["peerURLs"] for it in kept.call("cluster/member/list")["members"]] == [urls]
     assert kept.keys().keys() == {"k"}
     kept.says(WARNING)
+
+
+def test_a_forced_start_abandons_a_separate_log_only_when_told_and_warns(servers):
+    [member] = cluster(servers, 1)
+    start((*KIJABI, f"--wal-dir={member.directory}.wal"), member)
+    member.put("k")
+    kill(member)
+    assert "check --wal-dir" in refusal(member, "--force-new-cluster")
+    start((*KIJABI, "--force-new-cluster", f"--wal-dir={member.directory}.new"), member)
+    member.says(WARNING)
 
 
 def test_a_time_to_live_needs_a_quorum_and_the_list_of_leases_does_not(servers):

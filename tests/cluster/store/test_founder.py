@@ -7,16 +7,17 @@ import pytest
 
 from harness import eventually
 from harness.lab import run
-from harness.members import KIJABI, Member, kill, start
+from harness.members import ETCD, KIJABI, Member, attempt, kill, start
 from harness.pages import inline
 from harness.takeover import PAGE, refusal
 from harness.wait import TIMEOUT
 
 CLAIMED = inline(PAGE, "belongs to a cluster")
-JOINING = (*KIJABI, "--initial-cluster-state=existing")
+EXISTING = "--initial-cluster-state=existing"
+JOINING = (*KIJABI, EXISTING)
 
 
-def grown(servers, tls=False, after_founding=lambda first: None):
+def grown(servers, tls=False, after_founding=lambda first: None, program=KIJABI):
     first, *others = members = [Member(servers, f"m{it}") for it in range(3)]
     for number, member in enumerate(members):
         if tls:
@@ -24,12 +25,12 @@ def grown(servers, tls=False, after_founding=lambda first: None):
             member.extra = [f"--peer-cert-file={servers.cert}", f"--peer-key-file={servers.key}"]
             member.extra.append(f"--peer-trusted-ca-file={servers.ca}")
         member.cluster = ",".join(f"{it.name}={it.peer}" for it in members[: number + 1])
-    start(KIJABI, first)
+    start(program, first)
     first.put("old")
     after_founding(first)
     for member in others:
         eventually(lambda: first.call("cluster/member/add", peerURLs=[member.peer]))
-        start(JOINING, member)
+        start((*program, EXISTING), member)
     return members
 
 
@@ -68,6 +69,48 @@ def test_unauthenticated_peers_hold_up_a_new_store_only_while_they_call(servers)
     kill(first)
     start(KIJABI, first)
     assert first.keys().keys() == {"alone"}
+
+
+def restored(servers):
+    def restore(first):
+        saved = servers.directory / "saved"
+        run("kijabi", "backup", "save", saved, "--endpoints", first.url)
+        kill(first)
+        shutil.rmtree(first.directory)
+        run("kijabi", "backup", "restore", saved, *first.identity())
+        start(KIJABI, first)
+
+    return grown(servers, after_founding=restore)
+
+
+def taken_over(servers):
+    members = grown(servers, program=(*ETCD, "--strict-reconfig-check=false"))
+    kill(*members)
+    start(KIJABI, *members)
+    return members
+
+
+def replaced(servers):
+    first, second, _ = members = grown(servers, program=(*KIJABI, "--strict-reconfig-check=false"))
+    old = first.put("k")["member_id"]
+    kill(first)
+    second.put("k")
+    eventually(lambda: second.call("cluster/member/remove", ID=old))
+    eventually(lambda: second.call("cluster/member/add", peerURLs=[first.peer]))
+    return members
+
+
+@pytest.mark.parametrize("past", [restored, taken_over, pytest.param(replaced, marks=pytest.mark.long)])
+def test_it_waits_also_if_the_cluster_has_other_ids_or_another_history(servers, past):
+    first, second, _ = past(servers)
+    kill(first)
+    second.put("meanwhile")
+    shutil.rmtree(first.directory)
+    first.start(KIJABI)
+    first.says("not serving while")
+    kill(first)
+    said = attempt("kijabi", "export", servers.directory / "empty", f"--data-dir={first.directory}")[1]
+    assert "may lack acknowledged writes" in said
 
 
 def test_an_authenticated_leader_stops_it_later_and_its_data_stays(servers):

@@ -26,7 +26,7 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
     let checkpoint = home.checkpoint(&state, "export")?;
     drop(state);
     let copy = Arc::new(checkpoint.open()?);
-    let Replayed { term, index, is_only_voter, .. } =
+    let Replayed { term, index, revision, is_only_voter } =
         member.replay(Some(checked), (home, &copy), |_| ())?;
     let saved = save(&copy, to)?;
     if member.files.claimed_marker().exists() {
@@ -38,6 +38,10 @@ pub fn export(data_dir: &Path, wal_dir: Option<PathBuf>, to: &Path) -> Result<Sa
             "this export may lack acknowledged writes if the member lagged: its log ends at term \
              {term}, index {index}. Export a majority of the voters, and use the highest term, \
              then index"
+        );
+    } else if revision <= 1 {
+        tracing::warn!(
+            "this export may lack acknowledged writes if the directory was emptied: it never had a key"
         );
     }
     Ok(saved)

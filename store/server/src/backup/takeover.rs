@@ -19,6 +19,7 @@ use crate::base::history_id::{HistoryId, Lineage, Origin};
 use crate::base::identity::{self, Identity};
 use crate::base::ids::{MemberId, Term};
 use crate::config::Config;
+use crate::replication::force_new_cluster;
 
 /// The new name of etcd's `member` directory; a number is appended if it exists.
 pub(crate) const ETCD_BACKUP_DIR: &str = "member.etcd";
@@ -68,6 +69,9 @@ impl EtcdMember {
             data: Some(data),
         };
         if config.force_new_cluster {
+            if log.members.len() > 1 {
+                force_new_cluster::warn_of_lag(Term(last.term), last.index);
+            }
             let mut local = log.members.remove(&log.member_id).unwrap_or_default();
             local.learner = false;
             log.members = Members::from([(log.member_id, local)]);

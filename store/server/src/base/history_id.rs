@@ -62,6 +62,11 @@ impl HistoryId {
         self.is_taken_over() || (self.founding.is_some() && self.origin.is_none())
     }
 
+    /// Whether it is known to have begun with an empty store.
+    pub(crate) fn is_founded(self) -> bool {
+        self.origin == Some(0) && self.founding.is_some()
+    }
+
     /// Whether its founding has yet to be named.
     pub(crate) fn lacks_founding(self) -> bool {
         self.origin == Some(0) && self.founding.is_none()

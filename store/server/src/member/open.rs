@@ -162,6 +162,9 @@ fn check_files(
 ) -> Result<(Option<HardStateFloor>, CheckedFiles), FilesError> {
     if config.force_new_cluster {
         files.check_not_repairing()?;
+        if config.wal_dir.is_none() {
+            files.check_log_is_not_elsewhere()?;
+        }
     }
     let floor = files.resume_repair()?;
     metrics.health.repairing.set(floor.is_some().into());
@@ -170,8 +173,11 @@ fn check_files(
     let on_sync = Arc::new(move |bytes, took| metrics.synced(bytes, took));
     let options = WalOptions { segment_bytes, on_sync, ..WalOptions::default() };
     let checked = files.check(options.clone())?;
-    if !config.force_new_cluster {
-        files.check_wal_tail(&checked)?;
+    match files.check_wal_tail(&checked) {
+        Err(error) if config.force_new_cluster => {
+            tracing::warn!(%error, "the new cluster may lack acknowledged writes");
+        }
+        checked => checked?,
     }
     Ok((floor, files.reclaim_space(checked, options)?))
 }

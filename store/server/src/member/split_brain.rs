@@ -33,6 +33,8 @@ const LISTEN_ON_LOOPBACK: Duration = Duration::from_millis(250);
 const FOUNDING_MS: u64 = 5_000;
 /// Election timeouts without such a claim that end the wait. An election is a shorter gap.
 const SILENCE_TIMEOUTS: u32 = 3;
+/// The silence must also be this many times as long as the calls were.
+const SILENCE_FACTOR: u32 = 4;
 
 pub(super) fn queue() -> (mpsc::Sender<Claim>, mpsc::Receiver<Claim>) {
     mpsc::channel(CLAIMS_MAX)
@@ -55,11 +57,12 @@ pub(super) struct Guard {
     store: Store,
     claims: mpsc::Receiver<Claim>,
     warnings: Repeats<()>,
+    has_waited: bool,
 }
 
 impl Guard {
     pub(super) fn new(store: Store, claims: mpsc::Receiver<Claim>) -> Self {
-        Self { store, claims, warnings: Repeats::default() }
+        Self { store, claims, warnings: Repeats::default(), has_waited: false }
     }
 
     /// Gives a running cluster time to claim an empty founder before that serves.
@@ -84,7 +87,7 @@ impl Guard {
         while let Some(claim) = self.next_claim().await {
             if self.is_proof(claim) {
                 return fatal.stop(self.record(claim).await);
-            } else if self.is_empty() && self.store.now_ms() < FOUNDING_MS {
+            } else if self.is_empty() && (self.has_waited || self.store.now_ms() < FOUNDING_MS) {
                 self.wait_for_silence(claim).await;
             } else {
                 self.warn(claim, "stop this member if the sender is right");
@@ -106,15 +109,16 @@ impl Guard {
         authenticates_peers(self.store.config()) && (claim.is_from_leader || self.is_empty())
     }
 
-    /// Suspends the store until the calls have paused for as long as they had lasted. A stray call
-    /// costs seconds, and a cluster that has called for an hour may restart without a split.
+    /// Suspends the store until the calls have ended. A stray call costs seconds, while a cluster
+    /// that has called for minutes may restart, or replace this member, without a split.
     async fn wait_for_silence(&mut self, first: Claim) {
         let shortest = self.store.config().election_timeout * SILENCE_TIMEOUTS;
         let (since, mut next) = (clock::now(), Some(first));
+        self.has_waited = true;
         self.store.set_suspended(true);
         while let Some(claim) = next {
             self.warn(claim, "not serving while the sender calls; stop this member if it is right");
-            let silence = since.elapsed().max(shortest);
+            let silence = (since.elapsed() * SILENCE_FACTOR).max(shortest);
             next = tokio::time::timeout(silence, self.next_claim()).await.ok().flatten();
         }
         self.store.set_suspended(false);
@@ -129,8 +133,11 @@ impl Guard {
     }
 
     /// No membership changes without its sole voter, which thus knows everyone who was ever a member.
-    fn is_contradicted_by(&self, Claim { sender, history, .. }: Claim) -> bool {
+    fn is_contradicted_by(&self, Claim { sender, history, has_same_ids, .. }: Claim) -> bool {
         let local = self.store.node().identity().history;
+        if !(has_same_ids || (local.is_founded() && self.is_empty())) {
+            return false;
+        }
         // After a takeover or a forced start, calls from the abandoned history are expected.
         let is_unexpected = local.is_first() || (local.forced.is_some() && history == Some(local));
         let membership = MembershipView::current(self.store.router().raft());
@@ -151,7 +158,7 @@ impl Guard {
     async fn record(&self, claim: Claim) -> String {
         let marker = MemberFiles::from_config(self.store.config()).claimed_marker();
         let sender = format!("{:x}", claim.sender);
-        tracing::warn!(sender, "a member of another cluster calls this one by its ids");
+        tracing::warn!(sender, "a member of another cluster counts this one as its peer");
         let saving = tasks::blocking(move || small::save(&marker, sender.as_bytes()));
         if let Err(error) = saving.await.map_err(io::Error::from).flatten() {
             tracing::warn!(%error, "cannot record that this member was claimed");

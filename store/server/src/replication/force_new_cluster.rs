@@ -17,7 +17,7 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::sync::oneshot;
 
 use crate::base::identity::{self, Identity};
-use crate::base::ids::Term;
+use crate::base::ids::{LogIndex, Term};
 use crate::config::Config;
 use crate::replication::consensus::{Applier, LogStore, Peer};
 use crate::replication::log_tail;
@@ -72,14 +72,17 @@ pub(crate) async fn force_new_cluster(
         "forcing a new cluster of this member alone; the other members must never start again"
     );
     if before.voter_ids().any(|voter| voter != member_id) {
-        tracing::warn!(
-            "the new cluster may lack acknowledged writes if this member lagged: its log ended at \
-             term {}, index {}",
-            last.leader_id.term,
-            last.index
-        );
+        warn_of_lag(last.leader_id.term, last.index);
     }
     Ok(())
+}
+
+/// For a member that had peers, with the end of its log.
+pub(crate) fn warn_of_lag(term: Term, index: LogIndex) {
+    tracing::warn!(
+        "the new cluster may lack acknowledged writes if this member lagged: its log ends at term \
+         {term}, index {index}"
+    );
 }
 
 /// The last entry, and the membership that it leaves.

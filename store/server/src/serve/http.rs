@@ -10,9 +10,10 @@ use tonic::body::Body;
 use super::health::{HealthChecker, Probe};
 use super::page::{TEXT, method_not_allowed, not_found, respond};
 use crate::backup::origin::Report;
-use crate::base::history_id::Origin;
+use crate::base::history_id::{HistoryId, Origin};
 use crate::base::ids::MemberId;
 use crate::config::ETCD_VERSION;
+use crate::replication::consensus::MembershipView;
 use crate::replication::peer::report::{self, MemberReport};
 use crate::service::cluster::member_list;
 use crate::store::Store;
@@ -31,10 +32,15 @@ pub(crate) struct Endpoints {
 fn report_body(store: &Store) -> String {
     let members = store.node().machine.try_read_for(std::time::Duration::from_millis(100));
     let members = members.map(|it| it.members()).unwrap_or_default();
+    let history = store.node().identity().history;
+    let peers = MembershipView::current(store.router().raft()).peers;
+    // A lone founder may be an emptied member. Its cluster would fence off another history without
+    // a request, and so without the claim that `member/split_brain.rs` listens for.
+    let is_alone = members.len() <= 1 && peers.keys().eq([&store.member_id()]);
+    let history_id = if is_alone && history.is_first() { HistoryId::default() } else { history };
     let members = members.iter().map(|it| (MemberId(it.id), !it.client_urls.is_empty())).collect();
     let origin = Origin::load(&store.config().data_dir);
-    let (history_id, has_leader) =
-        (store.node().identity().history, store.raft_status().leader.is_some());
+    let has_leader = store.raft_status().leader.is_some();
     serde_json::json!(Report::Running(MemberReport { origin, members, history_id, has_leader }))
         .to_string()
 }

@@ -9,29 +9,35 @@ use crate::replication::peer::admit::{
     HISTORY, PeerRejection, SENDER, admit, parse_history, parse_id,
 };
 
-/// A refused request that had this member's cluster id and member id: its sender counts this member
-/// as part of another membership or history.
+/// A refused request whose sender counts this member as part of another membership or history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Claim {
     pub(crate) sender: MemberId,
     pub(crate) history: Option<HistoryId>,
     /// Whether only a leader sends such a request.
     pub(crate) is_from_leader: bool,
+    /// Otherwise only the address is this member's, as after a restore or its replacement.
+    pub(crate) has_same_ids: bool,
 }
 
 impl Claim {
     pub(super) fn of<B>(request: &http::Request<B>, rejection: PeerRejection) -> Option<Self> {
-        if !matches!(rejection, PeerRejection::NotAMember | PeerRejection::HistoryMismatch) {
-            return None;
-        }
+        let headers = request.headers();
+        let history = parse_history(headers);
+        let has_same_ids = match rejection {
+            PeerRejection::NotAMember | PeerRejection::HistoryMismatch => true,
+            PeerRejection::TargetMismatch => false,
+            // Only a restore gives a cluster another id than its first member's flags do.
+            PeerRejection::ClusterMismatch if !history?.is_founded() => false,
+            _ => return None,
+        };
         let is_from_leader = match request.uri().path().strip_prefix("/kijabi.peer.v1.Peer/")? {
             "Append" | "Heartbeat" | "Snapshot" => true,
             "Greet" | "Vote" | "PreVote" => false,
             _ => return None,
         };
-        let headers = request.headers();
-        let history = parse_history(headers);
-        Some(Self { sender: MemberId(parse_id(headers, SENDER)?), history, is_from_leader })
+        let sender = MemberId(parse_id(headers, SENDER)?);
+        Some(Self { sender, history, is_from_leader, has_same_ids })
     }
 }
 

@@ -26,6 +26,18 @@ impl MemberFiles {
         RealVfs.list(&self.wal).is_ok_and(|names| names.iter().any(|it| wal::is_file_name(it)))
     }
 
+    /// For a forced start without `--wal-dir`, which would abandon a log on another disk.
+    pub(crate) fn check_log_is_not_elsewhere(&self) -> io::Result<()> {
+        if self.has_log() || load(&self.member)?.is_none() {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "this member kept its raft log apart, and {} has none: check --wal-dir and its mount. \
+             If that log is lost, give --wal-dir an empty directory",
+            self.wal.display()
+        )))
+    }
+
     /// This error triggers no repair, because the WAL may be another member's.
     pub(super) fn check_wal_id(&self) -> io::Result<()> {
         match (load(&self.member), load(&self.wal)) {
