@@ -140,6 +140,7 @@ mod tests {
         std::fs::write(&path, "").unwrap();
         let error = DataDir::open(&path).unwrap_err().to_string();
         assert!(error.contains("cannot be used: File exists"), "{error}");
+        assert!(matches!(check_private(&path.join("below")), Err(DataDirError::Io { .. })));
     }
 
     #[test]

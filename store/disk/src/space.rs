@@ -18,3 +18,16 @@ pub fn used(path: &Path) -> io::Result<u64> {
         Err(error) => Err(error),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_count_with_their_length_and_a_missing_one_as_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("file"), "abc").unwrap();
+        assert_eq!(used(dir.path()).unwrap(), 3);
+        assert_eq!(used(&dir.path().join("gone")).unwrap(), 0);
+    }
+}

@@ -40,6 +40,16 @@ fn compactions_run_at_the_priority_of_writes() {
 }
 
 #[test]
+fn a_view_keeps_the_records_that_it_began_with() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    state.write(&batch(&[("a", "1")])).unwrap();
+    let view = state.view();
+    state.write(&batch(&[("a", "2")])).unwrap();
+    assert_eq!(view.get_record(b"a", false).unwrap().unwrap(), "1");
+}
+
+#[test]
 fn cold_blocks_are_evicted() {
     let dir = tempfile::tempdir().unwrap();
     let state = State::open(dir.path()).unwrap();

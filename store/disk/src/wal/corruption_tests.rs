@@ -185,22 +185,16 @@ fn oversized_or_symlinked_segment_is_rejected() {
 }
 
 #[test]
-fn an_entry_too_large_to_read_back_is_not_written() {
-    let options = WalOptions { frame_bytes_max: 200, ..tests::options() };
-    let wal = Wal::open(Arc::new(SimVfs::default()), Path::new(DIR), options).unwrap();
-    let sized = |bytes| vec![entry(1, 0, &"x".repeat(bytes - frame::ENTRY_PREFIX_BYTES))];
-    assert!(matches!(append(&wal, sized(201)), Err(WalError::TooLarge { .. })));
-    append(&wal, sized(200)).unwrap();
-}
-
-#[test]
-fn damage_that_a_read_meets_is_remembered() {
-    let dir = tempfile::tempdir().unwrap();
-    let wal = Wal::open(Arc::new(RealVfs), dir.path(), tests::options()).unwrap();
-    append(&wal, vec![entry(1, 0, "a")]).unwrap();
-    wal.forget_old();
-    wal.forget_old();
-    assert!(wal.read(0..1, 1).is_ok() && wal.damage().is_none());
-    std::fs::write(dir.path().join(segment::file_name(1)), [1; 4096]).unwrap();
-    assert!(wal.read(0..1, 1).is_err() && wal.damage().is_some());
+fn a_segment_that_begins_with_another_vote_is_rejected() {
+    let (mut image, _) = three_segments();
+    let content = image.get_mut(&path(3)).unwrap();
+    let nonce = frame::unverified_nonce(content).unwrap();
+    let state = Record::State { vote: Some("else".into()), purged: None, committed: None };
+    let mut preamble = Vec::new();
+    for record in [Record::Header { sequence: 3, nonce }, state] {
+        frame::encode(&mut preamble, frame::salt(3, nonce), 0, &record);
+    }
+    content[..preamble.len()].copy_from_slice(&preamble);
+    let error = open(&SimVfs::from_image(image)).err().unwrap().to_string();
+    assert!(error.contains("the vote is not the one of the segment before"), "{error}");
 }

@@ -106,4 +106,16 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         assert!(!is_intact(None) && is_intact(Some(discarded)));
     }
+
+    #[test]
+    fn damage_that_a_read_meets_is_remembered() {
+        let dir = tempfile::tempdir().unwrap();
+        let wal = Wal::open(Arc::new(RealVfs), dir.path(), options()).unwrap();
+        append(&wal, vec![entry(1, 0, "a")]).unwrap();
+        wal.forget_old();
+        wal.forget_old();
+        assert!(wal.read(0..1, 1).is_ok() && wal.damage().is_none());
+        std::fs::write(dir.path().join(segment::file_name(1)), [1; 4096]).unwrap();
+        assert!(wal.read(0..1, 1).is_err() && wal.damage().is_some());
+    }
 }

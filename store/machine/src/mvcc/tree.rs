@@ -567,6 +567,9 @@ mod tests {
         tree.check();
         let leaves: usize = tree.branches.iter().map(|branch| branch.leaves.len()).sum();
         assert!(leaves <= 201_usize.div_ceil(LEAF_KEYS), "{leaves}");
+        for from in 0..=200 {
+            assert!(tree.entries_from(&[from]).map(|it| it.key[0]).eq(from..=200), "{from}");
+        }
         for key in 0..=200 {
             apply(&mut tree, key, 300 + i64::from(key), true);
         }

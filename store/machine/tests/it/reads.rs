@@ -1,6 +1,9 @@
 //! Tests the reads that the server's watches, hashes and lessor make.
 
 use kijabi_machine::{HistoryLimit, read_history};
+use kijabi_proto::etcdserverpb as pb;
+use kijabi_proto::mvccpb::KeyValue;
+use prost::Message as _;
 
 use crate::support::{ALL_HISTORY, Store};
 
@@ -19,6 +22,19 @@ fn a_visit_in_parts_sees_each_key_as_it_was_at_the_revision() {
     let next = store.machine.visit_part_at(5, b"", 2, |row| seen.push(row.main)).unwrap();
     assert_eq!(store.machine.visit_part_at(5, &next, 2, |row| seen.push(row.main)), None);
     assert_eq!(seen, [5, 3, 4]);
+}
+
+#[test]
+fn encoded_pairs_of_a_past_revision_omit_the_values_if_asked() {
+    let (store, mut seen) = (overwritten(), Vec::new());
+    let (key, range_end) = ("a".into(), "c".into());
+    let request =
+        pb::RangeRequest { key, range_end, revision: 4, keys_only: true, ..Default::default() };
+    let plan = store.machine.range(&request).unwrap();
+    let visit = |_, pair: &[u8]| seen.push(KeyValue::decode(pair).unwrap());
+    plan.visit_unordered(0..2, &*store.state, visit).unwrap();
+    let seen: Vec<_> = seen.iter().map(|it| (it.mod_revision, it.value.len())).collect();
+    assert_eq!(seen, [(2, 0), (3, 0)]);
 }
 
 #[test]
