@@ -82,8 +82,15 @@ def test_a_forced_start_abandons_a_separate_log_only_when_told_and_warns(servers
     member.put("k")
     kill(member)
     assert "check --wal-dir" in refusal(member, "--force-new-cluster")
-    start((*KIJABI, "--force-new-cluster", f"--wal-dir={member.directory}.new"), member)
+    forced = ("--force-new-cluster", f"--wal-dir={member.directory}.new")
+    assert "no data is left" in refusal(member, *forced)
+    # An orderly stop writes the state.
+    start((*KIJABI, f"--wal-dir={member.directory}.wal"), member)
+    member.process.terminate()
+    member.process.wait(TIMEOUT)
+    start((*KIJABI, *forced), member)
     member.says(WARNING)
+    assert member.keys().keys() == {"k"}
 
 
 def test_a_time_to_live_needs_a_quorum_and_the_list_of_leases_does_not(servers):

@@ -83,6 +83,20 @@ def restored(servers):
     return grown(servers, after_founding=restore)
 
 
+def forced(servers):
+    def force(first):
+        kill(first)
+        shutil.rmtree(first.directory)
+        alone, lost = first.cluster, Member(servers, "lost")
+        first.cluster = lost.cluster = f"{alone},lost={lost.peer}"
+        start(KIJABI, first, lost)
+        kill(first, lost)
+        first.cluster = alone
+        start((*KIJABI, "--force-new-cluster"), first)
+
+    return grown(servers, after_founding=force)
+
+
 def taken_over(servers):
     members = grown(servers, program=(*ETCD, "--strict-reconfig-check=false"))
     kill(*members)
@@ -100,7 +114,9 @@ def replaced(servers):
     return members
 
 
-@pytest.mark.parametrize("past", [restored, taken_over, pytest.param(replaced, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "past", [restored, forced, taken_over, pytest.param(replaced, marks=pytest.mark.long)]
+)
 def test_it_waits_also_if_the_cluster_has_other_ids_or_another_history(servers, past):
     first, second, _ = past(servers)
     kill(first)

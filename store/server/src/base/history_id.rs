@@ -62,6 +62,11 @@ impl HistoryId {
         self.is_taken_over() || (self.founding.is_some() && self.origin.is_none())
     }
 
+    /// Whether it is known to continue earlier data, so that its ids may not follow from its flags.
+    pub(crate) fn is_recovered(self) -> bool {
+        self.is_restored_or_taken_over() || self.forced.is_some_and(|id| id != 0)
+    }
+
     /// Whether it is known to have begun with an empty store.
     pub(crate) fn is_founded(self) -> bool {
         self.origin == Some(0) && self.founding.is_some()

@@ -105,6 +105,7 @@ impl Cluster {
 
     /// Executes a change on the leader, and returns once it is also applied locally.
     pub(crate) async fn change(&self, change: Change) -> Result<ChangeResult, Status> {
+        self.0.store.resumed().await?;
         let started = clock::now();
         let timeout = self.0.store.config().request_timeout();
         loop {

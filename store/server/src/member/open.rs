@@ -174,6 +174,15 @@ fn check_files(
     let options = WalOptions { segment_bytes, on_sync, ..WalOptions::default() };
     let checked = files.check(options.clone())?;
     match files.check_wal_tail(&checked) {
+        // It would start as a new member of its old cluster, and vote without its log.
+        Err(_) if config.force_new_cluster && checked.is_empty() => {
+            return Err(FilesError::Unusable(std::io::Error::other(format!(
+                "the raft log in {} is lost, and no data is left to force a new cluster from: use \
+                 another member or a backup, or move {} aside to start with an empty store",
+                files.wal.display(),
+                files.data.display()
+            ))));
+        }
         Err(error) if config.force_new_cluster => {
             tracing::warn!(%error, "the new cluster may lack acknowledged writes");
         }

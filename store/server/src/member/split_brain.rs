@@ -35,6 +35,7 @@ const FOUNDING_MS: u64 = 5_000;
 const SILENCE_TIMEOUTS: u32 = 3;
 /// The silence must also be this many times as long as the calls were.
 const SILENCE_FACTOR: u32 = 4;
+const SILENCE_MAX: Duration = Duration::from_secs(600);
 
 pub(super) fn queue() -> (mpsc::Sender<Claim>, mpsc::Receiver<Claim>) {
     mpsc::channel(CLAIMS_MAX)
@@ -117,8 +118,12 @@ impl Guard {
         self.has_waited = true;
         self.store.set_suspended(true);
         while let Some(claim) = next {
-            self.warn(claim, "not serving while the sender calls; stop this member if it is right");
-            let silence = (since.elapsed() * SILENCE_FACTOR).max(shortest);
+            self.warn(
+                claim,
+                "not serving while the sender calls, and for up to ten minutes more; \
+                 stop this member if it is right",
+            );
+            let silence = (since.elapsed() * SILENCE_FACTOR).min(SILENCE_MAX).max(shortest);
             next = tokio::time::timeout(silence, self.next_claim()).await.ok().flatten();
         }
         self.store.set_suspended(false);

@@ -213,7 +213,7 @@ impl Store {
         self.0.is_suspended.send_replace(is_suspended);
     }
 
-    async fn resumed(&self) -> Result<(), Error> {
+    pub(crate) async fn resumed(&self) -> Result<(), Error> {
         let mut is_suspended = self.0.is_suspended.subscribe();
         let resuming = is_suspended.wait_for(|it| !it);
         let resumed = tokio::time::timeout(self.0.config.request_timeout(), resuming).await;

@@ -69,6 +69,13 @@ pub(crate) struct CheckedFiles {
     applied: Option<LogId>,
 }
 
+impl CheckedFiles {
+    /// Whether neither the log nor the state has an entry.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.log.last().or(self.applied).is_none()
+    }
+}
+
 impl MemberFiles {
     pub(crate) fn new(data: &Path, wal: Option<PathBuf>) -> Self {
         let member = data.join(MEMBER_DIR);
