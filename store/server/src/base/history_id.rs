@@ -62,9 +62,10 @@ impl HistoryId {
         self.is_taken_over() || (self.founding.is_some() && self.origin.is_none())
     }
 
-    /// Whether it is known to continue earlier data, so that its ids may not follow from its flags.
-    pub(crate) fn is_recovered(self) -> bool {
-        self.is_restored_or_taken_over() || self.forced.is_some_and(|id| id != 0)
+    /// Whether it may continue earlier data, so that its ids do not follow from its flags. A single
+    /// restored member has no founding id, and neither have several founders of earlier versions.
+    pub(crate) fn may_be_recovered(self) -> bool {
+        !self.is_founded() || self.forced.is_some_and(|id| id != 0)
     }
 
     /// Whether it is known to have begun with an empty store.

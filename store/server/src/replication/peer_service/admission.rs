@@ -27,7 +27,7 @@ impl Claim {
         let has_same_ids = match rejection {
             PeerRejection::NotAMember | PeerRejection::HistoryMismatch => true,
             PeerRejection::TargetMismatch => false,
-            PeerRejection::ClusterMismatch if history?.is_recovered() => false,
+            PeerRejection::ClusterMismatch if history?.may_be_recovered() => false,
             _ => return None,
         };
         let is_from_leader = match request.uri().path().strip_prefix("/kijabi.peer.v1.Peer/")? {
