@@ -78,12 +78,24 @@ def value_of(crate: Json, constant: Json) -> str:
     return " ".join(filter(None, literals))
 
 
-def caller_builds(release: Path) -> bool:
-    """Builds the release's example and CALLER against this checkout, with the release's dependencies."""
+def take_auto_traits(old: dict[str, set[str]], new: dict[str, set[str]]) -> str:
+    """rustdoc shows no auto traits of hidden types. Moves those that seem lost from `old` into Rust source."""
+    bounds = []
+    for path in old.keys() & new.keys():
+        for trait in AUTO_TRAITS:
+            if (promise := f"implements {trait}") in old[path] - new[path]:
+                old[path].remove(promise)
+                bounds.append(f"{path}: {trait},")
+    return f"pub fn auto_traits() where {' '.join(bounds)} {{}}"
+
+
+def caller_builds(release: Path, source: str) -> bool:
+    """Builds the release's example and `source` against this checkout, with the release's dependencies."""
     pinned = tomllib.loads((release / "Cargo.toml").read_text())["workspace"]["dependencies"]
     used = {it: pinned[it] for it in ("etcd-client", "k8s-openapi", "kube", "tempfile", "tokio")}
-    used["kijabi-client"] = {"path": str(ROOT / "controlplane/client")}
-    used["kijabi-server"] = {"path": str(ROOT / "store/server")}
+    ours = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["dependencies"]
+    for name in {"kijabi-server", *re.findall(r"kijabi[-\w]+", source.replace("_", "-"))}:
+        used[name] = {"path": str(ROOT / ours[name]["path"])}
     manifest = ["[package]", 'name = "caller"', 'edition = "2024"']
     for name, keys in used.items():
         pairs = keys.items() if isinstance(keys, dict) else [("version", keys)]
@@ -91,7 +103,7 @@ def caller_builds(release: Path) -> bool:
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "src").mkdir()
         Path(directory, "Cargo.toml").write_text("\n".join(manifest))
-        Path(directory, "src/lib.rs").write_text(CALLER)
+        Path(directory, "src/lib.rs").write_text(source)
         shutil.copy(release / "examples/store/client.rs", Path(directory, "src/main.rs"))
         shutil.copy(ROOT / "Cargo.lock", directory)
         command = ["cargo", "check", f"--manifest-path={directory}/Cargo.toml", f"--target-dir={TARGET}"]
@@ -229,11 +241,12 @@ def breaks(old: dict[str, set[str]], new: dict[str, set[str]]) -> dict[str, str]
 def main() -> None:
     release = Path(sys.argv[1]).resolve()
     old, new = (Api(documents(it)).items() for it in (release, ROOT))
+    caller = CALLER + take_auto_traits(old, new)
     found = breaks(old, new)
     for path, why in found.items():
         print(path, why)
     print(f"of {len(old)} public paths, {len(found)} have changed")
-    sys.exit(not caller_builds(release) or bool(found) or not old)
+    sys.exit(not caller_builds(release, caller) or bool(found) or not old)
 
 
 if __name__ == "__main__":
