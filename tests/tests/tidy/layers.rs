@@ -20,6 +20,19 @@ const API_SERVER_LAYERS: [&str; 9] = [
     "base",
 ];
 
+/// The order within a layer. Each group uses only itself and those after it.
+const API_SERVER_GROUPS: [(&str, &[&str]); 3] = [
+    ("serve", &["mod apiserver server tls certificates start_error", "filters flowcontrol"]),
+    ("backend", &["mod registry metrics", "outbound objects", "cache", "storage"]),
+    (
+        "base",
+        &[
+            "mod loopback exchange request failures streamed body user",
+            "status configuration limits system_fields version",
+        ],
+    ),
+];
+
 /// A module and one that it uses.
 type Edge = (String, String);
 
@@ -146,7 +159,7 @@ fn the_api_server_keeps_the_order_of_its_layers() {
 }
 
 #[test]
-fn the_modules_within_a_layer_of_the_api_server_form_no_cycle() {
+fn the_modules_within_a_layer_of_the_api_server_keep_their_order() {
     let sources = sources();
     for layer in API_SERVER_LAYERS.iter().filter(|layer| **layer != "history") {
         let as_crate = sources.iter().filter_map(|(name, text)| {
@@ -156,7 +169,19 @@ fn the_modules_within_a_layer_of_the_api_server_form_no_cycle() {
                 text.replace(&format!("crate::{layer}::"), "crate::"),
             ))
         });
-        assert_eq!(cyclic_edges(&as_crate.collect::<Vec<_>>()), BTreeSet::new());
+        let as_crate: Vec<_> = as_crate.collect();
+        assert_eq!(cyclic_edges(&as_crate), BTreeSet::new());
+        let Some((_, groups)) = API_SERVER_GROUPS.iter().find(|it| it.0 == *layer) else {
+            continue;
+        };
+        let group = |module: &str| {
+            let found = groups.iter().position(|all| all.split(' ').any(|it| it == module));
+            found.unwrap_or_else(|| panic!("add {layer}::{module} to API_SERVER_GROUPS"))
+        };
+        let mut upward = edges(&crates(&as_crate)[*layer]);
+        assert!(!upward.is_empty(), "no dependency was found in {layer}");
+        upward.retain(|(user, used)| group(used) < group(user));
+        assert!(upward.is_empty(), "these modules of {layer} use a higher one: {upward:?}");
     }
 }
 
