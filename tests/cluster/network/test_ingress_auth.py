@@ -270,6 +270,8 @@ def test_a_tls_section_is_enough_for_the_redirect_which_has_the_snippets_headers
             answer = ask(name, method=method)
             assert (answer.status, answer.headers["Mine"]) == (status, f"{name}.example")
             assert answer.headers.get_all("Access-Control-Max-Age") == ["1728000"]
+    route(cluster, "beside", notes, ["/beside"], host="bare.example")
+    assert ask("bare", "/beside").status == 308
 
 
 def test_cors_headers_go_to_allowed_origins_and_a_preflight_needs_no_login(cluster):
