@@ -64,19 +64,14 @@ pub const RANGE_WAITERS_MAX: usize = 16_384;
 pub const RANGE_PIECE_BYTES: usize = 128 << 10;
 /// Chunks of a streamed response that are read ahead of the client.
 pub const RANGE_PIECES_READY_MAX: usize = 1;
-/// Responses of one keep-alive stream that the transport has not yet consumed.
-pub const KEEP_ALIVE_HANDED_MAX: usize = 256;
 /// Maximum lease TTL in seconds, as in etcd.
 pub const LEASE_TTL_SECONDS_MAX: i64 = 9_000_000_000;
 /// Minimum lease TTL in seconds at the default election timeout, as in etcd.
 pub const LEASE_TTL_SECONDS_MIN: i64 = 2;
 /// Expired leases revoked in one Raft entry.
 pub const LEASE_REVOKE_BATCH_MAX: usize = 1_000;
-/// Leases renewed in one Raft entry.
+/// Renewals of one stream that are handled together.
 pub const LEASE_RENEW_BATCH_MAX: usize = 1_000;
-/// Lease renewals queued for the leader to propose. A full queue applies backpressure to their
-/// streams.
-pub const LEASE_RENEWALS_WAITING_MAX: usize = 65_536;
 /// In-flight Raft entries of lease renewals.
 pub const LEASE_RENEW_BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// Revisions that one compaction batch scans before it pauses.
@@ -132,4 +127,4 @@ pub const IMPORT_BATCH_BYTES: usize = 4 << 20;
 #[cfg(feature = "runtime")]
 pub use kijabi_common::tasks::UPKEEP_THREADS_MAX;
 
-pub use crate::compat::RANGE_KEY_BYTES;
+pub use crate::compat::{KEEP_ALIVE_HANDED_MAX, LEASE_RENEWALS_WAITING_MAX, RANGE_KEY_BYTES};

@@ -9,16 +9,18 @@ use std::sync::Arc;
 use kijabi_base::{check, holds};
 use kijabi_proto::command::auth_change::Change;
 use kijabi_proto::command::command::Request;
-use kijabi_proto::command::{Batch, Command, LeaseRevokeMany};
+use kijabi_proto::command::{Batch, Command, LeaseRenewMany, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::AlarmType;
 
+use crate::access::{Access, Exclusive};
 use crate::auth::Caller;
+use crate::digest::checksum;
 use crate::error::Error;
 use crate::id::LeaseId;
 use crate::machine::Machine;
 use crate::meta;
-use crate::mvcc::{KeyRange, WriteTxn};
+use crate::mvcc::{KeyRange, STEPS_PER_PAUSE, WriteTxn};
 use crate::outcome::{Applied, Outcome, RevisionEvents};
 use crate::quota::quota_cost;
 use crate::state::{StateBatch, StateError};
@@ -38,38 +40,88 @@ impl Machine {
         term: u64,
         batch: &Batch,
     ) -> Result<Applied, StateError> {
-        if let Some(error) = &self.poisoned {
+        let applied =
+            Self::apply_unpublished(&mut Exclusive(self), now_ms, log_index, term, batch)?;
+        self.publish();
+        Ok(applied)
+    }
+
+    /// Whether readers may run beside this entry. Keys have versions, so a reader does not see its
+    /// changes; permissions, members and the compacted revision have none.
+    pub fn allows_readers(batch: &Batch) -> bool {
+        batch.commands.iter().all(|command| match &command.request {
+            Some(Request::Auth(request)) => matches!(request.change, Some(Change::Login(_))),
+            Some(
+                Request::Put(_)
+                | Request::DeleteRange(_)
+                | Request::Txn(_)
+                | Request::LeaseGrant(_)
+                | Request::LeaseRevoke(_)
+                | Request::LeaseRevokeMany(_)
+                | Request::LeaseRenewMany(_),
+            ) => true,
+            _ => false,
+        })
+    }
+
+    /// Shows the last entry to readers, once its batch is written.
+    pub fn publish(&mut self) {
+        self.published = None;
+    }
+
+    /// Like [`Machine::apply`], with pauses for readers if [`Machine::allows_readers`]. Until
+    /// [`Machine::publish`], they see the keys as they were before the entry. They may see its
+    /// leases early, which is safe because it is committed.
+    pub fn apply_unpublished(
+        machine: &mut dyn Access,
+        now_ms: u64,
+        log_index: u64,
+        term: u64,
+        batch: &Batch,
+    ) -> Result<Applied, StateError> {
+        if let Some(error) = &machine.poisoned {
             return Err(error.clone());
         }
         // Newer members apply this entry, so skipping it would make the replicas diverge.
         if !Self::knows(batch) {
             let what =
                 format!("entry {log_index} has a command of a newer version: upgrade this member");
-            return Err(self.poisoned.insert(StateError(what)).clone());
+            return Err(machine.poisoned.insert(StateError(what)).clone());
         }
         let mut applied = Applied::default();
-        let before = self.mvcc.revision();
+        let before = machine.mvcc.revision();
+        let machine: &mut dyn Access =
+            if Self::allows_readers(batch) { machine } else { &mut Exclusive(machine) };
+        machine.published = Some((before, machine.applied_index));
+        applied.outcomes.reserve_exact(batch.commands.len());
         for command in &batch.commands {
-            let outcome = self.apply_command(now_ms, log_index, command, &mut applied);
+            let outcome = Self::apply_command(machine, now_ms, log_index, command, &mut applied);
             if let Err(Error::State(error)) = outcome {
-                self.poisoned = Some(error.clone());
+                machine.poisoned = Some(error.clone());
                 return Err(error);
             }
             applied.outcomes.push(outcome);
+            if applied.outcomes.len().is_multiple_of(STEPS_PER_PAUSE) {
+                machine.pause();
+            }
         }
-        // The caller writes the batch before it admits readers.
-        self.mvcc.end_entry();
-        self.leases.check(|key| self.mvcc.contains(key));
-        let (made, told) = (self.mvcc.revision() - before, applied.events.len() as i64);
+        // The caller writes the batch before it publishes the entry.
+        machine.mvcc.end_entry();
+        machine.leases.check(|key| machine.mvcc.contains(key));
+        let (made, told) = (machine.mvcc.revision() - before, applied.events.len() as i64);
         holds!(made == told, "entry {log_index} has events for {told} of {made} revisions");
-        self.applied_index = log_index;
-        self.applied_term = term;
+        machine.applied_index = log_index;
+        machine.applied_term = term;
         meta::put_i64(&mut applied.state, meta::APPLIED_INDEX, log_index.cast_signed());
         meta::put_i64(&mut applied.state, meta::APPLIED_TERM, term.cast_signed());
-        if self.mvcc.revision() != before {
-            meta::put_i64(&mut applied.state, meta::REVISION, self.mvcc.revision());
+        if machine.mvcc.revision() != before {
+            meta::put_i64(&mut applied.state, meta::REVISION, machine.mvcc.revision());
         }
-        self.digests.extend(log_index, &mut applied.state);
+        if applied.state.ops.len() > STEPS_PER_PAUSE {
+            machine.pause();
+        }
+        let checksum = checksum(&applied.state);
+        machine.digests.extend(log_index, checksum, &mut applied.state);
         Ok(applied)
     }
 
@@ -82,71 +134,67 @@ impl Machine {
     }
 
     fn apply_command(
-        &mut self,
+        machine: &mut dyn Access,
         now_ms: u64,
         log_index: u64,
         command: &Command,
         applied: &mut Applied,
     ) -> Result<Outcome, Error> {
-        let Some(request) = &command.request else {
-            return Err(Error::UnknownCommand);
-        };
-        self.check_alarms(request)?;
+        let request = command.request.as_ref().ok_or(Error::UnknownCommand)?;
+        machine.check_alarms(request)?;
         // With auth disabled, commands carry no identity.
-        if self.auth.enabled() {
-            self.authorize(&Caller::of(command), request)?;
+        if machine.auth.enabled() {
+            machine.authorize(&Caller::of(command), request)?;
         }
         let Applied { state, events, auth, .. } = applied;
         match request {
             Request::Put(put) => {
-                self.write(state, events, |write| txn::put(write, put)).map(Outcome::Put)
+                Self::write(machine, state, events, |write| txn::put(write, put)).map(Outcome::Put)
             }
-            Request::DeleteRange(delete) => self
-                .write(state, events, |write| txn::delete_range(write, delete))
-                .map(Outcome::DeleteRange),
+            Request::DeleteRange(delete) => {
+                Self::write(machine, state, events, |write| txn::delete_range(write, delete))
+                    .map(Outcome::DeleteRange)
+            }
             Request::Txn(request) => {
-                self.write(state, events, |write| txn::txn(write, request)).map(Outcome::Txn)
+                Self::write(machine, state, events, |write| txn::txn(write, request))
+                    .map(Outcome::Txn)
             }
             Request::Compaction(request) => {
-                self.mvcc.schedule_compaction(request.revision, state)?;
-                Ok(Outcome::Compaction(pb::CompactionResponse { header: Some(self.header()) }))
+                machine.mvcc.schedule_compaction(request.revision, state)?;
+                Ok(Outcome::Compaction(pb::CompactionResponse { header: Some(machine.header()) }))
             }
-            Request::LeaseGrant(request) => self.lease_grant(now_ms, request, state),
+            Request::LeaseGrant(request) => machine.lease_grant(now_ms, request, state),
             Request::LeaseRevoke(request) => {
-                self.lease_revoke(LeaseId(request.id), state, events)?;
-                Ok(Outcome::LeaseRevoke(pb::LeaseRevokeResponse { header: Some(self.header()) }))
+                Self::lease_revoke(machine, LeaseId(request.id), state, events)?;
+                Ok(Outcome::LeaseRevoke(pb::LeaseRevokeResponse { header: Some(machine.header()) }))
             }
             Request::LeaseRevokeMany(request) => {
-                self.lease_revoke_many(now_ms, request, state, events)
+                Self::lease_revoke_many(machine, now_ms, request, state, events)
             }
-            Request::LeaseRenewMany(request) => {
-                self.leases.stamp(now_ms, request.lease_ms, state);
-                let renew = |id: &i64| self.leases.renew(now_ms, LeaseId(*id), state);
-                Ok(Outcome::LeaseRenewMany(request.ids.iter().map(renew).collect()))
-            }
+            Request::LeaseRenewMany(many) => Ok(Self::lease_renew(machine, now_ms, many, state)),
             Request::Alarm(request) => {
-                let alarms = self.cluster.alarm(now_ms, command.by_member, request, state);
-                Ok(Outcome::Alarm(pb::AlarmResponse { header: Some(self.header()), alarms }))
+                let alarms = machine.cluster.alarm(now_ms, command.by_member, request, state);
+                Ok(Outcome::Alarm(pb::AlarmResponse { header: Some(machine.header()), alarms }))
             }
             Request::Auth(request) => {
                 let Some(change) = &request.change else { return Err(Error::UnknownCommand) };
-                auth.extend(self.auth.change(change, state)?);
-                let header = self.header();
+                auth.extend(machine.auth.change(change, state)?);
+                let header = machine.header();
                 Ok(match change {
                     Change::Login(_) => Outcome::Login { header, log_index },
                     _ => Outcome::Auth(header),
                 })
             }
             Request::MemberAttributes(member) => {
-                self.cluster.members.update_attributes(member, state);
+                machine.cluster.members.update_attributes(member, state);
                 Ok(Outcome::MemberAttributes)
             }
             Request::ClusterVersionSet(request) => {
-                self.cluster.versions.set_cluster(request, state);
+                machine.cluster.versions.set_cluster(request, state);
                 Ok(Outcome::Version)
             }
             Request::DowngradeInfoSet(request) => {
-                self.cluster.versions.set_downgrade(request, state);
+                machine.cluster.versions.set_downgrade(request, state);
                 Ok(Outcome::Version)
             }
         }
@@ -188,12 +236,12 @@ impl Machine {
 
     /// Runs one command in a write transaction, which creates at most one revision.
     fn write<T>(
-        &mut self,
+        mut machine: &mut dyn Access,
         state: &mut StateBatch,
         events: &mut Vec<Arc<RevisionEvents>>,
         change: impl FnOnce(&mut WriteTxn<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut write = WriteTxn::begin(&mut self.mvcc, &mut self.leases, state);
+        let mut write = WriteTxn::begin(&mut machine, state);
         match change(&mut write) {
             Ok(response) => {
                 events.extend(write.end());
@@ -220,17 +268,33 @@ impl Machine {
         Ok(Outcome::LeaseGrant(response))
     }
 
+    fn lease_renew(
+        machine: &mut dyn Access,
+        now_ms: u64,
+        request: &LeaseRenewMany,
+        state: &mut StateBatch,
+    ) -> Outcome {
+        machine.leases.stamp(now_ms, request.lease_ms, state);
+        let renew = |(at, id): (usize, &i64)| {
+            if at.is_multiple_of(STEPS_PER_PAUSE) {
+                machine.pause();
+            }
+            machine.leases.renew(now_ms, LeaseId(*id), state)
+        };
+        Outcome::LeaseRenewMany((1..).zip(&request.ids).map(renew).collect())
+    }
+
     /// Removes a lease and deletes its keys at one revision.
     fn lease_revoke(
-        &mut self,
+        machine: &mut dyn Access,
         id: LeaseId,
         state: &mut StateBatch,
         events: &mut Vec<Arc<RevisionEvents>>,
     ) -> Result<(), Error> {
-        let keys = self.leases.revoke(id, state)?;
-        self.write(state, events, |write| {
-            for key in &keys {
-                write.delete_range(KeyRange::One(key), false)?;
+        let keys = machine.leases.revoke(id, state)?;
+        Self::write(machine, state, events, |write| {
+            for key in keys {
+                write.delete_range(KeyRange::One(&key), false)?;
             }
             Ok(())
         })
@@ -238,21 +302,21 @@ impl Machine {
 
     /// Revokes the leases that the leader found expired, unless they were renewed since.
     fn lease_revoke_many(
-        &mut self,
+        machine: &mut dyn Access,
         now_ms: u64,
         request: &LeaseRevokeMany,
         state: &mut StateBatch,
         events: &mut Vec<Arc<RevisionEvents>>,
     ) -> Result<Outcome, Error> {
         let stamp_ms = request.lease_ms;
-        self.leases.stamp(now_ms, stamp_ms, state);
+        machine.leases.stamp(now_ms, stamp_ms, state);
         let mut revoked = 0;
         for id in request.ids.iter().map(|id| LeaseId(*id)) {
             // Entries written by older versions have no timestamp.
-            if stamp_ms != 0 && self.leases.is_live_at(id, stamp_ms) {
+            if stamp_ms != 0 && machine.leases.is_live_at(id, stamp_ms) {
                 continue;
             }
-            match self.lease_revoke(id, state, events) {
+            match Self::lease_revoke(machine, id, state, events) {
                 Ok(()) => revoked += 1,
                 Err(Error::State(error)) => return Err(error.into()),
                 // Already revoked.
@@ -284,12 +348,15 @@ mod tests {
         let mut machine = Machine::open(state, Settings::default()).unwrap();
         let (mut batch, mut events) = (StateBatch::default(), Vec::new());
         let rejected: Result<(), Error> =
-            machine.write(&mut batch, &mut events, |_| Err(Error::KeyNotFound));
+            Machine::write(&mut Exclusive(&mut machine), &mut batch, &mut events, |_| {
+                Err(Error::KeyNotFound)
+            });
         assert!(matches!(rejected, Err(Error::KeyNotFound)), "nothing was changed: {rejected:?}");
-        let failed: Result<(), Error> = machine.write(&mut batch, &mut events, |write| {
-            write.put(&"k".into(), "v".into(), LeaseId::NONE, false)?;
-            Err(Error::KeyNotFound)
-        });
+        let failed: Result<(), Error> =
+            Machine::write(&mut Exclusive(&mut machine), &mut batch, &mut events, |write| {
+                write.put(&"k".into(), "v".into(), LeaseId::NONE, false)?;
+                Err(Error::KeyNotFound)
+            });
         let text = failed.unwrap_err().to_string();
         assert_eq!(
             text,

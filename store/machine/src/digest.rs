@@ -30,8 +30,8 @@ impl Digests {
     }
 
     /// Hashes in the entry at `index` and adds the new digest to the same batch (APPLY-1).
-    pub(crate) fn extend(&mut self, index: u64, batch: &mut StateBatch) {
-        self.value = mix(self.value ^ mix(index ^ (u64::from(checksum(batch)) << 32)));
+    pub(crate) fn extend(&mut self, index: u64, checksum: u32, batch: &mut StateBatch) {
+        self.value = mix(self.value ^ mix(index ^ (u64::from(checksum) << 32)));
         if index != self.index + 1 {
             // Indexes were skipped, as in tests, so the window is no longer contiguous.
             self.recent.clear();
@@ -52,7 +52,7 @@ impl Digests {
 }
 
 /// The checksum of a batch's operations.
-fn checksum(batch: &StateBatch) -> u32 {
+pub(crate) fn checksum(batch: &StateBatch) -> u32 {
     let mut crc = 0;
     let mut add = |bytes: &[u8]| crc = crc32c::crc32c_append(crc, bytes);
     for op in &batch.ops {
@@ -80,7 +80,7 @@ fn table_id(table: Table) -> u8 {
 }
 
 /// SplitMix64's finalizer: each input bit flips about half of the output bits.
-fn mix(mut value: u64) -> u64 {
+pub(crate) fn mix(mut value: u64) -> u64 {
     value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -109,12 +109,16 @@ mod tests {
         let state = MemoryState::default();
         let (mut a, mut b) = (Digests::open(&state, 0).unwrap(), Digests::open(&state, 0).unwrap());
         // A member that has applied nothing has no digest for index 0.
-        a.extend(0, &mut batch("same"));
+        a.extend(0, checksum(&batch("same")), &mut batch("same"));
         assert_eq!((a.at(0).is_some(), b.at(0)), (true, None));
-        b.extend(0, &mut batch("same"));
+        b.extend(0, checksum(&batch("same")), &mut batch("same"));
         for index in 1..=20 {
-            a.extend(index, &mut batch("same"));
-            b.extend(index, &mut batch(if index == 10 { "other" } else { "same" }));
+            a.extend(index, checksum(&batch("same")), &mut batch("same"));
+            b.extend(
+                index,
+                checksum(&batch(if index == 10 { "other" } else { "same" })),
+                &mut batch(if index == 10 { "other" } else { "same" }),
+            );
         }
         for index in 0..=20 {
             assert_eq!(a.at(index) == b.at(index), index < 10, "{index}");
@@ -129,14 +133,14 @@ mod tests {
         let last = DIGESTS_KEPT as u64 + 7;
         for index in 1..=last {
             let mut batch = batch("v");
-            digests.extend(index, &mut batch);
+            digests.extend(index, checksum(&batch), &mut batch);
             state.write(&batch);
         }
         assert_eq!((digests.at(7), digests.at(8).is_some()), (None, true));
         let mut reopened = Digests::open(&state, last).unwrap();
         assert_eq!((reopened.at(last), reopened.at(last - 1)), (digests.at(last), None));
-        digests.extend(last + 1, &mut batch("w"));
-        reopened.extend(last + 1, &mut batch("w"));
+        digests.extend(last + 1, checksum(&batch("w")), &mut batch("w"));
+        reopened.extend(last + 1, checksum(&batch("w")), &mut batch("w"));
         assert_eq!(reopened.at(last + 1), digests.at(last + 1));
     }
 }

@@ -4,6 +4,7 @@
 //! It reads the backend through [`state::StateReader`] but never writes it. Changes are returned as
 //! a [`state::StateBatch`], which the caller writes atomically with the applied index (APPLY-1).
 
+mod access;
 mod apply;
 mod auth;
 mod cluster;
@@ -22,13 +23,14 @@ pub mod state;
 mod txn;
 mod version;
 
+pub use access::{Access, Exclusive};
 pub use auth::{Auth, AuthError, AuthEvent, Caller, PasswordHash, auth_rows};
 pub use error::Error;
 pub use id::LeaseId;
 pub use machine::{Machine, Settings};
 pub use mvcc::{
     History, HistoryLimit, KeyRange, PreviousPlan, RangePlan, Row, is_record_head, read_history,
-    record_head, record_of_head,
+    record_bytes_of_head, record_head, record_of_head,
 };
 pub use outcome::{Applied, CompactStep, CompactionBegun, Outcome, RevisionEvents};
 pub use quota::quota_cost;

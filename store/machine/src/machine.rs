@@ -1,7 +1,7 @@
 //! The state machine's interface for the apply loop and the RPC services.
 //!
-//! The caller must hold one lock across `apply` and the write of its batch, so that readers never
-//! see a revision whose rows are not yet in the backend.
+//! Readers must never see a revision whose rows are not yet in the backend. So the caller either
+//! holds one lock across `apply` and the write of its batch, or uses `apply_unpublished`.
 
 use std::sync::Arc;
 
@@ -42,6 +42,8 @@ pub struct Machine {
     pub(crate) auth: Auth,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
+    /// The revision and applied index that readers see while a later entry is unpublished.
+    pub(crate) published: Option<(i64, u64)>,
     pub(crate) digests: Digests,
     /// A fatal error, after which memory may be ahead of the backend. Apply, compaction and reads
     /// then fail.
@@ -67,6 +69,7 @@ impl Machine {
             auth,
             applied_index,
             applied_term,
+            published: None,
             digests,
             poisoned: None,
         })
@@ -83,7 +86,7 @@ impl Machine {
 
     /// The index of the last applied log entry; 0 for none.
     pub fn applied_index(&self) -> u64 {
-        self.applied_index
+        self.published.map_or(self.applied_index, |(_, index)| index)
     }
 
     /// The term of the last applied log entry; 0 for none.
@@ -99,7 +102,7 @@ impl Machine {
 
     /// The current revision; 1 for an empty store.
     pub fn revision(&self) -> i64 {
-        self.mvcc.revision()
+        self.published.map_or(self.mvcc.revision(), |(revision, _)| revision)
     }
 
     /// The scheduled compact revision, which is itself still readable; -1 for none.
@@ -140,6 +143,11 @@ impl Machine {
         self.mvcc.state()
     }
 
+    /// A job that evicts the cached records that were not read since the last one. It needs no lock.
+    pub fn cache_eviction(&self) -> impl FnOnce() + use<> {
+        self.mvcc.cache_eviction()
+    }
+
     /// Plans a range read at the current or the requested revision.
     pub fn range(&self, request: &pb::RangeRequest) -> Result<RangePlan, Error> {
         self.check_usable()?;
@@ -148,13 +156,13 @@ impl Machine {
 
     /// An upper bound on the rows in this range's plan. Does not validate the request.
     pub fn range_count(&self, request: &pb::RangeRequest) -> usize {
-        self.mvcc.range_count(request)
+        self.mvcc.range_count(request, self.revision())
     }
 
     /// Evaluates and plans a read-only transaction (see [`crate::is_read_only`]).
     pub fn txn_read(&self, request: &pb::TxnRequest) -> Result<TxnPlan, Error> {
         self.check_usable()?;
-        TxnPlan::of(&self.mvcc, &self.leases, request)
+        TxnPlan::of(&self.mvcc, &self.leases, request, self.revision())
     }
 
     /// The auth store.

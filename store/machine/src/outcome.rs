@@ -17,7 +17,7 @@ pub struct Applied {
     pub outcomes: Vec<Result<Outcome, Error>>,
     /// The durable changes, the applied index among them.
     ///
-    /// Invariant (APPLY-1): write this batch atomically, while the machine is still locked.
+    /// Invariant (APPLY-1): write this batch atomically, before readers see the entry.
     pub state: StateBatch,
     /// The events by revision, in order. Publish them after the state is written.
     pub events: Vec<Arc<RevisionEvents>>,
@@ -87,7 +87,7 @@ pub struct CompactionBegun {
 /// One bounded step of compaction.
 #[derive(Debug)]
 pub struct CompactStep {
-    /// Deletions to write before the machine is unlocked.
+    /// Deletions to write before the next entry or step.
     pub state: StateBatch,
     /// Whether the scheduled compaction has finished.
     pub done: bool,

@@ -90,6 +90,12 @@ pub trait StateView {
         self.scan(Table::Key, from, to, visit)
     }
 
+    /// Scans [`Wanted::Heads`] while that is cheap. It may end anywhere, as at an error or at many
+    /// deleted rows, so a row that it misses must be looked up.
+    fn scan_nearby(&self, from: &[u8], to: &[u8], visit: &mut VisitPair<'_>) {
+        let _ = self.scan_rows(Wanted::Heads, from, Some(to), visit);
+    }
+
     /// Visits the pairs with `from <= key` and `key < to` (no end if `None`) in key order, on one
     /// consistent view, until `visit` breaks.
     fn scan(
@@ -123,6 +129,11 @@ pub trait StateReader: StateView + Send + Sync + 'static {
         visit: &mut VisitPair<'_>,
     ) -> Result<(), StateError> {
         self.scan_rows(Wanted::Heads, from, to, visit)
+    }
+
+    /// The memory that a cache of this backend's records may use.
+    fn cache_bytes_max(&self) -> usize {
+        limits::STATE_BLOCK_CACHE_BYTES
     }
 
     /// An estimate of the bytes that [`StateReader::scan_through`] reads in `from..to`; 0 if

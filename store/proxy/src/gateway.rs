@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use futures::future::BoxFuture;
 use kijabi_base::supervisor::Owner;
 use kijabi_base::tasks::{self, Shutdown};
 use tokio::net::{TcpListener, TcpStream};
@@ -62,8 +63,17 @@ pub(crate) async fn run(
         let monitored = Arc::clone(&monitored);
         async move { monitored.monitor().await }
     });
-    accept(&listener, &remotes, &shutdown).await;
+    accept_boxed(listener, remotes, shutdown).await;
     Ok(())
+}
+
+/// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
+fn accept_boxed(
+    listener: TcpListener,
+    remotes: Arc<Remotes>,
+    shutdown: Shutdown,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move { accept(&listener, &remotes, &shutdown).await })
 }
 
 async fn accept(listener: &TcpListener, remotes: &Arc<Remotes>, shutdown: &Shutdown) {

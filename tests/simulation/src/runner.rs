@@ -10,6 +10,8 @@ use tracing_subscriber::filter::Targets;
 
 /// Real seconds for each simulated one, after which a seed is taken to hang.
 const SLOWDOWN_MAX: u64 = 10;
+/// Room for the files of one seed.
+const SEED_BYTES: u64 = 32 << 20;
 
 pub struct Runner {
     /// The command that a user types to replay a seed.
@@ -31,6 +33,13 @@ pub fn seeds(text: &str) -> Result<Range<u64>, String> {
         None => number(text)?..number(text)?.saturating_add(1),
     };
     if seeds.is_empty() { Err("no seed is in this range".to_owned()) } else { Ok(seeds) }
+}
+
+/// One for each core, as far as /dev/shm has room: containers get only 64 MiB.
+fn default_jobs() -> usize {
+    let free = rustix::fs::statvfs("/dev/shm").map_or(0, |it| it.f_bavail * it.f_frsize);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    cores.min((free / SEED_BYTES) as usize).max(1)
 }
 
 impl Runner {
@@ -59,7 +68,7 @@ impl Runner {
             (Mutex::new(self.seeds.clone()), AtomicUsize::new(0), AtomicUsize::new(0));
         let next =
             || seeds.lock().ok()?.next().filter(|_| !self.fail_fast || failed.load(Relaxed) == 0);
-        let jobs = self.jobs.or(std::thread::available_parallelism().ok()).map_or(1, usize::from);
+        let jobs = self.jobs.map_or_else(default_jobs, usize::from);
         std::thread::scope(|scope| {
             for _ in 0..jobs {
                 scope.spawn(|| {

@@ -21,9 +21,7 @@ use crate::{log, operations, verdict};
 pub fn run(seed: u64, mut schedule: Scenario, shown: Option<Targets>) -> ! {
     log::init(shown);
     kijabi_base::invariant::enable_audits();
-    if schedule.operations.is_some() {
-        trap_space_calls();
-    }
+    trap_space_calls();
     boot(seed, schedule.members);
     schedule.steps.insert(0, Action::Step(Step::Settle));
     // A new thread, because this one has drawn real randomness for its hash tables.

@@ -13,7 +13,7 @@ mod writer;
 use std::io;
 
 pub use reader::{Bucket, Reader, VisitPair};
-pub use writer::Writer;
+pub use writer::{Encoder, Writer};
 
 /// Why a bbolt file cannot be read or written.
 #[derive(Debug, thiserror::Error)]

@@ -175,9 +175,9 @@ impl Reader {
         let size = u64::from(self.meta.page_bytes);
         // Cannot overflow: `open` checked that the high-water mark is within the file.
         let offset = page_id * size;
-        let mut first = [0; HEADER_BYTES];
-        self.file.read_exact_at(&mut first, offset)?;
-        let header = Header::parse(&first).ok_or_else(|| corrupt(page_id, "it is cut"))?;
+        let mut bytes = vec![0; size as usize];
+        self.file.read_exact_at(&mut bytes, offset)?;
+        let header = Header::parse(&bytes).ok_or_else(|| corrupt(page_id, "it is cut"))?;
         if header.id != page_id {
             return Err(corrupt(page_id, "it says it is another page"));
         }
@@ -192,8 +192,8 @@ impl Reader {
         if length > BBOLT_PAGE_BYTES_MAX {
             return Err(corrupt(page_id, "it is too large"));
         }
-        let mut bytes = vec![0; length as usize];
-        self.file.read_exact_at(&mut bytes, offset)?;
+        bytes.resize(length as usize, 0);
+        self.file.read_exact_at(&mut bytes[size as usize..], offset + size)?;
         Ok((header, bytes))
     }
 }

@@ -37,6 +37,8 @@ pub(super) enum Reuse {
 
 /// Readahead of a bulk scan.
 const READAHEAD_BYTES: usize = 1 << 20;
+/// Consecutive deleted rows at which lookups become cheaper than a scan.
+const DEAD_ROWS_MAX: u64 = 64;
 
 impl ScanOptions<'_> {
     pub(super) fn options(self, to: Option<&[u8]>) -> ReadOptions {
@@ -135,6 +137,22 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// See [`kijabi_machine::state::StateView::scan_nearby`].
+    pub(super) fn scan_nearby_at(
+        &self,
+        snapshot: Option<&Snapshot<'_>>,
+        (from, to): (&[u8], &[u8]),
+        visit: &mut VisitPair<'_>,
+    ) {
+        let mut options = ScanOptions { snapshot, reuse: Reuse::Unlikely }.options(Some(to));
+        options.set_max_skippable_internal_keys(DEAD_ROWS_MAX);
+        let mut rows = self.db.raw_iterator_cf_opt(self.family(Table::Key), options);
+        rows.seek(from);
+        while rows.item().is_some_and(|(key, record)| visit(key, record).is_continue()) {
+            rows.next();
+        }
     }
 
     /// Visits the records of a range. Without a snapshot, large records must not be deleted

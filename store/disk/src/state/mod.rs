@@ -7,6 +7,7 @@ mod corruption;
 mod large;
 mod options;
 mod salvage;
+mod sizing;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,6 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kijabi_base::limits;
 use kijabi_machine::state::{
     StateBatch, StateError, StateOp, StateReader, StateView as _, Table, VisitPair, Wanted,
 };
@@ -25,6 +25,7 @@ use rocksdb::{
     Cache, ColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB, ReadOptions, WriteBatch,
     WriteOptions,
 };
+use sizing::SIZES;
 
 pub use crate::compat::is_damage;
 use crate::fault::{Fault, Recorder};
@@ -105,7 +106,7 @@ impl State {
 
     fn open_as(path: &Path, options: &rocksdb::Options, read_only: bool) -> Result<Self, Fault> {
         corruption::check_logs(path)?;
-        let cache = Cache::new_lru_cache(limits::STATE_BLOCK_CACHE_BYTES);
+        let cache = Cache::new_lru_cache(SIZES.cache_bytes);
         let families = FAMILIES
             .into_iter()
             .map(|name| ColumnFamilyDescriptor::new(name, family_options(&cache)));
@@ -192,7 +193,7 @@ impl State {
         // Another handle of the same cache.
         let mut cache = self.cache.clone();
         cache.set_capacity(cache.get_usage() / 2);
-        cache.set_capacity(limits::STATE_BLOCK_CACHE_BYTES);
+        cache.set_capacity(SIZES.cache_bytes);
     }
 
     /// The block cache's usage in bytes.
@@ -206,6 +207,8 @@ impl State {
         // An exclusive compaction would block automatic ones, so files would pile up and stall
         // writes until both finish.
         options.set_exclusive_manual_compaction(false);
+        // The last level keeps deleted rows if a view was open when it was written.
+        options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::ForceOptimized);
         let unbounded = None::<&[u8]>;
         for family in self.families() {
             self.db.compact_range_cf_opt(family, unbounded, unbounded, &options);
@@ -335,6 +338,10 @@ const FAMILIES: [&str; 5] = [
 // === impl StateReader ===
 
 impl kijabi_machine::state::StateView for StateView<'_> {
+    fn scan_nearby(&self, from: &[u8], to: &[u8], visit: &mut VisitPair<'_>) {
+        self.state.scan_nearby_at(Some(&self.snapshot), (from, to), visit);
+    }
+
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         self.state.get_with(table, key, &self.options())
     }
@@ -381,6 +388,10 @@ impl kijabi_machine::state::StateView for StateView<'_> {
 }
 
 impl kijabi_machine::state::StateView for State {
+    fn scan_nearby(&self, from: &[u8], to: &[u8], visit: &mut VisitPair<'_>) {
+        self.scan_nearby_at(None, (from, to), visit);
+    }
+
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         self.get_with(table, key, &ReadOptions::default())
     }
@@ -439,6 +450,10 @@ impl StateReader for State {
     ) -> Result<(), StateError> {
         let scan = ScanOptions { snapshot: None, reuse: Reuse::Never };
         self.scan_family(self.family(Table::Key), (from, to), scan, visit)
+    }
+
+    fn cache_bytes_max(&self) -> usize {
+        SIZES.cache_bytes
     }
 
     fn estimated_bytes(&self, from: &[u8], to: &[u8]) -> u64 {

@@ -1,7 +1,8 @@
 //! RocksDB options for the state.
 
-use kijabi_base::limits;
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, Options};
+
+use super::sizing::SIZES;
 
 /// Dirty bytes of a file after which writeback starts.
 const SYNC_BYTES: u64 = 1 << 20;
@@ -12,8 +13,8 @@ pub(super) fn database_options() -> Options {
     options.create_missing_column_families(true);
     // RocksDB's WAL is disabled, so all column families must be flushed together (APPLY-1).
     options.set_atomic_flush(true);
-    options.set_db_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);
-    options.set_max_background_jobs(2);
+    options.set_db_write_buffer_size(SIZES.write_buffer_bytes);
+    options.set_max_background_jobs(SIZES.background_jobs as i32);
     // Write back incrementally: one large SST fsync would delay the Raft WAL's fsyncs.
     options.set_bytes_per_sync(SYNC_BYTES);
     // The default reserves 4 MiB, which on tmpfs is memory.
@@ -32,8 +33,8 @@ pub(super) fn family_options(cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
-    blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // Once evicted, a file's whole index would be read again by each read that fills no cache.
+    blocks.set_cache_index_and_filter_blocks(false);
     // Otherwise releasing any snapshot triggers a compaction of bottommost files. A compaction that
     // hits corruption stops all writes, so scrubbing a corrupt state would stop the member.
     let never = format!("bottommost_file_compaction_delay={}", u32::MAX);
@@ -41,11 +42,12 @@ pub(super) fn family_options(cache: &Cache) -> Options {
         .get_options_from_string(never)
         .expect("the pinned RocksDB has this option");
     options.set_block_based_table_factory(&blocks);
-    options.set_compression_type(DBCompressionType::Lz4);
-    options.set_write_buffer_size(limits::STATE_WRITE_BUFFER_BYTES);
+    // LZ4 took a fifth of the CPU of large reads, and two fifths of that of large writes.
+    options.set_compression_type(DBCompressionType::None);
+    options.set_write_buffer_size(SIZES.write_buffer_bytes);
     options.set_max_write_buffer_number(3);
     // Keep the base level small: deletions make each new file overlap all of it, forcing a rewrite.
-    options.set_max_bytes_for_level_base(4 * limits::STATE_WRITE_BUFFER_BYTES as u64);
+    options.set_max_bytes_for_level_base(4 * SIZES.write_buffer_bytes as u64);
     options.set_level_compaction_dynamic_level_bytes(true);
     options
 }

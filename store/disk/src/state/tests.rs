@@ -105,6 +105,24 @@ fn view_is_isolated_from_later_writes() {
 }
 
 #[test]
+fn rows_that_a_view_kept_are_freed_by_the_next_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = State::open(dir.path()).unwrap();
+    let mut deletion = StateBatch::default();
+    for key in (0..4_000).map(|n: u32| n.to_string()) {
+        state.write(&batch(&[(&key, &"v".repeat(500))])).unwrap();
+        deletion.delete(Table::Key, key.into_bytes());
+    }
+    state.with_view(&mut |_| {
+        state.write(&deletion).unwrap();
+        state.compact_files();
+    });
+    let kept = state.size().unwrap();
+    state.compact_files();
+    assert!(state.size().unwrap() < kept / 2, "{kept}");
+}
+
+#[test]
 fn checkpoint_is_isolated_from_later_writes() {
     let dir = tempfile::tempdir().unwrap();
     let state = State::open(&dir.path().join("state")).unwrap();

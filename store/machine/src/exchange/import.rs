@@ -100,7 +100,8 @@ impl Taking {
             // The placeholder row of a restore with `--bump-revision`; it has no key.
             return Ok(());
         }
-        let record = KeyValue::decode(value).map_err(|error| {
+        let value = Bytes::copy_from_slice(value);
+        let record = KeyValue::decode(value.clone()).map_err(|error| {
             ExchangeError::row(Bucket::Key, format!("record of revision {}: {error}", row.main))
         })?;
         if record.key.is_empty() || (!row.tombstone && record.mod_revision != row.main) {
@@ -108,8 +109,8 @@ impl Taking {
             return Err(ExchangeError::row(Bucket::Key, what));
         }
         self.rows += 1;
-        self.crc = row_crc(self.crc, key, value);
-        batch.put(Table::Key, key, Bytes::copy_from_slice(value));
+        self.crc = row_crc(self.crc, key, &value);
+        batch.put(Table::Key, key, value);
         Ok(())
     }
 
@@ -131,8 +132,10 @@ impl Taking {
 
 /// Extends a rolling CRC with one MVCC row.
 pub fn row_crc(crc: u32, key: &[u8], value: &[u8]) -> u32 {
-    let lengths = [(key.len() as u32).to_le_bytes(), (value.len() as u32).to_le_bytes()].concat();
-    [&lengths[..], key, value].iter().fold(crc, |crc, part| crc32c::crc32c_append(crc, part))
+    let lengths = [(key.len() as u32).to_le_bytes(), (value.len() as u32).to_le_bytes()];
+    [lengths.as_flattened(), key, value]
+        .iter()
+        .fold(crc, |crc, part| crc32c::crc32c_append(crc, part))
 }
 
 fn check_version(text: &str) -> Result<(), ExchangeError> {

@@ -234,7 +234,7 @@ impl Leases {
         })
     }
 
-    /// Removes a lease; returns its keys, sorted, which the caller deletes.
+    /// Removes a lease; returns its keys, sorted, which the caller deletes and thereby detaches.
     pub(crate) fn revoke(
         &mut self,
         id: LeaseId,
@@ -244,9 +244,6 @@ impl Leases {
         self.by_deadline.remove(&(lease.deadline_ms, id));
         self.unstamped.remove(&id);
         batch.delete(Table::Lease, row_key(id));
-        for key in &lease.keys {
-            self.by_key.remove(key);
-        }
         Ok(lease.keys)
     }
 

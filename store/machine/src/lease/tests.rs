@@ -202,5 +202,7 @@ fn key_is_attached_to_one_lease_at_a_time() {
     leases.attach(b"k", LeaseId(8));
     assert!(leases.revoke(A, &mut batch).unwrap().is_empty());
     assert_eq!(leases.revoke(LeaseId(8), &mut batch).unwrap().len(), 1);
+    assert_eq!(leases.of_key(b"k"), LeaseId(8), "readers see it until the key is deleted");
+    leases.attach(b"k", LeaseId::NONE);
     assert_eq!(leases.of_key(b"k"), LeaseId::NONE);
 }

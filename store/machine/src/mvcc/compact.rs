@@ -91,13 +91,15 @@ impl Mvcc {
         }
         *interrupted = false;
         let pass = pass.get_or_insert_with(|| Pass { revision: *scheduled, next: Box::default() });
-        let step = self.index.compact(
+        let mut step = self.index.compact(
             pass.revision,
             &pass.next,
             rows_max,
             rows_max.saturating_mul(KEYS_PER_ROW),
         );
         let mut state = StateBatch::default();
+        // The backend inserts ascending keys faster.
+        step.dropped.sort_unstable();
         for row in step.dropped {
             state.delete(Table::Key, row.key());
         }

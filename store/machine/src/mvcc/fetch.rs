@@ -1,4 +1,4 @@
-//! Fetches MVCC records from the backend, choosing between range scans and point lookups.
+//! Fetches MVCC records from the cache, or from the backend by range scans or point lookups.
 //!
 //! Rows are requested in key order but stored in revision order. Keys that were written together
 //! are adjacent on disk, where one scan is cheaper than a lookup for each.
@@ -8,13 +8,17 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kijabi_proto::mvccpb::KeyValue;
 
+use super::cache::RecordCache;
+use super::head::is_record_head;
 use super::row::Row;
 use super::store::decode;
 use crate::error::Error;
-use crate::state::{StateError, StateView, Table, Wanted};
+use crate::state::{StateError, StateView, Wanted};
 
 /// Minimum rows in a run for a scan to pay off.
 const RUN_ROWS_MIN: usize = 16;
+/// Maximum rows in a run, so that an abandoned scan leaves few to be looked up.
+const RUN_ROWS_MAX: usize = 1_024;
 /// Maximum revision gap between consecutive rows of a run.
 const RUN_GAP_MAX: i64 = 32;
 /// A scan is abandoned once its skipped bytes exceed the cost of the saved lookups by this much.
@@ -25,6 +29,89 @@ const SKIP_COST_BYTES: usize = 128;
 const LOOKUP_COST_BYTES: usize = 3 << 10;
 /// Rows per multi-get.
 const LOOKUP_ROWS: usize = 64;
+/// Bytes that a miss adds to the cache, for a get and for a list. The first record costs as much to
+/// read as dozens that follow it.
+const READAHEAD_BYTES: (usize, usize) = (4 << 10, 16 << 10);
+/// Revisions that such a scan may span.
+const READAHEAD_REVISIONS_MAX: i64 = 4_096;
+
+/// The backend, behind the cache.
+#[derive(Clone, Copy)]
+pub(super) struct Records<'a> {
+    pub(super) view: &'a dyn StateView,
+    pub(super) cache: &'a RecordCache,
+    /// Whether misses are added to the cache.
+    pub(super) fills: bool,
+}
+
+impl Records<'_> {
+    /// Like [`visit_records`].
+    pub(super) fn visit(
+        self,
+        rows: impl Iterator<Item = Row>,
+        visit: &mut dyn FnMut(usize, Option<&[u8]>),
+    ) -> Result<(), StateError> {
+        let mut is_missing = |&(row, at): &(Row, usize)| {
+            row.large.0 || self.cache.get(row, |record| visit(at, Some(record))).is_none()
+        };
+        let mut missing: Vec<_> = rows.zip(0..).filter(&mut is_missing).collect();
+        if self.reads_ahead() {
+            missing.sort_unstable();
+            missing.retain(|it| {
+                is_missing(it) && {
+                    self.fill(it.0, READAHEAD_BYTES.1);
+                    is_missing(it)
+                }
+            });
+        }
+        visit_records(self.view, missing.iter().map(|it| it.0), &mut |at, record| {
+            self.keep(missing[at].0, record);
+            visit(missing[at].1, record);
+        })
+    }
+
+    pub(super) fn get(self, row: Row) -> Result<Option<Bytes>, StateError> {
+        let cached = || self.cache.get(row, Bytes::copy_from_slice);
+        let record = cached().or_else(|| {
+            self.fill(row, READAHEAD_BYTES.0);
+            cached()
+        });
+        if record.is_some() {
+            return Ok(record);
+        }
+        self.view.get_record(&row.key(), row.large.0).inspect(|it| self.keep(row, it.as_deref()))
+    }
+
+    fn keep(self, row: Row, record: Option<&[u8]>) {
+        if let Some(record) = record.filter(|_| self.fills) {
+            self.cache.insert(row, record);
+        }
+    }
+
+    /// Readahead pays only once clients have read many records. It may bring superseded ones, so
+    /// half of the cache is left for records that were asked for.
+    fn reads_ahead(self) -> bool {
+        let bytes_max = self.cache.bytes_max;
+        self.fills && (bytes_max / 128..bytes_max / 2).contains(&self.cache.bytes())
+    }
+
+    /// Caches the record of `row` and those after it.
+    fn fill(self, row: Row, mut bytes_left: usize) {
+        if row.large.0 || !self.reads_ahead() {
+            return;
+        }
+        let end = Row::first_key_of(row.main.saturating_add(READAHEAD_REVISIONS_MAX));
+        self.view.scan_nearby(&row.key(), &end, &mut |key, record| {
+            bytes_left = bytes_left.saturating_sub(record.len() + SKIP_COST_BYTES);
+            let found = Row::parse(key).filter(|row| !row.tombstone && !is_record_head(record));
+            if found.is_none_or(|row| self.cache.insert(row, record)) && bytes_left > 0 {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+    }
+}
 
 /// Visits the records of `rows` in any order, each with its position in `rows`. A missing record is
 /// `None`.
@@ -36,7 +123,8 @@ pub(super) fn visit_records(
     let mut sorted: Vec<(Row, usize)> = rows.zip(0..).collect();
     sorted.sort_unstable_by_key(|(row, _)| (row.main, row.sub));
     let mut remaining = Vec::new();
-    for run in sorted.chunk_by(|before, after| after.0.main - before.0.main <= RUN_GAP_MAX) {
+    let runs = sorted.chunk_by(|before, after| after.0.main - before.0.main <= RUN_GAP_MAX);
+    for run in runs.flat_map(|run| run.chunks(RUN_ROWS_MAX)) {
         let mut done = 0;
         if run.len() >= RUN_ROWS_MIN {
             scan_run(view, run, &mut |at, record| {
@@ -61,12 +149,12 @@ pub(super) fn visit_records(
 /// Like [`visit_records`], but a missing record is [`Error::Compacted`]. Stops visiting at the
 /// first error.
 pub(super) fn visit_present(
-    view: &dyn StateView,
+    records: Records<'_>,
     rows: impl Iterator<Item = Row>,
     mut visit: impl FnMut(usize, &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut result = Ok(());
-    visit_records(view, rows, &mut |position, record| {
+    records.visit(rows, &mut |position, record| {
         if result.is_ok() {
             result = record.ok_or(Error::Compacted).and_then(|record| visit(position, record));
         }
@@ -76,11 +164,11 @@ pub(super) fn visit_present(
 
 /// Like [`visit_present`], with decoded records.
 pub(super) fn visit_pairs(
-    view: &dyn StateView,
+    records: Records<'_>,
     rows: impl Iterator<Item = Row>,
     mut visit: impl FnMut(usize, KeyValue),
 ) -> Result<(), Error> {
-    visit_present(view, rows, |position, record| {
+    visit_present(records, rows, |position, record| {
         visit(position, decode(Bytes::copy_from_slice(record))?);
         Ok(())
     })
@@ -107,7 +195,7 @@ fn scan_run(
         while rows.get(at).is_some_and(|wanted| wanted.0 < found) {
             at += 1;
         }
-        if rows.get(at).is_some_and(|wanted| wanted.0 == found) {
+        if rows.get(at).is_some_and(|wanted| wanted.0 == found) && !is_record_head(record) {
             saved += LOOKUP_COST_BYTES;
             visit(at, record);
             return ControlFlow::Continue(());
@@ -121,7 +209,7 @@ fn scan_run(
     if rows.iter().all(|(row, _)| row.large.0) {
         view.scan_rows(Wanted::Large, &from, Some(&to), &mut on_row)?;
     } else {
-        view.scan(Table::Key, &from, Some(&to), &mut on_row)?;
+        view.scan_nearby(&from, &to, &mut on_row);
     }
     failed.map_or(Ok(()), Err)
 }
@@ -131,7 +219,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::state::{MemoryState, StateBatch, VisitPair};
+    use crate::state::{MemoryState, StateBatch, Table, VisitPair};
 
     /// Counts how records are read.
     #[derive(Default)]
@@ -190,6 +278,38 @@ mod tests {
 
     fn expected(rows: &[Row]) -> Vec<Option<Vec<u8>>> {
         rows.iter().map(|row| Some(label(*row))).collect()
+    }
+
+    #[test]
+    fn lists_of_scattered_rows_read_the_backend_once() {
+        let state = Counting::with_rows((0..10_000).map(|main| row(main, 0)), label);
+        let records = Records { view: &state, cache: &RecordCache::new(4 << 20), fills: true };
+        for list in (0..100).chain(0..100) {
+            let rows: Vec<Row> = (0..100).map(|at| row(at * 37 % 100 * 100 + list, 0)).collect();
+            let mut found = vec![None; 100];
+            let mut keep =
+                |at: usize, record: Option<&[u8]>| found[at] = record.map(<[u8]>::to_vec);
+            records.visit(rows.iter().copied(), &mut keep).unwrap();
+            assert_eq!(found, expected(&rows));
+        }
+        assert!(
+            state.lookups.get() <= 400 && state.scanned.get() < 10_200,
+            "{:?}",
+            (&state.lookups, &state.scanned)
+        );
+    }
+
+    #[test]
+    fn a_cold_or_half_full_cache_is_filled_without_readahead() {
+        for cached in [0, 2_000] {
+            let state = Counting::with_rows((0..10_000).map(|main| row(main, 0)), label);
+            let records = Records { view: &state, cache: &RecordCache::new(4 << 20), fills: true };
+            assert!((0..cached).all(|main| records.cache.insert(row(main, 1), &[0; 1_000])));
+            for _ in 0..2 {
+                records.visit((0..100).map(|at| row(at * 100, 0)), &mut |_, _| {}).unwrap();
+            }
+            assert_eq!((state.lookups.get(), state.scanned.get()), (100, 0));
+        }
     }
 
     #[test]

@@ -40,6 +40,12 @@ pub fn is_record_head(bytes: &[u8]) -> bool {
     bytes.first() == Some(&HEAD_TAG)
 }
 
+/// The length of the record that a head stands for; `None` if `head` is not one.
+pub fn record_bytes_of_head(head: &[u8]) -> Option<usize> {
+    let bytes = decode_varint(&mut head.strip_prefix(&[HEAD_TAG])?).ok()?;
+    u32::try_from(bytes).ok().map(|bytes| bytes as usize)
+}
+
 /// Builds a full record from a head and a value; `None` if `head` is malformed.
 pub fn record_of_head(head: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     let mut rest = head.strip_prefix(&[HEAD_TAG])?;

@@ -87,7 +87,7 @@ impl Index {
         revision: i64,
         mut visit: impl FnMut(Row, u64) -> ControlFlow<()>,
     ) {
-        self.tree.visit(range, |entry| match entry.packed_at(revision) {
+        self.tree.visit_live(range, revision, |entry| match entry.packed_at(revision) {
             Some(packed) => visit(packed.row(), packed.record_bytes()),
             None => ControlFlow::Continue(()),
         });
@@ -103,7 +103,7 @@ impl Index {
         mut visit: impl FnMut(Row),
     ) -> Option<Box<[u8]>> {
         let (mut scanned, mut next) = (0, None);
-        self.tree.visit(KeyRange::Between { from, to: None }, |entry| {
+        self.tree.visit_live(KeyRange::Between { from, to: None }, revision, |entry| {
             if scanned == keys_max {
                 next = Some(entry.key.clone());
                 return ControlFlow::Break(());
@@ -115,13 +115,14 @@ impl Index {
         next
     }
 
-    /// Visits the keys in `range`, including deleted ones, until `visit` breaks.
+    /// Visits the keys in `range`, including some not live at `revision`, until `visit` breaks.
     pub(super) fn visit_entries<'a>(
         &'a self,
         range: KeyRange<'_>,
+        revision: i64,
         visit: impl FnMut(&'a KeyIndex) -> ControlFlow<()>,
     ) {
-        self.tree.visit(range, visit);
+        self.tree.visit_live(range, revision, visit);
     }
 
     /// Visits only the keys in `range` that changed at or after `revision`.
@@ -138,7 +139,7 @@ impl Index {
 
     /// Visits the live keys in `range`, in key order.
     pub(crate) fn visit_current(&self, range: KeyRange<'_>, mut visit: impl FnMut(&[u8], Current)) {
-        self.tree.visit(range, |entry| {
+        self.tree.visit_live(range, i64::MAX, |entry| {
             if let Some(current) = entry.current() {
                 visit(&entry.key, current);
             }

@@ -4,6 +4,7 @@
 //! The index is updated at once, but rows reach the backend only when the caller writes the batch.
 //! Until then they are read from the overlay.
 
+mod cache;
 mod compact;
 mod fetch;
 mod head;
@@ -20,10 +21,10 @@ mod store;
 mod tree;
 mod write;
 
-pub use head::{is_record_head, record_head, record_of_head};
+pub use head::{is_record_head, record_bytes_of_head, record_head, record_of_head};
 pub use history::{History, HistoryLimit, PreviousPlan, read_history};
 pub use key_range::KeyRange;
 pub use range::RangePlan;
 pub use row::Row;
 pub(crate) use store::Mvcc;
-pub(crate) use write::WriteTxn;
+pub(crate) use write::{STEPS_PER_PAUSE, Target, WriteTxn};

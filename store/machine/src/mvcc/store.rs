@@ -4,6 +4,7 @@
 //! The current revision is persisted explicitly. It must not be derived from the last row, which
 //! compaction may delete (etcd#17780).
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,8 +13,9 @@ use kijabi_base::{holds, invariant};
 use kijabi_proto::mvccpb::KeyValue;
 use prost::Message as _;
 
+use super::cache::RecordCache;
 use super::compact::Compaction;
-use super::fetch::visit_records;
+use super::fetch::{Records, visit_records};
 use super::index::{Current, Index};
 use super::key_range::KeyRange;
 use super::restore::{self, RestoredIndex};
@@ -24,12 +26,15 @@ use crate::state::{StateError, StateReader, StateView};
 /// The MVCC key-value store.
 pub(crate) struct Mvcc {
     pub(super) state: Arc<dyn StateReader>,
+    pub(super) cache: Arc<RecordCache>,
     pub(super) index: Index,
     /// Invariant (REV-1): grows by one per mutating command.
     pub(super) revision: i64,
     pub(super) compaction: Compaction,
     /// Rows of the entry being applied, in order. They are not yet in the backend.
     pub(super) overlay: Vec<(Row, Bytes)>,
+    /// Puts and deletions of the entry being applied.
+    pub(super) changes: usize,
     /// Budget for `prev_kv` in the events of one entry.
     prev_kv_bytes_max: usize,
     /// The remaining budget of the entry being applied.
@@ -47,9 +52,6 @@ pub(crate) trait RecordSource {
 
 impl RecordSource for &dyn StateView {
     fn records(&self, rows: &[Row]) -> Result<Vec<Option<Bytes>>, StateError> {
-        if let [row] = rows {
-            return Ok(vec![self.get_record(&row.key(), row.large.0)?]);
-        }
         let mut records = vec![None; rows.len()];
         visit_records(*self, rows.iter().copied(), &mut |at, record| {
             records[at] = record.map(Bytes::copy_from_slice);
@@ -58,9 +60,22 @@ impl RecordSource for &dyn StateView {
     }
 }
 
+impl RecordSource for Records<'_> {
+    fn records(&self, rows: &[Row]) -> Result<Vec<Option<Bytes>>, StateError> {
+        if let [row] = rows {
+            return Ok(vec![self.get(*row)?]);
+        }
+        let mut records = vec![None; rows.len()];
+        self.visit(rows.iter().copied(), &mut |at, record| {
+            records[at] = record.map(Bytes::copy_from_slice);
+        })?;
+        Ok(records)
+    }
+}
+
 impl RecordSource for Mvcc {
     fn records(&self, rows: &[Row]) -> Result<Vec<Option<Bytes>>, StateError> {
-        let state: &dyn StateView = &*self.state;
+        let state = self.stored();
         if self.overlay.is_empty() {
             return state.records(rows);
         }
@@ -97,11 +112,13 @@ impl Mvcc {
         let prev_kv_bytes_max = EVENT_PREVIOUS_BYTES_MAX;
         let prev_kv_bytes_left = prev_kv_bytes_max;
         Ok(Self {
+            cache: Arc::new(RecordCache::new(state.cache_bytes_max())),
             state,
             index,
             revision,
             compaction,
             overlay,
+            changes: 0,
             prev_kv_bytes_max,
             prev_kv_bytes_left,
         })
@@ -151,6 +168,7 @@ impl Mvcc {
             holds!(self.overlay.is_sorted_by_key(|it| it.0), "the rows up to {revision}");
             self.index.audit();
         }
+        self.changes = 0;
         self.overlay.clear();
         self.overlay.shrink_to(OVERLAY_ROWS_KEPT);
         self.prev_kv_bytes_left = self.prev_kv_bytes_max;
@@ -168,9 +186,28 @@ impl Mvcc {
         self.index.current(key).is_some()
     }
 
-    /// Visits the live keys in `range`, in key order.
-    pub(crate) fn visit_current(&self, range: KeyRange<'_>, visit: impl FnMut(&[u8], Current)) {
-        self.index.visit_current(range, visit);
+    /// Visits the keys in `range` that were live at `revision`, until `visit` breaks. The index has
+    /// the metadata of those that have not changed since.
+    pub(crate) fn visit_live(
+        &self,
+        range: KeyRange<'_>,
+        revision: i64,
+        mut visit: impl FnMut(&[u8], Row, Option<Current>) -> ControlFlow<()>,
+    ) {
+        self.index.visit_entries(range, revision, |entry| match entry.row_at(revision) {
+            Some(row) => visit(&entry.key, row, entry.current().filter(|it| it.row == row)),
+            None => ControlFlow::Continue(()),
+        });
+    }
+
+    /// See [`crate::Machine::cache_eviction`].
+    pub(crate) fn cache_eviction(&self) -> impl FnOnce() + use<> {
+        let cache = Arc::clone(&self.cache);
+        move || cache.evict_unused()
+    }
+
+    fn stored(&self) -> Records<'_> {
+        Records { view: &*self.state, cache: &self.cache, fills: false }
     }
 
     fn in_overlay(&self, row: Row) -> Option<Bytes> {
@@ -180,10 +217,19 @@ impl Mvcc {
 
     /// Reads and decodes one record.
     pub(crate) fn record(&self, row: Row) -> Result<KeyValue, StateError> {
+        self.record_from(self.stored(), row)
+    }
+
+    /// The same for a record that clients may ask for again, which is therefore cached.
+    pub(crate) fn record_for_client(&self, row: Row) -> Result<KeyValue, StateError> {
+        self.record_from(Records { fills: true, ..self.stored() }, row)
+    }
+
+    fn record_from(&self, records: Records<'_>, row: Row) -> Result<KeyValue, StateError> {
         if let Some(record) = self.in_overlay(row) {
             return decode(record);
         }
-        match self.state.get_record(&row.key(), row.large.0)? {
+        match records.get(row)? {
             Some(record) => decode(record),
             None => Err(StateError(format!("no record of {row:?}, which the index names"))),
         }

@@ -221,20 +221,35 @@ impl Tree {
         branch.leaves.items_mut()[position.leaf].counts.update(!packed.is_tombstone(), packed.main);
     }
 
-    /// Visits the entries of `range` in key order until `visit` breaks.
-    pub(super) fn visit<'a>(
+    /// Visits the entries of `range` in key order until `visit` breaks. Skips leaves that are known
+    /// to have no live key at `revision`.
+    pub(super) fn visit_live<'a>(
         &'a self,
         range: KeyRange<'_>,
+        revision: i64,
         visit: impl FnMut(&'a KeyIndex) -> ControlFlow<()>,
     ) {
-        self.visit_since(range, i64::MIN, visit);
+        self.visit_leaves(
+            range,
+            |it| it.counts.live > 0 || it.counts.stable_since > revision,
+            visit,
+        );
     }
 
-    /// Like [`Tree::visit`], but skips leaves with no change at or after `revision`.
+    /// Like [`Tree::visit_live`], but skips leaves with no change at or after `revision`.
     pub(super) fn visit_since<'a>(
         &'a self,
         range: KeyRange<'_>,
         revision: i64,
+        visit: impl FnMut(&'a KeyIndex) -> ControlFlow<()>,
+    ) {
+        self.visit_leaves(range, |leaf| leaf.max_revision >= revision, visit);
+    }
+
+    fn visit_leaves<'a>(
+        &'a self,
+        range: KeyRange<'_>,
+        is_wanted: impl Fn(&Leaf) -> bool,
         mut visit: impl FnMut(&'a KeyIndex) -> ControlFlow<()>,
     ) {
         let (from, to) = match range {
@@ -246,7 +261,7 @@ impl Tree {
             KeyRange::Between { .. } if range.is_empty() => return,
             KeyRange::Between { from, to } => (from, to),
         };
-        for slice in self.slices(from, to).filter(|slice| slice.leaf.max_revision >= revision) {
+        for slice in self.slices(from, to).filter(|slice| is_wanted(slice.leaf)) {
             if slice.entries().iter().try_for_each(&mut visit).is_break() {
                 return;
             }
@@ -544,7 +559,7 @@ mod tests {
                         state.iter().filter(|(key, live)| **live && keys.contains(key)).count();
                     prop_assert_eq!(tree.count(range, revision as i64), expected);
                     let mut visited = Vec::new();
-                    tree.visit(range, |entry| {
+                    tree.visit_leaves(range, |_| true, |entry| {
                         if entry.row_at(revision as i64).is_some() {
                             visited.push(entry.key[0]);
                         }

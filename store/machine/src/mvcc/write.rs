@@ -20,12 +20,21 @@ use crate::lease::Leases;
 use crate::outcome::RevisionEvents;
 use crate::state::{StateBatch, StateError, Table};
 
+/// Commands, or changes of keys, between two pauses.
+pub(crate) const STEPS_PER_PAUSE: usize = 64;
+
+/// What a transaction writes to. It borrows for one step at a time, so that it can pause for readers.
+pub(crate) trait Target {
+    fn mvcc(&self) -> &Mvcc;
+    fn mvcc_mut(&mut self) -> &mut Mvcc;
+    fn leases(&self) -> &Leases;
+    fn leases_mut(&mut self) -> &mut Leases;
+    fn pause(&mut self);
+}
+
 /// The write transaction of one command.
 pub(crate) struct WriteTxn<'a> {
-    /// The store being written.
-    pub(crate) mvcc: &'a mut Mvcc,
-    /// The lessor, for attaching and detaching keys.
-    pub(crate) leases: &'a mut Leases,
+    pub(crate) machine: &'a mut dyn Target,
     batch: &'a mut StateBatch,
     events: Vec<Event>,
     previous_left_out: bool,
@@ -42,12 +51,8 @@ pub(crate) struct Deleted {
 
 impl<'a> WriteTxn<'a> {
     /// Starts a transaction that writes to `batch`.
-    pub(crate) fn begin(
-        mvcc: &'a mut Mvcc,
-        leases: &'a mut Leases,
-        batch: &'a mut StateBatch,
-    ) -> Self {
-        Self { mvcc, leases, batch, events: Vec::new(), previous_left_out: false }
+    pub(crate) fn begin(machine: &'a mut dyn Target, batch: &'a mut StateBatch) -> Self {
+        Self { machine, batch, events: Vec::new(), previous_left_out: false }
     }
 
     /// Whether anything was written. From then on the command must not fail.
@@ -57,17 +62,29 @@ impl<'a> WriteTxn<'a> {
 
     /// The revision a read inside the command sees: the new one after the first change.
     pub(crate) fn revision(&self) -> i64 {
-        self.mvcc.revision + i64::from(!self.events.is_empty())
+        self.machine.mvcc().revision + i64::from(!self.events.is_empty())
     }
 
     /// The revision of this transaction's writes.
     pub(crate) fn next_revision(&self) -> i64 {
-        self.mvcc.revision + 1
+        self.machine.mvcc().revision + 1
+    }
+
+    /// Admits readers if work on `range` may take long.
+    pub(crate) fn pause_before(&mut self, range: KeyRange<'_>) {
+        if !matches!(range, KeyRange::One(_)) {
+            self.machine.pause();
+        }
     }
 
     /// The key's current value.
     pub(crate) fn current(&self, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
-        self.mvcc.index.current(key).map(|current| self.mvcc.record(current.row)).transpose()
+        self.machine
+            .mvcc()
+            .index
+            .current(key)
+            .map(|current| self.machine.mvcc().record(current.row))
+            .transpose()
     }
 
     /// Puts a key. Returns its previous value, which may be omitted unless `want_prev` is set.
@@ -78,7 +95,7 @@ impl<'a> WriteTxn<'a> {
         lease: LeaseId,
         want_prev: bool,
     ) -> Result<Option<KeyValue>, StateError> {
-        let current = self.mvcc.index.get_for_update(key);
+        let current = self.machine.mvcc_mut().index.get_for_update(key);
         let previous = match current {
             Some(current) => self.previous(current.row, want_prev)?,
             None => None,
@@ -95,10 +112,14 @@ impl<'a> WriteTxn<'a> {
             lease: lease.0,
         };
         let record = Bytes::from(kv.encode_to_vec());
-        self.mvcc.index.record(key, row, record.len(), created, version);
+        self.machine.mvcc_mut().index.record(key, row, record.len(), created, version);
+        let cache = &self.machine.mvcc().cache;
+        if current.is_some_and(|current| cache.remove(current.row)) {
+            cache.insert(row, &record);
+        }
         let kv = slice_from_record(&record, &kv);
         self.store(row, record);
-        self.leases.attach(key, lease);
+        self.machine.leases_mut().attach(key, lease);
         let prev_kv = match previous.clone() {
             Some(previous) => self.before_command(previous)?,
             None => None,
@@ -113,13 +134,15 @@ impl<'a> WriteTxn<'a> {
         range: KeyRange<'_>,
         want_prev: bool,
     ) -> Result<Deleted, StateError> {
+        self.pause_before(range);
         let mut keys = Vec::new();
-        self.mvcc.index.visit_current(range, |key, current| {
+        self.machine.mvcc().index.visit_current(range, |key, current| {
             keys.push((Bytes::copy_from_slice(key), current.row));
         });
         let mut deleted = Deleted { count: keys.len(), previous: Vec::new() };
         for (key, row) in keys {
             let previous = self.previous(row, want_prev)?;
+            self.machine.mvcc().cache.remove(row);
             self.delete(key, previous.clone())?;
             deleted.previous.extend(previous.filter(|_| want_prev));
         }
@@ -130,10 +153,10 @@ impl<'a> WriteTxn<'a> {
         let row = self.next_row(true);
         let record = KeyValue { key: key.clone(), ..Default::default() };
         let record = Bytes::from(record.encode_to_vec());
-        self.mvcc.index.record(&key, row, record.len(), 0, 0);
+        self.machine.mvcc_mut().index.record(&key, row, record.len(), 0, 0);
         // Tombstones are never read during apply, so they skip the overlay.
         self.batch.put(Table::Key, row.key(), record);
-        self.leases.attach(&key, LeaseId::NONE);
+        self.machine.leases_mut().attach(&key, LeaseId::NONE);
         let prev_kv = match previous {
             Some(previous) => self.before_command(previous)?,
             None => None,
@@ -145,13 +168,17 @@ impl<'a> WriteTxn<'a> {
     /// Reads a value that is about to be replaced. Unless the client requested it, it is read only
     /// within the entry's `prev_kv` budget; watchers can fetch the rest from history.
     fn previous(&mut self, row: Row, want_prev: bool) -> Result<Option<KeyValue>, StateError> {
-        if !want_prev && self.mvcc.prev_kv_bytes_left == 0 {
+        if !want_prev && self.machine.mvcc().prev_kv_bytes_left == 0 {
             self.previous_left_out = true;
             return Ok(None);
         }
-        let previous = self.mvcc.record(row)?;
+        if row.large.0 {
+            self.machine.pause();
+        }
+        let previous = self.machine.mvcc().record(row)?;
         let bytes = previous.key.len() + previous.value.len();
-        self.mvcc.prev_kv_bytes_left = self.mvcc.prev_kv_bytes_left.saturating_sub(bytes);
+        self.machine.mvcc_mut().prev_kv_bytes_left =
+            self.machine.mvcc().prev_kv_bytes_left.saturating_sub(bytes);
         Ok(Some(previous))
     }
 
@@ -161,8 +188,8 @@ impl<'a> WriteTxn<'a> {
         if previous.mod_revision < self.next_revision() {
             return Ok(Some(previous));
         }
-        let row = self.mvcc.index.row_at(&previous.key, self.mvcc.revision);
-        row.map(|row| self.mvcc.record(row)).transpose()
+        let row = self.machine.mvcc().index.row_at(&previous.key, self.machine.mvcc().revision);
+        row.map(|row| self.machine.mvcc().record(row)).transpose()
     }
 
     /// Avoids spare capacity: most commands have one or two events, and these are retained for
@@ -172,6 +199,10 @@ impl<'a> WriteTxn<'a> {
             self.events.reserve_exact(1);
         }
         self.events.push(event);
+        self.machine.mvcc_mut().changes += 1;
+        if self.machine.mvcc().changes.is_multiple_of(STEPS_PER_PAUSE) {
+            self.machine.pause();
+        }
     }
 
     fn next_row(&self, tombstone: bool) -> Row {
@@ -180,7 +211,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     fn store(&mut self, row: Row, record: Bytes) {
-        self.mvcc.overlay.push((row, record.clone()));
+        self.machine.mvcc_mut().overlay.push((row, record.clone()));
         self.batch.put(Table::Key, row.key(), record);
     }
 
@@ -196,7 +227,7 @@ impl<'a> WriteTxn<'a> {
             self.events.iter().all(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision == revision)),
             "an event is not of revision {revision}"
         );
-        self.mvcc.revision = revision;
+        self.machine.mvcc_mut().revision = revision;
         let Self { events, previous_left_out, .. } = self;
         Some(Arc::new(RevisionEvents { revision, events, previous_left_out }))
     }

@@ -3,73 +3,67 @@
 //! A missing key compares as 0, except that every value comparison with it fails.
 
 use std::cmp::Ordering;
+use std::ops::ControlFlow;
 
 use kijabi_proto::etcdserverpb::Compare;
 use kijabi_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kijabi_proto::mvccpb::KeyValue;
 
 use crate::lease::Leases;
 use crate::mvcc::{KeyRange, Mvcc};
 use crate::state::StateError;
 
-/// Whether all of `compares` succeed at the current revision.
+/// Whether all of `compares` succeed at `revision`.
 pub(super) fn evaluate_all(
     mvcc: &Mvcc,
     leases: &Leases,
     compares: &[Compare],
+    revision: i64,
 ) -> Result<bool, StateError> {
     for compare in compares {
-        if !evaluate(mvcc, leases, compare)? {
+        if !evaluate(mvcc, leases, compare, revision)? {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-fn evaluate(mvcc: &Mvcc, leases: &Leases, compare: &Compare) -> Result<bool, StateError> {
+fn evaluate(
+    mvcc: &Mvcc,
+    leases: &Leases,
+    compare: &Compare,
+    revision: i64,
+) -> Result<bool, StateError> {
     let range = KeyRange::of(&compare.key, &compare.range_end);
     let Ok(target) = CompareTarget::try_from(compare.target) else {
         // etcd treats both sides as equal for an unknown target.
         return Ok(satisfies(Ordering::Equal, compare));
     };
-    if target == CompareTarget::Value {
-        return evaluate_values(mvcc, range, compare);
-    }
-    let operand = numeric_operand(compare, target);
-    let (mut found, mut all) = (false, true);
-    mvcc.visit_current(range, |key, current| {
-        found = true;
-        let actual = match target {
-            CompareTarget::Version => current.version,
-            CompareTarget::Create => current.created,
-            CompareTarget::Mod => current.row.main,
-            CompareTarget::Lease => leases.of_key(key).0,
-            CompareTarget::Value => unreachable!("decided above"),
-        };
-        all &= satisfies(actual.cmp(&operand), compare);
-    });
-    Ok(if found { all } else { satisfies(0.cmp(&operand), compare) })
-}
-
-fn evaluate_values(
-    mvcc: &Mvcc,
-    range: KeyRange<'_>,
-    compare: &Compare,
-) -> Result<bool, StateError> {
-    let operand: &[u8] = match &compare.target_union {
+    let number = numeric_operand(compare, target);
+    let value: &[u8] = match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,
         _ => &[],
     };
-    let mut rows = Vec::new();
-    mvcc.visit_current(range, |_, current| rows.push(current.row));
-    if rows.is_empty() {
-        return Ok(false);
-    }
-    for row in rows {
-        if !satisfies(mvcc.record(row)?.value[..].cmp(operand), compare) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
+    let of_record = |kv: KeyValue| match target {
+        CompareTarget::Version => kv.version.cmp(&number),
+        CompareTarget::Create => kv.create_revision.cmp(&number),
+        CompareTarget::Mod => kv.mod_revision.cmp(&number),
+        CompareTarget::Lease => kv.lease.cmp(&number),
+        CompareTarget::Value => kv.value[..].cmp(value),
+    };
+    let mut result = Ok(target != CompareTarget::Value && satisfies(0.cmp(&number), compare));
+    mvcc.visit_live(range, revision, |key, row, current| {
+        let ordering = match (target, current) {
+            (CompareTarget::Mod, _) => Ok(row.main.cmp(&number)),
+            (CompareTarget::Version, Some(current)) => Ok(current.version.cmp(&number)),
+            (CompareTarget::Create, Some(current)) => Ok(current.created.cmp(&number)),
+            (CompareTarget::Lease, Some(_)) => Ok(leases.of_key(key).0.cmp(&number)),
+            _ => mvcc.record_for_client(row).map(of_record),
+        };
+        result = ordering.map(|ordering| satisfies(ordering, compare));
+        if matches!(result, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    result
 }
 
 /// The numeric operand; 0 if it is missing or belongs to another target.

@@ -28,7 +28,7 @@ fn header(revision: i64) -> ResponseHeader {
 
 /// Executes a put.
 pub(crate) fn put(write: &mut WriteTxn<'_>, request: &PutRequest) -> Result<PutResponse, Error> {
-    check_lease(write.leases, LeaseId(request.lease))?;
+    check_lease(write.machine.leases(), LeaseId(request.lease))?;
     put_checked(write, request)
 }
 
@@ -54,7 +54,8 @@ pub(crate) fn delete_range(
     write: &mut WriteTxn<'_>,
     request: &DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Error> {
-    ResponseBudget::default().delete(write.mvcc, request)?;
+    write.pause_before(KeyRange::of(&request.key, &request.range_end));
+    ResponseBudget::default().delete(write.machine.mvcc(), request)?;
     Ok(delete_checked(write, request)?)
 }
 
@@ -73,11 +74,26 @@ fn delete_checked(
 
 /// Executes a transaction: evaluates the compares and validates before the first write.
 pub(crate) fn txn(write: &mut WriteTxn<'_>, request: &TxnRequest) -> Result<TxnResponse, Error> {
-    let mut path = resolve_path(write.mvcc, write.leases, request)?;
-    ResponseBudget::default().txn(write.mvcc, request, &mut path.iter())?;
+    if has_ranges(request) {
+        write.machine.pause();
+    }
+    let mut path =
+        resolve_path(write.machine.mvcc(), write.machine.leases(), request, write.revision())?;
+    ResponseBudget::default().txn(write.machine.mvcc(), request, &mut path.iter())?;
     let mut response = execute(write, request, &mut path)?;
     response.header = Some(header(write.revision()));
     Ok(response)
+}
+
+/// Whether a transaction may name more than single keys.
+fn has_ranges(request: &TxnRequest) -> bool {
+    request.compare.iter().any(|compare| !compare.range_end.is_empty())
+        || request.success.iter().chain(&request.failure).any(|op| match &op.request {
+            Some(Request::RequestRange(range)) => !range.range_end.is_empty(),
+            Some(Request::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
+            Some(Request::RequestTxn(_)) => true,
+            Some(Request::RequestPut(_)) | None => false,
+        })
 }
 
 fn execute(
@@ -91,8 +107,14 @@ fn execute(
     for op in branch(request, succeeded) {
         let response = match &op.request {
             Some(Request::RequestRange(range)) => {
-                let plan = write.mvcc.plan_read(write.leases, range, write.revision(), 1)?;
-                Some(Response::ResponseRange(plan.fetch_from(&*write.mvcc)?))
+                write.pause_before(KeyRange::of(&range.key, &range.range_end));
+                let plan = write.machine.mvcc().plan_read(
+                    write.machine.leases(),
+                    range,
+                    write.revision(),
+                    1,
+                )?;
+                Some(Response::ResponseRange(plan.fetch_from(write.machine.mvcc())?))
             }
             Some(Request::RequestPut(put)) => Some(Response::ResponsePut(put_checked(write, put)?)),
             Some(Request::RequestDeleteRange(delete)) => {
@@ -120,15 +142,19 @@ pub struct TxnPlan {
 impl TxnPlan {
     /// Plans a transaction that is [`super::is_read_only`], ignoring other operations. An oversized
     /// response is rejected before its rows are listed.
-    pub(crate) fn of(mvcc: &Mvcc, leases: &Leases, request: &TxnRequest) -> Result<Self, Error> {
-        let path = resolve_path(mvcc, leases, request)?;
+    pub(crate) fn of(
+        mvcc: &Mvcc,
+        leases: &Leases,
+        request: &TxnRequest,
+        revision: i64,
+    ) -> Result<Self, Error> {
+        let path = resolve_path(mvcc, leases, request, revision)?;
         let succeeded = path.front().copied().unwrap_or_default();
-        let revision = mvcc.revision();
         let ranges = branch(request, succeeded).iter().filter_map(|op| match &op.request {
             Some(Request::RequestRange(range)) => Some(range),
             _ => None,
         });
-        let keys: usize = ranges.clone().map(|range| mvcc.range_count(range)).sum();
+        let keys: usize = ranges.clone().map(|range| mvcc.range_count(range, revision)).sum();
         if keys > READ_KEYS_MAX.max(mvcc.key_count()) {
             return Err(Error::AnswerTooLarge);
         }

@@ -23,15 +23,16 @@ pub(super) fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }
 
-/// Evaluates the compares and validates the chosen branches.
+/// Evaluates the compares at `revision` and validates the chosen branches.
 pub(super) fn resolve_path(
     mvcc: &Mvcc,
     leases: &Leases,
     request: &TxnRequest,
+    revision: i64,
 ) -> Result<TxnPath, Error> {
     let mut path = TxnPath::new();
-    compare_to_path(mvcc, leases, request, TXN_DEPTH_MAX, &mut path)?;
-    check(mvcc, leases, request, &mut path.iter(), &mut None)?;
+    compare_to_path(mvcc, leases, request, revision, TXN_DEPTH_MAX, &mut path)?;
+    check(mvcc, leases, request, revision, &mut path.iter(), &mut None)?;
     Ok(path)
 }
 
@@ -39,15 +40,16 @@ fn compare_to_path(
     mvcc: &Mvcc,
     leases: &Leases,
     request: &TxnRequest,
+    revision: i64,
     depth_left: usize,
     path: &mut TxnPath,
 ) -> Result<(), Error> {
     let depth_left = depth_left.checked_sub(1).ok_or(Error::TooManyOps)?;
-    let succeeded = evaluate_all(mvcc, leases, &request.compare)?;
+    let succeeded = evaluate_all(mvcc, leases, &request.compare, revision)?;
     path.push_back(succeeded);
     for op in branch(request, succeeded) {
         if let Some(Request::RequestTxn(nested)) = &op.request {
-            compare_to_path(mvcc, leases, nested, depth_left, path)?;
+            compare_to_path(mvcc, leases, nested, revision, depth_left, path)?;
         }
     }
     Ok(())
@@ -59,13 +61,14 @@ fn check<'a>(
     mvcc: &Mvcc,
     leases: &Leases,
     request: &'a TxnRequest,
+    revision: i64,
     path: &mut std::collections::vec_deque::Iter<'_, bool>,
     deleted_from: &mut Option<&'a [u8]>,
 ) -> Result<(), Error> {
     let succeeded = *path.next().expect("one decision was made for each transaction");
     for op in branch(request, succeeded) {
         match &op.request {
-            Some(Request::RequestRange(range)) => check_range(mvcc, range)?,
+            Some(Request::RequestRange(range)) => check_range(mvcc, range, revision)?,
             Some(Request::RequestPut(put)) => {
                 let is_deleted = deleted_from.is_some_and(|from| from <= &put.key[..]);
                 if is_deleted && (put.ignore_value || put.ignore_lease) {
@@ -74,7 +77,7 @@ fn check<'a>(
                 check_put(mvcc, leases, put)?;
             }
             Some(Request::RequestTxn(nested)) => {
-                check(mvcc, leases, nested, path, deleted_from)?;
+                check(mvcc, leases, nested, revision, path, deleted_from)?;
             }
             Some(Request::RequestDeleteRange(delete)) if delete.range_end[..] == [0] => {
                 let from = &delete.key[..];
@@ -86,8 +89,8 @@ fn check<'a>(
     Ok(())
 }
 
-fn check_range(mvcc: &Mvcc, range: &RangeRequest) -> Result<(), Error> {
-    if range.revision > mvcc.revision() {
+fn check_range(mvcc: &Mvcc, range: &RangeRequest, revision: i64) -> Result<(), Error> {
+    if range.revision > revision {
         return Err(Error::FutureRevision);
     }
     if range.revision != 0 && range.revision < mvcc.compacted_revision() {

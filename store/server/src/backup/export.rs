@@ -1,18 +1,20 @@
 //! Exports the state as an etcd bbolt database.
 //!
 //! All tables are read from one view, so the file is consistent despite concurrent writes. The
-//! export aborts rather than fill the store's disk.
+//! file begins with its length, so a first pass measures it, without reading large values.
 
 use std::fs::File;
-use std::io;
+use std::io::Write as _;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use kijabi_base::limits::SNAPSHOT_DISK_RESERVE_BYTES;
-use kijabi_disk::bbolt::{BboltError, Writer};
+use kijabi_disk::bbolt::{BboltError, Encoder};
+use kijabi_disk::space;
 use kijabi_disk::state::State;
-use kijabi_machine::Row;
 use kijabi_machine::exchange::{Bucket, ExchangeError, Giving, lease_row};
-use kijabi_machine::state::{StateError, StateView, Table};
+use kijabi_machine::state::{StateError, StateView, Table, Wanted};
+use kijabi_machine::{Row, record_bytes_of_head};
 
 /// A written database.
 #[derive(Debug)]
@@ -21,8 +23,6 @@ pub(crate) struct Database {
     pub(crate) file: File,
     /// Its length.
     pub(crate) bytes: u64,
-    /// Its revision.
-    pub(crate) revision: i64,
 }
 
 /// Why a database was not written.
@@ -36,96 +36,147 @@ pub(crate) enum WriteError {
     File(#[from] BboltError),
     #[error("only {0} bytes are left on the disk, which the store itself needs")]
     DiskFull(u64),
+    #[error("a record does not have the size that its head states")]
+    WrongSize,
 }
 
-/// Bytes written between checks of the free space.
-const BYTES_PER_SPACE_CHECK: u64 = 16 << 20;
+/// The approximate size of the parts of an export.
+const PART_BYTES: usize = 1 << 20;
 
-/// Writes the current state into an empty file, without an fsync. Does not block reads or writes.
-pub(crate) fn write_database(state: &State, file: File) -> Result<Database, WriteError> {
-    let view = state.view();
-    let mut exporter = Giving::default();
-    for table in [Table::Meta, Table::Cluster] {
-        let mut failure = None;
-        view.scan(table, &[], None, &mut |key, value| match exporter.row(table, key, value) {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(error) => {
-                failure = Some(error);
-                ControlFlow::Break(())
-            }
+/// A database that is encoded part by part. All calls must get the same view.
+pub(crate) struct Export {
+    exporter: Giving,
+    encoder: Encoder,
+    meta_pages: Vec<u8>,
+    /// The length of the database.
+    pub(crate) bytes: u64,
+    next: Next,
+    /// The revision of the last row so far.
+    newest: i64,
+}
+
+enum Next {
+    MetaPages,
+    Rows(Vec<u8>),
+    Nothing,
+}
+
+impl Export {
+    pub(crate) fn measure(view: &dyn StateView) -> Result<Self, WriteError> {
+        let mut exporter = Giving::default();
+        for table in [Table::Meta, Table::Cluster] {
+            copy(view, table, &mut |key, value| Ok(exporter.row(table, key, value)?))?;
+        }
+        let mut export = Self {
+            exporter,
+            encoder: Encoder::measuring(),
+            meta_pages: Vec::new(),
+            bytes: 0,
+            next: Next::MetaPages,
+            newest: 0,
+        };
+        export.encoder.bucket(Bucket::Key.name())?;
+        let (mut result, mut blank) = (Ok(()), Vec::new());
+        view.scan_rows(Wanted::Heads, &[], None, &mut |key, head| {
+            let bytes = record_bytes_of_head(head).unwrap_or(head.len());
+            blank.resize(blank.len().max(bytes), 0);
+            result = export.put_row(key, &blank[..bytes]);
+            continue_if(result.is_ok())
         })?;
-        failure.map_or(Ok(()), Err)?;
+        result?;
+        (export.meta_pages, export.bytes) = export.finish(view)?;
+        export.encoder = Encoder::default();
+        export.encoder.bucket(Bucket::Key.name())?;
+        Ok(export)
     }
-    let mut space = SpaceGuard { file: file.try_clone().map_err(BboltError::from)?, unchecked: 0 };
-    space.check()?;
-    let mut out = Writer::new(file)?;
-    let mut newest = 0;
-    out.bucket(Bucket::Key.name())?;
-    copy(&view, Table::Key, &mut |key, value| {
-        newest = Row::parse(key).map_or(newest, |row| row.main);
-        out.put(key, value)?;
-        space.written(key.len() + value.len())
-    })?;
-    if let Some(key) = exporter.closing_row(newest) {
-        out.put(&key, &[])?;
+
+    pub(crate) fn revision(&self) -> i64 {
+        self.exporter.revision()
     }
-    out.bucket(Bucket::Lease.name())?;
-    copy(&view, Table::Lease, &mut |key, value| {
-        out.put(key, &lease_row(value)?)?;
-        space.written(key.len() + value.len())
-    })?;
-    for bucket in Bucket::ALL {
-        if matches!(bucket, Bucket::Key | Bucket::Lease) {
-            continue;
+
+    /// The next bytes of the database; none at its end.
+    pub(crate) fn next_part(&mut self, view: &dyn StateView) -> Result<Vec<u8>, WriteError> {
+        let from = match std::mem::replace(&mut self.next, Next::Nothing) {
+            Next::MetaPages => {
+                self.next = Next::Rows(Vec::new());
+                return Ok(self.meta_pages.clone());
+            }
+            Next::Rows(from) => from,
+            Next::Nothing => return Ok(Vec::new()),
+        };
+        let mut result = Ok(());
+        view.scan(Table::Key, &from, None, &mut |key, record| {
+            result = self.put_row(key, record);
+            let is_full = self.encoder.ready_bytes() >= PART_BYTES;
+            if is_full {
+                self.next = Next::Rows([key, &[0]].concat());
+            }
+            continue_if(result.is_ok() && !is_full)
+        })?;
+        result?;
+        if matches!(self.next, Next::Nothing) && self.finish(view)?.0 != self.meta_pages {
+            return Err(WriteError::WrongSize);
         }
-        out.bucket(bucket.name())?;
-        for (key, value) in exporter.rows(bucket) {
-            out.put(&key, &value)?;
-        }
+        Ok(self.encoder.take())
     }
-    let (file, bytes) = out.finish_unsynced()?;
-    Ok(Database { file, bytes, revision: exporter.revision() })
+
+    fn put_row(&mut self, key: &[u8], record: &[u8]) -> Result<(), BboltError> {
+        self.newest = Row::parse(key).map_or(self.newest, |row| row.main);
+        self.encoder.put(key, record)
+    }
+
+    /// Encodes all that follows the rows of keys. Returns the meta pages and the length.
+    fn finish(&mut self, view: &dyn StateView) -> Result<(Vec<u8>, u64), WriteError> {
+        let Self { exporter, encoder, newest, .. } = self;
+        if let Some(key) = exporter.closing_row(*newest) {
+            encoder.put(&key, &[])?;
+        }
+        encoder.bucket(Bucket::Lease.name())?;
+        copy(view, Table::Lease, &mut |key, value| Ok(encoder.put(key, &lease_row(value)?)?))?;
+        for bucket in
+            Bucket::ALL.into_iter().filter(|it| !matches!(it, Bucket::Key | Bucket::Lease))
+        {
+            encoder.bucket(bucket.name())?;
+            for (key, value) in exporter.rows(bucket) {
+                encoder.put(&key, &value)?;
+            }
+        }
+        Ok(encoder.finish()?)
+    }
+}
+
+/// Writes the current state into an empty file, without an fsync. Aborts rather than fill the disk.
+pub(crate) fn write_database(
+    state: &State,
+    mut file: File,
+    path: &Path,
+) -> Result<Database, WriteError> {
+    let view = state.view();
+    let mut export = Export::measure(&view)?;
+    loop {
+        let part = export.next_part(&view)?;
+        if part.is_empty() {
+            return Ok(Database { file, bytes: export.bytes });
+        }
+        if let Some(available @ ..SNAPSHOT_DISK_RESERVE_BYTES) = space::available(path) {
+            return Err(WriteError::DiskFull(available));
+        }
+        file.write_all(&part).map_err(BboltError::from)?;
+    }
 }
 
 /// Receives each key and value of a table.
 type Put<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), WriteError> + 'a;
 
 fn copy(view: &dyn StateView, table: Table, put: &mut Put<'_>) -> Result<(), WriteError> {
-    let mut failure = None;
-    view.scan(table, &[], None, &mut |key, value| match put(key, value) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(error) => {
-            failure = Some(error);
-            ControlFlow::Break(())
-        }
+    let mut result = Ok(());
+    view.scan(table, &[], None, &mut |key, value| {
+        result = put(key, value);
+        continue_if(result.is_ok())
     })?;
-    failure.map_or(Ok(()), Err)
+    result
 }
 
-/// Fails the export when free space runs low.
-struct SpaceGuard {
-    file: File,
-    unchecked: u64,
-}
-
-impl SpaceGuard {
-    fn written(&mut self, bytes: usize) -> Result<(), WriteError> {
-        self.unchecked += bytes as u64;
-        if self.unchecked < BYTES_PER_SPACE_CHECK {
-            return Ok(());
-        }
-        self.unchecked = 0;
-        self.check()
-    }
-
-    fn check(&self) -> Result<(), WriteError> {
-        let disk = rustix::fs::fstatvfs(&self.file).map_err(io::Error::from);
-        let disk = disk.map_err(BboltError::from)?;
-        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if available < SNAPSHOT_DISK_RESERVE_BYTES {
-            Err(WriteError::DiskFull(available))
-        } else {
-            Ok(())
-        }
-    }
+fn continue_if(condition: bool) -> ControlFlow<()> {
+    if condition { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }

@@ -41,6 +41,8 @@ pub struct Import {
 #[derive(Debug)]
 pub(super) struct ImportStats {
     pub(super) importer: Taking,
+    /// The size of the imported rows of keys.
+    pub(super) key_bytes: u64,
     pub(super) replayed: u64,
     pub(super) torn: Option<String>,
 }
@@ -156,11 +158,14 @@ impl Source {
 pub(super) fn import_into(state: &Arc<State>, source: &Source) -> Result<ImportStats, BackupError> {
     let mut importer = Taking::default();
     let mut batch = StateBatch::default();
-    let mut bytes = 0;
+    let (mut bytes, mut key_bytes) = (0, 0);
     let buckets: Vec<Bucket> = source.file.buckets().collect();
     for bucket in buckets {
         source.file.try_scan(bucket, &mut |key, value| -> Result<(), ScanError> {
             importer.row(bucket, key, value, &mut batch)?;
+            if bucket == Bucket::Key && !value.is_empty() {
+                key_bytes += (key.len() + value.len()) as u64;
+            }
             bytes += key.len() + value.len() + size_of::<StateOp>();
             if bytes >= IMPORT_BATCH_BYTES {
                 state.write(&batch).map_err(BackupError::from)?;
@@ -173,7 +178,7 @@ pub(super) fn import_into(state: &Arc<State>, source: &Source) -> Result<ImportS
     importer.finish(&mut batch);
     state.write(&batch)?;
     let Some((wal, summary)) = &source.wal else {
-        return Ok(ImportStats { importer, replayed: 0, torn: None });
+        return Ok(ImportStats { importer, key_bytes, replayed: 0, torn: None });
     };
     if summary.has_v2_keys {
         tracing::warn!(
@@ -188,5 +193,5 @@ pub(super) fn import_into(state: &Arc<State>, source: &Source) -> Result<ImportS
     let torn = wal.torn().map(|(path, offset)| format!("{} at {offset}", path.display()));
     let replayed =
         replay::replay(&wal, importer.consistent_index + 1, state, source.minor_version()?)?;
-    Ok(ImportStats { importer, replayed, torn })
+    Ok(ImportStats { importer, key_bytes, replayed, torn })
 }

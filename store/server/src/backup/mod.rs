@@ -35,7 +35,7 @@ use kijabi_machine::state::StateError;
 
 pub use client::{Endpoint, EndpointHash, Saved, hash_from, hash_of_endpoint, save, save_from};
 pub(crate) use client::{UNCONFIRMED, UNCONFIRMED_WARNING};
-pub(crate) use export::write_database;
+pub(crate) use export::{Export, WriteError, write_database};
 pub use import::{Import, Source};
 pub use inspect::keys;
 pub use offline::export;

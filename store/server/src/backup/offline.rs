@@ -53,7 +53,7 @@ pub(super) fn save(state: &State, to: &Path) -> Result<Saved, BackupError> {
     let mut options = std::fs::File::options();
     let file = options.read(true).write(true).create(true).truncate(true).open(&partial);
     let file = file.map_err(BackupError::io(&partial))?;
-    let written = write_database(state, file).map_err(|error| BackupError::Io {
+    let written = write_database(state, file, &partial).map_err(|error| BackupError::Io {
         path: partial.clone(),
         source: std::io::Error::other(error.to_string()),
     });

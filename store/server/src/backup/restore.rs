@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread::ScopedJoinHandle;
 
 use kijabi_disk::lock::DataDir;
 use kijabi_disk::small;
@@ -14,14 +15,14 @@ use kijabi_disk::snapshot::StateHome;
 use kijabi_disk::state::State;
 use kijabi_disk::vfs::{RealVfs, Vfs as _};
 use kijabi_disk::wal::{Wal, WalOptions};
-use kijabi_machine::exchange::{FirstMember, Seed, row_crc};
+use kijabi_machine::exchange::{Bucket, FirstMember, Seed, row_crc};
 use kijabi_machine::state::{StateBatch, StateView as _, Table};
 use kijabi_machine::{Machine, Settings};
 
-use super::import::{ImportStats, import_into};
+use super::import::import_into;
 use super::origin::{LogReport, RESTORED_FILE};
 use super::snapshot_file::hex;
-use super::{BackupError, Source, in_place, takeover};
+use super::{BackupError, HashCheck, SnapshotFile, Source, in_place, takeover};
 use crate::base::history_id::Lineage;
 use crate::base::identity::{self, Identity};
 use crate::base::ids::{MemberId, Term};
@@ -84,6 +85,8 @@ pub(super) struct Bootstrap {
     pub(super) vote_term: Term,
 }
 
+type BootstrapFn<'a> = dyn FnMut(&State, Term) -> Result<Bootstrap, BackupError> + 'a;
+
 /// A higher term is damage, and would leave no room for elections.
 const TERM_MAX: u64 = 1 << 62;
 
@@ -99,10 +102,15 @@ pub(super) struct RevisionBump {
 impl NewMember {
     /// Restores the member. A failure changes nothing.
     pub fn make(&self, source: &Source) -> Result<Restored, BackupError> {
+        self.make_checked(source, HashCheck::Skipped)
+    }
+
+    /// Like [`NewMember::make`], and checks the hash of a snapshot file meanwhile.
+    pub fn make_checked(&self, source: &Source, check: HashCheck) -> Result<Restored, BackupError> {
         let config = self.config()?;
         let existed = self.data_dir.exists();
         if existed && !is_unused(&self.data_dir) {
-            return self.replace_etcd(config, source);
+            return self.replace_etcd(config, source, check);
         }
         if let Some(wal_dir) = self.wal_dir.as_ref().filter(|dir| dir.exists()) {
             return Err(BackupError::WalDirTaken(wal_dir.clone()));
@@ -110,7 +118,7 @@ impl NewMember {
         let locked = DataDir::open(&self.data_dir)?;
         // Remove the leftovers of a killed attempt.
         let _ = kijabi_files::remove_tree(&self.data_dir.join(STAGING));
-        let restored = self.stage_and_rename(config, source);
+        let restored = self.stage_and_rename(config, source, check);
         if restored.is_err() {
             // Best effort: members ignore the leftovers.
             let _ = kijabi_files::remove_tree(&self.data_dir.join(STAGING));
@@ -151,27 +159,69 @@ impl NewMember {
     }
 
     /// Restores in place of an etcd member, whose files are kept as in a takeover.
-    fn replace_etcd(&self, config: Config, source: &Source) -> Result<Restored, BackupError> {
+    fn replace_etcd(
+        &self,
+        config: Config,
+        source: &Source,
+        check: HashCheck,
+    ) -> Result<Restored, BackupError> {
         let config =
             Config { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone(), ..config };
         let _stopped = in_place::check_replaceable(&config, source)?;
         let _locked = DataDir::open(&self.data_dir)?;
-        let bootstrap = |state: &State, term| self.bootstrap(config.clone(), state, term);
-        let restored = takeover::stage(&config, source, self.bump(), bootstrap)?;
+        let restored = self.stage(&config, source, check, |bootstrap| {
+            takeover::stage(&config, source, self.bump(), bootstrap)
+        })?;
         takeover::swap(&config).map(|()| restored)
     }
 
-    fn stage_and_rename(&self, config: Config, source: &Source) -> Result<Restored, BackupError> {
+    fn stage_and_rename(
+        &self,
+        config: Config,
+        source: &Source,
+        check: HashCheck,
+    ) -> Result<Restored, BackupError> {
         let staging = self.data_dir.join(STAGING);
         let wal_dir = self.wal_dir.clone().unwrap_or_else(|| staging.join("wal"));
-        let bump = self.bump();
-        let restored = build(&staging, &wal_dir, source, bump, |state, term| {
-            self.bootstrap(config, state, term)
+        let restored = self.stage(&config, source, check, |bootstrap| {
+            build(&staging, &wal_dir, source, self.bump(), bootstrap)
         })?;
         let member_dir = self.data_dir.join(MEMBER_DIR);
         std::fs::rename(&staging, &member_dir).map_err(BackupError::io(&member_dir))?;
         RealVfs.sync_dir(&self.data_dir).map_err(BackupError::io(&self.data_dir))?;
         Ok(restored)
+    }
+
+    /// Runs `build` beside the hash of the file and that of its keys, each of which takes as long.
+    /// Its call of the bootstrap function waits for both.
+    fn stage(
+        &self,
+        config: &Config,
+        source: &Source,
+        check: HashCheck,
+        build: impl FnOnce(&mut BootstrapFn<'_>) -> Result<Restored, BackupError>,
+    ) -> Result<Restored, BackupError> {
+        fn join<T>(thread: &mut Option<ScopedJoinHandle<'_, T>>) -> Option<T> {
+            Some(thread.take()?.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        }
+        let members = config.initial_members().len();
+        std::thread::scope(|scope| {
+            let mut checking = (check != HashCheck::Skipped)
+                .then(|| scope.spawn(|| SnapshotFile::open(source.path(), check)));
+            let mut hashing =
+                (members > 1 && source.log().is_none()).then(|| scope.spawn(|| hash_keys(source)));
+            let restored = build(&mut |state, term| {
+                join(&mut checking).transpose()?;
+                let keys = join(&mut hashing).transpose()?;
+                Self::bootstrap(
+                    config.clone(),
+                    &fingerprint(state, keys, self.bump(), term, members)?,
+                    term,
+                )
+            });
+            // A wrong hash explains any other failure.
+            join(&mut checking).transpose().and(restored)
+        })
     }
 
     fn bump(&self) -> RevisionBump {
@@ -182,12 +232,10 @@ impl NewMember {
     // Differs from etcd: the ids follow from the content too, so that members made from different
     // backups, or with a different revision, never take each other for one cluster.
     fn bootstrap(
-        &self,
         mut config: Config,
-        state: &State,
+        fingerprint: &str,
         term: Term,
     ) -> Result<Bootstrap, BackupError> {
-        let fingerprint = fingerprint(state, self.bump(), term, config.initial_members().len())?;
         config.initial_cluster_token = format!("{}\n{fingerprint}", config.initial_cluster_token);
         let members = identity::initial_members(&config);
         config.check_bootstrap().map_err(BackupError::Settings)?;
@@ -211,8 +259,15 @@ pub(super) fn build(
     let (_home, state) = StateHome::open(&staging.join("snap"))?;
     let state = Arc::new(state);
     let stats = import_into(&state, source)?;
-    if stats.replayed == 0 {
-        check_copy(&state, &stats, source)?;
+    let machine = Machine::open(Arc::clone(&state) as _, Settings::default())?;
+    // A takeover replaces its source, so its copy is also read back.
+    if stats.replayed == 0
+        && (machine.live_bytes() != stats.key_bytes
+            || source.log().is_some() && keys_crc(&state)? != stats.importer.crc)
+    {
+        let what =
+            format!("what was written is not what was read from {}", source.path().display());
+        return Err(BackupError::io(state.path())(std::io::Error::other(what)));
     }
     let term = source.log().map_or(stats.importer.term, |log| log.last.term).max(1);
     let Bootstrap { identity, members, term, vote_term } = bootstrap(&state, Term(term))?;
@@ -230,7 +285,7 @@ pub(super) fn build(
         small::save(&staging.join(RESTORED_FILE), serde_json::json!(log).to_string().as_bytes())
             .map_err(BackupError::io(staging))?;
     }
-    let (revision, compacted) = seed_state(&state, &members, term, bump)?;
+    let (revision, compacted) = seed_state(&state, machine, &members, term, bump)?;
     state.flush()?;
     drop(state);
     let wal = Wal::open(Arc::new(RealVfs), wal_dir, WalOptions::default())?;
@@ -256,6 +311,7 @@ pub(super) fn build(
 /// single member need not agree with any other, so it gets a new id at each restore.
 fn fingerprint(
     state: &State,
+    keys: Option<Sha256>,
     bump: RevisionBump,
     term: Term,
     members: usize,
@@ -263,14 +319,11 @@ fn fingerprint(
     if members == 1 {
         return Ok(kijabi_base::rng::positive_i64().to_string());
     }
-    let mut hash = Sha256::new();
-    let view = state.view();
-    for table in Table::ALL {
+    let tables = &Table::ALL[usize::from(keys.is_some())..];
+    let (mut hash, view) = (keys.unwrap_or_else(Sha256::new), state.view());
+    for &table in tables {
         view.scan(table, &[], None, &mut |key, value| {
-            for part in [table.name().as_bytes(), key, value] {
-                hash.update((part.len() as u64).to_le_bytes());
-                hash.update(part);
-            }
+            hash_row(&mut hash, table, key, value);
             ControlFlow::Continue(())
         })?;
     }
@@ -280,9 +333,30 @@ fn fingerprint(
     Ok(hex(&hash.finalize()[..16]))
 }
 
+/// The part of a [`fingerprint`] for the first table, from the rows that an import copies into it.
+fn hash_keys(source: &Source) -> Result<Sha256, BackupError> {
+    let mut hash = Sha256::new();
+    source.scan(Bucket::Key, &mut |key, value| {
+        if !value.is_empty() {
+            hash_row(&mut hash, Table::Key, key, value);
+        }
+        ControlFlow::Continue(())
+    })?;
+    Ok(hash)
+}
+
+/// Must never change: the members of one cluster may be restored by different versions.
+fn hash_row(hash: &mut Sha256, table: Table, key: &[u8], value: &[u8]) {
+    for part in [table.name().as_bytes(), key, value] {
+        hash.update((part.len() as u64).to_le_bytes());
+        hash.update(part);
+    }
+}
+
 /// Writes the new cluster's initial metadata. Returns the revision and the compacted revision.
 fn seed_state(
-    state: &Arc<State>,
+    state: &State,
+    mut machine: Machine,
     members: &BTreeMap<MemberId, Peer>,
     term: Term,
     bump: RevisionBump,
@@ -295,7 +369,6 @@ fn seed_state(
             peer_urls: peer.peer_urls.clone(),
         })
         .collect();
-    let mut machine = Machine::open(Arc::clone(state) as _, Settings::default())?;
     let cluster_seed = Seed {
         members: &initial,
         log_index: seed::first_entry(term).index,
@@ -318,22 +391,13 @@ fn seed_state(
     Ok((revision, if bump.mark_compacted { revision } else { compacted }))
 }
 
-/// Compares the rows of keys that were written with those that were read.
-fn check_copy(state: &State, stats: &ImportStats, source: &Source) -> Result<(), BackupError> {
-    let (mut crc, mut rows) = (0, 0);
+fn keys_crc(state: &State) -> Result<u32, BackupError> {
+    let mut crc = 0;
     state.view().scan(Table::Key, &[], None, &mut |key, value| {
-        rows += 1;
         crc = row_crc(crc, key, value);
         ControlFlow::Continue(())
     })?;
-    if (crc, rows) == (stats.importer.crc, stats.importer.rows) {
-        return Ok(());
-    }
-    let source = std::io::Error::other(format!(
-        "what was written is not what was read from {}",
-        source.path().display()
-    ));
-    Err(BackupError::Io { path: state.path().to_owned(), source })
+    Ok(crc)
 }
 
 /// Whether a directory is empty, apart from disposable entries.

@@ -51,6 +51,16 @@ pub struct FileHash {
 // === impl SnapshotFile ===
 
 impl SnapshotFile {
+    /// [`FileStatus::revision`], at a fraction of the cost.
+    pub fn revision(&self) -> Result<i64, BackupError> {
+        let mut revision = 0;
+        self.scan(Bucket::Key, &mut |key, _| {
+            revision = Row::parse(key).map_or(revision, |row| row.main);
+            ControlFlow::Continue(())
+        })?;
+        Ok(revision)
+    }
+
     /// Scans the whole file.
     pub fn status(&self) -> Result<FileStatus, BackupError> {
         let mut status = FileStatus {

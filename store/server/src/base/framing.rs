@@ -2,7 +2,7 @@
 //!
 //! A body may be split anywhere, even within the prefix.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Frame;
 use prost::Message;
@@ -24,11 +24,17 @@ pub(crate) fn message_bytes([_flag, length @ ..]: [u8; PREFIX_BYTES]) -> usize {
 
 /// Encodes a message with its prefix. None comes near 4 GiB, because large ranges are streamed.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
+    let mut frame = Vec::new();
+    append_framed(message, &mut frame);
+    frame.into()
+}
+
+/// Like [`framed`], for several messages in one buffer.
+pub(crate) fn append_framed(message: &impl Message, buffer: &mut Vec<u8>) {
     let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
-    frame.extend_from_slice(&prefix(u32::try_from(length).unwrap_or(u32::MAX)));
-    message.encode_raw(&mut frame);
-    frame.freeze()
+    buffer.reserve(PREFIX_BYTES + length);
+    buffer.extend_from_slice(&prefix(u32::try_from(length).unwrap_or(u32::MAX)));
+    message.encode_raw(buffer);
 }
 
 /// The trailers frame with the call's status.

@@ -19,7 +19,7 @@ use kijabi_base::limits::{
     EVENT_RING_DELIVERED_BYTES, WATCH_FAN_OUT_INLINE_MAX, WATCH_HISTORY_READS_MAX,
 };
 use kijabi_machine::{KeyRange, RevisionEvents};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::{Notify, Semaphore};
 
 use self::encoded::EncodedRevision;
@@ -32,10 +32,10 @@ use crate::telemetry::metrics::watch_stats::WatchStats;
 #[derive(Debug)]
 pub(crate) struct Hub {
     /// Lock order: `streams` before `ring`.
-    streams: Mutex<Streams>,
+    streams: RwLock<Streams>,
     /// The number of registered streams.
     stream_count: AtomicUsize,
-    ring: Mutex<Ring>,
+    ring: RwLock<Ring>,
     /// Wakes the fan-out task.
     fan_out_needed: Notify,
     /// Bounds concurrent reads of the MVCC history.
@@ -97,9 +97,9 @@ impl Hub {
             next_number: 0,
         };
         Arc::new(Self {
-            streams: Mutex::new(streams),
+            streams: RwLock::new(streams),
             stream_count: AtomicUsize::new(0),
-            ring: Mutex::new(ring),
+            ring: RwLock::new(ring),
             fan_out_needed: Notify::new(),
             history_permits: Arc::new(Semaphore::new(WATCH_HISTORY_READS_MAX)),
             history_cache: Mutex::default(),
@@ -112,7 +112,7 @@ impl Hub {
         loop {
             self.fan_out_needed.notified().await;
             let to_wake = {
-                let mut streams = self.streams.lock();
+                let mut streams = self.streams.write();
                 streams.notify(&self.ring);
                 streams.subscriptions.take_to_wake()
             };
@@ -131,9 +131,9 @@ impl Hub {
     /// published, so every stream reads them from history.
     pub(crate) fn reset(&self, revision: i64) {
         *self.history_cache.lock() = HistoryCache::default();
-        let mut streams = self.streams.lock();
+        let mut streams = self.streams.write();
         {
-            let mut ring = self.ring.lock();
+            let mut ring = self.ring.write();
             ring.revisions.clear();
             ring.bytes = 0;
             ring.published = ring.published.max(revision);
@@ -145,7 +145,7 @@ impl Hub {
 
     /// Evicts the events that were already cached at the last call; they remain in the history.
     pub(crate) fn evict_old(&self) {
-        let evicted = self.ring.lock().evict_old();
+        let evicted = self.ring.write().evict_old();
         let history_cache = std::mem::take(&mut *self.history_cache.lock());
         drop((evicted, history_cache));
     }
@@ -153,10 +153,10 @@ impl Hub {
     /// Evicts the events that all streams have fetched, except the newest.
     fn evict_delivered(&self) {
         // The apply loop must not wait for a fan-out round.
-        let Some(streams) = self.streams.try_lock() else { return };
+        let Some(streams) = self.streams.try_write() else { return };
         let pending = streams.registered.values().map(|it| it.stream.pending());
         let needed = pending.map(|pending| pending.unwrap_or(streams.notified + 1)).min();
-        let mut ring = self.ring.lock();
+        let mut ring = self.ring.write();
         ring.fresh_bytes = 0;
         ring.evict_while(|ring, oldest| {
             ring.bytes > EVENT_RING_DELIVERED_BYTES && needed.is_none_or(|needed| oldest < needed)
@@ -192,13 +192,13 @@ impl Hub {
 
     /// The last revision that was published.
     pub(crate) fn published(&self) -> i64 {
-        self.ring.lock().published
+        self.ring.read().published
     }
 
     /// Registers a stream without subscriptions. Streams with the same non-zero `connection` share
     /// a task.
     pub(crate) fn register(self: &Arc<Self>, connection: u64) -> Registration {
-        let mut streams = self.streams.lock();
+        let mut streams = self.streams.write();
         self.notify_and_wake(&mut streams);
         let id = StreamId { connection, number: streams.next_number };
         streams.next_number += 1;
@@ -215,7 +215,7 @@ impl Hub {
     /// it must not wait for a socket.
     pub(crate) fn publish(&self, events: &[Arc<RevisionEvents>]) {
         let has_grown = {
-            let mut ring = self.ring.lock();
+            let mut ring = self.ring.write();
             for revision in events {
                 ring.push(revision);
             }
@@ -230,7 +230,7 @@ impl Hub {
             // The first stream to register advances `notified`.
             0 => {}
             count if count <= WATCH_FAN_OUT_INLINE_MAX => {
-                self.notify_and_wake(&mut self.streams.lock());
+                self.notify_and_wake(&mut self.streams.write());
             }
             _ => self.fan_out_needed.notify_one(),
         }
@@ -239,9 +239,9 @@ impl Hub {
 
 impl Streams {
     /// Notifies the subscribers of the revisions published since the last call.
-    fn notify(&mut self, ring: &Mutex<Ring>) {
+    fn notify(&mut self, ring: &RwLock<Ring>) {
         let (revisions, published) = {
-            let ring = ring.lock();
+            let ring = ring.read();
             holds!(self.notified <= ring.published, "streams know of revision {}", self.notified);
             if ring.published == self.notified {
                 return;
@@ -281,7 +281,7 @@ impl Streams {
 impl Registration {
     /// Subscribes to a range. Notification is guaranteed only for revisions after the returned one.
     pub(crate) fn subscribe(&self, range: KeyRange<'_>) -> i64 {
-        let mut streams = self.hub.streams.lock();
+        let mut streams = self.hub.streams.write();
         let streams = &mut *streams;
         self.hub.notify_and_wake(streams);
         if let Some(watched) = WatchedRange::new(range)
@@ -298,7 +298,7 @@ impl Registration {
 
     /// Undoes one `subscribe`.
     pub(crate) fn unsubscribe(&self, range: KeyRange<'_>) {
-        let mut streams = self.hub.streams.lock();
+        let mut streams = self.hub.streams.write();
         let streams = &mut *streams;
         if let Some(watched) = WatchedRange::new(range)
             && let Some(registered) = streams.registered.get_mut(&self.id)
@@ -314,7 +314,7 @@ impl Registration {
 
     /// Whether a subscribed range may have changed at `revision` or later, since it was subscribed.
     pub(crate) fn may_have_changed(&self, range: KeyRange<'_>, revision: i64) -> bool {
-        let mut streams = self.hub.streams.lock();
+        let mut streams = self.hub.streams.write();
         streams.unindexed >= revision
             || WatchedRange::new(range)
                 .is_some_and(|it| streams.subscriptions.last_change(it) >= revision)
@@ -332,15 +332,21 @@ impl Registration {
 
     /// Fetches at most `max` revisions, starting with the first pending one.
     pub(crate) fn fetch(&self, max: usize) -> Fetched {
-        let mut streams = self.hub.streams.lock();
-        self.hub.notify_and_wake(&mut streams);
+        // Streams fetch in parallel: each changes only its own notifier.
+        let mut streams = self.hub.streams.read();
+        if streams.notified < self.hub.published() {
+            drop(streams);
+            let mut behind = self.hub.streams.write();
+            self.hub.notify_and_wake(&mut behind);
+            streams = RwLockWriteGuard::downgrade(behind);
+        }
         let up_to = streams.notified;
         let Some(from) = self.stream.take_pending() else {
             return Fetched { revisions: Vec::new(), evicted_from: None, up_to, has_more: false };
         };
         holds!(from - 1 <= up_to, "revision {from} is pending at {up_to}");
         let max = max.min(usize::try_from(up_to + 1 - from).unwrap_or(0));
-        let Some(revisions) = self.hub.ring.lock().recent(from, max) else {
+        let Some(revisions) = self.hub.ring.read().recent(from, max) else {
             return Fetched {
                 revisions: Vec::new(),
                 evicted_from: Some(from),
@@ -360,14 +366,14 @@ impl Registration {
     /// At most `max` cached revisions starting at `from`, or `None` if that is evicted; and the
     /// last published revision.
     pub(crate) fn recent(&self, from: i64, max: usize) -> (Option<Vec<Arc<EncodedRevision>>>, i64) {
-        let ring = self.hub.ring.lock();
+        let ring = self.hub.ring.read();
         (ring.recent(from, max), ring.published)
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut streams = self.hub.streams.lock();
+        let mut streams = self.hub.streams.write();
         let streams = &mut *streams;
         let removed = streams.registered.remove(&self.id);
         self.hub.stream_count.store(streams.registered.len(), Ordering::Release);
@@ -446,7 +452,7 @@ mod tests {
             hub.publish(&[revision(number, &key)]);
             assert_eq!(numbers(&stream.fetch(100)), [number]);
         }
-        assert!(hub.ring.lock().bytes < EVENT_RING_DELIVERED_BYTES * 5 / 2);
+        assert!(hub.ring.read().bytes < EVENT_RING_DELIVERED_BYTES * 5 / 2);
     }
 
     #[test]
@@ -461,7 +467,7 @@ mod tests {
         assert!(stream.recent(3, 5).0.is_none());
         assert_eq!(stream.recent(4, 5).0.unwrap().len(), 1);
         hub.evict_old();
-        assert_eq!(hub.ring.lock().bytes, 0);
+        assert_eq!(hub.ring.read().bytes, 0);
         assert!(stream.recent(5, 5).0.unwrap().is_empty());
         hub.publish(&[revision(5, "a")]);
         assert_eq!(stream.recent(5, 5).0.unwrap().len(), 1);
@@ -477,6 +483,6 @@ mod tests {
         let stream = hub.register(0);
         assert!(stream.recent(2, 1).0.is_none());
         assert_eq!(stream.recent(last, 5).0.unwrap().len(), 1);
-        assert!(hub.ring.lock().revisions.len() <= EVENT_RING_REVISIONS_MAX);
+        assert!(hub.ring.read().revisions.len() <= EVENT_RING_REVISIONS_MAX);
     }
 }

@@ -88,7 +88,7 @@ impl StreamNotifier {
     /// Marks `revision` as pending, unless an earlier one is. Returns whether the stream must be
     /// woken.
     pub(crate) fn notify(&self, revision: i64) -> bool {
-        // No race: it is modified only under the hub's lock.
+        // No race: others than its stream modify it only under the hub's write lock.
         let is_first = self.pending_from.load(Ordering::Relaxed) == 0;
         if is_first {
             self.pending_from.store(revision, Ordering::Release);

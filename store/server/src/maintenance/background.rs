@@ -18,7 +18,7 @@ use crate::maintenance::auto_compaction;
 use crate::maintenance::lessor;
 use crate::replication::consensus::Applier;
 use crate::store::Store;
-use crate::store::quota;
+use crate::store::{hash, quota};
 use crate::telemetry::logging::lines;
 use crate::telemetry::metrics::Metrics;
 
@@ -80,7 +80,9 @@ pub(crate) async fn compact(
 async fn hash_before_compaction(applier: &Applier, store: &Store) {
     let Some(compaction) = applier.begin_compaction().await else { return };
     let (hashes, machine) = (Arc::clone(store.compaction_hashes()), store.serializable().shared());
-    hashes.compute(compaction, machine, applier.state(), store.shutdown().clone()).await;
+    let is_checked = store.config().feature_gates.compact_hash_check;
+    let bytes_max = if is_checked { hash::CHECKED_BYTES_MAX } else { hash::HASHED_BYTES_MAX };
+    hashes.compute(compaction, machine, applier.state(), bytes_max, store.shutdown().clone()).await;
 }
 
 /// An empty database reports one page, so that its size is never zero.
@@ -163,7 +165,9 @@ pub(crate) async fn evict_caches(hub: Arc<Hub>, wal: Wal, applier: Applier) {
     loop {
         interval.tick().await;
         let (hub, wal, state) = (Arc::clone(&hub), wal.clone(), applier.state());
+        let evict_records = applier.read(Machine::cache_eviction);
         let evict = move || {
+            evict_records();
             hub.evict_old();
             wal.forget_old();
             state.forget_cold_blocks();

@@ -5,19 +5,16 @@
 //! and a lease survives if its renewal is ordered before the revocation.
 // Differs from etcd: a renewal goes through the log, many of them in one entry.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kijabi_base::limits::{
-    LEASE_RENEW_BATCHES_IN_FLIGHT_MAX, LEASE_RENEWALS_WAITING_MAX, LEASE_REVOKE_BATCH_MAX,
-};
+use kijabi_base::limits::{LEASE_RENEW_BATCHES_IN_FLIGHT_MAX, LEASE_REVOKE_BATCH_MAX};
 use kijabi_base::tasks;
 use kijabi_machine::{Error as MachineError, LeaseId, Outcome};
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{LeaseRenewMany, LeaseRevokeMany};
 use kijabi_proto::etcdserverpb as pb;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
 use crate::base::error::Error;
@@ -31,44 +28,42 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const PROMOTION_POLL: Duration = Duration::from_millis(20);
 /// Retry interval for requests to the leader, as in etcd.
 const LEADER_POLL: Duration = Duration::from_millis(50);
-/// Renewals in one entry of the log.
+/// Renewals at which an entry of the log takes no further caller.
 const ENTRY_RENEWALS_MAX: usize = 4_096;
+/// Queued callers. Each stream has a few batches in progress, and reads no further while they wait.
+const CALLERS_MAX: usize = 4_096;
 
 /// Creates the renewal queue.
 pub(crate) fn queue() -> (mpsc::Sender<Renewal>, mpsc::Receiver<Renewal>) {
-    mpsc::channel(LEASE_RENEWALS_WAITING_MAX)
+    mpsc::channel(CALLERS_MAX)
 }
 
 /// Proposes renewals until the queue closes. Those that arrive while others are in flight form one
 /// batch.
 pub(crate) async fn renew(mut queue: mpsc::Receiver<Renewal>, store: Store) {
     let in_flight = Arc::new(Semaphore::new(LEASE_RENEW_BATCHES_IN_FLIGHT_MAX));
-    let mut drained: Vec<Renewal> = Vec::new();
     loop {
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
-        if queue.recv_many(&mut drained, ENTRY_RENEWALS_MAX).await == 0 {
-            return;
+        let Some(first) = queue.recv().await else { return };
+        let (mut all, mut callers) = (first.ids.clone(), vec![first]);
+        while all.len() < ENTRY_RENEWALS_MAX
+            && let Ok(next) = queue.try_recv()
+        {
+            all.extend(&next.ids);
+            callers.push(next);
         }
-        let mut by_id: BTreeMap<LeaseId, Vec<oneshot::Sender<_>>> = BTreeMap::new();
-        for Renewal { id, reply } in drained.drain(..) {
-            by_id.entry(id).or_default().push(reply);
-        }
+        all.sort_unstable();
+        all.dedup();
         let store = store.clone();
         tasks::spawn("lease renewals", async move {
-            let results = renew_all(&store, by_id.keys().map(|id| id.0).collect()).await;
+            let ttls = renew_all(&store, all.clone()).await;
             drop(permit);
-            for (index, waiters) in by_id.into_values().enumerate() {
-                let reply = match &results {
-                    Ok(ttls) => match ttls.get(index).copied().flatten() {
-                        Some(ttl) => Ok(ttl),
-                        None => Err(MachineError::LeaseNotFound.into()),
-                    },
-                    Err(error) => Err(error.clone()),
-                };
+            for Renewal { ids, reply } in callers {
+                let own = ttls.as_ref().map_err(Error::clone).map(|ttls| {
+                    ids.iter().map(|id| *ttls.get(all.binary_search(id).ok()?)?).collect()
+                });
                 // The client may have gone.
-                for waiter in waiters {
-                    let _ = waiter.send(reply.clone());
-                }
+                let _ = reply.send(own);
             }
         });
     }
@@ -209,20 +204,11 @@ async fn renew_local(store: &Store, ids: &[i64]) -> Result<Vec<i64>, Error> {
         return Err(Error::NotLeader);
     }
     let renewing = async {
-        let mut queued: Vec<QueuedRenewal> = ids.iter().map(|_| None).collect();
-        queue_unexpired(store, store.serializable(), ids, &mut queued).await?;
-        if queued.iter().any(Option::is_none) {
-            // A follower may apply a grant, and answer its client, before the leader has.
-            queue_unexpired(store, store.read_barrier().await?, ids, &mut queued).await?;
-        }
         let mut ttls = vec![0; ids.len()];
-        for (ttl, renewed) in ttls.iter_mut().zip(queued) {
-            let Some(renewed) = renewed else { continue };
-            match renewed.await.unwrap_or(Err(Error::Stopped)) {
-                Err(Error::Machine(MachineError::LeaseNotFound)) => continue,
-                renewed => *ttl = renewed?,
-            }
-            store.metrics().lease.renewed();
+        renew_unexpired(store, store.serializable(), ids, &mut ttls).await?;
+        if ttls.contains(&0) {
+            // A follower may apply a grant, and answer its client, before the leader has.
+            renew_unexpired(store, store.read_barrier().await?, ids, &mut ttls).await?;
         }
         Ok(ttls)
     };
@@ -233,29 +219,26 @@ async fn renew_local(store: &Store, ids: &[i64]) -> Result<Vec<i64>, Error> {
     }
 }
 
-/// The receiver of a renewal's result, if it was queued.
-type QueuedRenewal = Option<oneshot::Receiver<Result<i64, Error>>>;
-
-/// Queues a renewal for each of the leases that has time left and is not queued yet.
-async fn queue_unexpired(
+/// Renews each of the leases that has time left and no TTL in `ttls` yet.
+async fn renew_unexpired(
     store: &Store,
     view: View<'_>,
     ids: &[i64],
-    queued: &mut [QueuedRenewal],
+    ttls: &mut [i64],
 ) -> Result<(), Error> {
-    let unexpired = as_primary(store, || {
+    let due = as_primary(store, || {
         let (machine, now_ms) = (view.read(), store.now_ms());
-        let is_live = |id: &i64| machine.may_renew_lease(now_ms, LeaseId(*id)).is_ok();
-        let unexpired =
-            machine.leases_primary().then(|| ids.iter().map(is_live).collect::<Vec<_>>());
-        unexpired.ok_or(MachineError::NotPrimaryLessor)
+        let is_due = |at: &usize| {
+            ttls[*at] == 0 && machine.may_renew_lease(now_ms, LeaseId(ids[*at])).is_ok()
+        };
+        let due = machine.leases_primary().then(|| (0..ids.len()).filter(is_due).collect());
+        due.ok_or(MachineError::NotPrimaryLessor)
     });
-    for (index, is_live) in unexpired.await?.into_iter().enumerate() {
-        if is_live && queued[index].is_none() {
-            // Without yielding, which would spread the batch over several entries.
-            let queuing = tokio::task::unconstrained(store.queue_renewal(LeaseId(ids[index])));
-            queued[index] = Some(queuing.await?);
-        }
+    let due: Vec<usize> = due.await?;
+    if !due.is_empty() {
+        let renewed = store.renew_leases(due.iter().map(|at| ids[*at]).collect()).await?;
+        store.metrics().lease.renewed(renewed.iter().flatten().count());
+        due.into_iter().zip(renewed).for_each(|(at, ttl)| ttls[at] = ttl.unwrap_or(0));
     }
     Ok(())
 }

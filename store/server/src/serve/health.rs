@@ -85,9 +85,6 @@ impl HealthChecker {
         let counter =
             if reason.is_empty() { &metrics.health_success } else { &metrics.health_failures };
         counter.inc();
-        if !reason.is_empty() {
-            lines::unhealthy(&reason);
-        }
         reason
     }
 
@@ -95,17 +92,22 @@ impl HealthChecker {
         for alarm in self.store.alarms() {
             let name = alarm.alarm().as_str_name();
             if !excluded.iter().any(|excluded| excluded == name) {
+                lines::unhealthy_alarm(name);
                 return format!("ALARM {name}");
             }
         }
         if !serializable && self.store.raft_status().leader.is_none() {
+            lines::unhealthy_without_leader();
             return "RAFT NO LEADER".into();
         }
         let read =
             if serializable { self.serializable_read() } else { self.linearizable_read().await };
         match read {
             Ok(()) => String::new(),
-            Err(error) => format!("RANGE ERROR:{error}"),
+            Err(error) => {
+                lines::unhealthy_range(&error);
+                format!("RANGE ERROR:{error}")
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use kijabi_base::limits::LEASE_RENEW_BATCH_MAX;
 use kijabi_base::tasks;
@@ -12,6 +13,7 @@ use tonic::{Status, Streaming};
 
 use super::responses::{Sink, until_stopped};
 use crate::base::error::Error;
+use crate::base::framing::append_framed;
 use crate::maintenance::lessor;
 use crate::security::auth::Rpc;
 use crate::service::decode_error::translate_status;
@@ -24,14 +26,14 @@ const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const BATCHES_MAX: usize = 16;
 
 /// The responses up to a batch's first rejected request, and that error.
-type BatchResult = (Vec<LeaseKeepAliveResponse>, Result<(), Status>);
+type BatchResult = (Bytes, Result<(), Status>);
 
 /// Serves renewals until the client closes the stream.
 pub(super) async fn keep_alive(
     store: Store,
     credentials: Credentials,
     requests: Streaming<LeaseKeepAliveRequest>,
-    sink: Sink<LeaseKeepAliveResponse>,
+    sink: Sink<Bytes>,
 ) -> Result<(), Status> {
     // In tasks, so that a client that does not read cannot stall a batch in a shared queue.
     let batches = requests.ready_chunks(LEASE_RENEW_BATCH_MAX).map(move |requests| {
@@ -41,8 +43,8 @@ pub(super) async fn keep_alive(
     let mut batches = pin!(batches.buffered(BATCHES_MAX));
     while let Some(result) = batches.next().await {
         let (responses, outcome) = result.map_err(|_lost| Error::Stopped)??;
-        for response in responses {
-            sink.send(response).await?;
+        if !responses.is_empty() {
+            sink.send(responses).await?;
         }
         outcome?;
     }
@@ -61,9 +63,11 @@ async fn renew_batch(
     let outcome = authorize(&store, &credentials, requests, &mut ids).await;
     let ttls =
         if ids.is_empty() { Vec::new() } else { lessor::renew_at_leader(&store, &ids).await? };
-    let responses =
-        ids.into_iter().zip(ttls).map(|(id, ttl)| LeaseKeepAliveResponse { header, id, ttl });
-    Ok((responses.collect(), outcome))
+    let mut responses = Vec::new();
+    for (id, ttl) in ids.into_iter().zip(ttls) {
+        append_framed(&LeaseKeepAliveResponse { header, id, ttl }, &mut responses);
+    }
+    Ok((responses.into(), outcome))
 }
 
 /// Adds leases to `ids` until one has a key that the client may not write. Credentials are checked

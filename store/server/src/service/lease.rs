@@ -3,22 +3,28 @@
 //! Revoking an unknown lease is an error, but a keep-alive returns TTL 0 for it, and time to live
 //! returns -1.
 
-use kijabi_base::{limits, rng};
+use futures::stream::Empty;
+use kijabi_base::rng;
 use kijabi_machine::{LeaseId, Outcome};
 use kijabi_proto::command::command::Request as Command;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::lease_server::Lease;
+use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::admission::{Learner, admit};
 use super::fill_header;
 use super::keep_alive::keep_alive;
+use super::range::BodyOverride;
 use super::responses::{ResponseStream, until_stopped};
 use crate::base::error::Error;
 use crate::maintenance::lessor::time_to_live;
 use crate::security::auth::Rpc;
 use crate::store::Store;
 use crate::store::credentials::{self, Credentials};
+
+/// Batches of keep-alive responses that the transport has not yet consumed.
+const BATCHES_READY_MAX: usize = 4;
 
 pub(crate) struct LeaseService {
     store: Store,
@@ -66,7 +72,8 @@ impl Lease for LeaseService {
         }
     }
 
-    type LeaseKeepAliveStream = ResponseStream<pb::LeaseKeepAliveResponse>;
+    /// A placeholder, which the streamed body replaces.
+    type LeaseKeepAliveStream = Empty<Result<pb::LeaseKeepAliveResponse, Status>>;
 
     async fn lease_keep_alive(
         &self,
@@ -77,11 +84,8 @@ impl Lease for LeaseService {
         let (store, stop) = (self.store.clone(), self.store.shutdown().clone());
         let work =
             |sink| until_stopped(stop, keep_alive(store, credentials, request.into_inner(), sink));
-        Ok(Response::new(ResponseStream::spawn(
-            "lease keep-alive",
-            limits::KEEP_ALIVE_HANDED_MAX,
-            work,
-        )))
+        let batches = ResponseStream::spawn("lease keep-alive", BATCHES_READY_MAX, work);
+        Ok(BodyOverride::response(futures::stream::empty(), Body::new(batches)))
     }
 
     async fn lease_time_to_live(

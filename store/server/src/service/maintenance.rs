@@ -115,7 +115,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.store.header(revision)),
             version: ETCD_VERSION.into(),
-            // Files are compressed, and may be smaller than what is in them.
+            // Files of earlier versions are compressed, and may be smaller than what is in them.
             db_size: self.size.total().max(in_use) as i64,
             leader: raft_status.leader.unwrap_or_default().0,
             raft_index: raft_status.committed_index.max(applied),

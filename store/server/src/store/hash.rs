@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kijabi_base::tasks::{self, Shutdown};
 use kijabi_disk::state::State;
-use kijabi_machine::state::{StateReader, Table};
+use kijabi_machine::state::{StateReader, StateView, Table};
 use kijabi_machine::{CompactionBegun, Error, Row};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -24,8 +24,10 @@ const CACHED_HASHES_MAX: usize = 10;
 const KEYS_PER_LOCK: usize = 4_096;
 /// Rows hashed between checks for shutdown.
 const ROWS_PER_SHUTDOWN_CHECK: usize = 1_024;
-/// Largest key space that is hashed before each compaction: etcd's recommended maximum.
-const HASHED_BYTES_MAX: u64 = 8 << 30;
+/// Largest key space that is hashed before each compaction.
+pub(crate) const HASHED_BYTES_MAX: u64 = 32 << 20;
+/// The same with the gate `CompactHashCheck`: etcd's recommended maximum.
+pub(crate) const CHECKED_BYTES_MAX: u64 = 8 << 30;
 
 /// A hash and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,14 +65,21 @@ impl Default for CompactionHashes {
 }
 
 impl CompactionHashes {
-    /// Hashes the range of a compaction that has just started. Aborts on shutdown.
+    /// Hashes the range of a compaction that has just started, in a store of at most `bytes_max`.
+    /// Aborts on shutdown.
+    // Differs from etcd: it hashes a store of any size, which costs more than most compactions.
     pub(crate) async fn compute(
         self: Arc<Self>,
         compaction: CompactionBegun,
         machine: Arc<MachineLock>,
         state: Arc<State>,
+        bytes_max: u64,
         stop: Shutdown,
     ) {
+        if compaction.resumed || machine.live_bytes() > bytes_max {
+            self.finished.send_replace(compaction.revision);
+            return;
+        }
         let guard = Arc::clone(&self.running).lock_owned().await;
         let hashing = move || {
             self.hash(compaction, &machine, &*state, &stop);
@@ -86,7 +95,6 @@ impl CompactionHashes {
         drop(self.running.lock().await);
     }
 
-    // Differs from etcd: no hash is taken of more than any etcd is meant to hold.
     fn hash(
         &self,
         compaction: CompactionBegun,
@@ -94,19 +102,17 @@ impl CompactionHashes {
         state: &dyn StateReader,
         stop: &Shutdown,
     ) {
-        let CompactionBegun { after, revision, resumed } = compaction;
-        if !resumed && machine.read().live_bytes() <= HASHED_BYTES_MAX {
-            let live = live_rows(machine, after, revision);
-            // Rows can be missing only if a snapshot was installed meanwhile.
-            if let Ok(hash) = hash_rows(state, after, revision, &live, stop)
-                && machine.read().compaction_finished() == after
-                && !stop.is_triggered()
-            {
-                let mut cache = self.cache.lock();
-                cache.push_back(KvHash { hash, current: revision, compacted: after, revision });
-                if cache.len() > CACHED_HASHES_MAX {
-                    cache.pop_front();
-                }
+        let CompactionBegun { after, revision, .. } = compaction;
+        let live = live_rows(machine, after, revision);
+        // Rows can be missing only if a snapshot was installed meanwhile.
+        if let Ok(hash) = hash_rows(state, after, revision, &live, stop)
+            && machine.read().compaction_finished() == after
+            && !stop.is_triggered()
+        {
+            let mut cache = self.cache.lock();
+            cache.push_back(KvHash { hash, current: revision, compacted: after, revision });
+            if cache.len() > CACHED_HASHES_MAX {
+                cache.pop_front();
             }
         }
         self.finished.send_replace(revision);
@@ -199,7 +205,13 @@ fn hash_rows(
     let mut crc = crc32c::crc32c(Table::Key.name().as_bytes());
     // etcd accepts a negative revision too; it selects no rows.
     let end = Row::first_key_of(up_to.saturating_add(1).max(0));
-    state.scan(Table::Key, &[], Some(&end), &mut |key, value| {
+    // A snapshot does not fill the block cache.
+    let snapshot = state.snapshot();
+    let view: &dyn StateView = match &snapshot {
+        Some(snapshot) => &**snapshot,
+        None => state,
+    };
+    view.scan(Table::Key, &[], Some(&end), &mut |key, value| {
         rows += 1;
         if rows.is_multiple_of(ROWS_PER_SHUTDOWN_CHECK) && stop.is_triggered() {
             return ControlFlow::Break(());

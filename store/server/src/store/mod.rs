@@ -15,7 +15,7 @@ use std::sync::Arc;
 use kijabi_base::clock::{self, Instant};
 use kijabi_base::limits::APPLY_GAP_MAX;
 use kijabi_base::tasks::Shutdown;
-use kijabi_machine::{Caller, LeaseId, Outcome};
+use kijabi_machine::{Caller, Outcome};
 use kijabi_proto::command::Command;
 use kijabi_proto::command::command::Request;
 use kijabi_proto::etcdserverpb as pb;
@@ -39,10 +39,10 @@ use crate::security::auth::Authenticator;
 use crate::store::hash::CompactionHashes;
 use crate::telemetry::metrics::Metrics;
 
-/// A queued lease renewal.
+/// The queued renewals of one caller.
 pub(crate) struct Renewal {
-    pub(crate) id: LeaseId,
-    pub(crate) reply: oneshot::Sender<Result<i64, Error>>,
+    pub(crate) ids: Vec<i64>,
+    pub(crate) reply: oneshot::Sender<Result<Vec<Option<i64>>, Error>>,
 }
 
 /// A handle on the replicated store. Clones share state.
@@ -249,15 +249,11 @@ impl Store {
         self.0.proposer.propose_in_term(term, Caller::Member.mark(command)).await
     }
 
-    /// Queues a renewal on the leader, and returns the receiver of its TTL. Concurrent renewals
-    /// share one log entry.
-    pub(crate) async fn queue_renewal(
-        &self,
-        id: LeaseId,
-    ) -> Result<oneshot::Receiver<Result<i64, Error>>, Error> {
+    /// Renews leases on the leader, and returns their TTLs. Concurrent callers share one log entry.
+    pub(crate) async fn renew_leases(&self, ids: Vec<i64>) -> Result<Vec<Option<i64>>, Error> {
         let (reply, renewed) = oneshot::channel();
-        self.0.renewals.send(Renewal { id, reply }).await.map_err(|_closed| Error::Stopped)?;
-        Ok(renewed)
+        self.0.renewals.send(Renewal { ids, reply }).await.map_err(|_closed| Error::Stopped)?;
+        renewed.await.unwrap_or(Err(Error::Stopped))
     }
 
     /// The Raft node, for components that neither propose nor read.

@@ -34,7 +34,7 @@ pub(crate) async fn check(store: &Store, request: &Request) -> Result<(), Error>
 
 fn fits(store: &Store, bytes: u64) -> bool {
     let quota = store.config().quota_bytes;
-    quota == 0 || store.serializable().read().live_bytes() + bytes < quota
+    quota == 0 || store.node().machine.live_bytes() + bytes < quota
 }
 
 /// A member that lags, or is still compacting, overestimates the size. So the request waits for it

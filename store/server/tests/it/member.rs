@@ -405,7 +405,7 @@ async fn a_saved_snapshot_has_the_length_and_hash_that_tools_look_for() {
     let dir = tempfile::tempdir().unwrap();
     let (member, mut client) = start(config(dir.path())).await;
     for number in 0..500 {
-        client.put(format!("k{number}"), "v".repeat(300), None).await.unwrap();
+        client.put(format!("k{number}"), "v".repeat(number * 30), None).await.unwrap();
     }
     let mut stream = client.snapshot().await.unwrap();
     let mut bytes = Vec::new();

@@ -5,8 +5,7 @@ use kijabi_proto::etcdserverpb::range_request::SortOrder;
 
 use super::SortRow;
 use crate::error::Error;
-use crate::mvcc::fetch::visit_pairs;
-use crate::state::StateView;
+use crate::mvcc::fetch::{Records, visit_pairs};
 
 /// Value bytes held in one pass, but at least [`WIDTH_MIN`] per row.
 const PASS_BYTES_MAX: usize = 32 << 20;
@@ -19,7 +18,7 @@ pub(super) fn rank(value: &[u8]) -> i64 {
 
 /// Sorts the rows that have the same [`rank`]. The sort is stable.
 pub(super) fn sort_ties(
-    view: &dyn StateView,
+    records: Records<'_>,
     rows: &mut [SortRow],
     order: SortOrder,
 ) -> Result<(), Error> {
@@ -29,7 +28,7 @@ pub(super) fn sort_ties(
         let width = (PASS_BYTES_MAX / tie.len()).max(WIDTH_MIN);
         let mut parts: Vec<(Box<[u8]>, SortRow)> =
             tie.iter().map(|it| (Box::default(), *it)).collect();
-        visit_pairs(view, tie.iter().map(|it| it.row), |position, kv| {
+        visit_pairs(records, tie.iter().map(|it| it.row), |position, kv| {
             let rest = kv.value.get(offset..).unwrap_or_default();
             parts[position].0 = rest[..width.min(rest.len())].into();
         })?;

@@ -107,7 +107,7 @@ impl Mvcc {
             (Vec::<Ranked<'_>>::new(), BTreeMap::new(), Ok(true));
         let (mut position, mut cutoff, mut latest) = (0, i64::MAX, KeyValue::default());
         let mut past_bytes = 0;
-        self.index.visit_entries(KeyRange::of(&request.key, &request.range_end), |entry| {
+        self.index.visit_entries(KeyRange::of(&request.key, &request.range_end), at, |entry| {
             let Some(packed) = entry.packed_at(at) else { return ControlFlow::Continue(()) };
             let kv = if entry.last_revision() <= at {
                 set_revisions(&mut latest, entry);
@@ -115,7 +115,7 @@ impl Mvcc {
             } else {
                 past_bytes += packed.record_bytes().max(PAST_RECORD_BYTES_MIN);
                 let fits = past_bytes <= PAST_BYTES_MAX / ranges as u64;
-                match fits.then(|| self.record(packed.row())).transpose() {
+                match fits.then(|| self.record_for_client(packed.row())).transpose() {
                     Ok(Some(kv)) => &*past.entry(packed.row()).or_insert(KeyValue {
                         key: Bytes::new(),
                         value: Bytes::new(),

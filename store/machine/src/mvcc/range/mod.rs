@@ -9,6 +9,7 @@ mod indexed;
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -17,7 +18,8 @@ use kijabi_proto::mvccpb::KeyValue;
 use prost::Message as _;
 use prost::encoding::encoded_len_varint;
 
-use super::fetch::{visit_pairs, visit_present};
+use super::cache::RecordCache;
+use super::fetch::{Records, visit_pairs, visit_present};
 use super::key_range::KeyRange;
 use super::row::Row;
 use super::store::{Mvcc, RecordSource, decode};
@@ -32,6 +34,7 @@ const FETCH_ROWS: usize = 256;
 /// The plan is made under the machine's read lock; [`RangePlan::fetch`] needs no lock.
 #[derive(Debug)]
 pub struct RangePlan {
+    cache: Arc<RecordCache>,
     rows: Vec<Row>,
     /// The encoded size of each row's `KeyValue` in the response; exact once `wire_bytes` is set.
     sizes: Vec<u32>,
@@ -147,8 +150,7 @@ impl Mvcc {
             });
         }
         // If the scan did not stop early, it has counted every key.
-        let seen_all = rows.len() < rows_max;
-        let count = if seen_all { rows.len() } else { total } as i64;
+        let count = if rows.len() < rows_max { rows.len() } else { total } as i64;
         if target == SortTarget::Key && order == SortOrder::Descend {
             rows.reverse();
             sizes.reverse();
@@ -161,6 +163,7 @@ impl Mvcc {
         let plain = sort.is_none() && filter.is_empty() && !request.keys_only;
         let wire_bytes = (plain && (can_stop_early || limit == 0)).then_some(wire_bytes);
         Ok(RangePlan {
+            cache: Arc::clone(&self.cache),
             rows,
             sizes,
             prefetched: None,
@@ -189,11 +192,11 @@ impl Mvcc {
     }
 
     /// How many rows a plan for this request would list, at most.
-    pub(crate) fn range_count(&self, request: &RangeRequest) -> usize {
+    pub(crate) fn range_count(&self, request: &RangeRequest, current: i64) -> usize {
         if request.count_only {
             return 0;
         }
-        let at = if request.revision <= 0 { self.revision() } else { request.revision };
+        let at = if request.revision <= 0 { current } else { request.revision };
         let keys = self.index.count_at(KeyRange::of(&request.key, &request.range_end), at);
         let limited = request.limit > 0
             && request.sort_order == i32::from(SortOrder::None)
@@ -206,7 +209,12 @@ impl RangePlan {
     /// Reads the values. On `Err(Compacted)` a concurrent compaction has invalidated the plan: plan
     /// again.
     pub fn fetch(self, state: &dyn StateView) -> Result<RangeResponse, Error> {
-        self.fetch_from(&state)
+        self.fetch_from(&self.records(state))
+    }
+
+    /// One read may not take much of the cache.
+    fn records<'a>(&'a self, view: &'a dyn StateView) -> Records<'a> {
+        Records { view, cache: &self.cache, fills: self.bytes <= self.cache.bytes_max as u64 / 4 }
     }
 
     /// The candidate rows.
@@ -278,7 +286,7 @@ impl RangePlan {
         }
         let (target, order) = self.sort.unwrap_or((SortTarget::Key, SortOrder::None));
         let mut matched = Vec::with_capacity(self.rows.len());
-        visit_pairs(view, self.rows.iter().copied(), |position, mut kv| {
+        visit_pairs(self.records(view), self.rows.iter().copied(), |position, mut kv| {
             if self.filter.matches(&kv) {
                 let sort_key = if target == SortTarget::Value {
                     by_value::rank(&kv.value)
@@ -299,7 +307,7 @@ impl RangePlan {
         })?;
         matched.sort_unstable_by_key(|matched| (matched.sort_key, matched.position));
         if target == SortTarget::Value {
-            by_value::sort_ties(view, &mut matched, order)?;
+            by_value::sort_ties(self.records(view), &mut matched, order)?;
         }
         let limit = self.limit().unwrap_or(usize::MAX);
         matched.truncate(limit.saturating_add(1));
@@ -325,7 +333,7 @@ impl RangePlan {
         view: &dyn StateView,
     ) -> Result<Vec<KeyValue>, Error> {
         let mut kvs = Vec::new();
-        self.read(part, &view, |kv| kvs.push(kv))?;
+        self.read(part, &self.records(view), |kv| kvs.push(kv))?;
         Ok(kvs)
     }
 
@@ -336,7 +344,7 @@ impl RangePlan {
         view: &dyn StateView,
         mut visit: impl FnMut(&[u8]),
     ) -> Result<(), Error> {
-        self.read(part, &view, |kv| visit(&kv.encode_to_vec()))
+        self.read(part, &self.records(view), |kv| visit(&kv.encode_to_vec()))
     }
 
     /// Like [`RangePlan::visit_part`], but in storage order, with each row's position in `part`.
@@ -352,7 +360,7 @@ impl RangePlan {
             return Ok(());
         }
         visit_present(
-            view,
+            self.records(view),
             self.rows.get(part).unwrap_or_default().iter().copied(),
             |position, record| {
                 if self.keys_only {
@@ -398,7 +406,7 @@ impl RangePlan {
         Ok(())
     }
 
-    pub(crate) fn fetch_from(self, source: &impl RecordSource) -> Result<RangeResponse, Error> {
+    pub(crate) fn fetch_from(&self, source: &impl RecordSource) -> Result<RangeResponse, Error> {
         let mut kvs = Vec::with_capacity(self.rows.len().min(FETCH_ROWS));
         for from in (0..self.rows.len()).step_by(FETCH_ROWS) {
             self.read(from..self.rows.len().min(from + FETCH_ROWS), source, |kv| kvs.push(kv))?;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use kijabi_machine::state::MemoryState;
 use kijabi_machine::{
-    Applied, Error, HistoryLimit, Machine, Outcome, RevisionEvents, Settings, read_history,
+    Applied, Error, Exclusive, HistoryLimit, Machine, Outcome, RevisionEvents, Settings,
+    read_history,
 };
 use kijabi_proto::command::command::Request;
 use kijabi_proto::command::{Batch, Command};
@@ -47,10 +48,52 @@ impl Store {
             .into_iter()
             .map(|request| Command { request: Some(request), ..Default::default() });
         let batch = Batch { commands: commands.collect(), ..Batch::default() };
-        let applied = self.machine.apply(self.now_ms, self.log_index, 1, &batch).unwrap();
+        let (reads, mut machine) = (self.reads(), Exclusive(&mut self.machine));
+        let applied =
+            Machine::apply_unpublished(&mut machine, self.now_ms, self.log_index, 1, &batch)
+                .unwrap();
+        if Machine::allows_readers(&batch) {
+            assert_eq!(self.reads(), reads, "an unpublished entry is visible");
+        }
         self.state.write(&applied.state);
+        self.machine.publish();
         self.published.extend(applied.events.iter().cloned());
         applied
+    }
+
+    /// The results of each kind of range and compare, if the store is small.
+    fn reads(&self) -> Vec<pb::TxnResponse> {
+        let all =
+            pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let plan = self.machine.range(&pb::RangeRequest { limit: 20, ..all.clone() }).unwrap();
+        if plan.count() > 20 || plan.bytes() > 10_000 {
+            return Vec::new();
+        }
+        let read = |request| self.machine.txn_read(&request).unwrap().fetch(&*self.state).unwrap();
+        let mut results = Vec::new();
+        for kv in plan.fetch(&*self.state).unwrap().kvs {
+            use pb::compare::TargetUnion::*;
+            let targets = [
+                Version(kv.version),
+                CreateRevision(kv.create_revision),
+                ModRevision(kv.mod_revision),
+                Value(kv.value),
+                Lease(kv.lease),
+            ];
+            let compare = (0..).zip(targets.map(Some)).map(|(target, target_union)| pb::Compare {
+                key: kv.key.clone(),
+                target,
+                target_union,
+                ..Default::default()
+            });
+            results.push(read(pb::TxnRequest { compare: compare.collect(), ..Default::default() }));
+        }
+        let success = (0..5).map(|sort_target| {
+            let range = pb::RangeRequest { sort_target, keys_only: sort_target < 2, ..all.clone() };
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }
+        });
+        results.push(read(pb::TxnRequest { success: success.collect(), ..Default::default() }));
+        results
     }
 
     /// Applies a command in a log entry of its own.

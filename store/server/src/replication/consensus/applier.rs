@@ -1,8 +1,8 @@
 //! The Raft state machine: applies committed entries to [`Machine`], persists the result, and
 //! builds and installs snapshots. Nothing else mutates the replicated state.
 //!
-//! The machine stays locked from `apply` until the write completes, so no reader sees a revision
-//! whose value it cannot read. Events are published only afterwards.
+//! Readers run beside an entry and its write, and see it only once it is written: none sees a
+//! revision whose value it cannot read. Events are published afterwards.
 
 use std::io;
 use std::sync::Arc;
@@ -154,6 +154,7 @@ impl Applier {
         let started = clock::now();
         let mut machine = self.0.machine.write();
         let Some(step) = machine.compact_step(rows_max) else { return Ok(None) };
+        machine.share();
         self.state().write(&step.state).inspect_err(|error| machine.write_failed(error))?;
         let took = started.elapsed();
         self.0.hooks.observe_compaction(step.state.ops.len(), took);
@@ -231,7 +232,11 @@ impl Applier {
         StateHome::retire(&old);
         {
             let mut current = inner.machine.write();
-            holds!(machine.applied_index() >= current.applied_index(), "{machine:?}, {current:?}");
+            holds!(
+                machine.applied_index() >= current.applied_index(),
+                "{machine:?}, {:?}",
+                *current
+            );
             *current = machine;
             *inner.state.write() = state;
         }
@@ -277,20 +282,23 @@ impl Applier {
             holds!(index <= before + 1 || cfg!(test), "entry {index} after entry {before}");
             holds!(term >= machine.applied_term(), "entry {index} is of term {term}");
             machine.tell_previous(inner.hooks.needs_prev_kv());
-            let mut applied = machine
-                .apply(inner.hooks.now_ms(), index, term, batch)
-                .map_err(io::Error::other)?;
+            let mut applied =
+                Machine::apply_unpublished(&mut machine, inner.hooks.now_ms(), index, term, batch)
+                    .map_err(io::Error::other)?;
             applied.state.put(Table::Meta, RAFT_APPLIED, encode(log_id)?);
             if let Some(membership) = membership {
                 let before = machine.members();
                 machine.set_members(&member_rows(membership), &mut applied.state);
                 members = Some((before, machine.members()));
                 applied.state.put(Table::Meta, RAFT_MEMBERSHIP, encode(membership)?);
+            } else if Machine::allows_readers(batch) {
+                machine.share();
             }
             let writing = clock::now();
             let written = inner.state.read().write(&applied.state);
             written.inspect_err(|error| machine.write_failed(error)).map_err(io::Error::other)?;
             inner.hooks.observe_commit(writing.elapsed());
+            machine.publish();
             (applied, machine.revision())
         };
         if let Some((before, after)) = members {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kijabi_base::clock::{self, Instant};
 use kijabi_base::rng;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
 use crate::base::limits::SIMPLE_TOKENS_MAX;
 use crate::base::sha256::Sha256;
@@ -25,7 +25,7 @@ type TokenDigest = [u8; 32];
 /// The currently valid tokens.
 pub(crate) struct SimpleTokens {
     ttl: Duration,
-    table: Mutex<Table>,
+    table: RwLock<Table>,
 }
 
 #[derive(Default)]
@@ -56,14 +56,14 @@ pub(crate) fn digest(secret: &str) -> TokenDigest {
 
 impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
-        Self { ttl, table: Mutex::default() }
+        Self { ttl, table: RwLock::default() }
     }
 
     /// Adds the token of a login.
     pub(super) fn add(&self, user: &str, digest: &[u8]) {
         let Ok(digest) = TokenDigest::try_from(digest) else { return };
         let now = clock::now();
-        let mut table = self.table.lock();
+        let mut table = self.table.write();
         table.expire(now);
         if table.by_digest.len() >= SIMPLE_TOKENS_MAX {
             // Its owner will log in again.
@@ -75,20 +75,23 @@ impl SimpleTokens {
     /// Returns the user of a valid token, and restarts its TTL.
     pub(crate) fn user(&self, secret: &str) -> Option<Arc<str>> {
         let (digest, now) = (digest(secret), clock::now());
-        let mut table = self.table.lock();
-        table.expire(now);
-        let token = table.by_digest.get(&digest)?;
-        let (user, deadline) = (Arc::clone(&token.user), now + self.ttl);
-        if deadline >= token.deadline + REFRESH_INTERVAL.min(self.ttl / 2) {
-            table.remove(&digest);
-            table.insert(digest, Token { user: Arc::clone(&user), deadline });
+        let deadline = now + self.ttl;
+        if let Some(token) = self.table.read().by_digest.get(&digest)
+            && deadline < token.deadline + REFRESH_INTERVAL.min(self.ttl / 2)
+        {
+            return Some(Arc::clone(&token.user));
         }
+        let mut table = self.table.write();
+        table.expire(now);
+        let user = Arc::clone(&table.by_digest.get(&digest)?.user);
+        table.remove(&digest);
+        table.insert(digest, Token { user: Arc::clone(&user), deadline });
         Some(user)
     }
 
     /// Invalidates all tokens of one user.
     pub(super) fn invalidate_user(&self, user: &str) {
-        let mut table = self.table.lock();
+        let mut table = self.table.write();
         let of_user = table.by_digest.iter().filter(|(_, token)| *token.user == *user);
         let digests: Vec<TokenDigest> = of_user.map(|(digest, _)| *digest).collect();
         for digest in digests {
@@ -98,7 +101,7 @@ impl SimpleTokens {
 
     /// Invalidates all tokens.
     pub(super) fn clear(&self) {
-        *self.table.lock() = Table::default();
+        *self.table.write() = Table::default();
     }
 }
 
@@ -149,7 +152,7 @@ mod tests {
         assert_eq!(tokens.user("another"), None);
         tokio::time::advance(Duration::from_secs(10)).await;
         assert_eq!(tokens.user(&secret), None);
-        assert!(tokens.table.lock().by_digest.is_empty());
+        assert!(tokens.table.read().by_digest.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -175,7 +178,7 @@ mod tests {
             tokens.add("flood", &digest(&index.to_string()));
         }
         assert_eq!(tokens.user("first"), None);
-        assert_eq!(tokens.table.lock().by_digest.len(), SIMPLE_TOKENS_MAX);
+        assert_eq!(tokens.table.read().by_digest.len(), SIMPLE_TOKENS_MAX);
     }
 
     #[test]

@@ -24,6 +24,13 @@ fn as_ca(params: &mut CertificateParams) {
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
 }
 
+/// The openssl command for a version 1 certificate. Newer releases make one only on request.
+fn sign_version_1() -> &'static str {
+    let help = Command::new("openssl").args(["req", "-help"]).output().unwrap();
+    let knows = String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).contains("-x509v1");
+    if knows { "req -x509v1 -config /dev/null" } else { "x509 -req" }
+}
+
 impl Pki {
     fn new() -> Self {
         let mut pki = Self { dir: tempfile::tempdir().unwrap(), issuers: BTreeMap::new() };
@@ -272,7 +279,7 @@ fn issue_chains(f: &mut Pki) {
     f.concat(&["below-one-for-code.crt", "between-for-code.crt"], "below-one-for-code.crt");
     // A version 1 CA: webpki parses what it signs, but not the CA itself.
     f.openssl("req -new -key p256.key -subj /CN=old -out old.csr");
-    f.openssl("x509 -req -in old.csr -signkey p256.key -days 99 -out old.crt");
+    f.openssl(&format!("{} -in old.csr -key p256.key -days 99 -out old.crt", sign_version_1()));
     f.openssl("req -new -nodes -newkey rsa:2048 -subj /CN=n -keyout of-version-1.key -out n.csr");
     f.openssl(
         "x509 -req -in n.csr -CA old.crt -CAkey p256.key -CAcreateserial -days 99 \

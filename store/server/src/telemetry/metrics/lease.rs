@@ -52,8 +52,8 @@ impl LeaseMetrics {
     }
 
     /// Counts a renewal.
-    pub(crate) fn renewed(&self) {
-        self.renewed.inc();
+    pub(crate) fn renewed(&self, leases: usize) {
+        self.renewed.inc_by(leases as u64);
     }
 
     /// Counts expired leases that this member has revoked.

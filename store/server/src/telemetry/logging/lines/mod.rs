@@ -328,15 +328,16 @@ pub(crate) fn rejected_connection(
 
 // === HTTP ===
 
-/// `/health` failed with `reason`.
-pub(crate) fn unhealthy(reason: &str) {
-    if let Some(alarm) = reason.strip_prefix("ALARM ") {
-        line!(warn, "serving /health false due to an alarm", "alarm": alarm);
-    } else if let Some(error) = reason.strip_prefix("RANGE ERROR:") {
-        line!(warn, "serving /health false; Range fails", "error": error);
-    } else {
-        line!(warn, "serving /health false; no leader");
-    }
+pub(crate) fn unhealthy_alarm(alarm: &str) {
+    line!(warn, "serving /health false due to an alarm", "alarm": alarm);
+}
+
+pub(crate) fn unhealthy_range(error: &str) {
+    line!(warn, "serving /health false; Range fails", "error": error);
+}
+
+pub(crate) fn unhealthy_without_leader() {
+    line!(warn, "serving /health false; no leader");
 }
 
 /// A request's `Host` is not in the whitelist.
