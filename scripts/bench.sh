@@ -15,7 +15,7 @@ usage="usage: make bench BENCH='[NAME] [FLAGS]', where NAME is one of
   takeover   how long it takes to start on etcd's directories
   job        a Job of 100,000 pods
   burst      memory that a burst of pods leaves behind
-  roles      start-up and idle cost of each role"
+  roles      idle cost of each role"
 name=suite
 if [[ ${1:--} != -* ]]; then
     name=$1
@@ -33,7 +33,7 @@ case $name in
     job) command=(scripts/cluster-tests.sh tool large_job) ;;
     network) command=(scripts/network-figures.sh) ;;
     burst) command=(scripts/burst.sh) ;;
-    roles) command=(scripts/figures.sh) ;;
+    roles) name=cluster && set -- --nodes=1 --pods=1 "$@" ;;
     list) echo "$usage"; exit 0 ;;
     *) echo "$usage" >&2; exit 2 ;;
 esac
@@ -45,7 +45,7 @@ if [ -z "${KIJABI_BINARY:-}" ]; then
     KIJABI_BINARY=$CARGO_TARGET_DIR/release/kijabi
 fi
 KIJABI_BINARY=$(realpath "$KIJABI_BINARY")
-export KIJABI_BINARY KIJABI=${KIJABI:-$KIJABI_BINARY}
+export KIJABI_BINARY
 case $name in
     suite)
         [[ " $*" = *" --out"* ]] || set -- --out=target/bench "$@"

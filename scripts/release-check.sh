@@ -3,8 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # The release that this one must be compatible with.
-previous=ce9cb62a
-all=(packages demo cluster upgrade rust-api container arm64)
+previous=afc6763f
+all=(packages demo cluster upgrade speed rust-api container arm64)
 
 KIJABI_DIST=$(realpath -e "${KIJABI_DIST:-dist}")
 scripts/install.sh build run test dist
@@ -29,6 +29,10 @@ run() {
             older=$(scripts/released.sh program "$previous") &&
                 KIJABI_OLDER_BINARY=$older KIJABI_LONG=1 run_tests release/test_upgrade.py life/test_{level,rollback,upgrade}.py &&
                 KIJABI_OLDER_BINARY=$older KIJABI_LONG=1 scripts/cluster-tests.sh dra/test_older_node.py store/test_histories.py
+            ;;
+        speed)
+            older=${KIJABI_OLDER_OPTIMISED:-$(scripts/released.sh optimised "$previous")} &&
+                scripts/bench.sh suite "--previous=$older" --rounds=2 --load-rounds=2
             ;;
         rust-api) older=$(scripts/released.sh source "$previous") && scripts/cluster-tests.sh tool rust_api "$older" ;;
         container) run_tests release/test_container.py && KIJABI_VM_SECONDS=3600 scripts/vm-tests.sh -k test_container ;;

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# An earlier release, from git: `released.sh source|program COMMIT` prints the directory of its source, or
-# the path of its debug build. Both are made once and kept in a cache.
+# An earlier release, from git: `released.sh source|program|optimised COMMIT` prints the directory of its
+# source, or the path of its debug build or of its `make dist` build. Each is made once and kept in a cache.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-commit=$(git rev-parse --verify "${2:?usage: released.sh source|program COMMIT}^{commit}")
+commit=$(git rev-parse --verify "${2:?usage: released.sh source|program|optimised COMMIT}^{commit}")
 cache="$HOME/.cache/kijabi/released/$commit"
 if [ ! -d "$cache/source" ]; then
     rm -rf "$cache/part"
@@ -24,5 +24,14 @@ case $1 in
         fi
         echo "$cache/kijabi"
         ;;
-    *) echo "expected source or program, not $1" >&2; exit 1 ;;
+    optimised)
+        if [ ! -x "$cache/optimised" ]; then
+            KIJABI_BINARY='' CARGO_TARGET_DIR="$cache/target" "$cache/source/scripts/dist.sh" "$cache/target/files" >&2
+            dpkg-deb --extract "$cache"/target/files/*.deb "$cache/target/files"
+            mv "$cache/target/files/usr/bin/kijabi" "$cache/optimised"
+            rm -rf "$cache/target"
+        fi
+        echo "$cache/optimised"
+        ;;
+    *) echo "expected source, program or optimised, not $1" >&2; exit 1 ;;
 esac

@@ -32,6 +32,15 @@ impl Line {
     /// # Errors
     /// If Kijabi cannot be measured, the run is interrupted, or `diff` finds a figure worse.
     pub async fn run(self) -> anyhow::Result<()> {
+        self.run_boxed().await
+    }
+
+    /// Boxed, so that the work is compiled in this crate and with its optimisation, not in each caller's.
+    fn run_boxed(self) -> futures::future::LocalBoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(self.run_here())
+    }
+
+    async fn run_here(self) -> anyhow::Result<()> {
         let Shared { common, store } = self.shared;
         match self.command {
             Command::Suite(options) => suite::run(&options, &common, &store).await,
@@ -44,7 +53,7 @@ impl Line {
 pub(crate) async fn run_workload(bench: Bench, store: &StoreFlags) -> anyhow::Result<()> {
     unused_flags::warn(bench.workload.name(), |flag| unused_flags::applies(&bench.workload, flag));
     match &bench.workload {
-        Workload::Compare(compare) => interrupt::or_signal(suite::compare::run(compare)).await,
+        Workload::Compare(compare) => interrupt::or_signal(suite::sweeps::compare(compare)).await,
         Workload::Cluster(options) => cluster::run(options, &bench.common).await,
         _ => load::run_single(&bench, store).await,
     }

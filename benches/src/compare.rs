@@ -1,4 +1,4 @@
-//! The flags of `kijabi bench compare`, a preset of the suite.
+//! The flags of `kijabi bench compare`, which runs the suite's section `sweeps`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -19,7 +19,7 @@ pub async fn run_compare(args: Compare) -> anyhow::Result<()> {
     let thread = kijabi_common::tasks::blocking(move || {
         tokio::runtime::Handle::current().block_on(async {
             tokio::select! {
-                result = crate::suite::compare::run(&args) => result,
+                result = crate::suite::sweeps::compare(&args) => result,
                 _ = dropped => Ok(()),
             }
         })

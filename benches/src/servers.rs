@@ -16,6 +16,8 @@ use tokio::process::{Child, Command};
 
 use crate::load::Common;
 use crate::load::probe::Probe;
+use crate::load::scenario::Measurement;
+use crate::load::usage::ended_children_cpu_s;
 
 /// How long a cluster may take to serve.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -57,6 +59,15 @@ impl Program {
     pub(crate) fn kijabi(path: PathBuf) -> Self {
         let alone = path.file_name().is_some_and(|name| name == "member");
         Self { name: "kijabi", path, first: if alone { &[] } else { &["store"] } }
+    }
+
+    /// The program that restores its snapshots, and its first arguments.
+    pub(crate) fn restorer(&self) -> Option<(PathBuf, &'static str)> {
+        if self.name == "etcd" {
+            let tool = self.path.with_file_name("etcdutl");
+            return tool.is_file().then_some((tool, "snapshot restore"));
+        }
+        (!self.first.is_empty()).then(|| (self.path.clone(), "backup restore --bump-revision=0"))
     }
 }
 
@@ -106,6 +117,7 @@ pub(crate) struct Cluster {
 struct Member {
     command: Vec<String>,
     path: PathBuf,
+    data: PathBuf,
     log: PathBuf,
     client_url: String,
     child: Child,
@@ -135,7 +147,7 @@ impl Cluster {
         let quota = QUOTA_BYTES + (store_gib << 31);
         let mut running = Vec::new();
         for number in 0..members {
-            let mut command = Vec::new();
+            let (mut command, data) = (Vec::new(), directory.path().join(format!("m{number}")));
             if strace.is_some() {
                 command.extend(STRACE_FLAGS.map(str::to_owned));
                 command.push(program.path.display().to_string());
@@ -149,7 +161,7 @@ impl Cluster {
             }
             command.extend([
                 format!("--name=m{number}"),
-                format!("--data-dir={}", directory.path().join(format!("m{number}")).display()),
+                format!("--data-dir={}", data.display()),
                 format!("--listen-client-urls={listen}"),
                 format!("--advertise-client-urls={}", client_urls[number]),
                 format!("--listen-peer-urls={}", peer_urls[number]),
@@ -161,7 +173,7 @@ impl Cluster {
             let log = directory.path().join(format!("m{number}.log"));
             let child = spawn(path, &command, &log)?;
             let client_url = client_urls[number].clone();
-            running.push(Member { command, path: path.to_owned(), log, client_url, child });
+            running.push(Member { command, path: path.to_owned(), data, log, client_url, child });
         }
         let mut cluster =
             Self { members: running, tls: tls.then_some((cert, tls_urls)), _directory: directory };
@@ -189,6 +201,38 @@ impl Cluster {
 
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(|member| member.child.id()).collect()
+    }
+
+    /// Replaces each member by one that is restored from `snapshot`, and measures those restores.
+    pub(crate) async fn restore(
+        &mut self,
+        program: &Program,
+        snapshot: &Path,
+    ) -> anyhow::Result<Measurement> {
+        const IDENTITY: [&str; 3] = ["--name=", "--data-dir=", "--initial-"];
+        let (tool, words) = program.restorer().context("nothing restores its snapshots")?;
+        for member in &mut self.members {
+            member.child.kill().await.context("cannot kill a member")?;
+            kijabi_files::remove_tree(&member.data)?;
+        }
+        let (began, before) = (clock::now(), ended_children_cpu_s());
+        for member in &self.members {
+            let flags =
+                member.command.iter().filter(|it| IDENTITY.iter().any(|flag| it.starts_with(flag)));
+            let mut command = Command::new(&tool);
+            command.args(words.split(' ')).arg(snapshot).args(flags).kill_on_drop(true);
+            let output = tokio::time::timeout(READY_TIMEOUT, command.output()).await??;
+            let log = String::from_utf8_lossy(&output.stderr);
+            anyhow::ensure!(output.status.success(), "{}", log.lines().last().unwrap_or_default());
+        }
+        let count = self.members.len() as f64;
+        let per_second = Some(count / began.elapsed().as_secs_f64());
+        let cpu_us = Some((ended_children_cpu_s() - before) * 1e6 / count);
+        for member in &mut self.members {
+            member.child = spawn(&member.path, &member.command, &member.log)?;
+        }
+        self.ready().await?;
+        Ok(Measurement { per_second, cpu_us, ..Measurement::default() })
     }
 
     /// Kills the first member with SIGKILL, starts it again, and

@@ -116,3 +116,9 @@ async fn a_comparison_can_be_spawned_and_names_a_missing_etcd() {
     let error = task.await.unwrap().unwrap_err().to_string();
     assert!(error.contains("cannot start /missing"), "{error}");
 }
+
+#[test]
+fn the_small_program_starts() {
+    let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_kijabi-bench"));
+    assert!(program.args(["suite", "--help"]).output().unwrap().status.success());
+}

@@ -8,14 +8,14 @@ use clap::Parser;
 /// The load generator of `kijabi bench`.
 #[derive(Parser)]
 #[command(name = "kijabi-bench")]
-struct Line {
+struct Arguments {
     #[command(flatten)]
     bench: kijabi_benches::Line,
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    match Line::parse().bench.run().await {
+    match Arguments::parse().bench.run().await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error:#}");

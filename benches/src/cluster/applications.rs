@@ -39,10 +39,6 @@ impl<'a> Applications<'a> {
         self.count * REPLICAS
     }
 
-    pub(super) fn watch_of_pods(&self) -> String {
-        format!("/api/v1/pods?watch=true&labelSelector={RUN_LABEL}%3D{}", self.run)
-    }
-
     /// Creates the definition and the namespaces, and waits until their quotas are in force.
     pub(super) async fn prepare(&self, client: &Client) -> anyhow::Result<()> {
         let (path, definition) = manifests::definition(self.run);

@@ -1,15 +1,16 @@
-//! `kijabi bench cluster`: rolls out one Deployment, or many applications, on hollow nodes.
+//! `kijabi bench cluster`: rolls out plain Deployments, or many applications, on hollow nodes.
 //!
 //! By default every role runs as a child process, so that CPU and memory can be attributed to it. All
 //! other figures come from the Kubernetes API and work on any cluster.
 
 mod applications;
+mod deployments;
 pub(crate) mod edge;
 mod manifests;
-mod network;
 mod observe;
 mod peer;
 pub(crate) mod report;
+mod restart;
 mod roles;
 mod versus;
 
@@ -20,16 +21,15 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use futures::future::OptionFuture;
-use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kijabi_common::{clock, rng};
-use kube::api::{DeleteParams, ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams};
 use kube::config::Kubeconfig;
 use kube::{Api, Client};
-use serde_json::json;
 
 use self::applications::Applications;
+use self::deployments::Deployments;
 pub(crate) use self::peer::ApiServer;
 use self::report::{Phase, Report};
 use self::roles::Roles;
@@ -49,9 +49,12 @@ pub struct Options {
     /// Hollow nodes to start; 0 uses the nodes that the cluster of --kubeconfig has.
     #[arg(long, default_value_t = 1_000)]
     nodes: usize,
-    /// Replicas of the Deployment.
+    /// Pods to roll out.
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..))]
     pods: u32,
+    /// Deployments among which the pods are divided; 20 share a namespace.
+    #[arg(long, default_value_t = 1, conflicts_with = "applications", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    deployments: u32,
     /// Instead of one Deployment: install, update and uninstall this many applications that are shaped
     /// like Helm charts, each with 5 pods.
     #[arg(long, conflicts_with = "pods", value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -59,15 +62,18 @@ pub struct Options {
     /// Neither update nor uninstall the applications.
     #[arg(long, requires = "applications")]
     install_only: bool,
-    /// Give the hollow nodes the watches of a service proxy, DNS, routes and network policies.
+    /// Give the hollow nodes all the watches of real ones, such as those of their network and volumes.
     #[arg(long)]
     network_watches: bool,
-    /// Services to create first; one of them selects the pods.
+    /// Services to create first; one selects the pods of each Deployment.
     #[arg(long, default_value_t = 0)]
     services: u32,
-    /// NetworkPolicies to create first; one of them selects the pods.
+    /// NetworkPolicies to create first; one selects the pods of each Deployment.
     #[arg(long, default_value_t = 0)]
     policies: u32,
+    /// At the end, kill and restart the API server, and measure how the nodes return.
+    #[arg(long, conflicts_with_all = ["kubeconfig", "one_process", "beside", "applications"])]
+    restart: bool,
     /// Measure this cluster instead of starting one. --server-pid names its local processes.
     #[arg(long)]
     kubeconfig: Option<PathBuf>,
@@ -108,6 +114,14 @@ pub(crate) const PEER_PROGRAMS: [&str; 4] =
 impl Options {
     pub(crate) fn has_peer(&self) -> bool {
         self.beside.is_some()
+    }
+
+    fn watch_of_pods(&self, run: &str) -> String {
+        if self.applications.is_none() && self.deployments == 1 {
+            format!("/api/v1/namespaces/{run}/pods?watch=true")
+        } else {
+            format!("/api/v1/pods?watch=true&labelSelector={RUN_LABEL}%3D{run}")
+        }
     }
 
     fn prepare(&self) -> anyhow::Result<()> {
@@ -237,13 +251,12 @@ async fn measure(
     progress(&format!("creating {pods} pods"));
     let readers = OptionFuture::from(applications.as_ref().map(|it| it.read(&client))).await;
     let readers = readers.transpose()?;
-    let (path, creating) = match &applications {
-        Some(all) => (all.watch_of_pods(), all.apply(&client, 1).left_future()),
-        None => (
-            format!("/api/v1/namespaces/{name}/pods?watch=true"),
-            create_deployment(&client, options, name).right_future(),
-        ),
+    let deployments = Deployments { options, run: name };
+    let creating = match &applications {
+        Some(all) => all.apply(&client, 1).left_future(),
+        None => deployments.create(&client).right_future(),
     };
+    let path = options.watch_of_pods(name);
     let rollout = observe::rollout(&client, &path, pods as usize, before.at, progress);
     let ((), rollout) = tokio::try_join!(creating, rollout)?;
     let after = roles.sample();
@@ -257,7 +270,10 @@ async fn measure(
         readers.finish()?;
     }
     let leaders_after = observe::leaders(&client).await;
+    let slowest_p99_s = observe::slowest_p99(&client).await;
+    let restart = options.restart.then(|| restart::run(&client, roles, options.nodes));
     Ok(Report {
+        restart: OptionFuture::from(restart).await.transpose()?,
         nodes: options.nodes,
         pods,
         nodes_ready_s,
@@ -268,7 +284,7 @@ async fn measure(
         relists: report::relists(&requests),
         requests,
         open_watches,
-        slowest_p99_s: observe::slowest_p99(&client).await,
+        slowest_p99_s,
         idle_device_bytes_per_s: (before.device_bytes - at_rest.device_bytes) as f64
             / (before.at - at_rest.at).as_secs_f64(),
     })
@@ -280,9 +296,7 @@ async fn create_objects<'a>(
     options: &'a Options,
     name: &'a str,
 ) -> anyhow::Result<Option<Applications<'a>>> {
-    let namespace: Namespace = kijabi_client::json::decode(&json!({"metadata": {"name": name}}))?;
-    Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
-    network::create(client, name, options.services, options.policies).await?;
+    Deployments { options, run: name }.prepare(client).await?;
     let Some(count) = options.applications else { return Ok(None) };
     let applications = Applications::new(options, name, count);
     applications.prepare(client).await?;
@@ -308,31 +322,6 @@ async fn update_and_delete(
         phases.push(Phase::new(phase, [&before, &after], applications.pods(), requests));
     }
     Ok(phases)
-}
-
-async fn create_deployment(client: &Client, options: &Options, name: &str) -> anyhow::Result<()> {
-    let deployments = Api::namespaced(client.clone(), name);
-    deployments.create(&PostParams::default(), &deployment(options, name)?).await?;
-    Ok(())
-}
-
-fn deployment(options: &Options, name: &str) -> serde_json::Result<Deployment> {
-    let labels = json!({"app": "bench"});
-    let container = json!({"name": "pause", "image": options.image,
-        "resources": {"requests": {"cpu": "10m", "memory": "10Mi"}}});
-    kijabi_client::json::decode(&json!({
-        "metadata": {"name": "bench"},
-        "spec": {
-            "replicas": options.pods,
-            "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels}, "spec": {
-                "containers": [container],
-                "terminationGracePeriodSeconds": 0,
-                "nodeSelector": (options.nodes > 0).then(|| json!({RUN_LABEL: name})),
-                "tolerations": [{"key": RUN_LABEL, "value": name}],
-            }},
-        },
-    }))
 }
 
 /// Deletes what the run created in an existing cluster.

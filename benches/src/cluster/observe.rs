@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::report::Rollout;
 use super::{POLL, RUN_LABEL};
 
-/// A Pod, a Node or a Deployment.
+/// A Pod, a Node, a Lease or a Deployment.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct Object {
@@ -53,6 +53,8 @@ struct Status {
 struct Condition {
     r#type: String,
     status: String,
+    #[serde(rename = "lastTransitionTime")]
+    since: Option<String>,
 }
 
 impl Object {
@@ -104,6 +106,32 @@ pub(super) async fn nodes_ready(client: &Client, run: &str, count: usize) -> any
             ready.insert(node.metadata.name);
         }
         ready.len() >= count
+    })
+    .await
+}
+
+/// When the Ready condition of each of the cluster's `count` nodes last changed.
+pub(super) async fn ready_since(
+    client: &Client,
+    count: usize,
+) -> anyhow::Result<BTreeMap<String, Option<String>>> {
+    let mut all = BTreeMap::new();
+    watch(client, "/api/v1/nodes?watch=true", |node| {
+        let ready = node.status.conditions.into_iter().find(|it| it.r#type == "Ready");
+        all.insert(node.metadata.name, ready.and_then(|it| it.since));
+        all.len() >= count
+    })
+    .await?;
+    Ok(all)
+}
+
+/// Waits until `count` nodes have renewed their Leases.
+pub(super) async fn leases_renewed(client: &Client, count: usize) -> anyhow::Result<()> {
+    let (mut listed, mut renewed) = (BTreeSet::new(), BTreeSet::new());
+    let path = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases?watch=true";
+    watch(client, path, |lease| {
+        renewed.extend(listed.replace(lease.metadata.name));
+        renewed.len() >= count
     })
     .await
 }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use super::restart::Restart;
 use super::roles::Sample;
 
 #[derive(Serialize)]
@@ -18,6 +19,8 @@ pub(crate) struct Report {
     /// What followed the rollout of applications.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) later: Vec<Phase>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) restart: Option<Restart>,
     /// How many of scheduler and controller manager restarted or lost their lease.
     pub(crate) leader_changes: usize,
     /// List requests during the rollout; unknown without the API server's metrics.
@@ -206,6 +209,6 @@ impl fmt::Display for Report {
             )?;
             list(f, requests)?;
         }
-        Ok(())
+        self.restart.iter().try_for_each(|restart| write!(f, "\n{restart}"))
     }
 }

@@ -223,6 +223,15 @@ impl Roles {
         }
     }
 
+    /// Kills a role, and starts it again with the same arguments.
+    pub(super) fn restart(&self, role: &'static str) -> anyhow::Result<()> {
+        let pid = self.group(role).with_context(|| format!("{role} does not run"))?;
+        let words = fs::read_to_string(format!("/proc/{pid}/cmdline"))?;
+        self.stop(role);
+        fs::copy(self.log(role), self.log(&format!("{role}-killed")))?;
+        self.spawn(role, &self.program, &words.split_terminator('\0').skip(1).collect::<Vec<_>>())
+    }
+
     pub(super) fn log(&self, role: &str) -> PathBuf {
         self.directory.join(format!("{role}.log"))
     }

@@ -225,7 +225,7 @@ pub struct RangeArgs {
     /// Keys of a page.
     #[arg(long, default_value_t = 500)]
     pub limit: i64,
-    /// Use the keys of the previous load; only `bench compare` keeps those.
+    /// Write nothing, and read the keys 00000000, 00000001 and so on that the store has.
     #[arg(long)]
     pub filled: bool,
 }

@@ -38,6 +38,9 @@ pub use crate::compat::run_load as run;
 /// Runs a load with the credentials and timeouts of `store`, and prints its report.
 pub(crate) async fn run_single(bench: &Bench, store: &StoreFlags) -> anyhow::Result<()> {
     let common = &bench.common;
+    if only_reads(bench) {
+        return print(&measure_as(bench, store, None).await?, common.json);
+    }
     let guest = crate::interrupt::or_signal(Guest::enter(common, store)).await?;
     if !common.json && !common.quiet {
         eprintln!("measuring {}, with keys under {}", common.endpoints.join(","), guest.prefix);
@@ -45,6 +48,10 @@ pub(crate) async fn run_single(bench: &Bench, store: &StoreFlags) -> anyhow::Res
     let measured = crate::interrupt::or_signal(measure_as(bench, store, Some(&guest))).await;
     let printed = measured.and_then(|report| print(&report, common.json));
     guest.leave(common, store, printed).await
+}
+
+fn only_reads(bench: &Bench) -> bool {
+    matches!(&bench.workload, Workload::Range(args) if args.filled)
 }
 
 fn print(report: &Report, as_json: bool) -> anyhow::Result<()> {
@@ -62,12 +69,15 @@ fn print(report: &Report, as_json: bool) -> anyhow::Result<()> {
 /// If the endpoint cannot be reached, or a request that prepares the load fails.
 pub async fn measure(bench: &Bench) -> anyhow::Result<Report> {
     let store = StoreFlags::default();
+    if only_reads(bench) {
+        return measure_as(bench, &store, None).await;
+    }
     let guest = Guest::enter(&bench.common, &store).await?;
     let measured = measure_as(bench, &store, Some(&guest)).await;
     guest.leave(&bench.common, &store, measured).await
 }
 
-/// Runs one load; without `guest`, on a store that the caller started and will throw away.
+/// Runs one load. One that writes needs `guest`, unless the caller will throw the store away.
 pub(crate) async fn measure_as(
     bench: &Bench,
     store: &StoreFlags,
@@ -83,14 +93,14 @@ pub(crate) async fn measure_as(
     } else {
         common.server_pid.clone()
     };
-    let meters = usage::Meters::new(pids, common.endpoints.clone());
+    let meters = usage::Meters::new(pids.clone(), common.endpoints.clone());
     if guest.is_some() {
         session.budget = Arc::new(Budget::of(&session, &meters).await);
     }
     let measuring = async {
         let before = meters.read().await;
         workload.prepare(&session).await.context("preparing the load")?;
-        meters.settle().await;
+        usage::settle(&pids).await;
         let shown = !common.json && !common.quiet && std::io::stderr().is_terminal();
         let outcome = driver::run(common, &session, &workload, &meters, shown).await?;
         let extra = workload.extra(&before, &outcome.usage);

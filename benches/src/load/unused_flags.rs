@@ -38,10 +38,12 @@ pub(crate) fn is_given(flag: &str) -> bool {
 /// The command line for a report, without user and password.
 pub(crate) fn public_arguments() -> Vec<String> {
     let is_secret = |flag: &str| matches!(flag, "--user" | "--password");
+    let quoted = |word: &str| shlex::try_quote(word).unwrap_or_default().into_owned();
     let shown = |pair: &[String]| match pair[1].split_once('=') {
         _ if is_secret(&pair[0]) => "***".to_owned(),
         Some((flag, _)) if is_secret(flag) => format!("{flag}=***"),
-        _ => pair[1].clone(),
+        Some((flag, value)) => format!("{}={}", quoted(flag), quoted(value)),
+        None => quoted(&pair[1]),
     };
     arguments().windows(2).map(shown).collect()
 }

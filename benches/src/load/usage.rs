@@ -1,20 +1,26 @@
 //! Resource usage of local servers, from `/proc` and their metrics.
-//!
-//! CPU time comes in ticks of 10 ms, so it is imprecise for runs of less than a second.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
+use nix::time::ClockId;
+use nix::unistd::Pid;
 
 /// The number and interval of polls while waiting for servers to become idle, and how many
-/// cores they may still use.
-const SETTLE_POLLS: usize = 50;
-const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
+/// cores they may still use. An interval outlasts the 100 ms for which etcd defers a commit.
+const SETTLE_POLLS: usize = 100;
+const SETTLE_INTERVAL: Duration = Duration::from_millis(120);
 const SETTLE_CORES: f64 = 0.2;
+/// Fields of `/proc/PID/stat`, counted after the name, which may contain spaces.
+const STAT_PARENT: usize = 1;
+const STAT_GROUP: usize = 2;
 
 /// Counters of all servers together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize)]
@@ -82,24 +88,6 @@ impl Meters {
         usage
     }
 
-    /// Waits a bounded time for the servers to become idle: both collect garbage and compact for a
-    /// while after their key space is filled.
-    pub(super) async fn settle(&self) {
-        let used = || self.pids.iter().map(|pid| cpu_s(*pid)).sum::<f64>();
-        let mut before = used();
-        for _ in 0..SETTLE_POLLS {
-            if self.pids.is_empty() {
-                return;
-            }
-            tokio::time::sleep(SETTLE_INTERVAL).await;
-            let now = used();
-            if now - before < SETTLE_INTERVAL.as_secs_f64() * SETTLE_CORES {
-                return;
-            }
-            before = now;
-        }
-    }
-
     async fn metrics(&self, endpoint: &str) -> Option<String> {
         let endpoint = endpoint.trim_end_matches('/');
         let scheme = if endpoint.contains("://") { "" } else { "http://" };
@@ -131,6 +119,30 @@ impl Meters {
     }
 }
 
+/// Waits a bounded time for the servers' deferred flushes, compactions and garbage collection, and
+/// returns the CPU seconds that they used meanwhile.
+pub(crate) async fn settle(pids: &[u32]) -> f64 {
+    let read = || (total_cpu_s(pids), waiting_threads(pids));
+    let mut now = read();
+    let first = now.0;
+    for _ in (0..SETTLE_POLLS).filter(|_| !pids.is_empty()) {
+        tokio::time::sleep(SETTLE_INTERVAL).await;
+        let before = std::mem::replace(&mut now, read());
+        let cores = (now.0 - before.0) / SETTLE_INTERVAL.as_secs_f64();
+        if cores < SETTLE_CORES && now.1.is_disjoint(&before.1) {
+            break;
+        }
+    }
+    now.0 - first
+}
+
+/// Threads that wait for the disk, which takes no CPU time.
+fn waiting_threads(pids: &[u32]) -> BTreeSet<PathBuf> {
+    let tasks = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+    let is_waiting = |path: &PathBuf| fs::read_to_string(path).is_ok_and(|it| it.contains(") D "));
+    tasks.flatten().flatten().map(|it| it.path().join("stat")).filter(is_waiting).collect()
+}
+
 /// Time of all processes in seconds: all that is neither idle nor waiting for a disk.
 fn machine_cpu_s() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
@@ -144,42 +156,40 @@ fn machine_cpu_s() -> f64 {
 /// CPU seconds of everything on the machine but this process and its children, running or ended.
 pub(crate) fn other_programs_cpu_s() -> f64 {
     let own = std::process::id();
-    let children = all_stats().filter(|it| it.get(1) == Some(&own.into()));
-    let running: f64 = children.map(|it| seconds(&it, 11)).sum();
+    let running = total_cpu_s(&processes_with(STAT_PARENT, own));
     machine_cpu_s() - cpu_s(own) - ended_children_cpu_s() - running
 }
 
-/// User and system time of a process in seconds.
+/// CPU seconds of a process, from its clock: `/proc` counts in ticks of 10 ms.
 pub(crate) fn cpu_s(pid: u32) -> f64 {
-    seconds(&stat(pid), 11)
+    let pid = i32::try_from(pid).ok().filter(|it| *it > 0).map(Pid::from_raw);
+    let time = pid.and_then(|it| ClockId::pid_cpu_clock_id(it).and_then(ClockId::now).ok());
+    time.map_or(0.0, |it| Duration::from(it).as_secs_f64())
+}
+
+pub(crate) fn total_cpu_s(pids: &[u32]) -> f64 {
+    pids.iter().copied().map(cpu_s).sum()
 }
 
 /// CPU seconds of this process's exited children.
 pub(crate) fn ended_children_cpu_s() -> f64 {
-    seconds(&stat(std::process::id()), 13)
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN);
+    usage.map_or(0.0, |it| (it.user_time() + it.system_time()).num_microseconds() as f64 / 1e6)
 }
 
 /// CPU seconds of a process group.
 pub(crate) fn group_cpu_s(group: u32) -> f64 {
-    all_stats().filter(|it| it.get(2) == Some(&group.into())).map(|it| seconds(&it, 11)).sum()
+    total_cpu_s(&processes_with(STAT_GROUP, group))
 }
 
-fn all_stats() -> impl Iterator<Item = Vec<u64>> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).map(stat)
-}
-
-/// The fields of `/proc/PID/stat` after the name, which may contain spaces.
-fn stat(pid: u32) -> Vec<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    after_name.split_whitespace().map(|it| it.parse().unwrap_or(0)).collect()
-}
-
-/// User time, which is at `first`, and system time.
-fn seconds(stat: &[u64], first: usize) -> f64 {
-    let ticks: u64 = stat.iter().skip(first).take(2).sum();
-    ticks as f64 / rustix::param::clock_ticks_per_second() as f64
+fn processes_with(stat_field: usize, value: u32) -> Vec<u32> {
+    let matching = |entry: fs::DirEntry| {
+        let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        let found = stat.rsplit_once(')')?.1.split_whitespace().nth(stat_field)?;
+        (found.parse::<u32>() == Ok(value)).then_some(pid)
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(matching).collect()
 }
 
 /// A size from `/proc/PID/status` in KiB.
@@ -261,9 +271,8 @@ mod tests {
     #[test]
     fn a_process_that_computes_uses_cpu_and_memory() {
         let pid = std::process::id();
-        while cpu_s(pid) <= 0.0 {
-            std::hint::black_box((0..1_000_000_u64).sum::<u64>());
-        }
+        let times = [pid; 3].map(cpu_s);
+        assert!(times[0] < times[1] && times[1] < times[2], "in ticks: {times:?}");
         assert!(status_kib(pid, "VmRSS:") > 0);
         assert!(cpu_s(u32::MAX) <= 0.0, "there is no such process");
     }

@@ -28,7 +28,7 @@ impl Run<'_> {
         let peer = programs.is_some().then_some(("Kubernetes", rounds));
         self.in_turns(&section, self.options.rounds, peer, async |run, side| {
             let programs = programs.as_ref().filter(|_| side == Side::Peer);
-            Ok(samples(&run.applications(count, false, programs).await?))
+            Ok(samples(&run.applications(side, count, false, programs).await?))
         })
         .await;
     }
@@ -36,17 +36,21 @@ impl Run<'_> {
     pub(super) async fn growth(&mut self) {
         let few = self.options.applications;
         let section = format!("{} applications against {few}", few * GROWTH);
-        self.in_turns(&section, self.options.rounds, None, async |run, _| {
+        self.in_turns(&section, self.options.rounds, None, async |run, side| {
             let cost =
-                async |count| anyhow::Ok(cpu_ms(&run.applications(count, true, None).await?));
+                async |count| anyhow::Ok(cpu_ms(&run.applications(side, count, true, None).await?));
             let (few, many) = (cost(few).await?, cost(few * GROWTH).await?);
-            Ok(vec![Sample::cost("CPU a pod, ms", many), Sample::cost("as a factor", many / few)])
+            Ok(vec![
+                Sample::cost("CPU a pod, ms", many).of("growth", Metric::Cpu),
+                Sample::cost("as a factor", many / few),
+            ])
         })
         .await;
     }
 
     async fn applications(
         &self,
+        side: Side,
         count: u32,
         install_only: bool,
         peer: Option<&[PathBuf; 4]>,
@@ -59,7 +63,7 @@ impl Run<'_> {
             format!("--idle={}ms", self.options.nodes.min(500) * 10),
             format!("--nodes={}", self.options.nodes),
             format!("--applications={count}"),
-            format!("--program={}", self.program.display()),
+            format!("--program={}", self.kijabi(side).display()),
             format!("--data-dir={}", data.path().join("cluster").display()),
         ];
         let install_only = install_only.then(|| "--install-only".to_owned());
@@ -77,10 +81,15 @@ impl Run<'_> {
         }
         let program = self.peer(name).await;
         let data = self.data.path().join(format!("{title}-{}", self.results.figures.len()));
+        let previous = match &self.previous {
+            Some(program) => Some(Edge::start(program, data.with_extension("previous")).await),
+            None => None,
+        };
         let edge = Edge::start(&self.program, data).await;
         let peer = program.as_ref().filter(|_| edge.is_ok()).map(|_| (name, self.options.rounds));
         let disturbed = self.disturbed.len();
         self.in_turns(title, self.options.rounds, peer, async |run, side| {
+            let edge = previous.as_ref().filter(|_| side == Side::Peer).unwrap_or(&edge);
             let edge = edge.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
             let program = program.as_deref().filter(|_| side == Side::Peer);
             let length = run.options.each;

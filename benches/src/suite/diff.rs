@@ -91,7 +91,9 @@ fn compare<'a>(before: &'a Results, after: &'a Results) -> Vec<Row<'a>> {
     let row = |figure: &'a Figure| {
         let pair = [before, after].map(|results| find(results, figure));
         let ratios = pair.map(|it| it.map(Figure::ratios).unwrap_or_default());
-        let is_ratio = has_same_peers && ratios.iter().all(|it| it.len() >= ROUNDS_MIN);
+        let [one, other] = pair.map(|it| it.map(|it| &it.peer.program));
+        let is_ratio =
+            has_same_peers && one == other && ratios.iter().all(|it| it.len() >= ROUNDS_MIN);
         let own = pair.map(|it| it.map(|it| it.ours.values.clone()).unwrap_or_default());
         let [old, new] = if is_ratio { ratios } else { own };
         let verdict = match verdict(&old, &new, figure.meaning.higher_is_better) {

@@ -38,6 +38,7 @@ pub(super) fn report(results: &Results) -> anyhow::Result<String> {
                     dt { "date" } dd { (results.date) }
                     dt { "command" } dd { code { (results.command) } }
                     dt { "machine" } dd { (results.machine) }
+                    @for (name, text) in &results.conditions { dt { (name) } dd { (text) } }
                     @for (program, version) in &results.versions { dt { (program) } dd { (version) } }
                 }
                 p {

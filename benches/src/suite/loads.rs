@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use tempfile::TempDir;
 
 use super::results::{Metric, Sample, Side};
@@ -13,7 +14,7 @@ use crate::load::scenario::{GROUPS, Group, Measurement, Needs, Scenario, Target}
 use crate::servers::{Cluster, Program, Settings, version_of};
 
 fn is_named(text: &str, group: &Group, scenario: &Scenario) -> bool {
-    group.name == text || scenario.name.contains(text)
+    group.name == text || scenario.name(100).contains(text)
 }
 
 /// Parses a value of `--loads`.
@@ -24,7 +25,7 @@ pub(super) fn filter(text: &str) -> Result<String, String> {
     let mut lines = vec!["no load has this in its name. The groups and their loads:".to_owned()];
     for group in GROUPS {
         lines.push(group.name.to_owned());
-        lines.extend(group.scenarios.iter().map(|it| format!("  {}", it.name)));
+        lines.extend(group.scenarios.iter().map(|it| format!("  {}", it.name(100))));
     }
     Err(lines.join("\n"))
 }
@@ -65,32 +66,38 @@ impl Run<'_> {
             }
         };
         self.progress(group.name);
-        let (ours, mut failures) = (Program::kijabi(self.program.clone()), BTreeMap::new());
+        let can_restore = |side| self.store_of(side, etcd).restorer().is_some();
+        let restores = can_restore(Side::Ours) && can_restore(Side::Peer);
+        if group.needs == Needs::Ageing && !restores {
+            self.problem("aged: neither store is restored: etcdutl must be next to etcd".into());
+        }
+        let mut failures = BTreeMap::new();
         self.in_turns(section, rounds, etcd.map(|_| ("etcd", rounds)), async |run, side| {
-            let program = etcd.filter(|_| side == Side::Peer).unwrap_or(&ours);
+            let program = run.store_of(side, etcd);
             let (target, _servers) =
-                run.start(program, members, group.needs, tool.as_deref()).await?;
+                run.start(&program, members, group.needs, tool.as_deref(), restores).await?;
             let (mut all, mut costs) = (Vec::new(), BTreeMap::new());
             for scenario in &scenarios {
-                if failures.contains_key(&(scenario.name, side)) {
+                let name = scenario.name(target.percent);
+                if failures.contains_key(&(name.clone(), side)) {
                     continue;
                 }
                 match scenario.measure(&target).await {
                     Ok(measurement) => {
                         let tenth = scenario.tenth.and_then(|name| *costs.get(name)?);
-                        all.extend(samples(scenario.name, &measurement, tenth));
-                        costs.insert(scenario.name, measurement.cpu_us);
+                        all.extend(samples(&name, &measurement, tenth));
+                        costs.insert(scenario.pattern, measurement.cpu_us);
                     }
-                    Err(error) => drop(failures.insert((scenario.name, side), error)),
+                    Err(error) => drop(failures.insert((name, side), error)),
                 }
             }
             Ok(all)
         })
         .await;
         for ((load, side), error) in failures {
-            let name = if side == Side::Peer { "etcd" } else { "Kijabi" };
+            let name = if side == Side::Peer { self.peer_of_store() } else { "Kijabi" };
             self.problem(format!("{load}: {name} failed: {error:#}"));
-            self.results.discard(side, |_, it| it.section == section && it.load() == Some(load));
+            self.results.discard(side, |_, it| it.section == section && it.load() == Some(&*load));
             self.has_failed |= side == Side::Ours;
         }
     }
@@ -98,7 +105,7 @@ impl Run<'_> {
     /// The other program that a group needs.
     async fn tool(&mut self, needs: Needs) -> Result<Option<PathBuf>, &'static str> {
         match needs {
-            Needs::Nothing | Needs::Tls => Ok(None),
+            Needs::Nothing | Needs::Ageing | Needs::Tls => Ok(None),
             Needs::SlowSyncs => {
                 let strace = peers::installed("strace").ok_or("strace is not in PATH")?;
                 let works = crate::servers::can_delay_syncs(&strace).await;
@@ -121,11 +128,12 @@ impl Run<'_> {
         members: usize,
         needs: Needs,
         tool: Option<&Path>,
+        restores: bool,
     ) -> anyhow::Result<(Target, (Option<ApiServer>, Cluster, TempDir))> {
         let strace = tool.filter(|_| needs == Needs::SlowSyncs);
         let settings = Settings { strace, tls: needs == Needs::Tls, ..Settings::of(members) };
         let data = TempDir::new_in(&self.data)?;
-        let cluster = Cluster::start(program, data.path(), settings).await?;
+        let mut cluster = Cluster::start(program, data.path(), settings).await?;
         let common = Common { duration: self.options.each / 2, ..cluster.access(self.common) };
         let apiserver = match tool.filter(|_| needs == Needs::ApiServer) {
             Some(tool) => {
@@ -133,11 +141,19 @@ impl Run<'_> {
             }
             None => None,
         };
-        let kubeconfig = apiserver.as_ref().map(|it| it.kubeconfig.clone());
-        Ok((
-            Target { common, percent: self.options.load_size, kubeconfig },
-            (apiserver, cluster, data),
-        ))
+        let mut target = Target::new(common, self.options.load_size);
+        target.kubeconfig = apiserver.as_ref().map(|it| it.kubeconfig.clone());
+        if needs == Needs::Ageing {
+            let snapshot = data.path().join("snapshot");
+            target.fill_and_save(snapshot.clone()).await.context("filling the store")?;
+            if restores {
+                target.restore =
+                    Some(cluster.restore(program, &snapshot).await.context("restore")?);
+                target.common.server_pid = cluster.pids();
+            }
+            target.age().await.context("ageing the store")?;
+        }
+        Ok((target, (apiserver, cluster, data)))
     }
 }
 
@@ -149,7 +165,7 @@ fn samples(load: &str, measured: &Measurement, cpu_us_of_tenth: Option<f64>) -> 
         (Metric::Growth, "CPU as a factor of that with a tenth", growth),
         (Metric::Latency, "p99 of the quiet client, ms", measured.quiet_p99_ms),
         (Metric::Lost, "leases lost", measured.lost_leases.map(|it| it as f64)),
-        (Metric::Memory, "anonymous memory, MiB", Some(measured.anonymous_mib)),
+        (Metric::Memory, "anonymous memory, MiB", measured.anonymous_mib),
     ];
     let sample = |(metric, what, value): (_, _, Option<f64>)| {
         let name = format!("{load}: {what}");

@@ -2,21 +2,24 @@
 //!
 //! ```text
 //! store.rs, loads.rs, cluster.rs   the sections
-//! compare/                         the preset `bench compare`
-//! peers.rs                         the programs that are found, and their versions
+//! sweeps/                          a further one, which `bench compare` runs alone
+//! peers.rs, hardware.rs            the programs that are found; the machine and its disk
+//! regression.rs                    the verdict beside an earlier release
 //! results.rs, summary.rs           the figures, as JSON and as tables; the ranking of the loads
 //! html.rs, diff.rs                 the report; the comparison of two results
 //! ```
 
 mod cluster;
-pub(crate) mod compare;
 mod diff;
+mod hardware;
 mod html;
 mod loads;
 mod peers;
+mod regression;
 mod results;
 mod store;
 mod summary;
+pub(crate) mod sweeps;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -28,7 +31,7 @@ use kijabi_store_flags::StoreFlags;
 use tempfile::TempDir;
 
 pub(crate) use self::diff::Diff;
-use self::results::{Results, Sample, Side};
+use self::results::{PREVIOUS, Results, Sample, Side};
 use self::summary::Summary;
 use crate::load::args::duration;
 use crate::load::usage::other_programs_cpu_s;
@@ -43,10 +46,14 @@ const OTHERS_SHARE_MAX: f64 = 0.15;
 #[command(after_help = "With --endpoints, only that store is measured: under a key prefix of the \
 run's own, which is deleted afterwards.")]
 pub(crate) struct Options {
-    /// Directory with peers, searched before PATH: etcd, benchmark (etcd's load generator),
-    /// kube-apiserver, kube-scheduler, kube-controller-manager, nginx, coredns.
+    /// Directory with peers, searched before PATH: etcd, etcdutl, benchmark (etcd's load
+    /// generator), kube-apiserver, kube-scheduler, kube-controller-manager, nginx, coredns.
     #[arg(long, value_name = "DIR")]
     peers: Option<PathBuf>,
+    /// An earlier kijabi program, as the peer of every section. Fails if a load is repeatably a
+    /// fifth slower than there; such a load gets up to 8 rounds.
+    #[arg(long, value_name = "PROGRAM")]
+    previous: Option<PathBuf>,
     /// The sections to run.
     #[arg(
         long,
@@ -95,11 +102,9 @@ pub(crate) struct Options {
     markdown: Option<PathBuf>,
 }
 
-impl Options {
-    fn defaults() -> Result<Self, clap::Error> {
-        let command = <Self as clap::Args>::augment_args(clap::Command::new("suite"));
-        clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(["suite"])?)
-    }
+/// The flags of an empty command line.
+fn defaults<T: clap::Args>() -> Result<T, clap::Error> {
+    T::from_arg_matches(&T::augment_args(clap::Command::new("")).try_get_matches_from([""])?)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -116,6 +121,8 @@ enum Section {
     Ingress,
     /// The DNS server beside CoreDNS.
     Dns,
+    /// The loads of `bench compare`, beside etcd.
+    Sweeps,
 }
 
 fn length(text: &str) -> Result<Duration, String> {
@@ -129,11 +136,12 @@ struct Run<'a> {
     options: &'a Options,
     common: &'a Common,
     program: PathBuf,
+    previous: Option<PathBuf>,
     /// For the servers' data.
     data: TempDir,
     began: Instant,
     results: Results,
-    /// Whether Kijabi itself, or the store of `--endpoints`, failed in a section.
+    /// Whether Kijabi, its previous release or the store of `--endpoints` failed in a section.
     has_failed: bool,
     /// The section of each turn that other programs disturbed, and the cores that they used.
     disturbed: Vec<(String, f64)>,
@@ -156,7 +164,12 @@ pub(crate) async fn run(
         crate::interrupt::or_signal(run.sections()).await?;
         run.warn_of_other_programs();
     }
+    let slower = run.slower_loads(0);
+    for text in &slower {
+        run.problem(text.clone());
+    }
     run.report()?;
+    anyhow::ensure!(slower.is_empty(), "slower than {PREVIOUS}; see the problems in the report");
     anyhow::ensure!(!run.has_failed, "a measurement failed; see the problems in the report");
     Ok(())
 }
@@ -164,6 +177,7 @@ pub(crate) async fn run(
 fn warn_of_unused_flags(options: &Options, is_remote: bool) {
     let has = |section| !is_remote && options.sections.contains(&section);
     let has_store = is_remote || has(Section::Store);
+    let has_loads = has(Section::Loads) || has(Section::Sweeps);
     let has_cluster = has(Section::Cluster) || has(Section::Growth);
     unused_flags::warn("suite", |flag| match flag {
         "json" | "quiet" => true,
@@ -178,15 +192,16 @@ fn warn_of_unused_flags(options: &Options, is_remote: bool) {
         ("peers", !is_remote),
         ("sections", !is_remote),
         ("program", !is_remote),
-        ("members", has(Section::Store) || has(Section::Loads)),
+        ("previous", !is_remote),
+        ("members", has(Section::Store) || has_loads),
         ("rounds", is_remote || options.sections != [Section::Loads]),
         ("loads", has(Section::Loads)),
         ("load-rounds", has(Section::Loads)),
-        ("load-size", has(Section::Loads)),
+        ("load-size", has_loads),
         ("nodes", has_cluster),
         ("applications", has_cluster),
-        ("kubernetes-rounds", has(Section::Cluster)),
-        ("each", has_store || has(Section::Loads) || has(Section::Ingress) || has(Section::Dns)),
+        ("kubernetes-rounds", has(Section::Cluster) && options.previous.is_none()),
+        ("each", has_store || has_loads || has(Section::Ingress) || has(Section::Dns)),
     ] {
         if !applies && unused_flags::is_given(flag) {
             eprintln!("warning: --{flag} has no effect on this run of `bench suite`");
@@ -203,12 +218,30 @@ impl<'a> Run<'a> {
             .and_then(|()| TempDir::with_prefix_in("data-", options.out.canonicalize()?))
             .with_context(|| format!("cannot write to {}", options.out.display()))?;
         let (began, results, disturbed) = (clock::now(), Results::new(), Vec::new());
-        Ok(Self { options, common, program, data, began, results, has_failed: false, disturbed })
+        Ok(Self {
+            options,
+            common,
+            program,
+            previous: None,
+            data,
+            began,
+            results,
+            has_failed: false,
+            disturbed,
+        })
     }
 
     async fn sections(&mut self) -> anyhow::Result<()> {
         let version = version_of(&self.program, "--version").await;
         self.results.versions.insert("Kijabi".into(), version);
+        if let Some(path) = &self.options.previous {
+            let path =
+                path.canonicalize().with_context(|| format!("--previous {}", path.display()))?;
+            self.results.versions.insert(PREVIOUS.into(), version_of(&path, "--version").await);
+            self.previous = Some(path);
+        }
+        let disk = hardware::disk(self.data.path()).context("cannot measure the disk")?;
+        self.results.conditions.insert("disk".into(), disk);
         if cfg!(debug_assertions) {
             self.problem("this is not a release build, so the figures say little".into());
         }
@@ -216,6 +249,7 @@ impl<'a> Run<'a> {
             match section {
                 Section::Store => self.store().await,
                 Section::Loads => self.loads().await,
+                Section::Sweeps => self.sweeps().await?,
                 Section::Cluster => self.cluster().await,
                 Section::Growth => self.growth().await,
                 Section::Ingress | Section::Dns => self.edge(*section).await,
@@ -233,9 +267,14 @@ impl<'a> Run<'a> {
         peer: Option<(&str, u32)>,
         mut turn: impl AsyncFnMut(&Self, Side) -> anyhow::Result<Vec<Sample>>,
     ) {
-        let (peer, mut peer_rounds) = peer.unwrap_or_default();
+        let previous = self.previous.is_some().then_some((PREVIOUS, u32::MAX));
+        let (peer, mut peer_rounds) = previous.or(peer).unwrap_or_default();
         let first_figure = self.results.figures.len();
-        for round in 0..rounds {
+        for round in 0..rounds.max(regression::ROUNDS) {
+            if round >= rounds && self.slower_loads(first_figure).is_empty() {
+                return;
+            }
+            let rounds = if round < rounds { rounds } else { regression::ROUNDS };
             let mut sides = [(Side::Peer, peer), (Side::Ours, self.results.subject())];
             sides.rotate_left(round as usize % 2);
             for (side, name) in sides {
@@ -253,7 +292,7 @@ impl<'a> Run<'a> {
                     Err(error) => {
                         self.problem(format!("{section}: {name} failed: {error:#}"));
                         self.results.discard(side, |at, _| at >= first_figure);
-                        if side == Side::Ours {
+                        if side == Side::Ours || previous.is_some() {
                             self.has_failed = true;
                             return;
                         }
@@ -262,6 +301,16 @@ impl<'a> Run<'a> {
                 }
             }
         }
+    }
+
+    /// Describes the figures from `first` on that are worse than those of the previous release.
+    fn slower_loads(&self, first: usize) -> Vec<String> {
+        let figures = self.results.figures[first..].iter().filter(|it| it.peer.program == PREVIOUS);
+        let slower = figures.filter_map(|it| {
+            let (factor, name) = (regression::slowdown(it)?, &it.meaning.name);
+            Some(format!("{}: {name}: {factor:.2} times worse than {PREVIOUS}", it.section))
+        });
+        slower.collect()
     }
 
     fn note_other_programs(&mut self, section: &str, used_cores: f64) {
@@ -276,7 +325,7 @@ impl<'a> Run<'a> {
             let most = turns.iter().map(|it| it.1).fold(0.0, f64::max);
             self.problem(format!(
                 "{}: other programs used up to {most:.1} cores in {} of the turns, so rates and \
-                 latencies are unreliable",
+                 latencies are unreliable, as are CPU times",
                 turns[0].0,
                 turns.len()
             ));

@@ -1,16 +1,18 @@
 //! The figures of a run. Their JSON is what `bench diff` reads, also of older versions.
 
 use std::collections::BTreeMap;
-use std::{fmt, fs};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::load::{unused_flags, usage};
+use crate::load::unused_flags;
 use crate::stats::median;
 
 pub(super) const FORMAT: u32 = 1;
 /// The key in `versions` of a store that was given with `--endpoints`.
 pub(super) const REMOTE: &str = "the store";
+/// The name of the program of `--previous`.
+pub(super) const PREVIOUS: &str = "the previous release";
 pub(super) const GENERATOR_NOTE: &str = "the load generator was the limit";
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -19,6 +21,9 @@ pub(super) struct Results {
     pub(super) date: String,
     pub(super) command: String,
     pub(super) machine: String,
+    /// The disk and the load generators. Unlike `machine`, these differ between comparable runs.
+    #[serde(default)]
+    pub(super) conditions: BTreeMap<String, String>,
     pub(super) versions: BTreeMap<String, String>,
     pub(super) problems: Vec<String>,
     pub(super) figures: Vec<Figure>,
@@ -31,7 +36,7 @@ pub(super) enum Side {
 }
 
 /// Describes a figure.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Meaning {
     pub(super) name: String,
     pub(super) higher_is_better: bool,
@@ -89,24 +94,12 @@ impl Sample {
     }
 
     pub(super) fn rate(name: impl Into<String>, value: f64, is_generator_bound: bool) -> Self {
-        let meaning = Meaning {
-            name: name.into(),
-            higher_is_better: true,
-            point: None,
-            load: None,
-            metric: None,
-        };
+        let meaning = Meaning { name: name.into(), higher_is_better: true, ..Meaning::default() };
         Self { meaning, value, is_generator_bound }
     }
 
     pub(super) fn cost(name: impl Into<String>, value: f64) -> Self {
-        let meaning = Meaning {
-            name: name.into(),
-            higher_is_better: false,
-            point: None,
-            load: None,
-            metric: None,
-        };
+        let meaning = Meaning { name: name.into(), ..Meaning::default() };
         Self { meaning, value, is_generator_bound: false }
     }
 }
@@ -118,7 +111,8 @@ impl Results {
             format: FORMAT,
             date: now.0.to_string(),
             command: format!("kijabi {}", unused_flags::public_arguments().join(" ")),
-            machine: machine(),
+            machine: super::hardware::machine(),
+            conditions: BTreeMap::new(),
             versions: BTreeMap::new(),
             problems: Vec::new(),
             figures: Vec::new(),
@@ -212,19 +206,6 @@ pub(super) fn number(value: f64) -> String {
     format!("{value:.decimals$}")
 }
 
-fn machine() -> String {
-    let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let processors = read("/proc/cpuinfo");
-    let model = processors.lines().find_map(|it| it.strip_prefix("model name")?.split_once(':'));
-    format!(
-        "{}, {} cores, {:.0} GiB, Linux {}",
-        model.map_or(std::env::consts::ARCH, |it| it.1.trim()),
-        std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
-        usage::field("/proc/meminfo", "MemTotal:") as f64 / f64::from(1 << 20),
-        read("/proc/sys/kernel/osrelease").trim(),
-    )
-}
-
 /// Tables in Markdown.
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -240,6 +221,7 @@ impl fmt::Display for Results {
         if self.figures.iter().any(Figure::is_generator_bound) {
             writeln!(f, "* {GENERATOR_NOTE}")?;
         }
+        self.conditions.iter().try_for_each(|(name, text)| writeln!(f, "{name}: {text}\n"))?;
         self.problems.iter().try_for_each(|problem| writeln!(f, "problem: {problem}"))
     }
 }

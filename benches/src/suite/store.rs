@@ -12,7 +12,8 @@ use super::Run;
 use super::results::{Metric, REMOTE, Sample, Side};
 use crate::load::guest::Guest;
 use crate::load::probe::Probe;
-use crate::load::usage::{cpu_s, ended_children_cpu_s, status_kib};
+use crate::load::report::Extra;
+use crate::load::usage::{ended_children_cpu_s, settle, status_kib, total_cpu_s};
 use crate::load::{self, Bench, Common, Report};
 use crate::servers::{Cluster, Program, Settings};
 
@@ -40,28 +41,27 @@ struct Throughput {
     is_generator_bound: bool,
 }
 
-/// The peak put rate that the offered loads are fractions of, and the program that reached it.
-type Peak = Option<(f64, &'static str)>;
+/// The peak put rate that the offered loads are fractions of, and the peer if that reached it.
+type Peak = Option<(f64, Option<&'static str>)>;
 
 impl Run<'_> {
     pub(super) async fn store(&mut self) {
         let etcd = self.peer("etcd").await.map(Program::etcd);
         let generator = self.given("benchmark");
         let under = if generator.is_some() { ", under etcd's benchmark" } else { "" };
-        let ours = Program::kijabi(self.program.clone());
         for &members in &self.options.members {
             let section = format!("store of {members}{under}");
             let peer = etcd.is_some().then_some(("etcd", self.options.rounds));
             let mut peak = None;
             self.in_turns(&section, self.options.rounds, peer, async |run, side| {
-                let program = etcd.as_ref().filter(|_| side == Side::Peer).unwrap_or(&ours);
+                let program = run.store_of(side, etcd.as_ref());
                 let cluster =
-                    Cluster::start(program, run.data.path(), Settings::of(members.into())).await?;
+                    Cluster::start(&program, run.data.path(), Settings::of(members.into())).await?;
                 let common = cluster.access(run.common);
                 let (each, generator) = (run.options.each, generator.as_deref());
                 let store = StoreFlags::default();
                 Target { common, store, each, guest: None, generator }
-                    .measure(side, &mut peak)
+                    .measure((side == Side::Peer).then(|| run.peer_of_store()), &mut peak)
                     .await
             })
             .await;
@@ -83,7 +83,7 @@ impl Run<'_> {
             Target { common, store: store.clone(), each, guest: Some(&guest), generator: None };
         let mut peak = None;
         let measured = crate::interrupt::or_signal(async {
-            let turn = async |_: &Self, side| target.measure(side, &mut peak).await;
+            let turn = async |_: &Self, _| target.measure(None, &mut peak).await;
             self.in_turns("store at --endpoints", self.options.rounds, None, turn).await;
             Ok(())
         });
@@ -93,7 +93,11 @@ impl Run<'_> {
 }
 
 impl Target<'_> {
-    async fn measure(&self, side: Side, peak: &mut Peak) -> anyhow::Result<Vec<Sample>> {
+    async fn measure(
+        &self,
+        peer: Option<&'static str>,
+        peak: &mut Peak,
+    ) -> anyhow::Result<Vec<Sample>> {
         let mut samples = Vec::new();
         let is_local = !self.common.server_pid.is_empty();
         let memory = |name: &str| {
@@ -106,8 +110,8 @@ impl Target<'_> {
             // Only then have both programs got the same number of keys.
             samples.extend(memory("after the puts"));
         }
-        let whose = if side == Side::Peer { "etcd's" } else { "its" };
-        let (peak, whose) = *peak.get_or_insert((many.per_second, whose));
+        let (peak, whose) = *peak.get_or_insert((many.per_second, peer));
+        let whose = whose.map_or_else(|| "its".to_owned(), |it| format!("{it}'s"));
         for (load, what, each, throughput) in [
             ("1 client", "puts", "a put", one),
             ("1,000 clients", "puts", "a put", many),
@@ -152,7 +156,8 @@ impl Target<'_> {
             return self.generate(generator, &line, total).await;
         }
         let report = self.load(&format!("put {flags}")).await?;
-        let (per_second, cpu_us) = (report.per_second, report.server_cpu_us);
+        let deferred_us = settle(&self.common.server_pid).await * 1e6 / report.operations as f64;
+        let (per_second, cpu_us) = (report.per_second, report.server_cpu_us + deferred_us);
         Ok(Throughput { per_second, cpu_us, is_generator_bound: report.is_generator_bound() })
     }
 
@@ -165,7 +170,7 @@ impl Target<'_> {
             return self.generate(generator, &line, total * 1_000.0).await;
         }
         let report = self.load("watch-fanout --watchers=1000 --per-stream=10 --clients=1").await?;
-        let events = report.extra.as_ref().filter(|it| it.count > 0).context("no event arrived")?;
+        let events = report.extra.as_ref().context("no events were counted")?;
         Ok(Throughput {
             per_second: events.per_second,
             cpu_us: report.usage.server_cpu_s * 1e6 / events.count as f64,
@@ -178,7 +183,7 @@ impl Target<'_> {
         (per_second * self.each.as_secs_f64()).ceil()
     }
 
-    /// One load of this program's own generator.
+    /// One load of this program's own generator. It is repeated for longer if nothing finished in time.
     async fn load(&self, line: &str) -> anyhow::Result<Report> {
         let Bench { common: parsed, workload } = Bench::parse(line.split(' '))?;
         let common = Common {
@@ -187,18 +192,26 @@ impl Target<'_> {
             rate: parsed.rate,
             key_size: parsed.key_size,
             keys: if self.guest.is_some() { parsed.keys } else { 100_000_000 },
-            duration: self.each,
             warm_up: self.each / 4,
             maintenance: false,
             quiet: true,
             ..self.common.clone()
         };
-        let bench = Bench { common, workload };
-        let report = load::measure_as(&bench, &self.store, self.guest).await?;
-        if let Some(first) = &report.first_error {
-            anyhow::bail!("{} errors in `{line}`, the first: {first}", report.errors);
+        let mut bench = Bench { common, workload };
+        for factor in [1, 2, 4] {
+            bench.common.duration = self.each * factor;
+            let report = load::measure_as(&bench, &self.store, self.guest).await?;
+            if let Some(first) = &report.first_error {
+                anyhow::bail!("{} errors in `{line}`, the first: {first}", report.errors);
+            }
+            // At a fixed rate, late events count for the latency.
+            let has_events =
+                |it: &Extra| it.count > 0 || parsed.rate.is_some() && it.latency.max > 0;
+            if report.operations > 0 && report.extra.as_ref().is_none_or(has_events) {
+                return Ok(report);
+            }
         }
-        Ok(report)
+        anyhow::bail!("nothing of `{line}` finished within {:?}", bench.common.duration)
     }
 
     /// One load of etcd's generator, which makes `operations`.
@@ -208,10 +221,7 @@ impl Target<'_> {
         line: &str,
         operations: f64,
     ) -> anyhow::Result<Throughput> {
-        let used = || {
-            let servers: f64 = self.common.server_pid.iter().map(|pid| cpu_s(*pid)).sum();
-            (servers, ended_children_cpu_s())
-        };
+        let used = || (total_cpu_s(&self.common.server_pid), ended_children_cpu_s());
         let (before, began) = (used(), clock::now());
         let output = tokio::process::Command::new(program)
             .arg(format!("--endpoints={}", self.common.endpoints.join(",")))
@@ -222,12 +232,13 @@ impl Target<'_> {
         let output = tokio::time::timeout(self.each * GENERATOR_LENGTHS_MAX, output).await;
         let output = output.context("etcd's benchmark does not end")??;
         let (after, seconds) = (used(), began.elapsed().as_secs_f64());
+        let deferred = settle(&self.common.server_pid).await;
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let per_second = last_rate(&String::from_utf8_lossy(&output.stdout));
         Ok(Throughput {
             per_second: per_second
                 .with_context(|| format!("etcd's benchmark ({})", output.status))?,
-            cpu_us: (after.0 - before.0) * 1e6 / operations,
+            cpu_us: (after.0 - before.0 + deferred) * 1e6 / operations,
             // It runs on all cores, and then has left the servers less than it took.
             is_generator_bound: after.1 - before.1 >= seconds * cores as f64 / 2.0,
         })

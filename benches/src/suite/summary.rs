@@ -126,7 +126,7 @@ fn headline(loads: &[&Load<'_>]) -> String {
     let factors = loads.iter().filter_map(|it| Some((growth(it)?, it.name)));
     if let Some((factor, name)) = factors.max_by(|a, b| a.0.total_cmp(&b.0)) {
         sentences.push(format!(
-            "With ten times the keys, leases or watches, an operation costs at most {} times as much ({name}).",
+            "With ten times the keys, revisions, leases or watches, an operation costs at most {} times as much ({name}).",
             number(factor)
         ));
     }

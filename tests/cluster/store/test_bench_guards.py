@@ -3,7 +3,10 @@
 import json
 import signal
 import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
 
 from harness import eventually
@@ -34,7 +37,7 @@ def member(request, servers, monkeypatch):
 
 def test_keys_and_leases_are_removed_also_after_ctrl_c(member):
     before = contents()
-    for load in ("put", "range --filled", "kubernetes", "lease-grant", "lease-keep-alive"):
+    for load in ("put", "range", "kubernetes", "lease-grant", "lease-keep-alive"):
         code, said = attempt(*BENCH, *load.split(), "--keys=8", "--rate=200", "--duration=200ms")
         assert code == 0 and member.url in said and "errors" not in said, said
         assert contents() == before, load
@@ -42,6 +45,17 @@ def test_keys_and_leases_are_removed_also_after_ctrl_c(member):
         eventually(lambda: contents() != before)
         load.send_signal(signal.SIGINT)
     assert (load.returncode, contents()) == (1, before)
+
+
+def test_a_range_of_existing_keys_writes_nothing(member):
+    command = [*BENCH, "range", "--filled", "--read=all", "--rate=50", "--duration=200ms", "--json"]
+    revision = member.call("kv/range", key="AA==")["header"]["revision"]
+    report = json.loads(run(*command))
+    assert report["operations"] > 0 and report["errors"] == 0
+    assert member.call("kv/range", key="AA==")["header"]["revision"] == revision
+    run("etcdctl", "del", THEIRS[0])
+    code, said = attempt(*command)
+    assert code == 1 and "no keys that are numbers" in said, said
 
 
 def test_the_quota_is_not_filled(member):
@@ -54,3 +68,21 @@ def test_the_quota_is_not_filled(member):
         assert code == 1 and "half of its quota" in said, said
     assert contents() == before and not run("etcdctl", "alarm", "list").strip()
     run("etcdctl", "put", "after", "fine")
+
+
+def test_the_suite_fails_if_no_put_finishes_in_time(tmp_path):
+    class Starved(grpc.GenericRpcHandler):
+        def service(self, details):
+            delay = 0.6 if details.method.endswith("/Put") else 0
+            return grpc.unary_unary_rpc_method_handler(lambda *_: time.sleep(delay) or b"")
+
+    server = grpc.server(ThreadPoolExecutor(4), [Starved()])
+    url = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+    server.start()
+    try:
+        code, said = attempt(
+            "kijabi", "bench", "suite", "--each=100ms", "--endpoints", url, f"--out={tmp_path}"
+        )
+    finally:
+        server.stop(0).wait()
+    assert code == 1 and "nothing of `put --clients=1 --conns=1` finished" in said, said

@@ -44,7 +44,7 @@ fn a_comparison_with_etcd_ends_in_a_table_and_charts() {
 fn a_cluster_benchmark_binds_each_pod_once_and_accounts_for_every_role() {
     let output = Command::new(process::kijabi())
         .args(["bench", "cluster", "--nodes=5", "--pods=40", "--json"])
-        .args(["--network-watches", "--services=3", "--policies=2"])
+        .args(["--network-watches", "--services=3", "--policies=2", "--deployments=3", "--restart"])
         .args(["--idle=200ms", "--warm-up=0s", "--timeout=2m"])
         .output()
         .unwrap();
@@ -52,6 +52,7 @@ fn a_cluster_benchmark_binds_each_pod_once_and_accounts_for_every_role() {
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["requests"]["post pods/binding 201"], 40, "{report}");
     assert_eq!(report["extra_pods"], 0);
+    assert_eq!(report["restart"]["not_ready"], 0);
     assert!(report["open_watches"]["networkpolicies"].as_u64() >= Some(5), "{report}");
     assert!(report["bound_per_s"].as_f64() >= report["ready_per_s"].as_f64());
     let roles = report["roles"].as_array().unwrap();

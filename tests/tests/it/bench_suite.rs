@@ -108,8 +108,11 @@ fn every_load_gets_the_right_responses_from_three_members() {
     let results: Value = serde_json::from_str(&results).unwrap();
     for name in [
         "YCSB E: operations a second",
-        "50 logins beside a quiet client: p99 of the quiet client, ms",
-        "50,000 watches on one stream: CPU as a factor of that with a tenth",
+        "1 logins beside a quiet client: p99 of the quiet client, ms",
+        "restore: CPU an operation, µs",
+        "aged: list of 100: operations a second",
+        "get beside a long apply: p99 of the quiet client, ms",
+        "500 watches on one stream: CPU as a factor of that with a tenth",
     ] {
         let figure = figure(&results, "loads at 1 % of their size on a store of 3", name);
         assert!(figure["ours"]["values"][0].as_f64() > Some(0.0), "{figure}");
@@ -117,19 +120,42 @@ fn every_load_gets_the_right_responses_from_three_members() {
     assert!(results["problems"].to_string().contains("slow disk: not measured"), "{results}");
 }
 
+/// A program whose members get this flag.
+fn store_with(directory: &Path, flag: &str) -> PathBuf {
+    let (program, kijabi) = (directory.join("wrapped"), process::kijabi());
+    fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\" {flag}", kijabi.display())).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    program
+}
+
+#[test]
+fn a_run_fails_if_the_previous_release_is_faster_or_does_not_start() {
+    for (flag, expected) in [
+        ("--bcrypt-cost=4", "times worse than the previous release"),
+        ("--unknown", "the previous release failed"),
+    ] {
+        let out = tempfile::tempdir().unwrap();
+        let mut command = loads(out.path(), "--members=1 --loads");
+        command.args(["logins beside", "--previous"]).arg(store_with(out.path(), flag));
+        let output = process::run(&mut command);
+        let results = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(1), "{results}");
+        for text in [expected, "--loads 'logins beside'", " ms a sync"] {
+            assert!(results.contains(text), "no {text:?} in {results}");
+        }
+    }
+}
+
 #[test]
 fn a_load_that_fails_is_ranked_first_and_the_others_go_on() {
     let out = tempfile::tempdir().unwrap();
-    let (program, report) = (out.path().join("limited"), out.path().join("report.md"));
-    let script =
-        format!("#!/bin/sh\nexec '{}' \"$@\" --max-txn-ops=1", process::kijabi().display());
-    fs::write(&program, script).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let (program, report) =
+        (store_with(out.path(), "--max-txn-ops=1"), out.path().join("report.md"));
     let mut command = loads(out.path(), "--members=1 --loads=delete --loads=MB");
     let output = process::run(command.arg("--program").arg(program).arg("--markdown").arg(&report));
     assert_eq!(output.status.code(), Some(1));
     let report = fs::read_to_string(report).unwrap();
-    let ranking = "|---|\n| delete 1,000 keys |  |  |  |  | failed |\n| put of 1 MB | ";
+    let ranking = "|---|\n| delete 10 keys |  |  |  |  | failed |\n| put of 1 MB | ";
     assert!(report.contains(ranking) && report.contains("too many operations"), "{report}");
 }
 

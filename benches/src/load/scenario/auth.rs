@@ -1,6 +1,7 @@
 //! Loads on a store with TLS and users.
 
 use anyhow::ensure;
+use futures::TryFutureExt as _;
 use kijabi_proto::{authpb, etcdserverpb as pb};
 
 use super::channel::Channel;
@@ -75,7 +76,7 @@ pub(super) async fn logins(target: &Target, clients: usize) -> Measured {
     let logins = concurrently(clients, async |at| {
         log_in(&target.channel(leader).await?, &names[at]).await.map(drop)
     });
-    let noise = target.measure(async { logins.await.map(|()| clients) });
+    let noise = async |it: &Target| it.measure(logins.map_ok(|()| clients)).await;
     let get =
         async |channel: &Channel, _| KEYS.check(&channel.range(&KEYS.get(0)).await?.kvs, 0..1);
     target.quiet_client((dialer, leader), QUIET_INTERVAL, get, noise).await

@@ -111,6 +111,11 @@ impl Channel {
         Ok(response.header.context("no header")?.revision)
     }
 
+    /// Returns when the member has removed the old revisions.
+    pub(super) async fn compact(&self, revision: i64) -> anyhow::Result<()> {
+        self.unary(Method::Compact, &pb::CompactionRequest { revision, physical: true }).await
+    }
+
     /// The current revision, by a linearizable read.
     pub(super) async fn revision(&self) -> anyhow::Result<i64> {
         let request = pb::RangeRequest { key: "/".into(), ..Default::default() };

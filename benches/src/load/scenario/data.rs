@@ -1,5 +1,6 @@
 //! Key spaces whose values follow from their keys, so that every response can be checked.
 
+use std::fmt::Write as _;
 use std::ops::Range;
 use std::sync::LazyLock;
 
@@ -19,17 +20,25 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 const OFFSETS: usize = 4 << 20;
 /// etcd's limit of operations in a transaction.
 const TXN_OPS_MAX: usize = 128;
+/// The values of a transaction, within etcd's limit for a request.
+const TXN_BYTES_MAX: usize = 1 << 20;
 
-/// Incompressible bytes, of which values are slices.
-static RANDOM: LazyLock<&[u8]> = LazyLock::new(|| {
-    let bytes = vec![0; OFFSETS + VALUE_BYTES_MAX].leak();
-    SmallRng::seed_from_u64(0).fill(bytes);
-    bytes
+/// Records in JSON, of which values are slices, so that they compress as users' values do.
+static TEXT: LazyLock<&[u8]> = LazyLock::new(|| {
+    let (mut text, mut rng) = (String::new(), SmallRng::seed_from_u64(0));
+    while text.len() < OFFSETS + VALUE_BYTES_MAX {
+        let (name, uid, team, port, ready): (u32, u64, u8, u16, bool) = rng.random();
+        let _ = write!(
+            text,
+            r#"{{"name":"web-{name:x}","namespace":"team-{team}","uid":"{uid:x}","labels":{{"tier":"backend"}},"port":{port},"ready":{ready}}},"#
+        );
+    }
+    text.leak().as_bytes()
 });
 
 /// The value with this number.
 pub(super) fn value(number: usize, bytes: usize) -> Bytes {
-    Bytes::from_static(&RANDOM[number.wrapping_mul(0x9e37_79b1) % OFFSETS..][..bytes])
+    Bytes::from_static(&TEXT[number.wrapping_mul(0x9e37_79b1) % OFFSETS..][..bytes])
 }
 
 /// `count` numbered keys under a prefix.
@@ -77,6 +86,20 @@ impl Keys {
         Ok(keys)
     }
 
+    /// Deletes these keys, which must exist, with one request.
+    pub(super) async fn delete(
+        &self,
+        channel: &Channel,
+        numbers: Range<usize>,
+    ) -> anyhow::Result<()> {
+        let (key, range_end) = (self.key(numbers.start), self.key(numbers.end));
+        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+        let pb::DeleteRangeResponse { deleted, .. } =
+            channel.unary(Method::DeleteRange, &request).await?;
+        ensure!(deleted == numbers.len() as i64, "{deleted} of the keys {numbers:?} were deleted");
+        Ok(())
+    }
+
     /// Fails unless `kvs` are exactly these keys, in order, with their values.
     pub(super) fn check(&self, kvs: &[KeyValue], numbers: Range<usize>) -> anyhow::Result<()> {
         ensure!(kvs.len() == numbers.len(), "{} keys instead of {}", kvs.len(), numbers.len());
@@ -108,7 +131,8 @@ pub(super) async fn fill(
     }
     let mut numbers: Vec<_> = (0..count).collect();
     numbers.shuffle(&mut target.rng(0));
-    let batches: Vec<_> = numbers.chunks(TXN_OPS_MAX).collect();
+    let batch = (TXN_BYTES_MAX / put(0).value.len()).min(TXN_OPS_MAX);
+    let batches: Vec<_> = numbers.chunks(batch).collect();
     pipelined(batches.len(), 8, async |at| {
         let puts = batches[at].iter().map(|number| Request::RequestPut(put(*number)));
         transaction(&channel, Vec::new(), puts).await.map(drop)

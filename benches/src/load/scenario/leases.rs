@@ -165,7 +165,7 @@ pub(super) async fn hold(target: &Target, leases: usize) -> Measured {
     let (channel, holder) = (target.channel(leader).await?, Holder::default());
     let call = open_stream(&channel, grant(&channel, LONG_TTL).await?).await?;
     let mut kept = 0;
-    let holding = target.measure(async {
+    let holding = async {
         let grant = async |_| grant(&channel, HELD_TTL).await.map(|id| holder.confirm(id));
         pipelined(leases, IN_FLIGHT, grant).await?;
         let next = target.channel(leader + 1).await?;
@@ -175,12 +175,15 @@ pub(super) async fn hold(target: &Target, leases: usize) -> Measured {
         tokio::time::sleep(HELD_TTL + HELD_TTL / 4).await;
         let listed: pb::LeaseLeasesResponse = next.unary(Method::LeaseLeases, &()).await?;
         kept = listed.leases.iter().filter(|it| holder.holds(it.id)).count();
-        Ok(leases + holder.renewals.get())
-    });
-    let measurement = tokio::select! {
-        Err(error) = holder.keep_alive(call) => return Err(error),
-        measured = holding => measured?,
+        anyhow::Ok(leases + holder.renewals.get())
     };
+    let measured = target.measure(async {
+        tokio::select! {
+            Err(error) = holder.keep_alive(call) => Err(error),
+            operations = holding => operations,
+        }
+    });
+    let measurement = measured.await?;
     Ok(Measurement {
         per_second: None,
         lost_leases: Some(leases.saturating_sub(kept)),

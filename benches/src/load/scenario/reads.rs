@@ -4,6 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::ensure;
+use bytes::Bytes;
+use futures::TryFutureExt as _;
 use kijabi_proto::etcdserverpb as pb;
 use kijabi_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kijabi_proto::etcdserverpb::request_op::Request;
@@ -120,17 +122,18 @@ pub(super) async fn put_and_sort(target: &Target, keys: Keys) -> Measured {
     measured.await
 }
 
+pub(super) async fn download(channel: &Channel, blobs: &mut Vec<Bytes>) -> anyhow::Result<()> {
+    let call = channel.open(Method::Snapshot, &pb::SnapshotRequest::default());
+    while let Some(chunk) = call.next::<pb::SnapshotResponse>().await? {
+        blobs.push(chunk.blob);
+    }
+    Ok(())
+}
+
 pub(super) async fn snapshot(target: &Target, keys: Keys) -> Measured {
     let (keys, pool) = (keys.filled(target).await?, target.pool(1).await?);
     let mut blobs = Vec::new();
-    let download = async {
-        let call = pool.of(0).open(Method::Snapshot, &pb::SnapshotRequest::default());
-        while let Some(chunk) = call.next::<pb::SnapshotResponse>().await? {
-            blobs.push(chunk.blob);
-        }
-        Ok(1)
-    };
-    let measurement = target.measure(download).await?;
+    let measurement = target.measure(download(pool.of(0), &mut blobs).map_ok(|()| 1)).await?;
     // Checked afterwards, because hashing could be slower than the server.
     let file = blobs.concat();
     let (database, checksum) = file.split_at(file.len().saturating_sub(Sha256::output_size()));
@@ -146,8 +149,30 @@ pub(super) async fn beside(target: &Target, keys: Keys, query: Query) -> Measure
         two_gets(channel, filled, [turn % filled.count, 0]).await
     };
     let member = (target.dialer()?, target.leader().await?);
-    let measured = target.quiet_client(member, QUIET_INTERVAL, quiet, read(target, keys, query, 8));
+    let noise = async |it: &Target| read(it, keys, query, 8).await;
+    let measured = target.quiet_client(member, QUIET_INTERVAL, quiet, noise);
     Ok(measured.await?.latency_only())
+}
+
+/// Gets at the leader while it applies one deletion of `deleted` other keys.
+pub(super) async fn beside_apply(target: &Target, deleted: usize, serializable: bool) -> Measured {
+    let keys = Keys::new("/read/", 1_000, 256).filled(target).await?;
+    let others = Keys::new("/applied/", deleted, 32).filled(target).await?;
+    let (pool, member) = (target.pool(1).await?, (target.dialer()?, target.leader().await?));
+    let quiet = async move |channel: &Channel, turn: usize| {
+        let at = turn % keys.count;
+        let request = pb::RangeRequest { serializable, ..keys.get(at) };
+        keys.check(&channel.range(&request).await?.kvs, at..at + 1)
+    };
+    let deleting = async {
+        let end = tokio::time::sleep(target.common.duration);
+        tokio::time::sleep(target.common.duration / 4).await;
+        others.delete(pool.of(0), 0..others.count).await?;
+        end.await;
+        anyhow::Ok(1)
+    };
+    let noise = async |it: &Target| it.measure(deleting).await;
+    Ok(target.quiet_client(member, QUIET_INTERVAL, quiet, noise).await?.latency_only())
 }
 
 /// Lists of over 1 MiB, a twentieth of the keys, beside twelve clients on slow links that list two fifths.
@@ -160,7 +185,7 @@ pub(super) async fn beside_slow_readers(target: &Target, keys: Keys) -> Measured
     let readers = concurrently(READERS, async |_| {
         list(&Channel::connect(&dialer, leader, Some(rate)).await?, keys, 0..count).await
     });
-    let noise = target.measure(async { readers.await.map(|()| READERS) });
+    let noise = async |it: &Target| it.measure(readers.map_ok(|()| READERS)).await;
     let quiet = async move |channel: &Channel, _| list(channel, keys, 0..keys.count / 20).await;
     let measured = target.quiet_client((dialer.clone(), leader), QUIET_INTERVAL * 10, quiet, noise);
     Ok(measured.await?.latency_only())

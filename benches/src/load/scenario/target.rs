@@ -19,11 +19,11 @@ use crate::load::Common;
 use crate::load::dial::Dialer;
 use crate::load::latency::Latencies;
 use crate::load::report::GENERATOR_BUSY;
-use crate::load::usage::{Meters, cpu_s, status_kib};
+use crate::load::usage::{cpu_s, settle, status_kib, total_cpu_s};
 use crate::load::wire::Method;
 
-/// The resolution of CPU time in `/proc`.
-const TICK_SECONDS: f64 = 0.01;
+/// The time for preparing a scenario and for its last responses.
+const GRACE: Duration = Duration::from_secs(120);
 
 /// A running store that belongs to the benchmark.
 #[derive(Clone)]
@@ -34,18 +34,22 @@ pub(crate) struct Target {
     pub(crate) percent: u32,
     /// Of a kube-apiserver on this store.
     pub(crate) kubeconfig: Option<PathBuf>,
+    /// The cost of restoring a member, if the store came from a snapshot.
+    pub(crate) restore: Option<Measurement>,
+    /// Whether a quiet client is running, so that the members do not become idle.
+    has_quiet_client: bool,
 }
 
 /// A scenario's results. Figures that do not apply to it are absent.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Measurement {
     pub(crate) per_second: Option<f64>,
-    /// CPU time of all members for one operation.
+    /// CPU time of all members for one operation, including the work that they deferred.
     pub(crate) cpu_us: Option<f64>,
     pub(crate) quiet_p99_ms: Option<f64>,
     pub(crate) lost_leases: Option<usize>,
     /// Of the largest member, at the end.
-    pub(crate) anonymous_mib: f64,
+    pub(crate) anonymous_mib: Option<f64>,
     pub(crate) is_generator_bound: bool,
 }
 
@@ -83,9 +87,17 @@ pub(super) async fn pipelined(
         .await
 }
 
+pub(super) fn scaled(nominal: usize, percent: u32) -> usize {
+    (nominal * percent as usize).div_ceil(100)
+}
+
 impl Target {
+    pub(crate) fn new(common: Common, percent: u32) -> Self {
+        Self { common, percent, kubeconfig: None, restore: None, has_quiet_client: false }
+    }
+
     pub(super) fn scaled(&self, nominal: usize) -> usize {
-        (nominal * self.percent as usize).div_ceil(100)
+        scaled(nominal, self.percent)
     }
 
     pub(super) fn rng(&self, stream: usize) -> SmallRng {
@@ -116,7 +128,7 @@ impl Target {
         anyhow::bail!("no member is the leader")
     }
 
-    /// Runs `work` on a thread and runtime of its own. Dropping the future cancels it.
+    /// Runs `work` on a thread and runtime of its own, for a bounded time. Dropping the future cancels it.
     pub(super) async fn on_thread<T: Send + 'static>(
         &self,
         work: impl AsyncFnOnce(&Self) -> anyhow::Result<T> + Send + 'static,
@@ -131,12 +143,16 @@ impl Target {
                 }
             })
         });
-        thread.await.context("the load's thread failed")?
+        let limit = GRACE + self.common.duration * 4;
+        let ended = tokio::time::timeout(limit, thread).await;
+        ended
+            .with_context(|| format!("not done in {limit:?}"))?
+            .context("the load's thread failed")?
     }
 
     /// Waits for the members' background work, which is not the next load's cost.
     pub(super) async fn settle(&self) {
-        Meters::new(self.common.server_pid.clone(), Vec::new()).settle().await;
+        settle(&self.common.server_pid).await;
     }
 
     /// Measures `work`, which returns its number of operations.
@@ -144,16 +160,17 @@ impl Target {
         &self,
         work: impl Future<Output = anyhow::Result<usize>>,
     ) -> Measured {
-        let pids = || self.common.server_pid.iter().copied();
-        let cpu = || (pids().map(cpu_s).sum::<f64>(), cpu_s(std::process::id()));
+        let pids = &self.common.server_pid;
+        let cpu = || (total_cpu_s(pids), cpu_s(std::process::id()));
         let (before, began) = (cpu(), clock::now());
         let operations = work.await? as f64;
         let (seconds, after) = (began.elapsed().as_secs_f64(), cpu());
-        let kib = pids().map(|pid| status_kib(pid, "RssAnon:")).max().unwrap_or(0);
+        let kib = pids.iter().map(|pid| status_kib(*pid, "RssAnon:")).max();
+        let deferred = if self.has_quiet_client { 0.0 } else { settle(pids).await };
         Ok(Measurement {
             per_second: Some(operations / seconds),
-            cpu_us: Some((after.0 - before.0).max(TICK_SECONDS) * 1e6 / operations),
-            anonymous_mib: kib as f64 / 1_024.0,
+            cpu_us: Some((after.0 - before.0 + deferred) * 1e6 / operations),
+            anonymous_mib: kib.map(|it| it as f64 / 1_024.0),
             is_generator_bound: after.1 - before.1 >= seconds * GENERATOR_BUSY,
             ..Measurement::default()
         })
@@ -191,7 +208,7 @@ impl Target {
         (dialer, member): (Dialer, usize),
         interval: Duration,
         operation: impl AsyncFn(&Channel, usize) -> anyhow::Result<()> + Send + 'static,
-        noise: impl Future<Output = Measured>,
+        noise: impl AsyncFnOnce(&Self) -> Measured,
     ) -> Measured {
         let stop = Shutdown::new();
         let stopped = stop.clone();
@@ -211,7 +228,8 @@ impl Target {
             schedule.try_for_each_concurrent(None, timed).await?;
             Ok(latencies.percentiles().p99 as f64 / 1e3)
         });
-        let noise = async { noise.await.inspect(|_| stop.trigger()) };
+        let target = Self { has_quiet_client: true, ..self.clone() };
+        let noise = async { noise(&target).await.inspect(|_| stop.trigger()) };
         let (p99, measurement) = tokio::try_join!(quiet, noise)?;
         Ok(Measurement { quiet_p99_ms: Some(p99), ..measurement })
     }

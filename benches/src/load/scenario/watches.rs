@@ -90,7 +90,7 @@ impl WatchStream {
 }
 
 /// Puts these keys concurrently, each in a revision of its own.
-async fn change(
+pub(super) async fn change(
     pool: &Pool,
     keys: Keys,
     numbers: impl IntoIterator<Item = usize>,
@@ -110,24 +110,26 @@ async fn change(
 pub(super) async fn fan_out(
     target: &Target,
     streams: usize,
-    per_stream: usize,
+    watches: usize,
     prev_kv: bool,
 ) -> Measured {
     const PUTS: usize = 10;
     let keys = Keys::new("/fan-out/", 1_000, 256).filled(target).await?;
-    let count = target.scaled(streams);
+    let watches = target.scaled(watches);
+    let count = streams.min(watches);
+    let per_stream = |at: usize| (watches + at) / count;
     let (pool, writer) = (target.pool(count.min(90)).await?, target.pool(1).await?);
     let create = |_| pb::WatchCreateRequest { prev_kv, ..watch(keys, 0..keys.count) };
     let mut streams = Vec::new();
     for at in 0..count {
-        streams.push(WatchStream::open(pool.of(at), keys, per_stream, create).await?);
+        streams.push(WatchStream::open(pool.of(at), keys, per_stream(at), create).await?);
     }
     let measured = target.closed_loop(1, async |_, rng| {
         let changes = change(&writer, keys, (0..PUTS).map(|_| keys.random(rng))).await?;
-        let expected = || (0..per_stream).map(|id| (id, &changes[..]));
-        concurrently(count, async |at| streams[at].expect(expected()).await).await
+        let expected = |at: usize| (0..per_stream(at)).map(|id| (id, &changes[..]));
+        concurrently(count, async |at| streams[at].expect(expected(at)).await).await
     });
-    Ok(measured.await?.times(PUTS * count * per_stream))
+    Ok(measured.await?.times(PUTS * watches))
 }
 
 /// Watches of `width` keys each on one stream. An operation is a put with its one event.

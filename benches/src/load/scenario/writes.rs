@@ -54,8 +54,7 @@ pub(super) async fn put_under_compaction(target: &Target, keys: Keys) -> Measure
             tokio::time::sleep(target.common.duration / 4).await;
             let revision = pool.of(0).revision().await?;
             if std::mem::replace(&mut compacted, revision) < revision {
-                let request = pb::CompactionRequest { revision, physical: true };
-                pool.of(0).unary::<()>(Method::Compact, &request).await?;
+                pool.of(0).compact(revision).await?;
             }
         }
     };
@@ -88,14 +87,8 @@ pub(super) async fn delete_ranges(target: &Target) -> Measured {
     const RANGES: usize = 50;
     let keys = Keys::new("/deleted/", 50_000, 256).filled(target).await?;
     let (pool, each) = (target.pool(1).await?, keys.count / RANGES);
-    let deleting = pipelined(RANGES, 1, async |at| {
-        let (key, range_end) = (keys.key(at * each), keys.key((at + 1) * each));
-        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-        let pb::DeleteRangeResponse { deleted, .. } =
-            pool.of(0).unary(Method::DeleteRange, &request).await?;
-        ensure!(deleted == each as i64, "{deleted} keys were deleted instead of {each}");
-        Ok(())
-    });
+    let deleting =
+        pipelined(RANGES, 1, async |at| keys.delete(pool.of(0), at * each..(at + 1) * each).await);
     let measurement = target.measure(async { deleting.await.map(|()| RANGES) }).await?;
     keys.check(&pool.of(0).range(&keys.all()).await?.kvs, 0..0)?;
     Ok(measurement)

@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use kijabi_common::clock::Instant;
 use rand::rngs::SmallRng;
 
-use super::args::{Common, RangeArgs, Workload};
+use super::args::{Common, Workload};
 use super::guest::Guest;
 use super::report::Extra;
 use super::session::Session;
@@ -96,15 +96,7 @@ pub(super) fn of(
     let load: Arc<dyn Load> = match workload {
         Workload::Put => Arc::new(write::Put(keys)),
         Workload::Txn => Arc::new(write::CompareAndPut::new(keys, common)),
-        Workload::Range(args) => {
-            if args.filled && guest.is_some() {
-                eprintln!(
-                    "warning: --filled has no effect: each run writes and deletes its own keys"
-                );
-            }
-            let filled = args.filled && guest.is_none();
-            Arc::new(range::Read::new(keys, RangeArgs { filled, ..args.clone() }))
-        }
+        Workload::Range(args) => Arc::new(range::Read::new(keys, args.clone())),
         Workload::Mixed(args) => Arc::new(range::Mixed::new(keys, args.reads)),
         Workload::WatchFanout(args) | Workload::WatchLatency(args) => {
             Arc::new(watch::Fanout::new(keys, args.clone()))

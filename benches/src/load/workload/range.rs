@@ -29,10 +29,16 @@ impl Read {
 
 impl Load for Read {
     fn prepare<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, anyhow::Result<()>> {
-        if self.args.filled {
-            return async { Ok(()) }.boxed();
+        if !self.args.filled {
+            return self.keys.fill(session).boxed();
         }
-        self.keys.fill(session).boxed()
+        Box::pin(async move {
+            let (key, range_end) = self.keys.all();
+            let request = pb::RangeRequest { key, range_end, limit: 1, ..Default::default() };
+            let found: pb::RangeResponse = session.call(0, Method::Range, &request).await?;
+            anyhow::ensure!(found.count > 0, "--filled: the store has no keys that are numbers");
+            Ok(())
+        })
     }
 
     fn client(&self, number: usize) -> Option<Box<dyn Client>> {

@@ -70,12 +70,11 @@ pub(super) fn points(
         let of = |members: usize| Some((members as f64, value((setup.0, members), OF_MEMBERS)?));
         return if setup.1 == 1 { [1, 3, 5].into_iter().filter_map(of).collect() } else { vec![] };
     }
-    let of_setup = measurements.loads.iter().filter(|(other, _)| *other == setup);
-    let of_series = of_setup.filter_map(|(_, load)| match load.point {
-        Some((name, x)) if name == series.name => Some((x, load)),
-        _ => None,
+    let points = measurements.loads[&setup].iter().filter_map(|load| {
+        let (_, x) = load.point.filter(|it| it.0 == series.name)?;
+        Some((x as f64, value(setup, &load.id)?))
     });
-    of_series.filter_map(|(x, load)| Some((x, value(setup, &load.id)?))).collect()
+    points.collect()
 }
 
 /// The exponent of the power that fits best.

@@ -3,14 +3,15 @@
 //! A ratio is taken within one round; a ratio of medians would compare different moments of a noisy
 //! machine.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 
 use anyhow::Context as _;
 
-use super::figure::{Row, Value};
+use super::figure::{Figure, Value};
 use super::growth::{self, SERIES};
-use super::loads::{Load, Measure};
+use super::loads::{LEADER_LOSS, Load, RECOVERY};
 use super::{Compare, Storage, charts};
 use crate::stats::median;
 use crate::suite::results::{Results, range};
@@ -25,7 +26,7 @@ pub(super) const PROGRAMS: [&str; 2] = ["etcd", "kijabi"];
 #[derive(Debug, Default)]
 pub(super) struct Measurements {
     /// In the order in which they were measured.
-    pub(super) loads: Vec<(Setup, Load)>,
+    pub(super) loads: BTreeMap<Setup, Vec<Load>>,
     pub(super) records: Vec<Record>,
 }
 
@@ -51,26 +52,10 @@ impl Measurements {
         let records = self.records.iter().filter(move |it| (it.storage, it.members) == setup);
         records.filter(move |it| it.load == id && it.program == program).map(|it| &it.value)
     }
-
-    fn setups(&self) -> Vec<Setup> {
-        let mut setups: Vec<Setup> = self.loads.iter().map(|(setup, _)| *setup).collect();
-        setups.sort_unstable();
-        setups.dedup();
-        setups
-    }
-
-    fn of(&self, setup: Setup) -> impl Iterator<Item = &Load> {
-        self.loads.iter().filter(move |(other, _)| *other == setup).map(|(_, load)| load)
-    }
 }
 
 pub(super) fn section((storage, members): Setup) -> String {
     format!("{members} member(s), {}", storage.name())
-}
-
-/// The name of a figure: the first two cells of its row.
-pub(super) fn label(load: &Load, row: Row) -> String {
-    format!("{} | {}", load.id, row.figure.unit())
 }
 
 /// Writes `report.md`, `values.json` and the charts.
@@ -93,20 +78,20 @@ pub(super) fn write(
     );
     text.push_str("## Summary\n\n");
     write_header(&mut text, "setup | load");
-    for setup in measurements.setups() {
-        for load in measurements.of(setup) {
-            for row in load.rows.iter().filter(|row| row.is_main) {
+    for (&setup, loads) in &measurements.loads {
+        for load in loads {
+            for row in &load.figures[..load.main] {
                 let _ = write!(text, "| {}, {} ", setup.1, setup.0.name());
-                text.push_str(&table_row(results, setup, load, *row));
+                text.push_str(&table_row(results, setup, &load.id, *row));
             }
         }
     }
-    for setup in measurements.setups() {
+    for (&setup, loads) in &measurements.loads {
         let _ = writeln!(text, "\n## {}\n", section(setup));
         write_header(&mut text, "load");
-        for load in measurements.of(setup) {
-            for row in &load.rows {
-                text.push_str(&table_row(results, setup, load, *row));
+        for load in loads {
+            for row in load.figures {
+                text.push_str(&table_row(results, setup, &load.id, *row));
             }
         }
         text.push('\n');
@@ -134,9 +119,9 @@ fn write_header(text: &mut String, first: &str) {
     );
 }
 
-fn table_row(results: &Results, setup: Setup, load: &Load, row: Row) -> String {
-    let (section, label) = (section(setup), label(load, row));
-    let Some(figure) = results.figures.iter().find(|it| it.is(&section, &label)) else {
+fn table_row(results: &Results, setup: Setup, load: &str, row: Figure) -> String {
+    let (section, label) = (section(setup), format!("{load} | {}", row.unit()));
+    let Some(figure) = results.figures.iter().find(|it| it.is(&section, &row.name(load))) else {
         return format!("| {label} | - | - | - |  | 0 |\n");
     };
     let [theirs, ours] = [&figure.peer, &figure.ours]
@@ -154,7 +139,7 @@ fn write_scaling(text: &mut String, measurements: &Measurements) {
         "\n## How cost grows\n\nThe exponent of the power of n that fits the medians best.\n\n\
          | what | setup | n | etcd | Kijabi |\n|---|---|---|---|---|\n",
     );
-    for setup in measurements.setups() {
+    for &setup in measurements.loads.keys() {
         for series in &SERIES {
             let lines =
                 PROGRAMS.map(|program| growth::points(measurements, setup, series, program));
@@ -179,14 +164,12 @@ fn write_scaling(text: &mut String, measurements: &Measurements) {
 /// The command line that reproduces each load.
 fn commands(text: &mut String, measurements: &Measurements) {
     text.push_str("\n## The command of each load\n\n| load | command |\n|---|---|\n");
-    let mut formatted = std::collections::BTreeSet::new();
-    for (_, load) in &measurements.loads {
+    let mut formatted = BTreeSet::new();
+    for load in measurements.loads.values().flatten() {
         if formatted.insert(&load.id) {
-            let command = match &load.measure {
-                Measure::Load(line) => format!("`kijabi bench {line}`"),
-                Measure::Recovery | Measure::LeaderLoss => {
-                    format!("`kijabi bench compare --only=\"{}\"`", load.id)
-                }
+            let command = match load.line.as_str() {
+                RECOVERY | LEADER_LOSS => format!("`kijabi bench compare --only=\"{}\"`", load.id),
+                line => format!("`kijabi bench {line}`"),
             };
             let _ = writeln!(text, "| {} | {command} |", load.id);
         }
@@ -203,7 +186,7 @@ fn noise(measurements: &Measurements) -> String {
     };
     let others = median(reports().map(|(.., report)| report.others_cores)).unwrap_or(0.0);
     let mut text = format!("Others used {others:.2} cores meanwhile (median).");
-    let busy: std::collections::BTreeSet<String> = reports()
+    let busy: BTreeSet<String> = reports()
         .filter(|(.., report)| report.is_generator_bound())
         .map(|(load, program, _)| format!("{load} ({program})"))
         .collect();
@@ -228,21 +211,17 @@ fn formatted(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::suite::compare::Figure;
     use crate::suite::results::{Sample, Side};
 
     #[test]
     fn a_ratio_is_taken_within_a_round_and_judged_by_its_median() {
         let mut results = Results::new();
-        let row = Row::main(Figure::Seconds);
-        let load =
-            Load { id: "r".into(), measure: Measure::Recovery, rows: vec![row], point: None };
-        let setup = (Storage::Disk, 1);
+        let (row, setup) = (Figure::Seconds, (Storage::Disk, 1));
         for (side, values) in [(Side::Peer, [1.0, 10.0, 2.0]), (Side::Ours, [0.4, 3.0, 1.8])] {
-            let samples = values.map(|it| Sample::cost(label(&load, row), it));
+            let samples = values.map(|it| Sample::cost(row.name("r"), it));
             results.add(&section(setup), side, "", samples.into());
         }
-        let line = table_row(&results, setup, &load, row);
+        let line = table_row(&results, setup, "r", row);
         let expected = "| r | s | 2.00 | 1.80 | 0.40 | 0.30 to 0.90 | 3 |\n";
         assert_eq!(line, expected);
     }

@@ -1,6 +1,7 @@
 //! The figures that are taken from a run, and their units.
 
 use crate::load::report::Report;
+use crate::suite::results::{Metric, Sample};
 
 /// The result of a measurement.
 #[derive(Clone, Debug, serde::Serialize)]
@@ -82,45 +83,45 @@ impl Figure {
         }
     }
 
+    pub(super) fn name(self, load: &str) -> String {
+        format!("{load}: {}", self.unit())
+    }
+
+    pub(super) fn sample(self, load: &str, value: &Value) -> Option<Sample> {
+        let is_bound = matches!(value, Value::Report(it) if it.is_generator_bound());
+        let (name, value) = (self.name(load), self.of(value)?);
+        Some(match self {
+            Self::PerSecond | Self::Events => {
+                Sample::rate(name, value, is_bound).of(load, Metric::Rate)
+            }
+            Self::CpuMicros => Sample::cost(name, value).of(load, Metric::Cpu),
+            _ => Sample::cost(name, value),
+        })
+    }
+
     pub(super) fn of(self, value: &Value) -> Option<f64> {
         let report = match (self, value) {
             (Self::Seconds, Value::Seconds(seconds)) => return Some(*seconds),
             (_, Value::Seconds(_)) | (Self::Seconds, _) => return None,
             (_, Value::Report(report)) => report,
         };
-        let latency = &report.latency;
+        // Without a finished operation there is no latency.
+        let latency = Some(report.latency).filter(|it| it.max > 0);
+        let events = report.extra.as_ref().map(|it| it.latency).filter(|it| it.max > 0);
         Some(match self {
             Self::PerSecond => report.per_second,
             Self::Events => report.extra.as_ref()?.per_second,
-            Self::EventsP99 => millis(report.extra.as_ref()?.latency.p99),
-            Self::CaughtUp => millis(report.extra.as_ref()?.latency.max) / 1_000.0,
-            Self::P50 => millis(latency.p50),
-            Self::P99 => millis(latency.p99),
-            Self::Max => millis(latency.max),
-            Self::MaxOverP50 => latency.max as f64 / latency.p50.max(1) as f64,
+            Self::EventsP99 => millis(events?.p99),
+            Self::CaughtUp => millis(events?.max) / 1_000.0,
+            Self::P50 => millis(latency?.p50),
+            Self::P99 => millis(latency?.p99),
+            Self::Max => millis(latency?.max),
+            Self::MaxOverP50 => latency?.max as f64 / latency?.p50.max(1) as f64,
             Self::CpuMicros => report.server_cpu_us,
             Self::Rss => report.usage.rss_bytes as f64 / 1e6,
             Self::RssOwn => report.usage.rss_own_bytes as f64 / 1e6,
             Self::Each => report.extra.as_ref()?.bytes_each? / 1e3,
             Self::Seconds => return None,
         })
-    }
-}
-
-/// One figure of a load in the table.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Row {
-    pub(super) figure: Figure,
-    /// Whether the summary at the top of the report has it.
-    pub(super) is_main: bool,
-}
-
-impl Row {
-    pub(super) fn main(figure: Figure) -> Self {
-        Self { figure, is_main: true }
-    }
-
-    pub(super) fn shown(figure: Figure) -> Self {
-        Self { figure, is_main: false }
     }
 }
