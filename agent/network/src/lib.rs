@@ -37,6 +37,7 @@ pub mod routes;
 mod ruleset;
 pub mod services;
 pub mod simulated;
+mod views;
 pub mod wireguard;
 
 pub use error::Error;

@@ -20,7 +20,8 @@ pub(crate) const WIREGUARD_KEY: &str = "kijabi.io/wireguard-key";
 /// The annotation that lists the external addresses at which a node reaches API servers behind NAT.
 pub const EXTERNAL_SERVERS: &str = "kijabi.io/external-api-servers";
 
-/// A partial Node. Its images and conditions would take most of the memory.
+/// A partial Node. Its images and conditions would take most of the memory, and
+/// [the view](crate::views) lacks them.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct NodeView {
     pub(crate) metadata: ObjectMeta,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kijabi_client::ANNOUNCED_BY;
-use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch};
+use kijabi_client::cache::{Cache, IndexFn, Key, spawn_watch, spawn_watch_of};
 use kijabi_client::well_known::{SERVICE_LABEL, TRIGGER_TIME};
 use kijabi_common::ip::{Dual, Family};
 use kijabi_common::tasks::Shutdown;
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::node_view::NodeView;
+use crate::views;
 
 /// The index of slices by their service.
 const BY_SERVICE: &str = "service";
@@ -65,14 +66,12 @@ impl Directory {
     /// Starts the watches, which run until `shutdown`.
     pub fn follow(&self, client: &kube::Client, shutdown: &Shutdown) {
         let services = kube::Api::all(client.clone());
-        let config = watcher::Config::default;
         let (cache, stop) = (self.services.clone(), shutdown.clone());
-        spawn_watch("agent-services", services, config(), cache, stop);
-        let slices = kube::Api::all(client.clone());
+        spawn_watch("agent-services", services, watcher::Config::default(), cache, stop);
         let (cache, stop) = (self.slices.clone(), shutdown.clone());
-        spawn_watch("agent-endpointslices", slices, config(), cache, stop);
-        let nodes = kube::Api::all(client.clone());
-        spawn_watch("agent-nodes", nodes, config(), self.nodes.clone(), shutdown.clone());
+        spawn_watch_of("agent-endpointslices", client.clone(), views::slices(), cache, stop);
+        let (cache, stop) = (self.nodes.clone(), shutdown.clone());
+        spawn_watch_of("agent-nodes", client.clone(), views::nodes(), cache, stop);
     }
 
     /// Calls `wake` whenever a Node comes, goes or changes in a way that matters to the network.

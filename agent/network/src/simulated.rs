@@ -2,33 +2,38 @@
 //! discarded.
 
 use futures::StreamExt as _;
-use kijabi_client::watch::{Collection, texts};
+use futures::stream::FuturesUnordered;
+use kijabi_client::watch::{Collection, discard, texts};
 use kube::runtime::watcher::{Config, Event};
 
 use crate::dns::{CUSTOM, SETTINGS};
-use crate::policies::PODS_WITH_ADDRESS;
+use crate::views;
 
 /// Watches what the service proxy, DNS, routes and network policies of one node watch, for ever.
 pub async fn watch(client: kube::Client) {
-    let follow = |path: &str, fields: Option<&str>| {
+    let whole = |path: &str, fields: Option<&str>| {
         let config = Config { field_selector: fields.map(str::to_owned), ..Config::default() };
-        let collection = Collection { path: path.to_owned(), config, is_metadata_only: false };
-        texts("hollow-network", client.clone(), collection)
+        Collection { path: path.to_owned(), config, is_metadata_only: false }
     };
-    let mut policies = follow("/apis/networking.k8s.io/v1/networkpolicies", None);
-    let always = futures::stream::select_all([
-        follow("/api/v1/services", None),
-        follow("/apis/discovery.k8s.io/v1/endpointslices", None),
-        follow("/api/v1/nodes", None),
-        follow("/api/v1/namespaces/kube-system/configmaps", Some(SETTINGS)),
-        follow("/api/v1/namespaces/kube-system/configmaps", Some(CUSTOM)),
+    let follow = |all: Vec<Collection>| {
+        let watches = all.into_iter().map(|it| discard("hollow-network", client.clone(), it));
+        watches.collect::<FuturesUnordered<_>>().count()
+    };
+    let always = follow(vec![
+        whole("/api/v1/services", None),
+        views::slices(),
+        views::nodes(),
+        whole("/api/v1/namespaces/kube-system/configmaps", Some(SETTINGS)),
+        whole("/api/v1/namespaces/kube-system/configmaps", Some(CUSTOM)),
     ]);
+    let policies = whole("/apis/networking.k8s.io/v1/networkpolicies", None);
+    let mut policies = texts("hollow-network", client.clone(), policies);
     let from_the_first_policy_on = async {
         while let Some(Event::Init | Event::InitDone) = policies.next().await {}
-        let pods = follow("/api/v1/pods", Some(PODS_WITH_ADDRESS));
-        futures::stream::select_all([policies, pods, follow("/api/v1/namespaces", None)])
-            .count()
-            .await
+        tokio::join!(
+            policies.count(),
+            follow(vec![views::pods(), whole("/api/v1/namespaces", None)])
+        )
     };
-    tokio::join!(always.count(), from_the_first_policy_on);
+    tokio::join!(always, from_the_first_policy_on);
 }

@@ -24,6 +24,11 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions
 use kube::core::{Request, Resource as _};
 use kube::runtime::watcher;
 use serde_json::Value;
+use tokio::sync::Semaphore;
+
+/// Pod status writes in flight for one node, and for all simulated nodes of a process. With one for
+/// each pod, a slow API server would get ever more of them, until all timed out.
+const STATUS_WRITES_MAX: (usize, usize) = (16, 128);
 
 /// A failed API request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -143,12 +148,23 @@ pub trait ObjectSource: Send + Sync + 'static {
 pub struct Kube {
     client: kube::Client,
     services: Arc<Cache<Service>>,
+    status_writes: Arc<Semaphore>,
 }
 
 impl Kube {
     /// Services come from the cache; all other objects are read on demand.
     pub fn new(client: kube::Client, services: Arc<Cache<Service>>) -> Self {
-        Self { client, services }
+        Self::for_nodes(1, client, services)
+    }
+
+    /// The same for several simulated nodes.
+    pub(crate) fn for_nodes(
+        nodes: usize,
+        client: kube::Client,
+        services: Arc<Cache<Service>>,
+    ) -> Self {
+        let status_writes = Semaphore::new((nodes * STATUS_WRITES_MAX.0).min(STATUS_WRITES_MAX.1));
+        Self { client, services, status_writes: Arc::new(status_writes) }
     }
 }
 
@@ -269,6 +285,7 @@ impl ObjectSource for Kube {
         let request = Request::new(Pod::url_path(&(), Some(ns)))
             .patch_subresource("status", name, &PatchParams::default(), &Patch::Strategic(patch))
             .map_err(kube::Error::BuildRequest)?;
+        let _turn = self.status_writes.acquire().await;
         let written = self.client.request_text(request).await?;
         let metadata = kijabi_client::json::metadata::<WrittenMetadata>(&written);
         Ok(metadata.map_err(kube::Error::SerdeError)?.resource_version)
@@ -284,8 +301,7 @@ impl ObjectSource for Kube {
             }),
             ..DeleteParams::default()
         };
-        pods.delete(name, &params).await?;
-        Ok(())
+        Ok(kijabi_client::requests::delete(pods, name, &params).await?)
     }
 
     async fn create_event(&self, event: &Event) -> Result<(), ApiError> {
@@ -305,5 +321,35 @@ impl ObjectSource for Kube {
         let events: Api<Event> = Api::namespaced(self.client.clone(), ns);
         events.patch(name, &PatchParams::default(), &Patch::Strategic(patch)).await?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use kube::client::Body;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_server_gets_few_status_writes_at_a_time() {
+        for (nodes, at_once) in [(1, 16), (1_000, 128)] {
+            let received = Arc::new(AtomicUsize::new(0));
+            let counter = received.clone();
+            let server = tower::service_fn(move |_: http::Request<Body>| {
+                counter.fetch_add(1, Ordering::Relaxed);
+                async {
+                    tokio::time::sleep(Duration::from_secs(10)).await;
+                    http::Response::builder().status(504).body(Body::empty())
+                }
+            });
+            let api = Kube::for_nodes(nodes, kube::Client::new(server, ""), Cache::new(&[]));
+            let writes = (0..500).map(|_| api.patch_pod_status("a", "b", Value::Null));
+            let writes = futures::future::join_all(writes);
+            let _ = tokio::time::timeout(Duration::from_secs(15), writes).await;
+            assert_eq!(received.load(Ordering::Relaxed), 2 * at_once);
+        }
     }
 }

@@ -36,6 +36,11 @@ impl Fault {
     pub(super) fn no_overload() -> Self {
         Self::new("no such overload")
     }
+
+    /// Whether no operator or function takes arguments of these types.
+    pub fn is_no_overload(&self) -> bool {
+        *self == Self::no_overload()
+    }
 }
 
 impl fmt::Display for Fault {

@@ -19,6 +19,7 @@ pub mod pod_view;
 pub mod pods;
 pub mod quantity;
 pub mod queue;
+pub mod requests;
 pub mod resource_claims;
 pub mod time;
 pub mod transport;

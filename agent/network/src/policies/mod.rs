@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kijabi_client::cache::{Cache, Key, spawn_watch};
+use kijabi_client::cache::{Cache, Key, spawn_watch, spawn_watch_of};
 use kijabi_client::events::{EventType, Recorder};
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::ip::{Family, OfFamily as _};
@@ -42,11 +42,8 @@ use crate::nft::{TableId, nft};
 use crate::proxy::kernel::filter_bridges;
 use crate::ruleset::TableStamp;
 use crate::services::Directory;
-use crate::{Error, Monitor, Names};
+use crate::{Error, Monitor, Names, views};
 
-/// The pods that rules can name. Each node watches them all, so their first changes are left out.
-pub(crate) const PODS_WITH_ADDRESS: &str =
-    "status.podIP!=,status.phase!=Succeeded,status.phase!=Failed";
 /// The minimum time between transactions, which batches changes.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Planning may use at most one part in this many of the time, whatever the cluster's size.
@@ -276,9 +273,8 @@ impl Isolation {
     async fn watch_pods(self: &Arc<Self>, client: &kube::Client, shutdown: &Shutdown) {
         let (config, this) = (watcher::Config::default, self.clone());
         self.pods.subscribe(move |_| this.wake.notify_one());
-        let (api, with_address) =
-            (kube::Api::all(client.clone()), config().fields(PODS_WITH_ADDRESS));
-        spawn_watch("agent-all-pods", api, with_address, self.pods.clone(), shutdown.clone());
+        let (cache, stop) = (self.pods.clone(), shutdown.clone());
+        spawn_watch_of("agent-all-pods", client.clone(), views::pods(), cache, stop);
         let this = self.clone();
         self.namespaces.subscribe(move |change| {
             let labels = |it: &Option<Arc<Namespace>>| Some(it.as_ref()?.metadata.labels.clone());

@@ -1,5 +1,5 @@
 //! The fields of a pod that policies need. Every node caches all pods, and whole ones would take
-//! ten times the memory.
+//! ten times the memory. Only those of [the view](crate::views) arrive.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -12,8 +12,11 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Taint;
 use kijabi_client::Cache;
+use kijabi_client::watch::{Collection, discard};
+use kijabi_client::well_known::{CONTROL_PLANE, NODE_LABEL};
 use kijabi_common::ip::{Dual, Family};
-use kijabi_common::tasks::Shutdown;
+use kijabi_common::tasks::{Shutdown, spawn_until};
+use kube::runtime::watcher;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use self::usage::Summaries;
@@ -52,7 +55,7 @@ pub struct Config {
     pub taints: Vec<Taint>,
     /// The pod capacity of each node.
     pub pods_max: u32,
-    /// Whether each node also has the watches of a real node's network.
+    /// Whether each node has all the watches of a real one, not only that of its pods.
     pub watches_network: bool,
     /// Serves the nodes' simulated usage.
     pub summaries: Summaries,
@@ -92,7 +95,8 @@ pub async fn run_in(
     }
     let addresses = Addresses::of(families);
     // Simulated containers run nothing that would look for a service.
-    let source = Arc::new(Kube::new(config.client.clone(), Cache::new(&[])));
+    let source =
+        Arc::new(Kube::for_nodes(config.count as usize, config.client.clone(), Cache::new(&[])));
     let nodes = futures::stream::FuturesUnordered::new();
     let registering = Arc::new(Semaphore::new(REGISTERING_MAX));
     for index in 0..config.count {
@@ -153,7 +157,11 @@ async fn node(
         stats: Stats::default(),
         orders: Orders::default(),
         isolation: None,
-        host: Arc::new(crate::node::host::Host { add_ons, ..Default::default() }),
+        host: Arc::new(crate::node::host::Host {
+            add_ons,
+            simulated_objects: config.watches_network.then(Default::default),
+            ..Default::default()
+        }),
     });
     config.summaries.add(&shared);
     let heartbeat = Heartbeat {
@@ -168,10 +176,32 @@ async fn node(
         _ = heartbeat.register() => drop(turn),
     }
     if config.watches_network {
-        let watches = kijabi_network::simulated::watch(config.client.clone());
-        kijabi_common::tasks::spawn_until("hollow-network", shutdown.clone(), watches);
+        watch_like_a_worker(&config.client, &shared.node.name, &shutdown);
     }
     tokio::join!(heartbeat.run(shutdown.clone()), crate::pod::run(shared, shutdown));
+}
+
+/// Opens the watches of `kijabi run` on a worker, besides those of its pods and their objects.
+fn watch_like_a_worker(client: &kube::Client, node: &str, shutdown: &Shutdown) {
+    spawn_until(
+        "hollow-network",
+        shutdown.clone(),
+        kijabi_network::simulated::watch(client.clone()),
+    );
+    let named = |name: &str| watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let labelled = |labels: &str| watcher::Config::default().labels(labels);
+    let all = [
+        ("/api/v1/nodes", named(node)),
+        ("/api/v1/nodes", labelled(CONTROL_PLANE)),
+        ("/api/v1/persistentvolumes", labelled(&format!("{NODE_LABEL}={node}"))),
+        ("/api/v1/namespaces/kube-system/configmaps", named("kijabi-ca")),
+        ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", named("kubernetes")),
+    ];
+    for (path, config) in all {
+        let collection = Collection { path: path.to_owned(), config, is_metadata_only: false };
+        let watch = discard("hollow-machine", client.clone(), collection);
+        spawn_until("hollow-machine", shutdown.clone(), watch);
+    }
 }
 
 /// Node addresses: 100.64.0.0/10, the range shared by carriers, which no cluster uses for itself.

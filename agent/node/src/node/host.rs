@@ -59,6 +59,8 @@ pub struct Host {
     pub(crate) last_short: Mutex<[Option<Instant>; 3]>,
     /// The Node's labels as the heartbeat last read them, and when.
     pub(crate) labels: Mutex<Option<(Instant, BTreeMap<String, String>)>>,
+    /// On a simulated node with all watches, those that its volumes would have.
+    pub(crate) simulated_objects: Option<crate::volume::Objects>,
     /// Asks the heartbeat to report the node status now.
     pub(crate) status_changed: Arc<Notify>,
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kijabi_client::Key;
 use kijabi_client::pods::{has_ended, is_terminal};
+use kijabi_common::backoff::Backoff;
 use kijabi_common::clock::{self, Instant};
 use kijabi_common::tasks;
 use serde_json::{Value, json};
@@ -23,7 +24,7 @@ use crate::pod_manager::reported::{
 /// A write that the watch has not shown after this time may have been lost in a restore.
 const WATCH_LAG_MAX: Duration = Duration::from_secs(30);
 /// Wait after a write that failed.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY: Backoff = Backoff { min: Duration::from_secs(1), max: Duration::from_secs(8) };
 
 /// A patch in flight; it yields the new resourceVersion.
 type Request = AbortOnDropHandle<Result<String, ApiError>>;
@@ -59,8 +60,9 @@ impl StatusWriter {
     pub(super) async fn run(&mut self, source: &Arc<dyn ObjectSource>, pod: &Pod) -> Infallible {
         // Somebody else has ended the pod.
         self.queued.take_if(|it| has_ended(pod) && !is_terminal(it.phase.as_deref()));
+        let mut retries = RETRY.retries();
         while !self.flush(source, pod).await {
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(retries.failed()).await;
         }
         std::future::pending().await
     }

@@ -103,12 +103,14 @@ impl Worker {
         let mut cause = "create";
         loop {
             let update = self.updates.borrow_and_update().clone();
+            if !update.gone {
+                self.shared.known.note(&self.uid, update.pod.clone(), self.reporter.latest.clone());
+            }
             if update.stops() {
                 Box::pin(self.terminate()).await;
                 self.shared.orders.forget(&self.uid);
                 return self.shared.known.forget(&self.uid);
             }
-            self.shared.known.note(&self.uid, update.pod.clone(), self.reporter.latest.clone());
             self.pending_resize.clone_from(&update.pending_resize);
             // No API object carries the status of a static pod.
             let own = self.reporter.latest.as_deref().filter(|_| is_static(&update.pod));
@@ -405,6 +407,9 @@ impl Worker {
 
     /// Starts the pod's object watches and volume setup. Returns whether the volumes are ready.
     fn prepare(&mut self, pod: &Pod) -> bool {
+        if let (None, Some(objects)) = (&self.objects, &self.shared.host.simulated_objects) {
+            self.objects = Some(Arc::new(objects.all_of(pod, self.shared.source.as_ref())));
+        }
         let Some(volumes) = &self.shared.volumes else { return true };
         if self.objects.is_none() && !is_static(pod) {
             self.objects =

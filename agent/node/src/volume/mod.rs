@@ -40,7 +40,7 @@ use rustix::mount::MountFlags;
 use self::claim::Claims;
 use self::inventory::InUse;
 use self::local_path::LocalPath;
-pub(crate) use self::mounted::Mounted;
+pub(crate) use self::mounted::{Mounted, Objects};
 use self::owners::Owners;
 use self::payload::Sources;
 use self::tokens::Tokens;
@@ -63,7 +63,7 @@ pub struct Volumes {
     pods: PathBuf,
     logs: PathBuf,
     tokens: Arc<Tokens>,
-    objects: Arc<mounted::Objects>,
+    objects: Arc<Objects>,
     claims: Claims,
     usage: Usage,
 }

@@ -25,6 +25,7 @@ use super::trust_bundles::{self, Bundles};
 use crate::api::{ApiError, ObjectChanges, ObjectSource};
 use crate::events::Recorder;
 use crate::limits::{NODE_WATCHES_MAX, OBJECT_SYNC_MAX, POD_CERTIFICATES_MAX, POD_WATCHES_MAX};
+use crate::pod_spec::{start_references, volume_references};
 
 /// First wait before a watch that failed is opened again. A node may read an object only once the
 /// API server knows that a pod there needs it, which can be a moment later.
@@ -182,7 +183,7 @@ impl<K: Send + Sync + 'static> Handle<K> {
 
 /// All objects that pods of this node mount.
 #[derive(Default)]
-pub(super) struct Objects {
+pub(crate) struct Objects {
     config_maps: WatchCache<ConfigMap>,
     secrets: WatchCache<Secret>,
     /// One watch of them all.
@@ -190,6 +191,12 @@ pub(super) struct Objects {
 }
 
 impl Objects {
+    /// Watches all that a pod refers to, for a simulated node.
+    pub(crate) fn all_of(&self, pod: &Pod, source: &dyn ObjectSource) -> Mounted {
+        let (mounted, read) = (volume_references(pod), start_references(pod));
+        self.of(pod, (&mounted.0 | &read.0, &mounted.1 | &read.1), source)
+    }
+
     /// Watches these objects of a pod's namespace.
     pub(super) fn of(
         &self,

@@ -42,6 +42,9 @@ pub const CACHE_WINDOW_AGE_MAX: Duration = COMPACTION_PERIOD;
 /// Revisions replayed when a cache is filled, so that clients can resume their watches on a server
 /// that has just started.
 pub const CACHE_PAST_REVISIONS_MAX: i64 = 2_000;
+/// The same for the resources that every node lists whole. The heartbeats of 5,000 nodes take 30,000
+/// revisions between two bookmarks.
+pub(crate) const CACHE_PAST_REVISIONS_OF_NODES_MAX: i64 = 60_000;
 /// Initial interval between progress requests during that replay.
 pub const CACHE_FILL_PROGRESS_PERIOD: Duration = Duration::from_millis(20);
 /// That period doubles with each request, up to this.
@@ -61,6 +64,8 @@ pub const CACHE_COUNT_PERIOD: Duration = Duration::from_secs(60);
 pub const WATCH_BATCH_EVENTS_MAX: usize = 128;
 /// How often a watch that asked for bookmarks gets one.
 pub const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
+/// The least time between two progress requests for the bookmarks of one resource.
+pub(crate) const BOOKMARK_PROGRESS_PAUSE: Duration = Duration::from_secs(1);
 /// How long before its end a watch gets its last bookmark.
 pub const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
 /// Minimum timeout of a watch without `timeoutSeconds`. The maximum is twice that.

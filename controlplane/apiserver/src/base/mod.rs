@@ -7,6 +7,7 @@ pub(crate) mod failures;
 pub mod limits;
 pub mod loopback;
 pub mod request;
+pub(crate) mod retry;
 pub mod status;
 pub(crate) mod streamed;
 pub(crate) mod system_fields;

@@ -27,6 +27,8 @@ use crate::base::system_fields::now;
 
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const RETRY: Duration = Duration::from_millis(500);
+/// The backoff while a status cannot be written.
+const STATUS_BACKOFF: Backoff = Backoff { min: RETRY, max: Duration::from_secs(10) };
 /// The backoff between passes over a terminating CRD.
 const FINALIZE_BACKOFF: Backoff =
     Backoff { min: Duration::from_millis(250), max: Duration::from_secs(5) };
@@ -97,17 +99,18 @@ impl Definitions {
             .ok_or_else(ApiError::unknown_resource)?;
         let cache = self.registry.cache(kind)?;
         cache.wait_fresh(Revision(0)).await?;
+        let mut pause = STATUS_BACKOFF.min;
         loop {
             // Each pass reads all definitions, so it only has to be repeated for later changes.
             let mut watcher = cache.watch(Start::Now, Selection::default())?;
             let is_settled = self.settle(&cache, shutdown).await?;
             tokio::select! {
                 step = watcher.next() => match step {
-                    WatchItem::Events(_) | WatchItem::InitialEnd => {}
+                    WatchItem::Events(_) | WatchItem::InitialEnd => pause = STATUS_BACKOFF.min,
                     WatchItem::Failed(error) => return Err(error),
                     WatchItem::Ended => return Ok(()),
                 },
-                () = tokio::time::sleep(RETRY), if !is_settled => {}
+                () = tokio::time::sleep(pause), if !is_settled => pause = STATUS_BACKOFF.after(pause),
             }
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kijabi_common::backoff::Backoff;
 use kijabi_common::tasks::Shutdown;
 use kijabi_meta::policy::type_warnings;
 use serde_json::{Value, json};
@@ -15,21 +16,16 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
+use crate::base::retry;
 use crate::base::status::ApiError;
 
 const PATH: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
-const RETRY: Duration = Duration::from_millis(500);
+/// The backoff while a status cannot be written.
+const STATUS_BACKOFF: Backoff = Backoff { max: Duration::from_secs(10), ..retry::BACKOFF };
 
 /// Checks all policies until `shutdown`. `client` writes their status.
 pub(crate) async fn run(registry: Arc<Registry>, client: Loopback, shutdown: Shutdown) {
-    let follow = async {
-        loop {
-            if let Err(error) = follow(&registry, &client).await {
-                tracing::debug!(%error, "policies cannot be followed, trying on");
-            }
-            tokio::time::sleep(RETRY).await;
-        }
-    };
+    let follow = retry::forever("policies", || follow(&registry, &client));
     tokio::select! {
         () = shutdown.wait() => {}
         () = follow => {}
@@ -48,15 +44,16 @@ async fn follow(registry: &Registry, client: &Loopback) -> Result<(), ApiError> 
     definitions.wait_fresh(Revision(0)).await?;
     let mut watcher = policies.watch(Start::Now, Selection::default())?;
     let mut refused = BTreeMap::new();
+    let mut pause = STATUS_BACKOFF.min;
     loop {
         let is_settled = reconcile(&policies, &definitions, client, &mut refused).await?;
         tokio::select! {
             step = watcher.next() => match step {
-                WatchItem::Events(_) | WatchItem::InitialEnd => {}
+                WatchItem::Events(_) | WatchItem::InitialEnd => pause = STATUS_BACKOFF.min,
                 WatchItem::Failed(error) => return Err(error),
                 WatchItem::Ended => return Ok(()),
             },
-            () = tokio::time::sleep(RETRY), if !is_settled => {}
+            () = tokio::time::sleep(pause), if !is_settled => pause = STATUS_BACKOFF.after(pause),
         }
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use self::objects::{Object, Objects};
 use crate::WorkQueue;
 use crate::metrics::Held;
-use crate::watch::{Decoded, events_with, map, retrying};
+use crate::watch::{Collection, Decoded, decoded, events_with, map, retrying};
 
 /// Namespace and name of an object; the namespace is empty for cluster-scoped kinds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -160,6 +160,11 @@ impl<K: Resource + Send + Sync + 'static> Cache<K> {
     /// The objects under `value` of the index `name`, ordered by key.
     pub fn indexed(&self, name: &str, value: &str) -> Vec<Arc<K>> {
         all_typed(self.objects.read().indexed(name, value))
+    }
+
+    /// How many objects [`Self::indexed`] would return.
+    pub fn count_indexed(&self, name: &str, value: &str) -> usize {
+        self.objects.read().count(name, value)
     }
 
     /// Whether the index `name` has a value that starts with `prefix`.
@@ -319,6 +324,18 @@ pub fn spawn_watch_with<K: Resource + Send + Sync + 'static>(
 ) -> tokio::task::JoinHandle<()> {
     let events = events_with(name, api, config, move |text| decode(text).map(shared));
     tasks::spawn_until(name, shutdown, fill(name, events, cache))
+}
+
+/// Like `spawn_watch`, for a collection that no `Api` can name.
+pub fn spawn_watch_of<K: Resource + Clone + DeserializeOwned + Send + Sync + 'static>(
+    name: &'static str,
+    client: kube::Client,
+    collection: Collection,
+    cache: Arc<Cache<K>>,
+    shutdown: Shutdown,
+) -> tokio::task::JoinHandle<()> {
+    let decode = |text: &str| kijabi_codec::decode(text).map(compact).map(Arc::new);
+    tasks::spawn_until(name, shutdown, fill(name, decoded(name, client, collection, decode), cache))
 }
 
 /// Feeds a watcher's events into `cache`. A relist is applied only once it is complete.

@@ -54,6 +54,10 @@ impl Objects {
         found.map(|found| found.values().cloned().collect()).unwrap_or_default()
     }
 
+    pub(super) fn count(&self, name: &str, value: &str) -> usize {
+        self.entries_of(name).and_then(|entries| entries.get(value)).map_or(0, BTreeMap::len)
+    }
+
     pub(super) fn has_index_prefix(&self, name: &str, prefix: &str) -> bool {
         let first = self.entries_of(name).and_then(|all| all.range(prefix.to_owned()..).next());
         first.is_some_and(|(value, _)| value.starts_with(prefix))

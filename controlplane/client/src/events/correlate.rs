@@ -24,6 +24,7 @@ pub(super) struct Action {
     /// The number of occurrences so far. 1 creates a new Event.
     pub(super) count: i32,
     pub(super) first_at: Timestamp,
+    pub(super) last_at: Timestamp,
 }
 
 /// A hash of an event's identity, which takes a tenth of the memory. It is keyed with a secret, so
@@ -175,7 +176,13 @@ impl Correlator {
         }
         sent.count = sent.count.saturating_add(1);
         sent.last = now;
-        Action { name: sent.name.clone(), count: sent.count, first_at: sent.first_at, note }
+        Action {
+            name: sent.name.clone(),
+            count: sent.count,
+            first_at: sent.first_at,
+            last_at: wall,
+            note,
+        }
     }
 }
 

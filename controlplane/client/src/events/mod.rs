@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 use self::correlate::{Action, Correlator};
 use crate::errors::code_of;
 use crate::limits;
-use crate::time::{now, now_time, whole_seconds};
+use crate::time::{now, whole_seconds};
 
 /// An Event's `type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -271,7 +271,7 @@ impl Sender {
         if action.count > 1 {
             let change = json!({
                 "count": action.count,
-                "lastTimestamp": now_time(),
+                "lastTimestamp": whole_seconds(action.last_at),
                 "message": action.note.message,
             });
             if sink.merge(namespace_of(&action.note), &action.name, &change).await? {
@@ -289,7 +289,7 @@ impl Sender {
             reporting_instance: Some(host.clone().unwrap_or_default()),
             source: Some(EventSource { component, host }),
             first_timestamp: Some(whole_seconds(action.first_at)),
-            last_timestamp: Some(now_time()),
+            last_timestamp: Some(whole_seconds(action.last_at)),
             count: Some(action.count),
             ..CoreEvent::default()
         };

@@ -5,6 +5,7 @@
 //! would block all other calls. Here another connection is opened instead.
 
 mod calls;
+mod connection;
 mod retry;
 pub mod tls;
 
@@ -26,6 +27,7 @@ use tower::util::MapResponse;
 use tower::{BoxError, ServiceBuilder};
 
 use self::calls::Call;
+use self::connection::Connection;
 pub use self::retry::RetryAfter;
 
 /// Requests and watches on one connection. API servers take at least 100.
@@ -43,7 +45,6 @@ type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 /// Above TLS, so that the frames of a request, and requests that are ready together, are one record.
 type Gathered = TokioIo<Gather<TokioIo<Stream>>>;
 type Connector = MapResponse<HttpsConnector<HttpConnector>, fn(Stream) -> Gathered>;
-type Connection = hyper_util::client::legacy::Client<Connector, Body>;
 
 /// A client for `config`. It connects directly, whatever proxy the environment names. Its requests
 /// count in the metrics of `component`.
@@ -136,7 +137,7 @@ impl Pool {
             .http2_keep_alive_timeout(PING_ANSWER_MAX)
             .http2_keep_alive_while_idle(true)
             .build(self.connector.clone());
-        let connection = Arc::new(connection);
+        let connection = Arc::new(Connection::new(connection));
         connections.push(connection.clone());
         connection
     }
@@ -185,10 +186,8 @@ mod tests {
         let mut config = kube::Config::new(url.parse().unwrap());
         config.accept_invalid_certs = true;
         let client = client(&config, None, |request| request).unwrap();
-        let mut open = Vec::new();
-        for _ in 0..3 * STREAMS_MAX {
-            open.push(client.send(Request::new(Body::empty())).await.unwrap());
-        }
+        let at_once = (0..3 * STREAMS_MAX).map(|_| client.send(Request::new(Body::empty())));
+        let mut open = futures::future::try_join_all(at_once).await.unwrap();
         assert_eq!(accepted.load(Ordering::Relaxed), 3);
         open.clear();
         client.send(Request::new(Body::empty())).await.unwrap();

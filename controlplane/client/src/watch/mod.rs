@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, future, stream};
 use kijabi_common::backoff::Backoff;
@@ -21,6 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use self::texts::Yield;
 pub use self::texts::{Collection, Text};
 use crate::{limits, metrics};
 
@@ -52,10 +54,19 @@ pub fn events_with<K: Resource, T>(
 ) -> BoxStream<'static, Event<Decoded<T>>> {
     let path = api.resource_url().to_owned();
     let collection = Collection { path, config, is_metadata_only: K::metadata_api() };
+    decoded(name, api.into_client(), collection, decode)
+}
+
+pub(crate) fn decoded<T>(
+    name: &'static str,
+    client: Client,
+    collection: Collection,
+    decode: impl Fn(&str) -> serde_json::Result<T> + Send + 'static,
+) -> BoxStream<'static, Event<Decoded<T>>> {
     let decoded = move |event| {
         map(event, |text: Text| decode(&text).map_err(|error| undecodable(name, &text, &error)))
     };
-    texts(name, api.into_client(), collection).map(decoded).boxed()
+    texts(name, client, collection).map(decoded).boxed()
 }
 
 /// Like `events`, but yields raw JSON.
@@ -64,7 +75,16 @@ pub fn texts(
     client: Client,
     collection: Collection,
 ) -> BoxStream<'static, Event<Text>> {
-    retrying(name, collection.follow(client)).boxed()
+    retrying(name, collection.follow(client, Yield::All)).boxed()
+}
+
+/// Lists and watches for ever, and reads as little as it can of what arrives. For load tests.
+pub fn discard(
+    name: &'static str,
+    client: Client,
+    collection: Collection,
+) -> BoxFuture<'static, ()> {
+    Box::pin(retrying(name, collection.follow(client, Yield::Few)).for_each(|_| async {}))
 }
 
 /// Watches one object, yielding `None` while it does not exist. Errors are yielded without backoff.
@@ -74,7 +94,8 @@ pub fn object<K: Resource + DeserializeOwned + Send + 'static>(
 ) -> BoxStream<'static, Result<Option<K>, Error>> {
     let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
     let path = api.resource_url().to_owned();
-    let events = Collection { path, config, is_metadata_only: false }.follow(api.into_client());
+    let events =
+        Collection { path, config, is_metadata_only: false }.follow(api.into_client(), Yield::All);
     let decode = |text: Text| {
         let object = kijabi_codec::decode(&text).map_err(kube::Error::SerdeError);
         object.map(Some).map_err(Error::WatchFailed)

@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{AsyncBufRead, AsyncBufReadExt as _, StreamExt as _, stream};
 use kube::Client;
 use kube::api::{ListParams, VersionMatch, WatchParams};
-use kube::core::{Request, Status};
+use kube::core::{Request, Status, request};
 use kube::runtime::watcher::{Config, Error, Event, ListSemantic};
 use serde::Deserialize;
 
@@ -29,12 +29,20 @@ pub struct Text {
 /// The collection to list and watch.
 #[derive(Clone, Debug)]
 pub struct Collection {
-    /// Its URL path, such as `/api/v1/pods`.
+    /// Its URL path, such as `/api/v1/pods`. A query is added to each request.
     pub path: String,
     /// Selectors and timeouts. The initial state always comes from a paginated list.
     pub config: Config,
     /// Whether only the objects' metadata is asked for.
     pub is_metadata_only: bool,
+}
+
+/// Which objects a stream yields.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Yield {
+    All,
+    /// Only as many as are needed to resume the watch.
+    Few,
 }
 
 enum State {
@@ -69,6 +77,7 @@ struct Versioned {
     metadata: Metadata,
 }
 
+type Built = Result<http::Request<Vec<u8>>, request::Error>;
 type Step = (Option<Result<Event<Text>, Error>>, State);
 
 impl Deref for Text {
@@ -101,13 +110,17 @@ impl Last {
 
 impl Collection {
     /// Never ends. After an error it tries again as soon as it is polled.
-    pub(super) fn follow(self, client: Client) -> BoxStream<'static, Result<Event<Text>, Error>> {
+    pub(super) fn follow(
+        self,
+        client: Client,
+        yields: Yield,
+    ) -> BoxStream<'static, Result<Event<Text>, Error>> {
         let all = stream::unfold(
             (Box::new((self, client)), State::Unlisted),
-            |(own, mut state)| async move {
+            move |(own, mut state)| async move {
                 loop {
                     let event;
-                    (event, state) = own.0.step(&own.1, state).await;
+                    (event, state) = own.0.step(&own.1, state, yields).await;
                     if let Some(event) = event {
                         return Some((event, (own, state)));
                     }
@@ -117,7 +130,7 @@ impl Collection {
         all.boxed()
     }
 
-    async fn step(&self, client: &Client, state: State) -> Step {
+    async fn step(&self, client: &Client, state: State, yields: Yield) -> Step {
         let listing = |next| State::Listing(Vec::new().into_iter(), next);
         match state {
             State::Unlisted => (Some(Ok(Event::Init)), listing(Next::Page(None))),
@@ -126,7 +139,8 @@ impl Collection {
                     (Some(Ok(Event::InitApply(text))), State::Listing(texts, next))
                 }
                 // Boxed here and below, so that an open watch holds no room for a request.
-                (None, Next::Page(token)) => match Box::pin(self.page(client, token)).await {
+                (None, Next::Page(token)) => match Box::pin(self.page(client, token, yields)).await
+                {
                     Ok(state) => (None, state),
                     Err(error) => (Some(Err(error)), State::Unlisted),
                 },
@@ -138,11 +152,16 @@ impl Collection {
                 Some(version) => Box::pin(self.open(client, version)).await,
                 None => (Some(Err(Error::NoResourceVersion)), State::Unlisted),
             },
-            State::Watching(last, lines) => self.read(last, lines).await,
+            State::Watching(last, lines) => self.read(last, lines, yields).await,
         }
     }
 
-    async fn page(&self, client: &Client, token: Option<String>) -> Result<State, Error> {
+    async fn page(
+        &self,
+        client: &Client,
+        token: Option<String>,
+        yields: Yield,
+    ) -> Result<State, Error> {
         let is_any = self.config.list_semantic == ListSemantic::Any && token.is_none();
         let params = ListParams {
             label_selector: self.config.label_selector.clone(),
@@ -153,13 +172,14 @@ impl Collection {
             continue_token: token,
             ..ListParams::default()
         };
-        let base = Request::new(&self.path);
-        let request =
-            if self.is_metadata_only { base.list_metadata(&params) } else { base.list(&params) };
+        let request = self.request(|base| {
+            if self.is_metadata_only { base.list_metadata(&params) } else { base.list(&params) }
+        });
         let failed = Error::InitialListFailed;
         let request = request.map_err(kube::Error::BuildRequest).map_err(failed)?;
         let whole = Arc::new(client.request_text(request).await.map_err(failed)?);
-        let (metadata, items) = page(&whole).map_err(kube::Error::SerdeError).map_err(failed)?;
+        let (metadata, items) =
+            page(&whole, yields).map_err(kube::Error::SerdeError).map_err(failed)?;
         let said = |text: Option<String>| text.filter(|text| !text.is_empty());
         let next = match (said(metadata.r#continue), said(metadata.resource_version)) {
             (Some(token), _) => Next::Page(Some(token)),
@@ -168,6 +188,16 @@ impl Collection {
         };
         let texts = items.into_iter().map(|item| Text::within(&whole, item));
         Ok(State::Listing(texts.collect::<Vec<_>>().into_iter(), next))
+    }
+
+    fn request(&self, build: impl FnOnce(Request) -> Built) -> Built {
+        let Some((path, query)) = self.path.split_once('?') else {
+            return build(Request::new(&self.path));
+        };
+        let mut request = build(Request::new(path))?;
+        let uri = format!("{}&{query}", request.uri()).parse::<http::Uri>();
+        *request.uri_mut() = uri.map_err(|error| request::Error::BuildRequest(error.into()))?;
+        Ok(request)
     }
 
     fn seconds(&self) -> u32 {
@@ -182,12 +212,13 @@ impl Collection {
             bookmarks: self.config.bookmarks,
             send_initial_events: false,
         };
-        let base = Request::new(&self.path);
-        let request = if self.is_metadata_only {
-            base.watch_metadata(&params, &version)
-        } else {
-            base.watch(&params, &version)
-        };
+        let request = self.request(|base| {
+            if self.is_metadata_only {
+                base.watch_metadata(&params, &version)
+            } else {
+                base.watch(&params, &version)
+            }
+        });
         let opened = match request {
             Ok(request) => client.request_stream(request).await,
             Err(error) => Err(kube::Error::BuildRequest(error)),
@@ -202,11 +233,25 @@ impl Collection {
         }
     }
 
-    async fn read(&self, last: Last, mut lines: Pin<Box<dyn AsyncBufRead + Send>>) -> Step {
+    async fn read(
+        &self,
+        last: Last,
+        mut lines: Pin<Box<dyn AsyncBufRead + Send>>,
+        yields: Yield,
+    ) -> Step {
         let failed = |error, last| (Some(Err(Error::WatchFailed(error))), State::Listed(last));
         let silence = Duration::from_secs(self.seconds().into()) + WATCH_SILENCE_MARGIN;
         let mut line = String::new();
-        match tokio::time::timeout(silence, lines.read_line(&mut line)).await {
+        let read = async {
+            if yields == Yield::Few {
+                // Skips to the last line that has begun to arrive.
+                let arrived = lines.fill_buf().await?.trim_ascii_end();
+                let earlier = arrived.iter().rposition(|byte| *byte == b'\n');
+                lines.consume_unpin(earlier.map_or(0, |end| end + 1));
+            }
+            lines.read_line(&mut line).await
+        };
+        match tokio::time::timeout(silence, read).await {
             Ok(Err(error)) => return failed(kube::Error::ReadEvents(error), last),
             Ok(Ok(_)) if line.ends_with('\n') => {}
             // The watch has ended, perhaps within an event.
@@ -232,7 +277,10 @@ impl Collection {
     }
 }
 
-fn page(text: &str) -> serde_json::Result<(Metadata, Vec<&str>)> {
+fn page(text: &str, yields: Yield) -> serde_json::Result<(Metadata, Vec<&str>)> {
+    if yields == Yield::Few {
+        return Ok((crate::json::metadata(text)?, Vec::new()));
+    }
     let parts = members(text)?;
     Ok((serde_json::from_str(member(&parts, "metadata"))?, items(member(&parts, "items"))?))
 }

@@ -388,7 +388,7 @@ impl Evaluation {
             self.refuse(rules, &format!("'{why}': {text}: {shown}"));
             return Err(Abort);
         }
-        if why.to_string().starts_with("no such overload") {
+        if why.is_no_overload() {
             let text = "call arguments did not match a supported operator, function or macro \
                         signature for rule";
             self.refuse(rules, &format!("'{why}': {text}: {shown}"));

@@ -19,7 +19,8 @@ use crate::backend::storage::{
 };
 use crate::base::limits::{
     CACHE_FILL_PROGRESS_PERIOD, CACHE_FILL_PROGRESS_PERIOD_MAX, CACHE_IDLE_PROGRESS_PERIOD,
-    CACHE_PAST_REVISIONS_MAX, CACHE_PROGRESS_PERIOD, FEED_RETRY_MAX,
+    CACHE_PAST_REVISIONS_MAX, CACHE_PAST_REVISIONS_OF_NODES_MAX, CACHE_PROGRESS_PERIOD,
+    FEED_RETRY_MAX,
 };
 
 const RETRY: Backoff = Backoff { min: Duration::from_millis(50), max: FEED_RETRY_MAX };
@@ -102,7 +103,13 @@ impl WatchCache {
             return self.list(None).await;
         }
         let (history, now) = storage::history(&self.client).await?;
-        let past = history.max(Revision(now.0 - CACHE_PAST_REVISIONS_MAX)).min(now);
+        let revisions = match (self.kind.group, self.kind.plural) {
+            ("", "pods" | "nodes" | "services" | "namespaces")
+            | ("discovery.k8s.io", "endpointslices")
+            | ("networking.k8s.io", "networkpolicies") => CACHE_PAST_REVISIONS_OF_NODES_MAX,
+            _ => CACHE_PAST_REVISIONS_MAX,
+        };
+        let past = history.max(Revision(now.0 - revisions)).min(now);
         let replayed = async { self.catch_up(self.list(Some(past)).await?, now).await };
         match replayed.await {
             // Earlier states may be encrypted with a key that the KMS has retired since.
@@ -135,7 +142,16 @@ impl WatchCache {
         }
         let mut feed = Feed::open(&self.client, &self.range, state.revision()).await?;
         let (mut ask_at, mut pause) = (clock::now(), CACHE_FILL_PROGRESS_PERIOD);
+        let from = state.revision();
         while state.revision() < now {
+            // Once the window overflows, replay only as many revisions as fitted into it.
+            let fitted = (state.revision().0 - from.0).max(CACHE_PAST_REVISIONS_MAX);
+            if state.floor() > from && now.0 - state.revision().0 > 2 * fitted + state.len() as i64
+            {
+                drop((feed, state));
+                let later = self.list(Some(Revision(now.0 - fitted))).await?;
+                return Box::pin(self.catch_up(later, now)).await;
+            }
             tokio::select! {
                 item = feed.next() => {
                     let item = item?;

@@ -23,6 +23,7 @@ mod window;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use kijabi_common::clock::Instant;
 use kijabi_meta::kind::{Kind, KindRef};
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
@@ -74,6 +75,8 @@ pub struct WatchCache {
     progress: watch::Sender<Progress>,
     waiting: AtomicUsize,
     progress_wanted: Notify,
+    /// When a watcher last asked for progress.
+    progress_asked: Mutex<Option<Instant>>,
     /// Whether the store's progress notifications are reliable, unlike those of etcd before 3.4.31.
     supports_progress: Arc<AtomicBool>,
     view: OnceLock<Arc<dyn View>>,
@@ -115,6 +118,7 @@ impl WatchCache {
             progress: watch::Sender::new(Progress::default()),
             waiting: AtomicUsize::new(0),
             progress_wanted: Notify::new(),
+            progress_asked: Mutex::default(),
             supports_progress,
             view: OnceLock::new(),
             is_closed: AtomicBool::new(false),

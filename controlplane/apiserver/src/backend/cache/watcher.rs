@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use kijabi_common::clock;
 
 use super::watcher_index::{Notifier, Registration};
 use super::{Entry, Event, EventKind, Form, Selection, WatchCache};
 use crate::backend::storage::{Revision, StoreError};
-use crate::base::limits::WATCH_BATCH_EVENTS_MAX;
+use crate::base::limits::{BOOKMARK_PROGRESS_PAUSE, WATCH_BATCH_EVENTS_MAX};
 use crate::base::status::ApiError;
 
 /// Where a watch begins.
@@ -131,9 +132,13 @@ impl Watcher {
         self.initial.is_some() || self.behind
     }
 
-    /// Requests a progress notification, for a later bookmark.
+    /// Requests a progress notification, for a later bookmark, unless another watcher just has.
     pub fn request_progress(&self) {
-        self.cache.request_progress();
+        let mut asked = self.cache.progress_asked.lock();
+        if asked.is_none_or(|asked| asked.elapsed() >= BOOKMARK_PROGRESS_PAUSE) {
+            *asked = Some(clock::now());
+            self.cache.request_progress();
+        }
     }
 
     /// Waits for the next events. Cancel safe.

@@ -1,6 +1,6 @@
 //! An index of watchers, so that a change wakes only those that it may concern.
 //!
-//! Nearly every watcher requires one name, node or namespace, and is indexed by it. A woken watcher
+//! Nearly every watcher requires one name, node, namespace or label, and is indexed by it. A woken watcher
 //! still applies its full selectors. Both the old and the new object are looked up, because leaving
 //! a selection is an event too.
 
@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
+use kijabi_meta::selector::Operator;
 
 use super::state::State;
 use super::{Entry, Selection};
@@ -23,6 +24,10 @@ const INDEXED_FIELDS: &[&str] = &[
     "involvedObject.name",
     "metadata.namespace",
 ];
+
+/// Stand in for a field: any of an object's label keys, and any of its label values.
+const LABEL_KEY: &str = "label key";
+const LABEL_VALUE: &str = "label value";
 
 /// Wakes one watcher.
 #[derive(Debug, Default)]
@@ -158,8 +163,15 @@ impl WatcherIndex {
     fn notify_for(&mut self, object: &Entry, revision: Revision, to_wake: &mut Vec<Arc<Notifier>>) {
         self.others.notify(self.pass, revision, to_wake);
         for (field, values) in &mut self.by_field {
-            if let Some(bucket) = values.get_mut(object.field(field)) {
-                bucket.notify(self.pass, revision, to_wake);
+            let mut notify = |value: &str| {
+                if let Some(bucket) = values.get_mut(value) {
+                    bucket.notify(self.pass, revision, to_wake);
+                }
+            };
+            match *field {
+                LABEL_KEY => object.labels.iter().for_each(|(key, _)| notify(key)),
+                LABEL_VALUE => object.labels.iter().for_each(|(_, value)| notify(value)),
+                _ => notify(object.field(field)),
             }
         }
     }
@@ -191,12 +203,19 @@ pub(super) fn wake(to_wake: &[Arc<Notifier>]) {
 
 /// An indexed field and the value that `selection` requires of it.
 fn index_key(selection: &Selection) -> Option<(&'static str, Box<str>)> {
-    INDEXED_FIELDS.iter().find_map(|field| {
+    let by_field = INDEXED_FIELDS.iter().find_map(|field| {
         let value = match selection.namespace.as_str() {
             namespace if *field == "metadata.namespace" && !namespace.is_empty() => Some(namespace),
             _ => selection.fields.required_value(field),
         };
         value.map(|value| (*field, value.into()))
+    });
+    by_field.or_else(|| {
+        selection.labels.requirements.iter().find_map(|it| match it.operator {
+            Operator::Exists => Some((LABEL_KEY, it.key.as_str().into())),
+            Operator::Equals => Some((LABEL_VALUE, it.values.first()?.as_str().into())),
+            _ => None,
+        })
     })
 }
 

@@ -5,6 +5,7 @@
 
 use std::io::Write as _;
 use std::ops::Range;
+use std::sync::OnceLock;
 
 use kijabi_meta::codec::plain;
 use serde_json::Value;
@@ -36,6 +37,7 @@ pub struct EncodedObject {
     managed: Range<usize>,
     /// The `resourceVersion` member, without a comma.
     version: Range<usize>,
+    reduced: OnceLock<Box<Self>>,
 }
 
 impl EncodedObject {
@@ -75,7 +77,14 @@ impl EncodedObject {
         }
         close(&mut out);
         // The copy has no spare capacity.
-        Self { bytes: out.as_slice().into(), rest, metadata, managed, version }
+        Self {
+            bytes: out.as_slice().into(),
+            rest,
+            metadata,
+            managed,
+            version,
+            reduced: OnceLock::new(),
+        }
     }
 
     /// The same object at another revision.
@@ -89,6 +98,7 @@ impl EncodedObject {
             metadata: self.metadata.start..self.metadata.end + member.len() - self.version.len(),
             managed: self.managed.clone(),
             version: start..start + member.len(),
+            reduced: OnceLock::new(),
         }
     }
 
@@ -100,7 +110,13 @@ impl EncodedObject {
             metadata: self.metadata.clone(),
             managed: self.managed.clone(),
             version: self.version.clone(),
+            reduced: OnceLock::new(),
         }
+    }
+
+    /// The same object with fewer fields, which `reduce` makes on the first call.
+    pub(crate) fn reduced(&self, reduce: impl FnOnce() -> Self) -> &Self {
+        self.reduced.get_or_init(|| Box::new(reduce()))
     }
 
     /// The whole document.

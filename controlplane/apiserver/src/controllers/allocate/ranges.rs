@@ -17,6 +17,7 @@ use crate::backend::cache::{Selection, Start, View, WatchCache, WatchItem};
 use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::loopback::Loopback;
+use crate::base::retry;
 use crate::base::status::ApiError;
 use crate::base::system_fields::timestamp;
 use crate::config::ServiceRanges;
@@ -63,14 +64,7 @@ impl Ranges {
         client: Loopback,
         shutdown: Shutdown,
     ) {
-        let keep = async {
-            loop {
-                if let Err(error) = self.follow(&registry, &client).await {
-                    tracing::debug!(%error, "ServiceCIDRs cannot be followed, trying on");
-                }
-                tokio::time::sleep(RETRY).await;
-            }
-        };
+        let keep = retry::forever("ServiceCIDRs", || self.follow(&registry, &client));
         tokio::select! {
             () = shutdown.wait() => {}
             () = keep => {}

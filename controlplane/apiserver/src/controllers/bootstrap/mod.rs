@@ -25,6 +25,7 @@ use self::identity::IdentityLeases;
 use self::master_leases::MasterLeases;
 use crate::backend::storage::{Client, StoreError};
 use crate::base::loopback::{Loopback, Refused};
+use crate::base::retry::BACKOFF;
 use crate::config::ClusterDefaults;
 
 const NAMESPACES: [&str; 4] = ["kube-system", "kube-public", "kube-node-lease", "default"];
@@ -34,7 +35,6 @@ const CONTROLLER_MANAGER_LEASE: &str =
 const UPKEEP_WAIT: Duration = Duration::from_secs(2);
 /// How often to check whether a controller manager has started.
 const DEFAULTS_POLL: Duration = Duration::from_secs(1);
-const RETRY: Duration = Duration::from_millis(500);
 /// How often the endpoints are reconciled.
 const PERIOD: Duration = Duration::from_secs(10);
 /// How long a server that stops may take to leave the endpoints.
@@ -95,13 +95,17 @@ impl Bootstrap {
         let has_defaults = self.defaults == ClusterDefaults::Never;
         let mut progress =
             Progress { has_defaults, wants_trash, dns_address, ..Progress::default() };
+        let mut retries = BACKOFF.retries();
         while !shutdown.is_triggered() {
             let pause = match self.once(&mut progress, &mut identity, master_leases.as_mut()).await
             {
-                Ok(()) => PERIOD,
+                Ok(()) => {
+                    retries.reset();
+                    PERIOD
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot create the bootstrap objects, retrying");
-                    RETRY
+                    retries.failed()
                 }
             };
             tokio::select! {

@@ -18,6 +18,7 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::limits::OUTBOUND_ANSWER_BYTES_MAX;
 use crate::base::loopback::Loopback;
+use crate::base::retry;
 use crate::base::status::ApiError;
 use crate::base::system_fields::timestamp;
 use crate::endpoints::discovery::RemoteVersion;
@@ -42,12 +43,7 @@ impl Availability {
     }
 
     pub(super) async fn run(self) {
-        loop {
-            if let Err(error) = self.follow().await {
-                tracing::debug!(%error, "APIServices cannot be followed, trying on");
-            }
-            tokio::time::sleep(RETRY).await;
-        }
+        retry::forever("APIServices", || self.follow()).await;
     }
 
     /// Probes on each change and periodically, until the watch ends.

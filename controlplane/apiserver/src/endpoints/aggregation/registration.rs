@@ -15,11 +15,11 @@ use crate::backend::registry::Registry;
 use crate::backend::storage::Revision;
 use crate::base::limits::BOOTSTRAP_WRITES;
 use crate::base::loopback::{Loopback, PROGRAM};
+use crate::base::retry::BACKOFF;
 use crate::controllers::seed::Seed;
 use crate::endpoints::discovery::priority;
 
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
-const RETRY: Duration = Duration::from_millis(500);
 /// The resync period, which restores deleted objects.
 const PERIOD: Duration = Duration::from_secs(30);
 
@@ -36,13 +36,17 @@ impl Registration {
 
     pub(super) async fn run(self) {
         let mut kinds = self.registry().served();
+        let mut retries = BACKOFF.retries();
         loop {
             kinds.borrow_and_update();
             let pause = match self.once().await {
-                Ok(()) => PERIOD,
+                Ok(()) => {
+                    retries.reset();
+                    PERIOD
+                }
                 Err(why) => {
                     tracing::debug!(why = why.to_string(), "the APIServices are not in place yet");
-                    RETRY
+                    retries.failed()
                 }
             };
             tokio::select! {

@@ -32,7 +32,7 @@ impl Handlers {
         } else {
             self.remove(call, &call.name, &options).await?
         };
-        respond(call, &options, &removed)
+        respond(call, &options, removed)
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn delete_options(
     DeleteOptions::from_object(&object)
 }
 
-fn respond(call: &Call, options: &DeleteOptions, removed: &Removed) -> Result<Response, ApiError> {
+fn respond(call: &Call, options: &DeleteOptions, removed: Removed) -> Result<Response, ApiError> {
     // Kubernetes returns 202 only with the deprecated `orphanDependents=false`.
     let pending = !removed.gone && options.orphan_dependents == Some(false);
     let code = if pending { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -63,9 +63,10 @@ fn respond(call: &Call, options: &DeleteOptions, removed: &Removed) -> Result<Re
         );
     }
     if !removed.gone || answers_with_object(&call.kind) {
-        return call.output.object(code, &call.kind, &removed.object);
+        return removed.object.response(call, code);
     }
-    let uid = meta(&removed.object, "uid");
+    let object = removed.object.into_object();
+    let uid = meta(&object, "uid");
     let status = Status::deleted(GroupResource::of(&call.kind), &call.name, uid);
     Ok(status_response(call, code, &status))
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::change::{self, Stored};
 use super::contention::Contention;
 use super::options::{DeleteOptions, Propagation, resource_version};
+use super::write::Written;
 use super::{Call, Handlers, finalizers, is_terminating, managed, meta, timestamp_after};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Cas, Revision};
@@ -25,7 +26,7 @@ const FOREGROUND: &str = "foregroundDeletion";
 #[derive(Debug)]
 pub(super) struct Removed {
     /// The object as it is now, or was last.
-    pub(super) object: Value,
+    pub(super) object: Written,
     /// Whether it is gone.
     pub(super) gone: bool,
 }
@@ -55,7 +56,7 @@ impl Handlers {
         let mut present = change::read(registry, &call.kind, &call.namespace, name).await?;
         // The state that this request marked. If the object disappears after that, the deletion has
         // succeeded.
-        let mut marked: Option<Value> = None;
+        let mut marked: Option<Written> = None;
         let mut contention = Contention::default();
         loop {
             let Some(stored) = present else {
@@ -70,7 +71,9 @@ impl Handlers {
             }
             let decision = decide(&call.kind, &stored, options)?;
             let (object, gone) = match decision {
-                Decision::Pending => return Ok(Removed { object: stored.object, gone: false }),
+                Decision::Pending => {
+                    return Ok(Removed { object: Written::Object(stored.object), gone: false });
+                }
                 Decision::Mark(object) => (object, false),
                 Decision::MarkAndRemove(object) => (object, true),
                 Decision::Remove => match self.erase(call, name, stored, options.dry_run).await? {
@@ -85,12 +88,17 @@ impl Handlers {
                 // Undo asks for the version before the mark; finalizers may delay the removal.
                 self.keep_secret(call, &stored.object, true).await?;
             }
-            let written = self.mark(call, name, object, stored.revision, options.dry_run).await?;
+            let expected = stored.revision;
+            // Freed before waiting for the store: see `write.rs`.
+            drop(stored);
+            let written = self.mark(call, name, object, expected, options.dry_run).await?;
             let found = match written {
                 Err(now) => now,
-                Ok(stored) if !gone => return Ok(Removed { object: stored.object, gone }),
-                Ok(stored) => {
-                    marked = Some(stored.object.clone());
+                Ok(object) if !gone => return Ok(Removed { object, gone }),
+                Ok(written) => {
+                    let object = marked.insert(written).clone().into_object();
+                    let revision = resource_version(meta(&object, "resourceVersion"))?;
+                    let stored = Stored { object, revision, is_stale: false };
                     match self.erase(call, name, stored, options.dry_run).await? {
                         Ok(object) => return Ok(Removed { object, gone }),
                         Err(now) => now,
@@ -109,19 +117,15 @@ impl Handlers {
         object: Value,
         expected: Revision,
         dry_run: bool,
-    ) -> Result<Result<Stored, Option<Stored>>, ApiError> {
+    ) -> Result<Result<Written, Option<Stored>>, ApiError> {
         if dry_run {
-            return Ok(Ok(Stored { object, revision: expected, is_stale: false }));
+            return Ok(Ok(Written::Object(object)));
         }
         let key = Registry::key(&call.kind, &call.namespace, name)?;
         let prepared = self.prepare_write(call, name, object).await?;
         let lease = self.registry().lease(&call.kind).await?;
         match self.write(call, &key, expected, lease, prepared).await? {
-            Ok(written) => {
-                let object = written.into_object();
-                let revision = resource_version(meta(&object, "resourceVersion"))?;
-                Ok(Ok(Stored { object, revision, is_stale: false }))
-            }
+            Ok(written) => Ok(Ok(written)),
             Err(now) => Ok(Err(Stored::of(self.registry(), &call.kind, now).await?)),
         }
     }
@@ -133,10 +137,10 @@ impl Handlers {
         name: &str,
         stored: Stored,
         dry_run: bool,
-    ) -> Result<Result<Value, Option<Stored>>, ApiError> {
-        let Stored { mut object, revision, .. } = stored;
+    ) -> Result<Result<Written, Option<Stored>>, ApiError> {
+        let Stored { object, revision, .. } = stored;
         if dry_run {
-            return Ok(Ok(object));
+            return Ok(Ok(Written::Object(object)));
         }
         let key = Registry::key(&call.kind, &call.namespace, name)?;
         self.keep_secret(call, &object, true).await?;
@@ -146,8 +150,7 @@ impl Handlers {
                 let attributes = call.attributes(Operation::Delete, name, None, false);
                 self.admission().release(&attributes, &object).await;
                 self.registry().settle(&call.kind, revision).await;
-                objectmeta::set(&mut object, "resourceVersion", revision.to_string().into());
-                Ok(Ok(object))
+                Ok(Ok(Written::at(object, revision)))
             }
             Cas::Changed(now) => Ok(Err(Stored::of(self.registry(), &call.kind, now).await?)),
         }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::options::{ListOptions, Match, resource_version};
-use super::{Call, Handlers, converted_fields};
+use super::{Call, Handlers, converted_fields, network_view};
 use crate::backend::cache::{Entry, HistoricalPage, Selection, WatchCache};
 use crate::backend::storage::{Client, Pages, Revision, StoreError, parse};
 use crate::base::exchange::Response;
@@ -46,6 +46,9 @@ impl Handlers {
             return Box::pin(self.list_changed(call, options, resource_version(version)?)).await;
         }
         let page = self.page(&call.kind, &options).await?;
+        if let Some(reduce) = network_view::requested(call) {
+            return Ok(call.output.json_list(&call.kind, &page.meta, page.entries, reduce));
+        }
         let items = if call.kind.is_storage_form() {
             ListWriter::Cached(page.entries)
         } else {

@@ -5,6 +5,7 @@
 
 mod apply;
 mod binding;
+mod broadcast;
 mod budget;
 mod change;
 mod collection;
@@ -21,6 +22,7 @@ mod level;
 mod list;
 mod managed;
 mod namespace;
+mod network_view;
 mod options;
 mod parent_guard;
 mod past;
@@ -50,14 +52,14 @@ use serde_json::Value;
 
 use crate::backend::cache::Entry;
 use crate::backend::registry::Registry;
-use crate::backend::storage::on_behalf;
+use crate::backend::storage::{on_behalf, parse};
 use crate::base::body::RequestBody;
 use crate::base::exchange::{self, ApiRequest, ResourceHandler, Response, Warnings};
 use crate::base::request::RequestInfo;
 use crate::base::status::{ApiError, GroupResource};
 use crate::base::system_fields::{meta, new_uid, timestamp, timestamp_after};
 use crate::base::user::User;
-use crate::endpoints::negotiate::Output;
+use crate::endpoints::negotiate::{Output, Shape};
 use crate::endpoints::usage::Usage;
 use crate::history::Recording;
 use crate::security::admission::{Attributes, Chain, Operation};
@@ -79,6 +81,7 @@ struct Inner {
     watches: Arc<kijabi_net::shares::Shares<String>>,
     definitions: parent_guard::ActiveDefinitions,
     turns: contention::Turns,
+    broadcasts: broadcast::Broadcasts,
 }
 
 /// A resource request with its resolved kind and negotiated output.
@@ -112,6 +115,7 @@ impl Handlers {
             watches,
             definitions: Default::default(),
             turns: contention::Turns::default(),
+            broadcasts: broadcast::Broadcasts::default(),
         }))
     }
 
@@ -135,6 +139,7 @@ impl Handlers {
             watches,
             definitions: Default::default(),
             turns: contention::Turns::default(),
+            broadcasts: broadcast::Broadcasts::default(),
         }))
     }
 
@@ -224,6 +229,13 @@ impl Handlers {
         let version = call.info.query.get("resourceVersion").unwrap_or_default();
         let cache = self.registry().cache(&call.kind)?;
         let verbatim = |entry: &Entry| {
+            // The garbage collector reads each object in this form before it deletes it.
+            if matches!(call.output.form.shape, Shape::Metadata(_)) && call.kind.is_storage_form() {
+                let metadata =
+                    parse(&entry.encoded.metadata(call.output.form.managed).concat()).ok()?;
+                let object = Value::from_iter([("metadata", metadata)]);
+                return call.output.object(StatusCode::OK, &call.kind, &object).ok();
+            }
             call.output.is_verbatim(&call.kind).then(|| call.output.verbatim(StatusCode::OK, entry))
         };
         let version =

@@ -47,6 +47,6 @@ impl Handlers {
             try_update: &mut try_update,
         };
         let changed = self.change(change).await?.ok_or_else(|| call.not_found())?;
-        Ok(Removed { object: changed.into_object(), gone: false })
+        Ok(Removed { object: changed, gone: false })
     }
 }

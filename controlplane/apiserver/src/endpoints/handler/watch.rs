@@ -14,8 +14,8 @@ use kijabi_net::shares::{Shares, Slot};
 
 use super::options::ListOptions;
 use super::watch_frame::EventWriter;
-use super::watch_stream::WatchStream;
-use super::{Call, Handlers};
+use super::watch_stream::{Source, WatchStream};
+use super::{Call, Handlers, network_view};
 use crate::backend::cache::{Start, WatchCache};
 use crate::backend::storage::Revision;
 use crate::base::exchange::Response;
@@ -61,14 +61,21 @@ impl Handlers {
         let slot = self.watch_slot(&call.user)?;
         let cache = self.registry().cache(&call.kind)?;
         let start = start(&cache, &options).await?;
-        let watcher = cache.watch(start, options.selection.clone())?;
+        let shared = network_view::requested(call).and_then(|reduce| {
+            let Start::After(cursor) = start else { return None };
+            self.0.broadcasts.subscribe(&cache, (&options.selection, reduce), cursor)
+        });
+        let source = match shared {
+            Some(subscription) => Source::Shared(subscription),
+            None => Source::Own(cache.watch(start, options.selection.clone())?),
+        };
         let seconds = options
             .timeout_seconds
             .unwrap_or_else(|| WATCH_SECONDS_MIN + rng::below(WATCH_SECONDS_MIN));
         let deadline = clock::now() + Duration::from_secs(seconds.min(WATCH_SECONDS_MAX));
         let marks_initial_end = options.send_initial_events == Some(true) && options.bookmarks;
         let writer = EventWriter::new(call.kind.clone(), call.output.clone());
-        let stream = WatchStream::new(self.0.registry.clone(), watcher, writer, deadline)
+        let stream = WatchStream::new(self.0.registry.clone(), source, writer, deadline)
             .with_converted_fields(options.converted_fields)
             .with_bookmarks(options.bookmarks)
             .with_initial_end(marks_initial_end);

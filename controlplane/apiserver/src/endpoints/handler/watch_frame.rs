@@ -140,7 +140,7 @@ impl EventWriter {
     }
 }
 
-fn put_json(out: &mut BytesMut, event_type: &str, object: &[&[u8]]) {
+pub(super) fn put_json(out: &mut BytesMut, event_type: &str, object: &[&[u8]]) {
     out.reserve(object.iter().map(|part| part.len()).sum::<usize>() + AROUND_BYTES);
     out.put_slice(b"{\"type\":\"");
     out.put_slice(event_type.as_bytes());

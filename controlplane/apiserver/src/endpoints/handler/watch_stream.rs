@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either};
 use kijabi_common::clock::{self, Instant};
 use kijabi_meta::selector::FieldSelector;
 use tokio::time::{Sleep, sleep_until};
 
+use super::broadcast::Subscription;
 use super::watch_frame::EventWriter;
 use crate::backend::cache::{WatchItem, Watcher};
 use crate::backend::registry::Registry;
@@ -24,10 +25,33 @@ use crate::base::limits::{
 };
 use crate::base::streamed::Part;
 
+/// Where a watch's events come from.
+pub(super) enum Source {
+    Own(Watcher),
+    Shared(Subscription),
+}
+
+impl Source {
+    /// Serialized events, or an item that has yet to be handled.
+    async fn next(&mut self) -> Either<Bytes, WatchItem> {
+        match self {
+            Self::Own(watcher) => Either::Right(watcher.next().await),
+            Self::Shared(shared) => shared.next().await.map_or_else(Either::Right, Either::Left),
+        }
+    }
+
+    fn revision(&mut self) -> Option<Revision> {
+        match self {
+            Self::Own(watcher) => watcher.revision(),
+            Self::Shared(shared) => Some(shared.revision()),
+        }
+    }
+}
+
 /// A watch that is being sent.
 pub(super) struct WatchStream {
     registry: Arc<Registry>,
-    watcher: Watcher,
+    source: Source,
     writer: EventWriter,
     end: Pin<Box<Sleep>>,
     shutdown: BoxFuture<'static, ()>,
@@ -59,14 +83,14 @@ impl Pace {
 impl WatchStream {
     pub(super) fn new(
         registry: Arc<Registry>,
-        watcher: Watcher,
+        source: Source,
         writer: EventWriter,
         deadline: Instant,
     ) -> Self {
         let shutdown = registry.shutdown().clone();
         Self {
             registry,
-            watcher,
+            source,
             writer,
             end: Box::pin(sleep_until(deadline)),
             shutdown: Box::pin(async move { shutdown.wait().await }),
@@ -110,7 +134,7 @@ impl WatchStream {
     }
 
     async fn next(&mut self) -> Option<Bytes> {
-        if !self.watcher.has_backlog() {
+        if matches!(&self.source, Source::Own(watcher) if !watcher.has_backlog()) {
             let wait = self.pace.take(clock::now());
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
@@ -120,10 +144,15 @@ impl WatchStream {
             let piece = tokio::select! {
                 // Events come first, so their branch checks the deadline too.
                 biased;
-                step = self.watcher.next() => {
+                step = self.source.next() => {
                     self.ended = self.end.deadline() <= clock::now();
+                    let step = match step {
+                        Either::Left(events) => return Some(events),
+                        Either::Right(step) => step,
+                    };
                     let fields = &self.converted_fields;
-                    let step = converted(&self.registry, &self.writer, fields, step).await;
+                    // Boxed, because most watches are idle.
+                    let step = Box::pin(converted(&self.registry, &self.writer, fields, step)).await;
                     self.step(step)
                 }
                 () = due(&mut self.bookmark) => self.periodic_bookmark(),
@@ -166,12 +195,14 @@ impl WatchStream {
             bookmark.as_mut().reset(next);
         }
         // Makes the next bookmark fresher.
-        self.watcher.request_progress();
-        if self.bookmarked == self.watcher.revision() { None } else { self.bookmark(false) }
+        if let Source::Own(watcher) = &self.source {
+            watcher.request_progress();
+        }
+        if self.bookmarked == self.source.revision() { None } else { self.bookmark(false) }
     }
 
     fn bookmark(&mut self, initial_end: bool) -> Option<Bytes> {
-        self.bookmarked = self.watcher.revision();
+        self.bookmarked = self.source.revision();
         self.bookmarked.map(|revision| self.writer.bookmark(revision, initial_end))
     }
 }

@@ -54,7 +54,7 @@ impl PreparedWrite {
 }
 
 /// The object after a request, or as it was when it was removed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Written {
     Object(Value),
     /// Only if its bytes are what the client asked for.
@@ -74,10 +74,12 @@ impl Written {
         }
     }
 
-    pub(super) fn response(&self, call: &Call, status: StatusCode) -> Result<Response, ApiError> {
+    pub(super) fn response(self, call: &Call, status: StatusCode) -> Result<Response, ApiError> {
         match self {
-            Self::Object(object) => call.output.object(status, &call.kind, object),
-            Self::Encoded(entry) => Ok(call.output.verbatim(status, entry)),
+            Self::Object(object) => {
+                call.output.object(status, &call.kind, &call.output.trimmed(object))
+            }
+            Self::Encoded(entry) => Ok(call.output.verbatim(status, &entry)),
         }
     }
 }

@@ -17,10 +17,12 @@ use serde_json::{Map, Value, json};
 
 use super::{Format, Output, Shape, partial_metadata, table};
 use crate::backend::cache::Entry;
-use crate::backend::storage::{ManagedFields, Revision};
+use crate::backend::storage::{EncodedObject, ManagedFields, Revision};
 use crate::base::exchange::{self, Response};
 use crate::base::limits::{LIST_PIECE_BYTES, TYPICAL_OBJECT_BYTES};
 use crate::base::status::ApiError;
+
+type Shown = fn(&Entry) -> &EncodedObject;
 
 /// The metadata of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,6 +68,18 @@ impl ListWriter {
 }
 
 impl Output {
+    /// A response with the bytes that `shown` returns for each entry.
+    pub(crate) fn json_list(
+        &self,
+        kind: &Kind,
+        meta: &ListMeta,
+        entries: Vec<Arc<Entry>>,
+        shown: Shown,
+    ) -> Response {
+        let body = JsonList::new(kind, meta, entries, self.form.managed, shown).boxed_unsync();
+        exchange::with_type(StatusCode::OK, Format::Json.content_type(), "").map(|_| body)
+    }
+
     /// A response with a list.
     pub fn list(
         &self,
@@ -77,9 +91,7 @@ impl Output {
             (Shape::Object, ListWriter::Cached(entries))
                 if self.form.format == Format::Json && !self.pretty =>
             {
-                let body = JsonList::new(kind, meta, entries, self.form.managed).boxed_unsync();
-                let content_type = self.form.format.content_type();
-                return Ok(exchange::with_type(StatusCode::OK, content_type, "").map(|_| body));
+                return Ok(self.json_list(kind, meta, entries, |entry| &entry.encoded));
             }
             (Shape::Object, items) if self.form.format == Format::Protobuf => {
                 let body = protobuf_list(kind, meta, &items);
@@ -161,6 +173,7 @@ struct JsonList {
     head: String,
     entries: std::vec::IntoIter<Arc<Entry>>,
     managed: ManagedFields,
+    shown: Shown,
     /// Bytes not sent yet.
     remaining: usize,
 }
@@ -168,20 +181,26 @@ struct JsonList {
 impl JsonList {
     const TAIL: &[u8] = b"]}\n";
 
-    fn new(kind: &Kind, meta: &ListMeta, entries: Vec<Arc<Entry>>, managed: ManagedFields) -> Self {
+    fn new(
+        kind: &Kind,
+        meta: &ListMeta,
+        entries: Vec<Arc<Entry>>,
+        managed: ManagedFields,
+        shown: Shown,
+    ) -> Self {
         let head = format!(
             r#"{{"kind":"{}","apiVersion":"{}","metadata":{},"items":["#,
             kind.list_kind(),
             kind.api_version(),
             meta.value()
         );
-        let items = entries.iter().flat_map(|entry| entry.encoded.item(managed));
+        let items = entries.iter().flat_map(|entry| shown(entry).item(managed));
         let braces_and_commas = (entries.len() * 2).saturating_sub(1);
         let remaining = head.len()
             + items.map(<[u8]>::len).sum::<usize>()
             + braces_and_commas
             + Self::TAIL.len();
-        Self { head, entries: entries.into_iter(), managed, remaining }
+        Self { head, entries: entries.into_iter(), managed, shown, remaining }
     }
 
     fn next_piece(&mut self) -> Bytes {
@@ -191,7 +210,7 @@ impl JsonList {
         while out.len() < LIST_PIECE_BYTES
             && let Some(entry) = self.entries.next()
         {
-            let [head, tail] = entry.encoded.item(self.managed);
+            let [head, tail] = (self.shown)(&entry).item(self.managed);
             let comma: &[u8] = if self.entries.len() > 0 { b"," } else { b"" };
             for part in [b"{", head, tail, comma] {
                 out.extend_from_slice(part);

@@ -109,7 +109,12 @@ impl Output {
         headers: bool,
     ) -> Result<Cow<'a, Value>, ApiError> {
         match self.form.shape {
-            Shape::Object if self.form.managed == ManagedFields::Keep => Ok(Cow::Borrowed(object)),
+            Shape::Object
+                if self.form.managed == ManagedFields::Keep
+                    || object["metadata"]["managedFields"].is_null() =>
+            {
+                Ok(Cow::Borrowed(object))
+            }
             Shape::Object => Ok(Cow::Owned(self.trimmed(object.clone()))),
             Shape::Table(version) => {
                 let mut table = table::table(kind, version, headers, self, [object]);
@@ -127,7 +132,7 @@ impl Output {
     }
 
     /// The object without what the client asked to drop.
-    fn trimmed(&self, mut object: Value) -> Value {
+    pub(crate) fn trimmed(&self, mut object: Value) -> Value {
         if self.form.managed == ManagedFields::Drop
             && let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut)
         {
@@ -156,7 +161,7 @@ impl Output {
         if self.pretty {
             serde_json::to_writer_pretty(&mut out, value).expect(ALWAYS);
         } else {
-            serde_json::to_writer(&mut out, value).expect(ALWAYS);
+            kijabi_meta::codec::plain::write(&mut out, value);
         }
         out.push(b'\n');
         out.into()

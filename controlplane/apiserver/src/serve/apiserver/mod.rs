@@ -92,23 +92,33 @@ impl ApiServer {
         ranges: ServiceRanges,
         level: Option<Level>,
     ) -> Result<Self, StartError> {
-        let service_address = ranges.api_address();
         fit_to_families(&mut config, ranges);
         let listen = |source| StartError::Listen { address: config.listen, source };
         let listener = server::bind(config.listen).await.map_err(listen)?;
         let local_addr = listener.local_addr().map_err(listen)?;
+        Self::serve(&config, ranges, level, (listener, local_addr))
+    }
+
+    /// Not `async`, so that its tasks are compiled in this crate and with its optimisation.
+    fn serve(
+        config: &Config,
+        ranges: ServiceRanges,
+        level: Option<Level>,
+        (listener, local_addr): (tokio::net::TcpListener, SocketAddr),
+    ) -> Result<Self, StartError> {
+        let service_address = ranges.api_address();
         // The first write needs the schemas; another core reads them meanwhile.
         drop(tasks::blocking(kijabi_meta::schema::types));
         let pki = Arc::new(Pki::ensure(
             &config.pki_dir,
-            &pki_options(&config, local_addr.port(), service_address),
+            &pki_options(config, local_addr.port(), service_address),
         )?);
-        let certificates = Certificates::read(&config, &pki)?;
+        let certificates = Certificates::read(config, &pki)?;
         let headers = &config.authentication.request_headers;
         let tls = ServerTls::new(&certificates, &config.tls, headers)?;
         let shutdown = Shutdown::new();
-        let backend = Backend::new((&config, ranges, level), &pki, &certificates, &shutdown)?;
-        let recording = record_history(&config, &backend, &pki, &shutdown)?;
+        let backend = Backend::new((config, ranges, level), &pki, &certificates, &shutdown)?;
+        let recording = record_history(config, &backend, &pki, &shutdown)?;
         let has_history = recording.is_some();
         let encryption = backend.registry.client().encryption();
         let loopback = Loopback::new(backend.resources.clone());
@@ -126,10 +136,10 @@ impl ApiServer {
         };
         let definitions = Definitions::new(backend.registry.clone(), loopback.clone());
         let served = definitions.served();
-        let filters = Arc::new(filters(&config, &backend, &pki, &bootstrap, &served, &shutdown)?);
+        let filters = Arc::new(filters(config, &backend, &pki, &bootstrap, &served, &shutdown)?);
         let owner = backend.registry.owner();
         owner.spawn("definitions", &shutdown, move |stop| definitions.afresh().run(stop));
-        backend.aggregation.run_with(&loopback, published(&config, certificates), &shutdown);
+        backend.aggregation.run_with(&loopback, published(config, certificates), &shutdown);
         backend.start_controllers(&loopback, &shutdown);
         let start = move |stop| bootstrap.clone().run_with(has_history, ranges.dns_address(), stop);
         let bootstrapping = owner.spawn("bootstrap", &shutdown, start);

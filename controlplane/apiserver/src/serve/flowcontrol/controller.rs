@@ -19,6 +19,7 @@ use crate::backend::cache::{Selection, Start, WatchCache, WatchItem, Watcher};
 use crate::backend::registry::Registry;
 use crate::backend::storage::{Client, Revision};
 use crate::base::loopback::{Loopback, Refused};
+use crate::base::retry;
 use crate::base::status::ApiError;
 use crate::base::system_fields::timestamp;
 use crate::controllers::seed::Seed;
@@ -34,14 +35,7 @@ const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 
 pub(super) async fn run(registry: &Arc<Registry>, client: &Loopback, shutdown: Shutdown) {
-    let keep = async {
-        loop {
-            if let Err(error) = follow(registry, client).await {
-                tracing::debug!(%error, "priority levels cannot be followed, trying on");
-            }
-            tokio::time::sleep(RETRY).await;
-        }
-    };
+    let keep = retry::forever("priority levels", || follow(registry, client));
     tokio::select! {
         () = shutdown.wait() => {}
         () = keep => {}
