@@ -196,12 +196,13 @@ impl Watched for PodView {
     const NAME: &'static str = "controllers-pods";
 
     /// `owner` (uid of the controller), `orphan` (namespace, of pods without one), `node`, `claim`
-    /// (namespace/name of each claim it uses).
+    /// (namespace/name of each claim it uses), `label`.
     const INDEXES: &'static [(&'static str, IndexFn<Self>)] = &[
         ("owner", controller_uid),
         ("orphan", orphan_namespace),
         ("node", |pod| vec![pods::node_of(pod).to_owned()]),
         ("claim", pods::claims_of),
+        ("label", pods::label_index),
         ("resourceclaim", pods::resource_claims_of),
     ];
 

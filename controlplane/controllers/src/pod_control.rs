@@ -224,10 +224,10 @@ impl PodControl {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let same = Preconditions { uid: Some(uid.clone()), resource_version: None };
         let params = DeleteParams::default().preconditions(same);
-        let answer = self.api(owner).delete(name, &params).await;
+        let answer = kijabi_client::requests::delete(self.api(owner), name, &params).await;
         self.writes.deleted(&Key::of(owner), name, &uid, answer.as_ref().err());
         match answer {
-            Ok(_) => {
+            Ok(()) => {
                 let message = self.event_format.deleted(owner_name, name);
                 self.events.note(owner, EventType::Normal, "SuccessfulDelete", "", message);
                 Ok(())

@@ -49,7 +49,10 @@ fn on_pod<O: PodOwner>(change: &ObjectChange<PodView>, owners: &Cache<O>, queue:
     [owner(&change.old), owner(&change.new)].into_iter().flatten().for_each(wake);
     let pod = change.latest();
     let is_orphan = change.new.as_ref().is_some_and(|pod| controller_of(&pod.metadata).is_none());
-    if is_orphan {
+    let was_offered = change.old.as_ref().is_some_and(|old| {
+        controller_of(&old.metadata).is_none() && old.metadata.labels == pod.metadata.labels
+    });
+    if is_orphan && !was_offered {
         for owner in matching(&pod.metadata, owners) {
             wake(Key::of(&*owner));
         }
@@ -82,6 +85,20 @@ pub(crate) fn selector_of<O: PodOwner>(owner: &O) -> Result<Selector, Error> {
         .map_err(|error| Error::Retry(format!("invalid label selector: {error}")))
 }
 
+/// At least those pods without a controller that the owner's selector matches.
+fn orphans_for<O: PodOwner>(owner: &O, pods: &Cache<PodView>) -> Vec<Arc<PodView>> {
+    let namespace = owner.meta().namespace.as_deref().unwrap_or_default();
+    if pods.count_indexed("orphan", namespace) == 0 {
+        return Vec::new();
+    }
+    let Some(labels) = owner.selector().and_then(|it| it.match_labels) else {
+        return pods.indexed("orphan", namespace);
+    };
+    let mut found = crate::pods::candidates(pods, namespace, labels.iter());
+    found.retain(|pod| controller_of(&pod.metadata).is_none());
+    found
+}
+
 /// The pods of an owner, after adopting and releasing as its selector says.
 pub(crate) async fn claim_pods<O: PodOwner>(
     client: &Client,
@@ -91,7 +108,7 @@ pub(crate) async fn claim_pods<O: PodOwner>(
 ) -> Result<Vec<Arc<PodView>>, Error> {
     let selector = selector_of(owner)?;
     let meta = owner.meta();
-    let orphans = pods.indexed("orphan", meta.namespace.as_deref().unwrap_or_default());
+    let orphans = orphans_for(owner, pods);
     let owned = pods.indexed("owner", meta.uid.as_deref().unwrap_or_default());
     let selects =
         |labels: &BTreeMap<String, String>| !selector.selects_all() && selector.matches(labels);

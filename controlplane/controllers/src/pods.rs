@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::PodCondition;
 use k8s_openapi::jiff::Timestamp;
-use kijabi_client::Key;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::pods::is_terminal;
 use kijabi_client::time::millis_between;
+use kijabi_client::{Cache, Key};
 
 /// Its phase; empty if none is reported yet.
 pub(crate) fn phase_of(pod: &PodView) -> &str {
@@ -79,6 +79,30 @@ pub(crate) fn created(pod: &PodView) -> Option<Timestamp> {
     pod.metadata.creation_timestamp.as_ref().map(|at| at.0)
 }
 
+/// The values of the index `label`.
+pub(crate) fn label_index(pod: &PodView) -> Vec<String> {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    pod.metadata.labels.iter().flatten().map(|label| label_value(namespace, label)).collect()
+}
+
+fn label_value(namespace: &str, (key, value): (&String, &String)) -> String {
+    [namespace, " ", key.as_str(), "=", value.as_str()].concat()
+}
+
+/// The pods that a selector may match, ordered by name: those with the rarest of the labels that it
+/// requires, or else all in the namespace.
+pub(crate) fn candidates<'a>(
+    pods: &Cache<PodView>,
+    namespace: &str,
+    required: impl Iterator<Item = (&'a String, &'a String)>,
+) -> Vec<Arc<PodView>> {
+    let values = required.map(|label| label_value(namespace, label));
+    match values.min_by_key(|value| pods.count_indexed("label", value)) {
+        Some(rarest) => pods.indexed("label", &rarest),
+        None => pods.in_namespace(namespace),
+    }
+}
+
 /// `namespace/name` of each claim that a pod uses.
 pub(crate) fn claims_of(pod: &PodView) -> Vec<String> {
     let Key { namespace, name } = Key::of(pod);
@@ -97,4 +121,27 @@ pub(crate) fn resource_claims_of(pod: &PodView) -> Vec<String> {
         Some(format!("{namespace}/{name}"))
     });
     references.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_selector_reads_only_the_pods_of_its_rarest_label() {
+        let pods = Cache::<PodView>::new(&[("label", label_index)]);
+        for (namespace, name) in [("a", "one"), ("a", "two"), ("b", "one")] {
+            let labels = json!({"chart": "web", "release": name});
+            let pod = json!({"metadata": {"namespace": namespace, "name": name, "labels": labels}});
+            pods.upsert(serde_json::from_value(pod).unwrap());
+        }
+        let one = pods.get(&Key::new("a", "one")).unwrap();
+        let found = |count| {
+            let required = one.metadata.labels.iter().flatten().take(count);
+            candidates(&pods, "a", required).len()
+        };
+        assert_eq!([0, 1, 2].map(found), [2, 2, 1]);
+    }
 }

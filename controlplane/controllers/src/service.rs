@@ -10,7 +10,7 @@ use kijabi_client::pod_view::{Container, PodView};
 use kijabi_client::{Cache, Key, ObjectChange, WorkQueue};
 use kijabi_common::ip::{Dual, Family};
 
-use crate::pods::{is_finished, is_ready, node_of};
+use crate::pods::{candidates, is_finished, is_ready, node_of};
 
 /// The label that marks Endpoints and slices of headless Services.
 pub(crate) const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
@@ -30,6 +30,14 @@ pub(crate) fn selects(service: &Service, pod: &PodView) -> bool {
     selector_of(service).is_some_and(|selector| {
         selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
     })
+}
+
+/// The pods that `service` selects, ordered by name.
+pub(crate) fn pods_of(service: &Service, pods: &Cache<PodView>) -> Vec<Arc<PodView>> {
+    let Some(selector) = selector_of(service) else { return Vec::new() };
+    let mut found = candidates(pods, &Key::of(service).namespace, selector.iter());
+    found.retain(|pod| selects(service, pod));
+    found
 }
 
 pub(crate) fn is_headless(service: &Service) -> bool {

@@ -14,10 +14,10 @@ const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// difference between an empty list or map and none.
 pub(crate) fn equal_ignoring_hash(one: &PodTemplateSpec, other: &PodTemplateSpec) -> bool {
     let head = |it: &PodTemplateSpec| {
-        without_hash(&PodTemplateSpec { metadata: it.metadata.clone(), spec: None })
+        pruned(&without_hash(&PodTemplateSpec { metadata: it.metadata.clone(), spec: None }))
     };
-    (one.spec == other.spec && head(one) == head(other))
-        || pruned(&without_hash(one)) == pruned(&without_hash(other))
+    let body = |it: &PodTemplateSpec| without_empty(serde_json::json!({"spec": it.spec}));
+    head(one) == head(other) && (one.spec == other.spec || body(one) == body(other))
 }
 
 fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {

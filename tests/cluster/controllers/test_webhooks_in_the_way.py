@@ -2,6 +2,7 @@
 
 import base64
 import json
+import time
 
 import pytest
 
@@ -107,6 +108,25 @@ def test_orphaning_does_not_wait_for_a_kind_that_cannot_be_converted(api):
     assert not owners(api.secrets.get("owner"))
 
 
+def test_a_quota_frees_usage_beside_a_kind_that_cannot_be_converted(api):
+    [boats] = crds.install(api, crds.definition(api))
+    hard = {"secrets": "1", f"count/{crds.name_of(boats)}": "9"}
+    api.resourcequotas.create(named("quota", spec={"hard": hard}))
+    api.resourcequotas.wait("quota", lambda it: len(it["status"]["used"]) == 2)
+    spec = crds.definition(api, v1=crds.ANYTHING, v2=crds.ANYTHING)["spec"]
+    webhook = {"conversionReviewVersions": ["v1"], "clientConfig": dead()}
+    spec["conversion"] = {"strategy": "Webhook", "webhook": webhook}
+    api.customresourcedefinitions.patch(crds.name_of(boats), {"spec": spec})
+    wait_for_collector(*crds.install(api, crds.definition(api, "Car")))
+    boats.create(named("boat"))
+    # With a full wait for the boats in each count, a round takes 20 s.
+    deadline = time.monotonic() + 100
+    for _ in range(8):
+        eventually(lambda: api.request("POST", api.secrets.path(), json=named("one"), check=False).ok)
+        api.secrets.delete("one")
+    assert time.monotonic() < deadline
+
+
 def mutate(servers, api, operation, resource, path, value):
     """Registers a webhook that sets a field to `value(request)`."""
 
@@ -130,6 +150,25 @@ def test_a_stamped_slice_is_written_once_for_each_change(servers, api):
     assert api.endpointslices.get(name)["metadata"]["generation"] == 4
 
 
+@pytest.mark.parametrize("plural, field", [("endpoints", "labels"), ("replicasets", "annotations")])
+def test_a_stamp_over_a_copied_value_is_not_undone_in_a_loop(servers, api, plural, field):
+    calls = []
+    mutate(
+        servers, api, "UPDATE", plural, f"/metadata/{field}/stamp", lambda it: calls.append(it) or it["uid"]
+    )
+    api.services.create(named("web", spec={"selector": {"app": "other"}, "ports": [{"port": 80}]}))
+    api.deployments.create(workload("web", UNSCHEDULED))
+    copies = getattr(api, plural)
+    [name] = eventually(copies.names)
+    for source in api.services, api.deployments:
+        source.patch("web", {"metadata": {field: {"stamp": "own"}}})
+    copies.wait(name, lambda it: "stamp" in it["metadata"][field])
+    for _ in range(10):
+        wait_for_collector(api.configmaps)
+    # A write of the set's status may cause one more.
+    assert len(calls) <= 5
+
+
 def test_a_rewritten_template_does_not_flood_the_cluster_with_sets(servers, api):
     mutate(
         servers, api, "CREATE", "replicasets", "/spec/template/spec/containers/0/image", lambda _: "mirror"
@@ -137,3 +176,21 @@ def test_a_rewritten_template_does_not_flood_the_cluster_with_sets(servers, api)
     api.deployments.create(workload("web", UNSCHEDULED))
     wait_event(api, "web", "ReplicaSetChanged")
     assert len(api.replicasets.names()) < 10
+
+
+def test_a_refused_claim_is_not_retried_for_each_other_one(servers, api):
+    claims, calls = api.persistentvolumeclaims, []
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+
+    def answer(_, review):
+        request = review["request"]
+        calls.append(request["name"])
+        return review | {"response": {"uid": request["uid"], "allowed": request["name"] != "held"}}
+
+    client = {"url": f"https://127.0.0.1:{servers.https(answer)}/", "caBundle": servers.ca_bundle}
+    api.validatingwebhookconfigurations.create(configuration(api, "UPDATE", "persistentvolumeclaims", client))
+    for name in "held", *(f"other-{it}" for it in range(30)):
+        claims.create(named(name, spec=spec | {"storageClassName": ""}))
+        claims.delete(name)
+        eventually(lambda: claims.names() == ["held"])
+    assert 0 < calls.count("held") < 25

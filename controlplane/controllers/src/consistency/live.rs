@@ -29,9 +29,28 @@ pub(crate) async fn each_metadata(
     namespace: &str,
     visit: &mut (dyn FnMut(ObjectMeta) + Send),
 ) -> kube::Result<()> {
-    let api: Api<PartialObjectMeta<DynamicObject>> = match namespace {
+    each(api_of(client, resource, namespace), |object| visit(object.metadata)).await
+}
+
+/// The metadata of one object, for a client that may list but not get.
+pub(crate) async fn metadata(
+    client: Client,
+    resource: &ApiResource,
+    namespace: &str,
+    name: &str,
+) -> kube::Result<Option<ObjectMeta>> {
+    let named = ListParams::default().fields(&format!("metadata.name={name}"));
+    let mut list = api_of(client, resource, namespace).list(&named).await?;
+    Ok(list.items.pop().map(|object| object.metadata))
+}
+
+fn api_of(
+    client: Client,
+    resource: &ApiResource,
+    namespace: &str,
+) -> Api<PartialObjectMeta<DynamicObject>> {
+    match namespace {
         "" => Api::all_with(client, resource),
         namespace => Api::namespaced_with(client, namespace, resource),
-    };
-    each(api, |object| visit(object.metadata)).await
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! A sync that missed them would create the same pod, or allocate the same address, again. Records
 //! never expire: they end when the cache reaches the write's resource version, or after a live
-//! list.
+//! read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,9 +16,10 @@ use kube::api::{ApiResource, ObjectMeta};
 use kube::{Client, Resource};
 use parking_lot::Mutex;
 
+use super::barrier;
 use crate::error::{Error, code_of};
 
-/// A confirmed write that the cache still lacks after this time is compared with a live list.
+/// A confirmed write that the cache still lacks after this time is compared with a live read.
 const VERIFY_AFTER: Duration = Duration::from_secs(30);
 /// From this many records on, those of keys that never had another sync are dropped.
 const SWEEP_FROM: usize = 1024;
@@ -47,15 +48,16 @@ struct Pending {
     /// By uid, because the answer to a deletion need not have a version.
     deleted: Vec<(Key, String)>,
     is_unknown: bool,
-    /// When the last write or live list ended.
+    /// When the last write or live read ended.
     since: Instant,
 }
 
-/// The result of a live list.
+/// The result of a live read.
 #[derive(Default)]
 struct Live {
+    /// The version of the newest object, if the cache lacks it.
     newest: u64,
-    /// The uids of the objects that are not being deleted.
+    /// The uids of the objects whose deletion has not happened.
     staying: BTreeSet<String>,
 }
 
@@ -125,7 +127,7 @@ impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
     }
 
     /// For a sync that can do part of its work in any case. Call this before reading the cache.
-    pub(crate) async fn check(&self, key: &Key) -> kube::Result<Visibility> {
+    pub(crate) async fn check(&self, key: &Key) -> Result<Visibility, Error> {
         let (visibility, now) = (self.visibility(key), clock::now());
         if !self
             .pending
@@ -135,11 +137,20 @@ impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
         {
             return Ok(visibility);
         }
-        let resource = ApiResource::erase::<K>(&());
-        let live = Box::pin(list(self.client.clone(), &resource, &key.namespace)).await?;
         // An outage leaves many keys in doubt, and one list serves all of a namespace.
+        let is_served = |other: &Key, pending: &Pending| {
+            other.namespace == key.namespace && pending.is_due(now, self.read_back_after)
+        };
+        let mut deleted = BTreeSet::new();
+        for (_, pending) in self.pending.lock().iter().filter(|it| is_served(it.0, it.1)) {
+            let unseen = pending.deleted.iter().filter(|(key, uid)| self.stays(key, uid));
+            deleted.extend(unseen.map(|(key, _)| key.name.clone()));
+        }
+        let (resource, version) = (ApiResource::erase::<K>(&()), self.cache.version());
+        let live =
+            Box::pin(read(&self.client, &resource, &key.namespace, version, deleted)).await?;
         for (other, pending) in &mut *self.pending.lock() {
-            if other.namespace == key.namespace && pending.is_due(now, self.read_back_after) {
+            if is_served(other, pending) {
                 pending.settle(&live);
             }
         }
@@ -164,14 +175,16 @@ impl<K: Resource<DynamicType = ()> + Send + Sync + 'static> OwnWrites<K> {
         if pending.is_unknown {
             return Visibility::Unknown;
         }
-        pending.deleted.retain(|(key, uid)| {
-            self.cache.get(key).is_some_and(|cached| staying_uid(cached.meta()) == Some(uid))
-        });
+        pending.deleted.retain(|(key, uid)| self.stays(key, uid));
         if pending.deleted.is_empty() && self.cache.has_reached(pending.version, pending.since) {
             Visibility::Current
         } else {
             Visibility::Behind
         }
+    }
+
+    fn stays(&self, key: &Key, uid: &String) -> bool {
+        self.cache.get(key).is_some_and(|cached| staying_uid(cached.meta()) == Some(uid))
     }
 
     fn update(&self, key: &Key, change: impl FnOnce(&mut Pending)) {
@@ -190,13 +203,27 @@ fn staying_uid(meta: &ObjectMeta) -> Option<&String> {
     meta.uid.as_ref().filter(|_| meta.deletion_timestamp.is_none())
 }
 
-async fn list(client: Client, resource: &ApiResource, namespace: &str) -> kube::Result<Live> {
+/// Reads what a cache at `version` lacks, and the objects that may have been `deleted`.
+async fn read(
+    client: &Client,
+    resource: &ApiResource,
+    namespace: &str,
+    version: u64,
+    deleted: BTreeSet<String>,
+) -> Result<Live, Error> {
     let mut live = Live::default();
     let mut note = |meta: ObjectMeta| {
         live.newest = live.newest.max(version_of(&meta));
         live.staying.extend(staying_uid(&meta).cloned());
     };
-    super::live::each_metadata(client, resource, namespace, &mut note).await?;
+    barrier::each_unseen(client, resource, namespace, version, &mut note).await?;
+    for name in deleted {
+        if let Some(meta) =
+            super::live::metadata(client.clone(), resource, namespace, &name).await?
+        {
+            note(meta);
+        }
+    }
     Ok(live)
 }
 

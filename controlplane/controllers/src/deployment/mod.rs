@@ -23,6 +23,7 @@ use kijabi_client::{Key, ObjectChange, WorkQueue};
 use kube::core::{Selector, SelectorExt as _};
 
 use self::reconcile::Deployments;
+use crate::consistency::AlteredUpdates;
 use crate::owner::controller_of;
 use crate::{Context, limits, template, worker};
 
@@ -75,6 +76,10 @@ pub(crate) fn start(context: &Context) {
         cache: caches.of::<Deployment>(),
         replica_sets: caches.of::<ReplicaSet>(),
         pods: caches.of::<PodView>(),
+        altered: AlteredUpdates::new(&caches.of::<ReplicaSet>(), |one, other| {
+            let seconds = |set: &ReplicaSet| set.spec.min_ready_seconds.unwrap_or(0);
+            one.metadata.annotations == other.metadata.annotations && seconds(one) == seconds(other)
+        }),
         events: context.recorder("deployment-controller"),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);

@@ -22,6 +22,7 @@ use super::plan::{RolloutStep, plan};
 use super::revision::Annotations;
 use super::set::Set;
 use super::status;
+use crate::consistency::AlteredUpdates;
 use crate::error::{Error, code_of, ignore_not_found, message_of};
 use crate::template::{HASH_LABEL, equal_ignoring_hash, hash};
 use crate::worker::Reconcile;
@@ -37,6 +38,7 @@ pub(crate) struct Deployments {
     pub(crate) cache: Arc<Cache<Deployment>>,
     pub(crate) replica_sets: Arc<Cache<ReplicaSet>>,
     pub(crate) pods: Arc<Cache<PodView>>,
+    pub(crate) altered: AlteredUpdates<ReplicaSet>,
     pub(crate) events: Recorder,
 }
 
@@ -73,6 +75,7 @@ impl Reconcile for Deployments {
         let sets: Vec<Set> =
             owned.iter().map(|set| Set::read(set, &deployment, running(set))).collect();
         let steps = plan(&deployment, &sets, now());
+        let scales = steps.iter().any(|step| matches!(step, RolloutStep::Scale { .. }));
         let mut latest = None;
         let mut again = None;
         for step in steps {
@@ -80,7 +83,7 @@ impl Reconcile for Deployments {
                 RolloutStep::RequeueAfter(wait) => again = Some(wait),
                 step => {
                     let latest = latest.get_or_insert_with(|| (*deployment).clone());
-                    self.execute(step, latest).await?;
+                    self.execute(step, latest, scales).await?;
                 }
             }
         }
@@ -101,7 +104,12 @@ impl Deployments {
         self.pods.indexed("owner", uid).iter().filter(|pod| !crate::pods::is_finished(pod)).count()
     }
 
-    async fn execute(&self, step: RolloutStep, latest: &mut Deployment) -> Result<(), Error> {
+    async fn execute(
+        &self,
+        step: RolloutStep,
+        latest: &mut Deployment,
+        scales: bool,
+    ) -> Result<(), Error> {
         let namespace = latest.metadata.namespace.clone().unwrap_or_default();
         let deployment_name = latest.metadata.name.clone().unwrap_or_default();
         let (deployments, sets) = self.api(&namespace);
@@ -123,7 +131,16 @@ impl Deployments {
                 let patch = json!({
                     "metadata": {"resourceVersion": version, "annotations": annotations},
                     "spec": {"minReadySeconds": min_ready_seconds}});
-                sets.patch(&set, &params, &Patch::Merge(patch)).await?;
+                let mut update = ReplicaSet::default();
+                let meta = &mut update.metadata;
+                (meta.namespace, meta.name) = (Some(namespace), Some(set.clone()));
+                (meta.resource_version, meta.annotations) = (Some(version), Some(annotations));
+                update.spec.min_ready_seconds = Some(min_ready_seconds);
+                // A scaling in the same sync relies on this patch's precondition.
+                if scales || !self.altered.repeats(&update) {
+                    let stored = sets.patch(&set, &params, &Patch::Merge(patch)).await?;
+                    self.altered.record(update, &stored);
+                }
             }
             RolloutStep::SetRevision(revision) => {
                 // Through `/status`, so that the annotation does not raise the generation.

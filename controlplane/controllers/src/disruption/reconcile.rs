@@ -15,6 +15,7 @@ use super::scale::Scales;
 use super::{selector_of, selects};
 use crate::consistency::OwnWrites;
 use crate::error::{Error, ignore_not_found};
+use crate::pods::candidates;
 use crate::worker::Reconcile;
 
 pub(crate) struct Budgets {
@@ -32,7 +33,9 @@ impl Reconcile for Budgets {
     async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
         self.writes.require(key).await?;
         let Some(budget) = self.cache.get(key) else { return Ok(None) };
-        let mut pods = self.pods.in_namespace(&key.namespace);
+        let labels =
+            budget.spec.as_ref().and_then(|it| it.selector.as_ref()?.match_labels.as_ref());
+        let mut pods = candidates(&self.pods, &key.namespace, labels.into_iter().flatten());
         let selector = selector_of(&budget);
         pods.retain(|pod| selector.as_ref().is_some_and(|selector| selects(selector, pod)));
         let mut scale = 0;

@@ -12,7 +12,7 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams};
 
 use self::plan::EndpointsWrite;
-use crate::consistency::OwnWrites;
+use crate::consistency::{AlteredUpdates, OwnWrites};
 use crate::error::{Error, ignore_not_found};
 use crate::worker::Reconcile;
 use crate::{Context, limits, service, suspects, worker};
@@ -24,6 +24,7 @@ struct EndpointsController {
     nodes: Arc<Cache<Node>>,
     endpoints: Arc<Cache<Endpoints>>,
     writes: OwnWrites<Endpoints>,
+    altered: AlteredUpdates<Endpoints>,
 }
 
 pub(crate) fn start(context: &Context) {
@@ -40,6 +41,9 @@ pub(crate) fn start(context: &Context) {
         nodes: caches.of::<Node>(),
         endpoints: caches.of::<Endpoints>(),
         writes: context.own_writes(),
+        altered: AlteredUpdates::new(&caches.of::<Endpoints>(), |one, other| {
+            one.metadata.labels == other.metadata.labels && one.subsets == other.subsets
+        }),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -54,8 +58,7 @@ impl Reconcile for EndpointsController {
         let present = self.endpoints.get(key);
         let mut pods = Vec::new();
         if let Some(service) = &service {
-            pods = self.pods.in_namespace(&key.namespace);
-            pods.retain(|pod| service::selects(service, pod));
+            pods = service::pods_of(service, &self.pods);
             suspects::mark_not_ready(service, &mut pods, &self.nodes);
         }
         let api: Api<Endpoints> = Api::namespaced(self.client.clone(), &key.namespace);
@@ -64,9 +67,10 @@ impl Reconcile for EndpointsController {
             Some(EndpointsWrite::Create(endpoints)) => {
                 self.writes.written(key, api.create(&PostParams::default(), &endpoints).await)?;
             }
+            Some(EndpointsWrite::Replace(endpoints)) if self.altered.repeats(&endpoints) => {}
             Some(EndpointsWrite::Replace(endpoints)) => {
                 let answer = api.replace(&key.name, &PostParams::default(), &endpoints).await;
-                self.writes.replaced(key, answer)?;
+                self.altered.record(*endpoints, &self.writes.replaced(key, answer)?);
             }
             Some(EndpointsWrite::Delete) => {
                 ignore_not_found(api.delete(&key.name, &DeleteParams::default()).await)?;

@@ -7,7 +7,6 @@ mod hints;
 mod plan;
 mod trigger;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +16,9 @@ use kijabi_client::pod_view::PodView;
 use kijabi_client::{Cache, Key, WorkQueue};
 use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
-use parking_lot::Mutex;
 
 use self::plan::SliceWrite;
-use crate::consistency::OwnWrites;
+use crate::consistency::{AlteredUpdates, OwnWrites};
 use crate::error::{Error, ignore_not_found};
 use crate::worker::Reconcile;
 use crate::{Context, limits, service, suspects, worker};
@@ -32,9 +30,7 @@ struct EndpointSlices {
     nodes: Arc<Cache<Node>>,
     slices: Arc<Cache<EndpointSlice>>,
     writes: OwnWrites<EndpointSlice>,
-    /// The updates of each Service that admission has altered, with the resource version that they
-    /// got. Sending one again would only cause the next.
-    altered: Mutex<BTreeMap<Key, Vec<EndpointSlice>>>,
+    altered: AlteredUpdates<EndpointSlice>,
 }
 
 pub(crate) fn start(context: &Context) {
@@ -57,7 +53,7 @@ pub(crate) fn start(context: &Context) {
         nodes: caches.of::<Node>(),
         slices: caches.of::<EndpointSlice>(),
         writes: context.own_writes(),
-        altered: Mutex::default(),
+        altered: AlteredUpdates::new(&caches.of::<EndpointSlice>(), is_same_slice),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -88,24 +84,15 @@ impl Reconcile for EndpointSlices {
         // The garbage collector removes the slices of a deleted Service.
         let Some(service) = self.services.get(key) else {
             self.writes.forget(key);
-            self.altered.lock().remove(key);
             return Ok(None);
         };
         self.writes.require(key).await?;
         let present = self.slices.indexed("service", &key.to_string());
-        let mut pods = self.pods.in_namespace(&key.namespace);
-        pods.retain(|pod| service::selects(&service, pod));
+        let mut pods = service::pods_of(&service, &self.pods);
         suspects::mark_not_ready(&service, &mut pods, &self.nodes);
         let zone_of = |node: &str| hints::zone_of(&*self.nodes.get(&Key::new("", node))?);
         let nodes = if hints::is_auto(&service) { self.nodes.all() } else { Vec::new() };
-        let altered = self.altered.lock().remove(key).unwrap_or_default();
         for mut step in plan::plan(&service, &pods, &present, &hints::zone_cpu(&nodes), zone_of) {
-            if let SliceWrite::Replace(slice) = &step
-                && let Some(sent) = altered.iter().find(|sent| is_same_update(sent, slice))
-            {
-                self.altered.lock().entry(key.clone()).or_default().push(sent.clone());
-                continue;
-            }
             if let SliceWrite::Create(slice) | SliceWrite::Replace(slice) = &mut step {
                 trigger::annotate(slice, &service, &pods, &present);
             }
@@ -115,9 +102,8 @@ impl Reconcile for EndpointSlices {
     }
 }
 
-fn is_same_update(one: &EndpointSlice, other: &EndpointSlice) -> bool {
-    one.metadata.resource_version == other.metadata.resource_version
-        && one.metadata.labels == other.metadata.labels
+pub(crate) fn is_same_slice(one: &EndpointSlice, other: &EndpointSlice) -> bool {
+    one.metadata.labels == other.metadata.labels
         && one.endpoints.iter().flatten().eq(other.endpoints.iter().flatten())
         && one.ports.iter().flatten().eq(other.ports.iter().flatten())
 }
@@ -129,14 +115,11 @@ impl EndpointSlices {
             SliceWrite::Create(slice) => {
                 self.writes.written(key, api.create(&PostParams::default(), &slice).await)?;
             }
-            SliceWrite::Replace(mut slice) => {
+            SliceWrite::Replace(slice) if self.altered.repeats(&slice) => {}
+            SliceWrite::Replace(slice) => {
                 let name = slice.metadata.name.as_deref().unwrap_or_default();
                 let answer = api.replace(name, &PostParams::default(), &slice).await;
-                let stored = self.writes.replaced(key, answer)?;
-                slice.metadata.resource_version.clone_from(&stored.metadata.resource_version);
-                if !is_same_update(&slice, &stored) {
-                    self.altered.lock().entry(key.clone()).or_default().push(*slice);
-                }
+                self.altered.record(*slice, &self.writes.replaced(key, answer)?);
             }
             SliceWrite::Delete { name, uid } => {
                 let same = Preconditions { uid: Some(uid.clone()), resource_version: None };

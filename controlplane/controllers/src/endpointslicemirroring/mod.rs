@@ -12,7 +12,8 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 
 use self::plan::MirrorWrite;
-use crate::consistency::OwnWrites;
+use crate::consistency::{AlteredUpdates, OwnWrites};
+use crate::endpointslice::is_same_slice;
 use crate::error::{Error, ignore_not_found};
 use crate::worker::Reconcile;
 use crate::{Context, limits, worker};
@@ -23,6 +24,7 @@ struct Mirror {
     endpoints: Arc<Cache<Endpoints>>,
     slices: Arc<Cache<EndpointSlice>>,
     writes: OwnWrites<EndpointSlice>,
+    altered: AlteredUpdates<EndpointSlice>,
 }
 
 pub(crate) fn start(context: &Context) {
@@ -43,6 +45,9 @@ pub(crate) fn start(context: &Context) {
         endpoints: caches.of::<Endpoints>(),
         slices: caches.of::<EndpointSlice>(),
         writes: context.own_writes(),
+        altered: AlteredUpdates::new(&caches.of::<EndpointSlice>(), |one, other| {
+            is_same_slice(one, other) && one.metadata.annotations == other.metadata.annotations
+        }),
     });
     worker::spawn(context, caches, controller, queue, limits::WORKERS);
 }
@@ -61,10 +66,11 @@ impl Reconcile for Mirror {
                 MirrorWrite::Create(slice) => {
                     self.writes.written(key, api.create(&PostParams::default(), &slice).await)?;
                 }
+                MirrorWrite::Replace(slice) if self.altered.repeats(&slice) => {}
                 MirrorWrite::Replace(slice) => {
                     let name = slice.metadata.name.as_deref().unwrap_or_default();
                     let answer = api.replace(name, &PostParams::default(), &slice).await;
-                    self.writes.replaced(key, answer)?;
+                    self.altered.record(*slice, &self.writes.replaced(key, answer)?);
                 }
                 MirrorWrite::Delete(slice) => {
                     let uid = slice.metadata.uid.clone();

@@ -220,7 +220,7 @@ impl Collector {
             ?policy,
             "deleting: no owner left"
         );
-        ignore_not_found(self.api(identity)?.delete(&identity.name, &params).await)?;
-        Ok(())
+        let deleted = kijabi_client::requests::delete(self.api(identity)?, &identity.name, &params);
+        Ok(ignore_not_found(deleted.await)?)
     }
 }

@@ -1,17 +1,22 @@
 //! The protection controllers: remove the finalizers that admission puts on claims, volumes and
 //! VolumeAttributesClasses, once the object is deleted and unused.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kijabi_client::pod_view::PodView;
 use kijabi_client::volumes::phase_of;
 use kijabi_client::{Cache, Key, WorkQueue};
+use kijabi_common::backoff::Backoff;
+use kijabi_common::clock::{self, Instant};
 use kube::Client;
 use kube::api::{Api, PostParams};
+use parking_lot::Mutex;
 
 use crate::consistency::barrier;
 use crate::error::Error;
@@ -50,7 +55,15 @@ fn change(meta: &mut ObjectMeta, finalizer: &str, due: FinalizerChange) {
     }
 }
 
+const RETRY: Backoff = Backoff { min: Duration::from_millis(50), max: Duration::from_secs(60) };
+
+/// When each claim is due, and its pause if that attempt fails.
+type Waiting = BTreeMap<Key, (Instant, Duration)>;
+
+/// Works on a namespace at a time, so that its claims share one wait for the pods.
 struct ClaimProtection {
+    /// The claims to look at, by namespace.
+    waiting: Arc<Mutex<BTreeMap<String, Waiting>>>,
     client: Client,
     claims: Arc<Cache<PersistentVolumeClaim>>,
     pods: Arc<Cache<PodView>>,
@@ -70,16 +83,24 @@ struct AttributesProtection {
 
 pub(super) fn start(context: &Context) {
     let caches = context.inputs();
-    let queue = Arc::new(WorkQueue::<Key>::new());
+    let queue = Arc::new(WorkQueue::<String>::new());
     let (claims, pods) = (caches.of::<PersistentVolumeClaim>(), caches.of::<PodView>());
-    let to = queue.clone();
-    claims.subscribe(move |change| {
-        let claim = change.latest();
+    let waiting = Arc::new(Mutex::new(BTreeMap::<String, Waiting>::new()));
+    let (to, noted) = (queue.clone(), waiting.clone());
+    let enqueue = move |claim: &PersistentVolumeClaim| {
         if due(&claim.metadata, PVC_FINALIZER).is_some() {
-            to.add(Key::of(&**claim));
+            let key = Key::of(claim);
+            noted
+                .lock()
+                .entry(key.namespace.clone())
+                .or_default()
+                .insert(key.clone(), (clock::now(), RETRY.min));
+            to.add(key.namespace);
         }
-    });
-    let to = queue.clone();
+    };
+    let add = enqueue.clone();
+    claims.subscribe(move |change| add(change.latest()));
+    let (add, known) = (enqueue.clone(), claims.clone());
     pods.subscribe(move |change| {
         let pod = change.latest();
         if change.new.is_some() && !crate::pods::is_finished(pod) && !is_shut_down(pod) {
@@ -87,12 +108,15 @@ pub(super) fn start(context: &Context) {
         }
         for claim in claims_of(pod) {
             let (namespace, name) = claim.split_once('/').unwrap_or_default();
-            to.add(Key::new(namespace, name));
+            if let Some(claim) = known.get(&Key::new(namespace, name)) {
+                add(&claim);
+            }
         }
     });
-    caches.resync::<PersistentVolumeClaim>(&queue);
+    let known = claims.clone();
+    caches.on_resync(move || known.all().iter().for_each(|claim| enqueue(claim)));
     let client = context.account("pvc-protection-controller").client;
-    let controller = ClaimProtection { client, claims, pods };
+    let controller = ClaimProtection { waiting, client, claims, pods };
     worker::spawn(context, caches, Arc::new(controller), queue, limits::WORKERS);
 
     let caches = context.inputs();
@@ -142,28 +166,59 @@ fn is_shut_down(pod: &PodView) -> bool {
 }
 
 impl Reconcile for ClaimProtection {
-    type Key = Key;
+    type Key = String;
     const NAME: &'static str = "persistentvolumeclaim-protection";
 
-    async fn reconcile(&self, key: &Key) -> Result<Option<Duration>, Error> {
-        let Some(claim) = self.claims.get(key) else { return Ok(None) };
-        let Some(due) = due(&claim.metadata, PVC_FINALIZER) else { return Ok(None) };
-        if due == FinalizerChange::Remove {
-            let is_used =
-                || self.pods.indexed("claim", &key.to_string()).iter().any(|pod| uses(pod, &claim));
-            if is_used() {
-                return Ok(None);
-            }
-            barrier::wait(&self.client, &self.pods, &key.namespace).await?;
-            if is_used() {
-                return Ok(None);
+    async fn reconcile(&self, namespace: &String) -> Result<Option<Duration>, Error> {
+        let all = self.waiting.lock().remove(namespace).unwrap_or_default();
+        let (due, mut later): (Waiting, Waiting) =
+            all.into_iter().partition(|(_, it)| it.0 <= clock::now());
+        let mut claims: Vec<_> = due.keys().filter_map(|key| self.claims.get(key)).collect();
+        claims.retain(|claim| self.change_for(claim).is_some());
+        let outcome = self.update_all(namespace, claims.clone()).await;
+        if outcome.is_err() {
+            for key in claims.iter().map(|claim| Key::of(&**claim)) {
+                let pause = due[&key].1;
+                later.insert(key, (clock::now() + pause, RETRY.after(pause)));
             }
         }
-        let mut changed = (*claim).clone();
+        let next = later.values().map(|it| it.0.saturating_duration_since(clock::now())).min();
+        if next.is_some() {
+            let mut waiting = self.waiting.lock();
+            later.extend(waiting.remove(namespace).unwrap_or_default());
+            waiting.insert(namespace.clone(), later);
+        }
+        outcome.map(|()| next)
+    }
+}
+
+impl ClaimProtection {
+    fn change_for(&self, claim: &PersistentVolumeClaim) -> Option<FinalizerChange> {
+        let due = due(&claim.metadata, PVC_FINALIZER)?;
+        let pods = self.pods.indexed("claim", &Key::of(claim).to_string());
+        (due == FinalizerChange::Add || !pods.iter().any(|pod| uses(pod, claim))).then_some(due)
+    }
+
+    async fn update_all(
+        &self,
+        namespace: &str,
+        claims: Vec<Arc<PersistentVolumeClaim>>,
+    ) -> Result<(), Error> {
+        if claims.iter().any(|claim| claim.metadata.deletion_timestamp.is_some()) {
+            barrier::wait(&self.client, &self.pods, namespace).await?;
+        }
+        let updates = stream::iter(claims).map(|claim| self.update(claim));
+        let outcomes: Vec<_> = updates.buffer_unordered(limits::WORKERS).collect().await;
+        outcomes.into_iter().collect()
+    }
+
+    async fn update(&self, claim: Arc<PersistentVolumeClaim>) -> Result<(), Error> {
+        let Some(due) = self.change_for(&claim) else { return Ok(()) };
+        let (key, mut changed) = (Key::of(&*claim), (*claim).clone());
         change(&mut changed.metadata, PVC_FINALIZER, due);
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &key.namespace);
         api.replace(&key.name, &PostParams::default(), &changed).await?;
-        Ok(None)
+        Ok(())
     }
 }
 

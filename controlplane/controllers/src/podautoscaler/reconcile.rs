@@ -11,7 +11,7 @@ use kijabi_client::events::{EventType, Recorder};
 use kijabi_client::pod_view::PodView;
 use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, message_of};
-use kijabi_model::selector::LabelSelector;
+use kijabi_model::selector::{LabelSelector, Operator};
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, PostParams};
 use kube::core::GroupVersionKind;
@@ -24,6 +24,7 @@ use super::plan::{
     without_scale,
 };
 use crate::error::{Error, code_of, ignore_not_found};
+use crate::pods::candidates;
 use crate::worker::Reconcile;
 
 /// `--horizontal-pod-autoscaler-sync-period`.
@@ -171,7 +172,9 @@ impl Autoscalers {
             let labels = pod.metadata.labels.as_ref();
             selector.matches(|name| labels.and_then(|them| them.get(name)).map(String::as_str))
         };
-        let mut pods = self.pods.in_namespace(&key.namespace);
+        let equalities = selector.requirements.iter().filter(|it| it.operator == Operator::Equals);
+        let labels = equalities.filter_map(|it| Some((&it.key, it.values.first()?)));
+        let mut pods = candidates(&self.pods, &key.namespace, labels);
         pods.retain(|pod| matches(&selector, pod));
         known.selector = Some(selector);
         let others = self.known.lock();

@@ -17,7 +17,7 @@ use kijabi_client::time::now;
 use kijabi_client::{Cache, Key, WorkQueue, outcome};
 use kijabi_common::clock::{self, Instant};
 use kijabi_model::quota::{Amounts, Charge, Quota, Sort, extended_claim_owner};
-use kube::api::{Api, ListParams, PostParams};
+use kube::api::{Api, ApiResource, ListParams, PostParams};
 use kube::{Client, ResourceExt as _};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -34,6 +34,9 @@ use crate::{Context, worker};
 /// `--concurrent-resource-quota-syncs`.
 const WORKERS: usize = 5;
 const BATCH_PERIOD: Duration = Duration::from_millis(100);
+/// The wait for a watch that has not moved since an unsuccessful one began, as behind a dead
+/// conversion webhook. A full wait would delay the release of all other usage.
+const STALLED_WAIT_MAX: Duration = Duration::from_millis(200);
 /// Writes of one count while charges keep changing the quota.
 const WRITE_TRIES_MAX: usize = 16;
 /// `--resource-quota-sync-period`.
@@ -47,6 +50,8 @@ struct Controller {
     claims: Arc<Cache<PersistentVolumeClaim>>,
     resource_claims: Arc<Cache<ResourceClaim>>,
     object_counts: Arc<ObjectCounts>,
+    /// The version of each kind's watch at the last wait for it, unless that succeeded.
+    awaited: Mutex<BTreeMap<Sort, u64>>,
     /// By namespace and uid of the quota.
     recent: Mutex<BTreeMap<String, BTreeMap<String, Recent>>>,
     /// Each pod's usage by UID, with the resource version that it was computed from.
@@ -116,6 +121,7 @@ pub(crate) fn start(context: &Context, object_counts: &Arc<ObjectCounts>) {
         claims,
         resource_claims,
         object_counts: object_counts.clone(),
+        awaited: Mutex::default(),
         recent: Mutex::default(),
         charges: Mutex::default(),
     });
@@ -208,8 +214,7 @@ impl Controller {
                     barrier::wait(client, &self.resource_claims, namespace).await
                 }
                 (Sort::Other(..), Some(resource)) => {
-                    let version = || self.object_counts.version(resource);
-                    barrier::wait_for(client, resource, namespace, &version).await
+                    self.wait_for_count(&sort, resource, namespace).await
                 }
                 (Sort::Other(..), None) => continue,
             };
@@ -219,6 +224,25 @@ impl Controller {
             }
         }
         outcome
+    }
+
+    async fn wait_for_count(
+        &self,
+        sort: &Sort,
+        resource: &ApiResource,
+        namespace: &str,
+    ) -> Result<(), Error> {
+        let version = || self.object_counts.version(resource);
+        let (now, wait) =
+            (version(), barrier::wait_for(&self.client, resource, namespace, &version));
+        if self.awaited.lock().insert(sort.clone(), now) == Some(now) {
+            let stalled = |_| Error::Retry(format!("the watch of {} is stalled", resource.plural));
+            tokio::time::timeout(STALLED_WAIT_MAX, wait).await.map_err(stalled)??;
+        } else {
+            wait.await?;
+        }
+        self.awaited.lock().remove(sort);
+        Ok(())
     }
 
     async fn count(&self, namespace: &str, quota: &Quota) -> kube::Result<Amounts> {

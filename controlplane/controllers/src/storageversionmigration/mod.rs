@@ -173,8 +173,9 @@ impl Run<'_> {
             .map_err(kube::Error::BuildRequest)?;
         match self.client.request_text(request).await {
             // A 404 without the name is of a server that does not have the resource.
-            Err(error)
-                if code_of(&error) == 404 && message_of(&error).contains(&format!("{name:?}")) =>
+            Err(kube::Error::Api(status))
+                if status.code == 404
+                    && status.details.as_ref().is_some_and(|it| it.name == name) =>
             {
                 Ok(())
             }

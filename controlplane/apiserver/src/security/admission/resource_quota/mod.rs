@@ -42,6 +42,9 @@ impl ResourceQuota {
         let namespace = attributes.namespace;
         if self.quotas.has_none(namespace) {
             self.live_lookup.catch_up(namespace).await?;
+        } else if self.quotas.awaits_status(namespace) {
+            // A client may have read the status from the store already.
+            self.objects.catch_up("", "resourcequotas").await?;
         }
         for limited in &self.quotas.limited {
             if limited.applies_to(attributes.kind.group, attributes.kind.plural)

@@ -177,15 +177,19 @@ async fn a_quota_that_was_deleted_does_not_come_back_with_a_late_write() {
 
 #[tokio::test]
 async fn a_quota_counts_before_the_cache_has_shown_it() {
-    let store = Arc::new(Store::default());
-    store.put(quota(1, 1));
-    let quotas = Arc::new(Quotas::default());
-    store.followers.lock().push(quotas.clone());
-    let plugin = ResourceQuota::new(quotas, store);
-    let (user, kind) =
-        (crate::base::user::User::default(), kijabi_meta::catalogue::lookup("", "v1", "pods"));
-    let attributes = Attributes::new(&user, Operation::Create, kind.unwrap());
-    let attributes = Attributes { namespace: "g", name: "p", ..attributes };
-    let refused = plugin.validate(&attributes, Some(&json!({"spec": {}}))).await.unwrap_err();
-    assert!(refused.to_string().contains("exceeded quota: q"), "{refused}");
+    let uncounted = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1"}}});
+    for cached in [None, Some(&uncounted)] {
+        let store = Arc::new(Store::default());
+        store.put(quota(1, 1));
+        let quotas = Arc::new(Quotas::default());
+        quotas.change("g/q", cached);
+        store.followers.lock().push(quotas.clone());
+        let plugin = ResourceQuota::new(quotas, store);
+        let (user, kind) =
+            (crate::base::user::User::default(), kijabi_meta::catalogue::lookup("", "v1", "pods"));
+        let attributes = Attributes::new(&user, Operation::Create, kind.unwrap());
+        let attributes = Attributes { namespace: "g", name: "p", ..attributes };
+        let refused = plugin.validate(&attributes, Some(&json!({"spec": {}}))).await.unwrap_err();
+        assert!(refused.to_string().contains("exceeded quota: q"), "{refused}");
+    }
 }

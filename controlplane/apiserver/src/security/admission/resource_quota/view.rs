@@ -52,6 +52,13 @@ impl Quotas {
         !self.by_namespace.read().contains_key(namespace)
     }
 
+    /// Whether a quota of the namespace has limits that are not yet in its status.
+    pub(super) fn awaits_status(&self, namespace: &str) -> bool {
+        let all = self.by_namespace.read();
+        let mut quotas = all.get(namespace).into_iter().flat_map(BTreeMap::values);
+        quotas.any(|stored| stored.quota.hard != stored.quota.wanted)
+    }
+
     /// The quotas of a namespace, by name.
     pub(super) fn of(&self, namespace: &str) -> Vec<Arc<StoredQuota>> {
         self.by_namespace
