@@ -2,6 +2,9 @@
 #
 # resources  the requests and watches that faults strike: the controllers', unless a role is named
 # fixtures   objects that are created whenever they are missing
+# permanent  the namespace is never deleted
+# policy     the propagation policy of all deletions; without it, each draws one
+# runner     an object that is replaced ten times a second before the faults begin. None may be refused
 # actions    drawn with equal weight:
 #   manage   creates the object under one of its `names`, with an owner of each kind in `owners`. If it
 #            exists, it gets one of the merge patches in `edits`, or is deleted and perhaps created again
@@ -9,7 +12,8 @@
 #   delete   deletes any object of one of these kinds
 #   evict    evicts so many pods at once
 #
-# $NS is the namespace, $I the number of the name, and $R is drawn from 0, 1 and 2.
+# $NS is the namespace, $I the number of the name, and $R is drawn from 0, 1 and 2. $WEBHOOK is the
+# clientConfig of a webhook that works. An edit is sent as a patch, an update or an apply.
 
 - name: deployments
   resources: [pods, pods, node/pods, replicasets, replicasets, deployments, replicationcontrollers, horizontalpodautoscalers]
@@ -44,7 +48,15 @@
         kind: HorizontalPodAutoscaler
         metadata: *app
         spec: {minReplicas: 2, maxReplicas: 3, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: app}}
+    # So many that no later edit makes up for a missed change.
+    - manage:
+        apiVersion: apps/v1
+        kind: Deployment
+        metadata: {namespace: $NS, name: idle-$I}
+        spec: {replicas: 0, selector: {matchLabels: {app: idle-$I}}, template: {metadata: {labels: {app: idle-$I}}, spec: *pod}}
+      names: 100
     - delete: [Pod, ReplicaSet]
+    - delete: [ReplicaSet]
 
 - name: jobs
   resources: [pods, pods, pods, node/pods, jobs, cronjobs]
@@ -106,7 +118,7 @@
     - delete: [Pod, Pod, Pod, ControllerRevision]
 
 - name: services
-  resources: [services, services, endpointslices, endpointslices, endpoints, pods]
+  resources: [services, services, services, services, services, endpointslices, endpointslices, endpoints, pods]
   fixtures:
     - &replicaset {apiVersion: apps/v1, kind: ReplicaSet, metadata: *app, spec: *workload}
     - apiVersion: apiextensions.k8s.io/v1
@@ -128,7 +140,7 @@
     - apiVersion: metallb.io/v1beta1
       kind: IPAddressPool
       metadata: {namespace: default, name: pool}
-      spec: {addresses: [192.0.2.1-192.0.2.4]}
+      spec: {addresses: [192.0.2.1-192.0.2.9]}
   actions:
     - &service
       manage:
@@ -136,7 +148,7 @@
         kind: Service
         metadata: &numbered {namespace: $NS, name: it-$I}
         spec: {type: LoadBalancer, selector: {app: app}, ports: [{port: 80}]}
-      names: 4
+      names: 8
       edits:
         - {spec: {type: ClusterIP}}
         - {spec: {type: LoadBalancer}}
@@ -144,6 +156,10 @@
         - {spec: {selector: null}}
         - &hold {metadata: {finalizers: [example.com/hold]}}
     - *service
+    - *service
+    - *service
+    # Mirrored once its Service has no selector.
+    - {edit: Endpoints, edits: [{metadata: {labels: {tier: v$R}}}]}
     - delete: [Pod, EndpointSlice, Endpoints]
 
 - name: volumes
@@ -228,6 +244,122 @@
     - {manage: {apiVersion: v1, kind: PodTemplate, metadata: *numbered, template: *template}, names: 9, owners: [Secret]}
     - delete: [ConfigMap, Boat, CustomResourceDefinition]
 
+# What is left of an operator: its webhooks refuse connections, and nobody removes its finalizers.
+- name: operators
+  resources: [secrets, ships, customresourcedefinitions]
+  permanent: true
+  fixtures:
+    - apiVersion: apiextensions.k8s.io/v1
+      kind: CustomResourceDefinition
+      metadata: {name: ships.operators.example.com}
+      spec: {<<: *definition, group: operators.example.com, names: {kind: Ship, plural: ships}}
+    - apiVersion: admissionregistration.k8s.io/v1
+      kind: ValidatingWebhookConfiguration
+      metadata: {name: $NS}
+      webhooks:
+        - name: dead.example.com
+          clientConfig: &dead {url: "https://10.0.255.0:1/"}
+          rules: [{operations: [DELETE], apiGroups: ["*"], apiVersions: ["*"], resources: [ships]}]
+          admissionReviewVersions: [v1]
+          sideEffects: None
+    # Its object cannot be read in the preferred version.
+    - apiVersion: apiextensions.k8s.io/v1
+      kind: CustomResourceDefinition
+      metadata: {name: wrecks.example.org}
+      spec: &converted
+        group: example.org
+        names: {kind: Wreck, plural: wrecks}
+        scope: Namespaced
+        versions:
+          - &version
+            name: v1
+            served: true
+            storage: true
+            schema:
+              openAPIV3Schema:
+                type: object
+                properties:
+                  spec: {type: object, x-kubernetes-preserve-unknown-fields: true, properties: {masts: {type: integer, default: 2}}}
+          - {<<: *version, name: v2, storage: false}
+        conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1], clientConfig: *dead}}
+    - {apiVersion: example.org/v1, kind: Wreck, metadata: *app}
+  actions:
+    - &ship
+      manage: {apiVersion: operators.example.com/v1beta1, kind: Ship, metadata: {<<: *numbered, finalizers: [example.com/hold]}}
+      names: 9
+    - *ship
+    - *map
+    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 20, owners: [Ship]}
+    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 20, owners: [ConfigMap]}
+    - delete: [CustomResourceDefinition]
+    - {edit: CustomResourceDefinition, edits: [{metadata: {finalizers: null}}, {metadata: {labels: {app: v$R}}}]}
+
+- name: quotas
+  resources: [pods, secrets, services, resourcequotas]
+  fixtures:
+    - {apiVersion: v1, kind: ResourceQuota, metadata: *app, spec: {hard: {pods: "3", services: "1", count/secrets: "2", configmaps: "35"}}}
+  runner: {apiVersion: v1, kind: ConfigMap, metadata: *numbered}
+  actions:
+    - {manage: *replicaset, edits: [*scale]}
+    - {manage: {apiVersion: v1, kind: Pod, metadata: *numbered, spec: *pod}, names: 5}
+    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 5}
+    - {manage: {apiVersion: v1, kind: Service, metadata: *numbered, spec: {ports: [{port: 80}]}}, names: 3}
+
+# Values that are easily lost: zeros, large numbers, bytes, unions and escapes.
+- name: content
+  resources: [configmaps, replicasets, deployments, yachts]
+  fixtures:
+    - apiVersion: apiextensions.k8s.io/v1
+      kind: CustomResourceDefinition
+      metadata: {name: yachts.example.org}
+      spec:
+        <<: *converted
+        names: {kind: Yacht, plural: yachts}
+        conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1], clientConfig: $WEBHOOK}}
+  actions:
+    - manage:
+        apiVersion: example.org/v2
+        kind: Yacht
+        metadata: *app
+        spec: {large: 9007199254740993, small: -0.125, no_crew: false, "a/b.c": [0, "", {deep: [[1], "2"]}]}
+      edits: [{spec: {masts: $R}}, {spec: {masts: null, large: null}}, {spec: {small: 1.5e-7}}]
+    - manage: {apiVersion: v1, kind: ConfigMap, metadata: *app, immutable: false, data: {empty: "", text: "\t\0&ü"}, binaryData: {bytes: AP/+}}
+      edits: [{data: {key$R: "null"}}, {data: {text: null}, binaryData: {bytes: /w==}}]
+    - manage:
+        apiVersion: apps/v1
+        kind: Deployment
+        metadata: *app
+        spec:
+          replicas: 0
+          revisionHistoryLimit: 0
+          minReadySeconds: 1
+          selector: *selector
+          strategy: {rollingUpdate: {maxSurge: 50%, maxUnavailable: 0}}
+          template:
+            metadata: {labels: {app: app}}
+            spec: &detailed
+              <<: *pod
+              enableServiceLinks: false
+              terminationGracePeriodSeconds: 0
+              securityContext: {runAsUser: 0, runAsNonRoot: false, supplementalGroups: [0, 2147483647]}
+              affinity:
+                nodeAffinity:
+                  preferredDuringSchedulingIgnoredDuringExecution:
+                    - {weight: 1, preference: {matchExpressions: [{key: zone, operator: NotIn, values: [b, a]}]}}
+              volumes: [{name: scratch, emptyDir: {sizeLimit: 1536Mi}}, {name: map, configMap: {name: app, optional: true, defaultMode: 0}}]
+              containers:
+                - name: main
+                  image: v0
+                  args: ["", " "]
+                  env: [{name: B, value: "1"}, {name: A, valueFrom: {fieldRef: {apiVersion: v1, fieldPath: metadata.name}}}]
+                  ports: [{name: web, containerPort: 65535}]
+                  resources: {requests: {cpu: 1m, memory: 1M}, limits: {memory: 1Gi}}
+                  livenessProbe: {httpGet: {path: /, port: web}}
+                  securityContext: {privileged: false, capabilities: {drop: [ALL]}}
+      edits: [*scale, {spec: {template: {metadata: {annotations: {restart: at-$R}}}}}, {spec: {minReadySeconds: null}}]
+    - manage: {apiVersion: v1, kind: Pod, metadata: {namespace: $NS, name: bare}, spec: *detailed}
+      edits: [{metadata: {labels: {tier: v$R}}}]
+
 - name: tenants
   resources: [namespaces, serviceaccounts, configmaps, secrets, clusterroles]
   actions:
@@ -250,18 +382,8 @@
         rules: [{apiGroups: [example.com], resources: [kind$R], verbs: [get]}]
     - delete: [Namespace, Namespace, ServiceAccount, ConfigMap]
 
-- name: quotas
-  resources: [pods, secrets, services, resourcequotas]
-  fixtures:
-    - {apiVersion: v1, kind: ResourceQuota, metadata: *app, spec: {hard: {pods: "3", services: "1", count/secrets: "2"}}}
-  actions:
-    - {manage: *replicaset, edits: [*scale]}
-    - {manage: {apiVersion: v1, kind: Pod, metadata: *numbered, spec: *pod}, names: 5}
-    - {manage: {apiVersion: v1, kind: Secret, metadata: *numbered}, names: 5}
-    - {manage: {apiVersion: v1, kind: Service, metadata: *numbered, spec: {ports: [{port: 80}]}}, names: 3}
-
 - name: budgets
-  resources: [pods, node/pods, poddisruptionbudgets]
+  resources: [pods, node/pods, poddisruptionbudgets, leases, leases]
   fixtures:
     - {apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: *app, spec: {minAvailable: 2, selector: *selector}}
     - {<<: *replicaset, spec: {<<: *workload, replicas: 3}}
@@ -289,7 +411,7 @@
     - apiVersion: resource.k8s.io/v1
       kind: ResourceSlice
       metadata: {name: gpus}
-      spec: {driver: example.com, allNodes: true, pool: {name: all, resourceSliceCount: 1}, devices: [name: a, name: b]}
+      spec: {driver: example.com, allNodes: true, pool: {name: all, resourceSliceCount: 1}, devices: [name: a, name: b, name: c, name: d]}
     - apiVersion: resource.k8s.io/v1
       kind: ResourceClaimTemplate
       metadata: *app
@@ -302,15 +424,18 @@
         metadata: {namespace: $NS, name: sharing-$I}
         spec: {<<: *pod, resourceClaims: [{name: gpu, resourceClaimName: app}]}
       names: 2
-    - manage:
+    - &claimant
+      manage:
         apiVersion: v1
         kind: Pod
         metadata: *numbered
         spec: {<<: *pod, resourceClaims: [{name: gpu, resourceClaimTemplateName: app}]}
-      names: 6
+      names: 8
+    - *claimant
+    - *claimant
 
 - name: nodes
-  resources: [nodes, nodes, leases, pods, node/nodes, node/leases, scheduler/nodes]
+  resources: [nodes, nodes, leases, leases, leases, pods, node/nodes, node/leases, scheduler/nodes]
   fixtures: [*replicaset]
   actions:
     - edit: Node
@@ -319,4 +444,11 @@
         - {spec: {unschedulable: true, taints: [{key: example.com/drain, effect: NoExecute}]}}
         - &uncordon {spec: {unschedulable: null, taints: null}}
         - *uncordon
-    - delete: [Node, Pod]
+    - delete: [Node, Pod, Pod, Pod]
+
+# The last theme is not drawn. In half of the seeds, its user goes on until the others' goals are reached.
+- name: neighbours
+  resources: []
+  permanent: true
+  policy: Orphan
+  actions: [{manage: *replicaset, edits: [*scale]}, {edit: ConfigMap, edits: [{metadata: {labels: {tier: v$R}}}]}]

@@ -11,6 +11,8 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
+import yaml
+
 ROOT = Path(__file__).resolve().parents[3]
 Bugs = dict[str, dict[str, Any]]
 CONTROL_BUGS: Bugs = tomllib.loads((ROOT / "tests/control-simulation/bugs.toml").read_text())
@@ -42,6 +44,15 @@ def build(directory: Path, control: bool) -> Path:
     return target / "quick" / ("kijabi-control-simulation" if control else "kijabi-simulation")
 
 
+def ranges_for(name: str, seeds: str) -> list[str]:
+    """A bug of the control plane needs only the seeds that begin with its theme."""
+    if name not in CONTROL_BUGS or ".." not in seeds:
+        return [seeds]
+    *drawn, _ = yaml.safe_load((ROOT / "tests/control-simulation/themes.yaml").read_text())
+    index = [theme["name"] for theme in drawn].index(CONTROL_BUGS[name]["theme"])
+    return [str(seed) for seed in range(*map(int, seeds.split(".."))) if seed % len(drawn) == index]
+
+
 def search(program: Path, name: str, seeds: str) -> str | None:
     """The first seed that fails with the bug, and its rule. It must pass without the bug."""
     options = [f"--schedule={ROOT / BUGS[name]['schedule']}"] if "schedule" in BUGS.get(name, {}) else []
@@ -70,7 +81,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="kijabi-bugs-", dir="/var/tmp") as directory:
         program = arguments.program or build(Path(directory), arguments.control)
         for name in arguments.bugs or bugs:
-            found = search(program, name, arguments.seeds)
+            searches = (search(program, name, seeds) for seeds in ranges_for(name, arguments.seeds))
+            found = next(filter(None, searches), None)
             print(f"{name}: {found or 'NOT FOUND'}", flush=True)
             missed |= not found
     sys.exit(missed)

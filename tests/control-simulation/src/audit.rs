@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::api::{Api, request};
 use crate::cluster::Cluster;
+use crate::content::check_served;
 use crate::machine::now;
 use crate::object::{items, number, text};
 use crate::rules::ensure;
@@ -24,6 +25,8 @@ pub(crate) struct Reading {
     listed: BTreeMap<String, i64>,
     /// Name, version, and whether it is a deletion.
     events: Vec<((String, i64), bool)>,
+    /// The objects in both.
+    served: Vec<Value>,
 }
 
 fn identity(object: &Value) -> (String, i64) {
@@ -48,7 +51,7 @@ async fn read(cluster: &Cluster, api: &Api) -> Option<Reading> {
     let (query, least) =
         if rng::below(3) == 0 { ("?resourceVersion=0", 0) } else { ("", revision) };
     let list = api.send("GET", &format!("{path}{query}"), &Value::Null).await.ok()?;
-    let list: Value = serde_json::from_str(&list).expect("JSON");
+    let mut served = items(&list["items"]).to_vec();
     let (revision, mut events) = (identity(&list).1, Vec::new());
     tokio::time::sleep(Duration::from_millis(rng::below(2_000))).await;
     let watch = async {
@@ -62,6 +65,7 @@ async fn read(cluster: &Cluster, api: &Api) -> Option<Reading> {
             && event["type"] != "ERROR"
         {
             events.push((identity(&event["object"]), event["type"] == "DELETED"));
+            served.push(event["object"].clone());
         }
     };
     let _ = tokio::time::timeout(Duration::from_secs(4), watch).await;
@@ -73,18 +77,23 @@ async fn read(cluster: &Cluster, api: &Api) -> Option<Reading> {
         revision,
         listed,
         events,
+        served,
     })
 }
 
 impl Reading {
     pub(crate) fn check(&self, history: &[Change]) {
-        let Self { kind, namespace, least, revision, listed, events } = self;
+        let Self { kind, namespace, least, revision, listed, events, served } = self;
         let (mut stored, mut later) = (BTreeMap::new(), Vec::new());
         for change in history
             .iter()
             .filter(|it| it.object().kind == *kind && it.object().namespace == *namespace)
         {
             let name = change.object().name.clone();
+            for object in served.iter().filter(|it| identity(it) == (name.clone(), change.revision))
+            {
+                check_served(change.object(), object);
+            }
             if change.revision > *revision {
                 later.push(((name, change.revision), change.new.is_none()));
             } else if change.new.is_some() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::HeaderValue;
 use kijabi_apiserver::{ApiServer, Pki, PkiOptions};
@@ -27,9 +28,10 @@ const PKI: &str = "pki";
 pub(crate) struct Cluster {
     pub(crate) world: Arc<Mutex<World>>,
     pub(crate) troubles: Troubles,
+    pub(crate) webhooks_fail_until: Mutex<Duration>,
     members: usize,
     servers: usize,
-    pki: Pki,
+    pub(crate) pki: Pki,
     processes: Mutex<BTreeMap<usize, Process>>,
 }
 
@@ -43,8 +45,8 @@ fn without_managed_fields(mut request: http::Request<Body>) -> http::Request<Bod
 impl Cluster {
     pub(crate) fn new(members: usize, servers: usize) -> Arc<Self> {
         let pki = Pki::ensure(Path::new(PKI), &PkiOptions::default()).expect("a new directory");
-        let (world, troubles, processes) = Default::default();
-        Arc::new(Self { world, troubles, members, servers, pki, processes })
+        let (world, troubles, webhooks_fail_until, processes) = Default::default();
+        Arc::new(Self { world, troubles, webhooks_fail_until, members, servers, pki, processes })
     }
 
     pub(crate) fn machines(&self, role: Role) -> std::ops::Range<usize> {

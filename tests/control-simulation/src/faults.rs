@@ -56,6 +56,10 @@ pub(crate) async fn run(
             outages.push(tasks::spawn("outage", suffer(cluster.clone(), machine, outage, span)));
             continue;
         }
+        if random.random_ratio(1, 10) {
+            tracing::info!("fault: the webhooks fail for {span:?}");
+            *cluster.webhooks_fail_until.lock() = end.min(now() + span);
+        }
         let resource = resources.choose(&mut random).expect("a theme names resources");
         let (role, resource) = target(resource);
         let effects = [OF_WATCHES.choose(&mut random), OF_WRITES.choose(&mut random)];

@@ -25,6 +25,8 @@ use crate::world::World;
 
 /// The longest time by which a write arrives after its sender has got an error.
 pub(crate) const LATE_MAX: Duration = Duration::from_secs(5);
+const SLOW_LIST: Duration = Duration::from_millis(300);
+const SLOW_EVENT_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
@@ -34,6 +36,8 @@ pub(crate) enum Effect {
     Relist,
     /// They are dropped then, and the client goes on with another API server.
     Switch,
+    /// They arrive one by one, each after a pause, so the cache moves on while it is behind.
+    SlowWatch,
     /// A write is stored, and its sender gets an error.
     LostReply,
     LostRequest,
@@ -43,9 +47,12 @@ pub(crate) enum Effect {
     Refused,
     /// Now and then a write meets one of these, or the watch that would show it does, or both.
     Flaky,
+    /// A list takes as long as in a large namespace.
+    SlowList,
 }
 
-pub(crate) const OF_WATCHES: [Effect; 3] = [Effect::LateWatch, Effect::Relist, Effect::Switch];
+pub(crate) const OF_WATCHES: [Effect; 4] =
+    [Effect::LateWatch, Effect::Relist, Effect::Switch, Effect::SlowWatch];
 pub(crate) const OF_WRITES: [Effect; 4] =
     [Effect::LostReply, Effect::LostRequest, Effect::LateWrite, Effect::Refused];
 
@@ -142,6 +149,9 @@ impl Link {
         if request.method() == Method::GET {
             let is_watch = request.uri().query().is_some_and(|it| it.contains("watch=true"));
             let answer = self.forward(request).await?;
+            if self.trouble(&resource, &[Effect::SlowList]).is_some() {
+                sleep(SLOW_LIST).await;
+            }
             let is_open = is_watch && answer.status().is_success();
             return Ok(answer.map(|body| {
                 if is_open { self.watch(resource, body) } else { body.boxed_unsync() }
@@ -204,7 +214,9 @@ impl Link {
             };
             if is_between_events && let Some((effect, left)) = link.trouble(&resource, &OF_WATCHES)
             {
-                sleep(left).await;
+                let is_slow = effect == Effect::SlowWatch;
+                sleep(if is_slow { left.min(SLOW_EVENT_MAX).mul_f64(rng::unit()) } else { left })
+                    .await;
                 if effect == Effect::Switch {
                     link.current.fetch_add(1, Relaxed);
                     return None;

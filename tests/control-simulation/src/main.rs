@@ -6,6 +6,7 @@
 mod api;
 mod audit;
 mod cluster;
+mod content;
 mod driver;
 mod faults;
 mod link;
@@ -16,6 +17,7 @@ mod rules;
 mod seed;
 mod state;
 mod users;
+mod webhooks;
 mod world;
 
 use std::num::NonZeroUsize;

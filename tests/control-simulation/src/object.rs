@@ -4,6 +4,9 @@ use std::fmt;
 
 use serde_json::Value;
 
+/// The label and annotation that the mutating webhook sets.
+pub(crate) const STAMP: &str = "example.com/stamp";
+
 pub(crate) struct Object {
     pub(crate) kind: String,
     pub(crate) namespace: String,
@@ -71,6 +74,10 @@ impl Object {
 
     pub(crate) fn path(&self) -> String {
         format!("{}/{}", self.collection(), self.name)
+    }
+
+    pub(crate) fn has_place_of(&self, other: &Self) -> bool {
+        self.name == other.name && self.kind == other.kind && self.namespace == other.namespace
     }
 
     pub(crate) fn is_deleting(&self) -> bool {

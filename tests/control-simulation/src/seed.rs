@@ -1,4 +1,4 @@
-//! One seed: start, actions and faults, convergence, and a restart that must change nothing.
+//! One seed: start, actions and faults, progress, convergence, and a restart that must change nothing.
 
 use std::hash::Hasher as _;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::cluster::Cluster;
 use crate::machine::{MACHINES, Role, now};
 use crate::rules::{ensure, goals};
 use crate::users::{User, themes};
-use crate::{audit, driver, faults, world};
+use crate::{audit, driver, faults, webhooks, world};
 
 /// Longer than any backoff.
 const QUIET: Duration = Duration::from_secs(65);
@@ -48,9 +48,14 @@ async fn simulate(seed: u64, span: Duration) -> String {
     let api = start(&cluster).await;
     // Consecutive seeds cover all themes. With one or two at a time, faults meet what users do.
     let mut all = themes();
+    let neighbour = all.pop().filter(|_| random.random::<bool>());
     let mut themes = vec![all.remove((seed % all.len() as u64) as usize)];
     if random.random_ratio(1, 4) {
         themes.push(all.remove(random.random_range(0..all.len())));
+    }
+    let is_stamped = random.random_ratio(1, 4);
+    for theme in themes.iter_mut().filter(|_| is_stamped) {
+        theme.fixtures.push(webhooks::stamping(&theme.resources));
     }
     let title = themes.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(" and ");
     let resources: Vec<_> = themes.iter().flat_map(|it| it.resources.clone()).collect();
@@ -59,17 +64,42 @@ async fn simulate(seed: u64, span: Duration) -> String {
         api: api.clone(),
         theme,
         random: generator(seed, purpose),
+        writes: Vec::new(),
     };
     let mut users: Vec<_> = themes.into_iter().zip(21..).map(user).collect();
+    let mut neighbour = neighbour.map(|theme| user((theme, 30)));
+    for user in &mut users {
+        user.play_runner().await;
+    }
     let end = now() + span;
-    let (actions, faults, readings) = tokio::join!(
-        join_all(users.iter_mut().map(|user| user.run(end))),
-        faults::run(&cluster, &resources, random, end),
-        audit::run(&cluster, &api, end),
-    );
+    let own = async {
+        let counts = tokio::join!(
+            join_all(users.iter_mut().map(|user| user.run(end))),
+            faults::run(&cluster, &resources, random, end),
+            audit::run(&cluster, &api, end),
+        );
+        progress(&cluster, &mut users).await;
+        counts
+    };
+    let beside = async {
+        let Some(user) = &mut neighbour else { return std::future::pending().await };
+        sleep(span).await;
+        user.run(Duration::MAX).await
+    };
+    let (actions, faults, readings) = tokio::select! {
+        biased;
+        counts = own => counts,
+        _ = beside => unreachable!("the neighbour never stops"),
+    };
     converge(&cluster, &mut users).await;
-    restart(&cluster, &api).await;
+    // A new leader tries once more to undo the stamps.
+    if !is_stamped {
+        restart(&cluster, &api).await;
+    }
     let world = cluster.world.lock();
+    for write in users.iter().chain(&neighbour).flat_map(|it| &it.writes) {
+        write.check(&world.history);
+    }
     for reading in &readings {
         reading.check(&world.history);
     }
@@ -108,13 +138,17 @@ async fn start(cluster: &Arc<Cluster>) -> Api {
     for role in [Role::Manager, Role::Scheduler, Role::Node] {
         cluster.machines(role).for_each(|it| cluster.launch(it));
     }
-    wait_for(cluster, "the nodes", async || goals::unmet(&cluster.world.lock().objects).is_empty())
-        .await;
+    wait_for(cluster, "the nodes", async || {
+        goals::unmet(&cluster.world.lock().objects, None).is_empty()
+    })
+    .await;
+    tasks::spawn("webhooks", webhooks::serve(cluster.clone()));
     tasks::spawn("driver", driver::run(cluster.clone(), api.clone()));
     api
 }
 
-async fn converge(cluster: &Cluster, users: &mut [User]) {
+/// The users' goals are reached while their neighbour goes on.
+async fn progress(cluster: &Cluster, users: &mut [User]) {
     tracing::info!("the faults are over");
     let began = now();
     // The candidates' polls would be much of the rest of the seed's cost.
@@ -127,13 +161,29 @@ async fn converge(cluster: &Cluster, users: &mut [User]) {
         for user in &mut *users {
             user.tidy().await;
         }
+        sleep(Duration::from_secs(2)).await;
+        let unmet = goals::unmet(&cluster.world.lock().objects, Some("neighbours"));
+        if unmet.is_empty() {
+            return;
+        }
+        ensure!(now() < began + CONVERGENCE_MAX, "PROGRESS", "{}", unmet.join("; "));
+    }
+}
+
+/// Without any user, the cluster comes to rest at its goals.
+async fn converge(cluster: &Cluster, users: &mut [User]) {
+    let began = now();
+    loop {
+        for user in &mut *users {
+            user.tidy().await;
+        }
         sleep(Duration::from_secs(5)).await;
         let world = cluster.world.lock();
         let last = world.history.last().expect("the cluster has objects");
         let (is_quiet, is_late) =
             (now() > last.at.max(began) + QUIET, now() > began + CONVERGENCE_MAX);
         if is_quiet || is_late {
-            let unmet = goals::unmet(&world.objects);
+            let unmet = goals::unmet(&world.objects, None);
             if is_quiet && unmet.is_empty() {
                 return;
             }

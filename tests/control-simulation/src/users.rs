@@ -10,14 +10,19 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::api::Api;
+use crate::api::{Api, Verb};
 use crate::cluster::Cluster;
+use crate::content::{MARK, Write, merged};
+use crate::link::{Effect, Trouble};
 use crate::machine::{Role, name_of, now};
 use crate::object::Object;
 use crate::rules::ensure;
+use crate::webhooks;
 
 /// The finalizer that users set, and remove at the end.
 const HOLD: &str = "example.com/hold";
+/// How many objects a runner creates, and the pause after each.
+const RUNS: (u32, Duration) = (50, Duration::from_millis(100));
 
 /// The file explains the fields.
 #[derive(Clone, Deserialize)]
@@ -26,7 +31,11 @@ pub(crate) struct Theme {
     pub(crate) name: String,
     pub(crate) resources: Vec<String>,
     #[serde(default)]
-    fixtures: Vec<Value>,
+    pub(crate) fixtures: Vec<Value>,
+    #[serde(default)]
+    permanent: bool,
+    policy: Option<String>,
+    runner: Option<Value>,
     actions: Vec<Action>,
 }
 
@@ -63,6 +72,7 @@ pub(crate) struct User {
     pub(crate) api: Api,
     pub(crate) theme: Theme,
     pub(crate) random: StdRng,
+    pub(crate) writes: Vec<Write>,
 }
 
 impl User {
@@ -73,7 +83,7 @@ impl User {
             let most = [20, 1_000, 5_000][self.random.random_range(0..3)];
             sleep(Duration::from_millis(self.random.random_range(0..most))).await;
             self.create_fixtures().await;
-            let action = if self.random.random_ratio(1, 300) {
+            let action = if self.random.random_ratio(1, 300) && !self.theme.permanent {
                 Action::Delete { delete: vec!["Namespace".to_owned()] }
             } else {
                 self.theme.actions.choose(&mut self.random).expect("a theme has actions").clone()
@@ -82,6 +92,27 @@ impl User {
             count += 1;
         }
         count
+    }
+
+    /// PROGRESS: a quota makes room while a runner keeps replacing an object.
+    pub(crate) async fn play_runner(&mut self) {
+        let Some(template) = self.theme.runner.clone() else { return };
+        self.create_fixtures().await;
+        sleep(Duration::from_secs(3)).await;
+        for index in 0..RUNS.0 {
+            let object = Object::new(self.fill(&template, index), 0);
+            self.cluster.troubles.lock().push(Trouble {
+                role: Role::Manager,
+                resource: format!("{}s", object.kind.to_lowercase()),
+                effect: Effect::SlowList,
+                until: now() + 2 * RUNS.1,
+            });
+            let refusal = self.api.write(Verb::Create, &object, &object.json).await.err();
+            ensure!(refusal.is_none(), "PROGRESS", "the runner's {object} gets {refusal:?}");
+            sleep(RUNS.1).await;
+            self.cluster.world.lock().rules.owners.user_deletes(&object);
+            self.api.attempt("DELETE", &object.path(), &Value::Null).await;
+        }
     }
 
     /// Ends whatever would keep the cluster from coming to rest.
@@ -120,7 +151,7 @@ impl User {
             Action::Manage { manage, names, edits, owners } => {
                 let index = self.random.random_range(0..names.unwrap_or(1));
                 let mut object = Object::new(self.fill(&manage, index), 0);
-                if self.exists(&object) {
+                if self.stored(&object).is_some() {
                     if !edits.is_empty() && self.random.random_ratio(3, 5) {
                         return self.edit(&object, &edits).await;
                     }
@@ -175,16 +206,14 @@ impl User {
         let drawn = self.random.random_range(0..3).to_string();
         let text =
             template.to_string().replace("$NS", &self.theme.name).replace("$I", &index.to_string());
+        let text =
+            text.replace("\"$WEBHOOK\"", &webhooks::client_config(&self.cluster).to_string());
         serde_json::from_str(&text.replace("\"$R\"", &drawn).replace("$R", &drawn)).expect("JSON")
     }
 
-    fn exists(&self, object: &Object) -> bool {
-        self.cluster
-            .world
-            .lock()
-            .objects
-            .get(&object.kind, &object.namespace, &object.name)
-            .is_some()
+    fn stored(&self, object: &Object) -> Option<Arc<Object>> {
+        let world = self.cluster.world.lock();
+        world.objects.get(&object.kind, &object.namespace, &object.name).cloned()
     }
 
     /// A Node, or an object that is in the theme's namespace or has that in its name.
@@ -194,6 +223,10 @@ impl User {
             .objects
             .of(kind)
             .filter(|it| kind == "Node" || it.namespace == *own || it.name.contains(own));
+        // A late watch is most likely to lack the newest.
+        if self.random.random::<bool>() {
+            return all.max_by_key(|it| it.revision).cloned();
+        }
         all.choose(&mut self.random).cloned()
     }
 
@@ -212,7 +245,7 @@ impl User {
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "$NS"}});
         for template in std::iter::once(namespace).chain(self.theme.fixtures.clone()) {
             let object = Object::new(self.fill(&template, 0), 0);
-            if !self.exists(&object) {
+            if self.stored(&object).is_none() {
                 self.create(&object).await;
             }
         }
@@ -228,23 +261,48 @@ impl User {
         }
     }
 
-    async fn create(&self, object: &Object) {
-        if let Err((code, why)) = self.api.send("POST", &object.collection(), &object.json).await {
-            ensure!(
-                !matches!(code, 400 | 422),
-                "HARNESS",
-                "{object} of the theme is invalid: {why}"
-            );
-        }
+    async fn create(&mut self, object: &Object) {
+        // As an update, an apply could change immutable fields.
+        let applies = self.random.random_ratio(1, 3) && self.stored(object).is_none();
+        self.write(if applies { Verb::Apply } else { Verb::Create }, object, object.json.clone())
+            .await;
     }
 
+    /// `object` is a stored one or a manifest.
     async fn edit(&mut self, object: &Object, edits: &[Value]) -> Option<()> {
         let edit = edits.choose(&mut self.random)?;
-        let patch = self.fill(edit, 0);
-        if patch["metadata"].get("finalizers").is_some() {
+        let (patch, stored) = (self.fill(edit, 0), self.stored(object)?);
+        let sets_finalizers = patch["metadata"].get("finalizers").is_some();
+        if sets_finalizers {
             self.cluster.world.lock().rules.owners.user_sets_finalizers(object);
         }
-        self.api.send("PATCH", &object.path(), &patch).await.ok().map(drop)
+        // An apply cannot remove what others have set.
+        let removes = sets_finalizers || merged(Value::Null, &patch) != patch;
+        match self.random.random_range(0..3) {
+            0 if object.uid.is_empty() && !removes => {
+                self.write(Verb::Apply, object, merged(object.json.clone(), &patch)).await;
+            }
+            1 => {
+                let mut whole = merged(stored.json.clone(), &patch);
+                whole["metadata"]["resourceVersion"] = stored.revision.to_string().into();
+                self.write(Verb::Replace, &stored, whole).await;
+            }
+            _ => self.write(Verb::Patch, object, patch).await,
+        }
+        Some(())
+    }
+
+    async fn write(&mut self, verb: Verb, object: &Object, mut sent: Value) {
+        let mark = format!("{} {} <\"é\\\n\u{2028}𝄞>", self.theme.name, self.writes.len());
+        sent["metadata"]["annotations"][MARK] = mark.into();
+        let (began, seen) = (now(), self.cluster.world.lock().revision);
+        let target =
+            self.stored(object).unwrap_or_else(|| Arc::new(Object::new(object.json.clone(), 0)));
+        let answer = self.api.write(verb, object, &sent).await;
+        let is_disturbed = self.cluster.world.lock().rules.limits.was_slow_after(began)
+            || began < *self.cluster.webhooks_fail_until.lock()
+                && answer.as_ref().is_err_and(|it| it.1.contains("webhook"));
+        self.writes.push(Write { verb, target, seen, sent, answer, answered: now(), is_disturbed });
     }
 
     async fn delete(&mut self, object: &Object) {
@@ -253,6 +311,7 @@ impl User {
             1 if !object.namespace.is_empty() => "Orphan",
             _ => "Background",
         };
+        let policy = self.theme.policy.as_deref().unwrap_or(policy);
         self.cluster.world.lock().rules.owners.user_deletes(object);
         self.api.attempt("DELETE", &object.path(), &json!({"propagationPolicy": policy})).await;
     }

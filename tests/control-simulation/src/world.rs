@@ -14,8 +14,11 @@ use serde_json::Value;
 
 use crate::machine::now;
 use crate::object::{Object, text};
-use crate::rules::Rules;
+use crate::rules::{Rules, ensure};
 use crate::state::{Change, Objects};
+
+/// So many changes within this time are a write loop, with which a seed would take hours.
+const LOOP: (usize, Duration) = (1_500, Duration::from_secs(20));
 
 #[derive(Default)]
 pub(crate) struct World {
@@ -64,6 +67,9 @@ impl World {
         let change = Change { old, new, revision, at: now() };
         self.rules.check(&self.objects, &change);
         if !change.is_heartbeat() {
+            let earlier = self.history.iter().nth_back(LOOP.0);
+            let is_calm = earlier.is_none_or(|it| it.at + LOOP.1 < change.at);
+            ensure!(is_calm, "CONVERGE", "{} is written in a loop", change.object());
             self.history.push(change);
         }
     }

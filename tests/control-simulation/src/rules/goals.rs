@@ -1,4 +1,4 @@
-//! CONVERGE: what must be true once faults and users have stopped.
+//! PROGRESS and CONVERGE: what must become true once the faults and an object's user have stopped.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,12 @@ fn want(holds: bool, otherwise: &'static str) -> Goal {
     if holds { Ok(()) } else { Err(otherwise) }
 }
 
-pub(crate) fn unmet(objects: &Objects) -> Vec<String> {
+/// The goals that are not reached, outside the namespace that is `busy`.
+pub(crate) fn unmet(objects: &Objects, busy: Option<&str>) -> Vec<String> {
     let nodes = (objects.of("Node").count() < 3).then(|| "a Node is missing".to_owned());
     objects
         .all()
+        .filter(|it| busy != Some(it.namespace.as_str()))
         .filter_map(|it| Some(format!("{it} {}", goal(objects, it).err()?)))
         .chain(nodes)
         .collect()

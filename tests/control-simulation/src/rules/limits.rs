@@ -9,8 +9,12 @@ use crate::object::{Object, number};
 use crate::state::{Change, Objects};
 
 /// The names that the themes' quotas limit, with their kinds.
-pub(super) const LIMITED: [(&str, &str); 3] =
-    [("pods", "Pod"), ("services", "Service"), ("count/secrets", "Secret")];
+pub(super) const LIMITED: [(&str, &str); 4] = [
+    ("pods", "Pod"),
+    ("services", "Service"),
+    ("count/secrets", "Secret"),
+    ("configmaps", "ConfigMap"),
+];
 /// For how long after an outage commits may still be slow.
 const RECOVERY: Duration = Duration::from_secs(15);
 /// For how long a budget's status may not know that a pod has failed.
@@ -42,6 +46,10 @@ pub(super) fn is_healthy(pod: &Object) -> bool {
 impl Limits {
     pub(crate) fn commits_are_slow_for(&mut self, span: Duration) {
         self.slow_until = self.slow_until.max(now() + span + RECOVERY);
+    }
+
+    pub(crate) fn was_slow_after(&self, time: Duration) -> bool {
+        time < self.slow_until
     }
 
     pub(super) fn check(&mut self, objects: &Objects, change: &Change) {

@@ -1,6 +1,6 @@
 //! OWNER: nothing is deleted without a reason. PARENT: nothing outlives its namespace or definition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +25,10 @@ pub(crate) struct Owners {
     asked: BTreeMap<String, Duration>,
     /// The dependents that each owner had when its orphaning deletion began.
     orphans: BTreeMap<String, Vec<Arc<Object>>>,
+    /// The uids of the objects that were deleted in the foreground.
+    foreground: BTreeSet<String>,
+    /// The names of the definitions whose finalizer a user has removed.
+    forced: BTreeSet<String>,
 }
 
 impl Owners {
@@ -43,12 +47,20 @@ impl Owners {
 
     /// That may cancel an orphaning deletion.
     pub(crate) fn user_sets_finalizers(&mut self, object: &Object) {
+        if object.kind == "CustomResourceDefinition" {
+            self.forced.insert(object.name.clone());
+        }
         self.orphans.remove(&object.path());
     }
 
     pub(super) fn check(&mut self, objects: &Objects, change: &Change) {
         let object = change.object();
-        check_parents(objects, change);
+        if !self.forced.contains(&object.name) {
+            check_parents(objects, change);
+        }
+        if object.has_finalizer("foregroundDeletion") {
+            self.foreground.insert(object.uid.clone());
+        }
         if objects.get("Namespace", "", &object.namespace).is_some_and(|it| it.is_deleting()) {
             self.orphans.remove(&object.path());
             return;
@@ -57,8 +69,8 @@ impl Owners {
             && let Some(old) = &change.old
         {
             if self.collected.get(&old.uid).is_some_and(|it| [0, old.revision].contains(it)) {
-                let is_wanted =
-                    old.owners().is_empty() || objects.owners(old).any(|it| !it.is_deleting());
+                let is_wanted = old.owners().is_empty()
+                    || objects.owners(old).any(|it| !self.foreground.contains(&it.uid));
                 ensure!(
                     !is_wanted,
                     "OWNER",
