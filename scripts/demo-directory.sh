@@ -22,6 +22,7 @@ is_unused() {
     local files
     as_owner test -e "$data" || return 0
     files=$(as_owner find "$data" -name lost+found -prune -o ! -type d -printf '/%P\n') || return 1
+    [ -z "$files" ] || as_owner test -e "$marker" || return 1
     ! grep -qvxE '(/bin/(kijabi|made-by-make-up))?' <<<"$files"
 }
 

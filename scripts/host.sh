@@ -3,7 +3,8 @@
 [ "$(uname -s)" = Linux ] || { echo "Kijabi builds and runs only on Linux; use a Linux VM or container" >&2; exit 1; }
 source "$(dirname "${BASH_SOURCE[0]}")/path.sh"
 
-as_root() { if [ "$EUID" -eq 0 ]; then "$@"; else sudo "$@"; fi; }
+# With the terminal as its input, sudo would keep Ctrl-C from the script.
+as_root() { if [ "$EUID" -eq 0 ]; then "$@"; else sudo "$@" </dev/null; fi; }
 
 can_be_root() {
     [ "$EUID" -eq 0 ] || sudo -n true 2>/dev/null || { [ -t 0 ] && command -v sudo >/dev/null && sudo -v; }

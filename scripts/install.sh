@@ -31,6 +31,14 @@ disable_new_units() {
     done
 }
 
+# Logs its input, and prints a dot for every tenth line. After Ctrl-C, it lets dpkg finish.
+show_progress() {
+    local lines=0
+    trap '' INT
+    tee "$work/log" | while read -r _; do ((++lines % 10)) || printf .; done
+    echo
+}
+
 install_packages() {
     can_be_root || fail "installing packages needs root or sudo; have this run, then try again: $manager install $*"
     echo "installing with $manager: $*"
@@ -45,7 +53,7 @@ install_packages() {
         # Ubuntu's needrestart would restart other services.
         as_root env NEEDRESTART_SUSPEND=1 SYSTEMD_OFFLINE=1 RUNLEVEL=1 DEBIAN_FRONTEND=noninteractive \
             apt-get install -y -q --no-remove --no-install-recommends "$@"
-    fi >"$work/log" 2>&1 || {
+    fi </dev/null 2>&1 | show_progress || {
         tail -n 30 "$work/log" >&2
         fail "nothing was removed; to go on, install these yourself: $*"
     }
@@ -107,5 +115,6 @@ mkdir -p "$KIJABI_PROGRAMS/bin"
 # On the same file system, so that a program appears whole.
 work=$(mktemp -d -p "$KIJABI_PROGRAMS")
 trap '[ ! -e "$work/units" ] || disable_new_units; rm -rf "$work"' EXIT
+trap 'exit 130' INT
 [ ${#to_install[@]} -eq 0 ] || install_packages "${to_install[@]}"
 [ ${#to_unpack[@]} -eq 0 ] || unpack_packages "${to_unpack[@]}"

@@ -51,20 +51,31 @@ build_jobs() {
     echo $((jobs > 1 ? jobs : 1))
 }
 
+# The path, or else its closest ancestor that exists.
+nearest() { if [ -e "$1" ]; then echo "$1"; else nearest "$(dirname "$1")"; fi; }
+
+# Ends the script unless a directory has room: require_disk MIB DIRECTORY VARIABLE-THAT-NAMES-IT
+require_disk() {
+    local free
+    free=$(($(df --block-size=1M --output=avail "$(nearest "$2")" | tail -n 1)))
+    if ((free < $1)); then
+        echo "this needs $1 MiB of disk in $2, and $free are free; $3 names another place" >&2
+        exit 1
+    fi
+}
+
 # Ends the script unless a build fits that fills the target directory with this many MiB.
 require_room() {
-    local target=${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target} directory memory used free
-    directory=$target
+    local target=${CARGO_TARGET_DIR:-$HOME/.cache/kijabi/target} memory used
     memory=$(memory_mib)
-    if ((memory < BUILD_MIB)) && [ -z "${CARGO_BUILD_JOBS:-}" ]; then
-        echo "the build needs $BUILD_MIB MiB of memory, and $memory are available; with swap, CARGO_BUILD_JOBS=1 tries anyway" >&2
-        exit 1
+    if ((memory < BUILD_MIB)); then
+        echo "a build needs $BUILD_MIB MiB of memory, and $memory are available; with swap, CARGO_BUILD_JOBS=1 tries anyway" >&2
+        [ -n "${CARGO_BUILD_JOBS:-}" ] || [ -x "$target/debug/kijabi" ] || exit 1
     fi
-    used=$(du -sm "$directory/debug" 2>/dev/null | cut -f1) || true
-    until [ -e "$directory" ]; do directory=$(dirname "$directory"); done
-    free=$(($(df --block-size=1M --output=avail "$directory" | tail -n 1)))
-    if ((free + used < $1)); then
-        echo "the build needs $(($1 - used)) MiB of disk in $target, and $free are free; CARGO_TARGET_DIR names another place" >&2
-        exit 1
-    fi
+    used=$(du -sm "$target/debug" 2>/dev/null | cut -f1) || true
+    require_disk $(($1 - used)) "$target" CARGO_TARGET_DIR
+    [ ! -x "$target/debug/kijabi" ] || return 0
+    require_disk 700 "${CARGO_HOME:-$HOME/.cargo}" CARGO_HOME
+    require_disk 200 "$HOME/.cache" HOME
+    require_disk 400 "${TMPDIR:-/tmp}" TMPDIR
 }

@@ -59,13 +59,16 @@ fn restore(args: &flags::Restore) -> anyhow::Result<()> {
     let bump = args.bump_revision.unwrap_or(flags::BUMP);
     let mut member = args.target.member(bump, args.mark_compacted)?;
     let import = Import { path: args.file.clone(), wal_dir: None, check: args.target.check() };
-    let source = import.open()?;
+    // The restore checks the hash. Until then, a wrong one explains any other failure.
+    let explain = |error: anyhow::Error| import.open().err().map_or(error, anyhow::Error::from);
+    let unchecked = Import { check: HashCheck::Skipped, ..import.clone() };
+    let source = unchecked.open().map_err(|error| explain(error.into()))?;
     // All members must reach the same revision, whenever each is restored.
     if args.bump_revision.is_none() && !member.initial_cluster.contains(',') {
         member.bump_revision =
-            store_bump(revision_of(&args.file)?, kijabi_common::clock::wall_ms());
+            store_bump(revision_of(&args.file).map_err(explain)?, kijabi_common::clock::wall_ms());
     }
-    restored(&member.make(&source)?, &member.data_dir, args.output.write_out)
+    restored(&member.make_checked(&source, import.check)?, &member.data_dir, args.output.write_out)
 }
 
 /// How much to raise the revision of a snapshot so that it becomes the time in microseconds. No store
@@ -91,7 +94,7 @@ fn bump_to(revision: u64, target: u64) -> u64 {
 }
 
 fn revision_of(snapshot: &std::path::Path) -> anyhow::Result<u64> {
-    Ok(SnapshotFile::open(snapshot, HashCheck::Skipped)?.status()?.revision.unsigned_abs())
+    Ok(SnapshotFile::open(snapshot, HashCheck::Skipped)?.revision()?.unsigned_abs())
 }
 
 /// Runs `kijabi import`.

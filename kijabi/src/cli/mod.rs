@@ -467,7 +467,7 @@ pub(crate) struct Agent {
     /// NoSchedule taints of simulated nodes, as key=value, separated by commas.
     #[arg(long, value_delimiter = ',')]
     pub(crate) hollow_taints: Vec<String>,
-    /// Give each simulated node the watches of a real node's service proxy, DNS, routes and network policies.
+    /// Give each simulated node all the watches of a real one, such as those of its network and volumes.
     #[arg(long, requires = "hollow")]
     pub(crate) hollow_watches: bool,
 }

@@ -1,6 +1,7 @@
 //! Finds and stops the process that runs a data directory.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -34,10 +35,24 @@ impl Drop for Claim {
 }
 
 /// The process that runs this data directory. PIDs are reused, so its command line must be
-/// `kijabi up` or `kijabi run`.
+/// `kijabi up` or `kijabi run`. A copied directory has the original's PID file.
 pub(crate) fn running(data: &Path) -> Option<Pid> {
     let text = std::fs::read_to_string(data.join(layout::PID_FILE)).unwrap_or_default();
-    text.trim().parse().ok().and_then(as_cluster).or_else(|| lock_holder(data))
+    let named = text.trim().parse().ok().and_then(as_cluster);
+    named.filter(|pid| !runs_another(*pid, data)).or_else(|| lock_holder(data))
+}
+
+/// Compares inodes, because the process may see the directory under another path.
+fn runs_another(pid: Pid, data: &Path) -> bool {
+    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let held = open_files(pid).find(|it| it.read_link().is_ok_and(|it| it.ends_with(lock::FILE)));
+    held.and_then(|it| inode(&it)).is_some_and(|it| Some(it) != inode(&data.join(lock::FILE)))
+}
+
+/// The links in `/proc` to a process's open files.
+fn open_files(pid: Pid) -> impl Iterator<Item = PathBuf> {
+    let files = std::fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()));
+    files.into_iter().flatten().flatten().map(|it| it.path())
 }
 
 /// The `kijabi run` that has the directory's lock open, for when the pid file is lost. The lock's file
@@ -48,11 +63,7 @@ fn lock_holder(data: &Path) -> Option<Pid> {
     let processes = std::fs::read_dir("/proc").ok()?.flatten();
     let mut pids =
         processes.filter_map(|entry| as_cluster(entry.file_name().to_str()?.parse().ok()?));
-    pids.find(|pid| {
-        let files = std::fs::read_dir(format!("/proc/{}/fd", pid.as_raw_nonzero()));
-        let mut files = files.into_iter().flatten().flatten();
-        files.any(|file| std::fs::read_link(file.path()).is_ok_and(|it| names.contains(&it)))
-    })
+    pids.find(|pid| open_files(*pid).any(|it| it.read_link().is_ok_and(|it| names.contains(&it))))
 }
 
 fn as_cluster(pid: i32) -> Option<Pid> {

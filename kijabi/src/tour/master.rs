@@ -6,6 +6,7 @@ use kijabi_apiserver::ClusterDefaults;
 use kijabi_common::supervisor::OnError;
 use kijabi_common::tasks::Shutdown;
 use kijabi_server::config::Options;
+use rustix::process::{Signal, getpid, kill_process};
 
 use crate::cli::testing::DemoMaster;
 use crate::machine::ingress::IngressPorts;
@@ -21,10 +22,10 @@ pub(super) fn url(address: SocketAddr) -> String {
 }
 
 pub(crate) async fn run(args: DemoMaster, stop: Shutdown) -> anyhow::Result<()> {
-    let orphaned = stop.clone();
-    std::thread::spawn(move || {
+    std::thread::spawn(|| {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        orphaned.trigger();
+        // A graceful stop would wait for a quorum, and the others end too.
+        let _ = kill_process(getpid(), Signal::KILL);
     });
     Assembly::run(OnError::Restart, &stop, async |roles| {
         tokio::select! {

@@ -27,6 +27,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Runs the tour. However it ends, its processes and files are gone afterwards.
 pub(crate) async fn run(stop: Shutdown) -> anyhow::Result<()> {
     let (began, mut hangup) = (clock::now(), signal(SignalKind::hangup())?);
+    let mut quit = signal(SignalKind::quit())?;
     if cfg!(debug_assertions) {
         say(format_args!("This is a debug build: a release build is many times faster."));
     }
@@ -35,6 +36,7 @@ pub(crate) async fn run(stop: Shutdown) -> anyhow::Result<()> {
         tokio::select! {
             biased;
             () = stop.wait() => anyhow::bail!("interrupted"),
+            _ = quit.recv() => anyhow::bail!("interrupted"),
             _ = hangup.recv() => anyhow::bail!("the terminal was closed"),
             ended = steps(&mut cluster, nodes) => ended.inspect_err(|_| cluster.print_logs()),
         }
@@ -65,7 +67,9 @@ async fn steps(cluster: &mut Cluster, nodes: &Assembly) -> anyhow::Result<()> {
     failover::show(cluster).await?;
 
     heading("4. A typing error takes the application down");
-    application::break_and_repair(cluster, &client).await
+    application::break_and_repair(cluster, &client).await?;
+    // Fails if one has ended meanwhile.
+    cluster.start_masters().await
 }
 
 fn heading(text: &str) {

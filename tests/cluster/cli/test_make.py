@@ -2,11 +2,13 @@
 
 import os
 import shutil
+import signal
 import subprocess
 import tomllib
 
 import pytest
 
+from harness import eventually
 from harness.lab import ROOT, run
 
 UNPRIVILEGED = ["setpriv", "--inh-caps=-all", "--bounding-set=-sys_admin,-net_admin"]
@@ -55,8 +57,14 @@ def test_without_privileges_the_demo_has_simulated_nodes(tmp_path_factory):
         pasted = run("sh", "-ec", "\n".join(line for line in said.splitlines() if line.startswith("  KUBE")))
         replicas = ["get", "deploy/echo-hname", "-ojsonpath={.spec.replicas}"]
         assert "scaled" in pasted and run("kubectl", f"--kubeconfig={data}/admin.conf", *replicas) == "3"
+        run("kubectl", f"--kubeconfig={data}/admin.conf", "scale", "deploy/echo-hname", "--replicas=1")
+        assert "names no program" in make("up", data, "/missing")[1]
+        copy = tmp_path_factory.mktemp("copy")
+        run("cp", data / "kijabi.pid", data / "machine.lock", copy)
+        run("kijabi", "down", "--data-dir", copy)
         code, said = make("up", data)
-        assert code == 0 and "the tour" not in said, said
+        assert code == 0 and "the tour" not in said and "runs already" in said, said
+        assert run("kubectl", f"--kubeconfig={data}/admin.conf", *replicas) == "1"
         write(data, {"notes": "mine"})
     finally:
         code, said = make("down", data)
@@ -70,6 +78,38 @@ def test_down_can_find_a_process_that_has_not_written_its_pid_yet(tmp_path):
     code, said = make("up", data, tmp_path / "program")
     assert code and "kijabi ended" in said, said
     assert (data / "kijabi.pid").read_text() == (data / "kijabi.log").read_text()
+
+
+def test_a_failed_tour_is_not_repeated_and_ctrl_c_stops_the_cluster(tmp_path):
+    steps = 'demo) exit 1 ;; up) touch "$3/up"; exec timeout 300 tail -f "$0" ;; down) kill $(cat "$3"/*.pid)'
+    write(tmp_path, {"program": f"#!/bin/sh\ncase $1 in {steps} ;; esac\n"})
+    data = tmp_path / "data"
+    code, said = make("up", data, tmp_path / "program")
+    assert code and "the tour failed" in said, said
+    variables = ["env", "--default-signal", f"KIJABI_DATA={data}", f"KIJABI_BINARY={tmp_path}/program"]
+    with subprocess.Popen([*UNPRIVILEGED, *variables, ROOT / "scripts/up.sh"]) as up:
+        eventually((data / "up").exists)
+        up.send_signal(signal.SIGINT)
+        assert up.wait() == 130
+    eventually(lambda: not os.path.exists(f"/proc/{int((data / 'kijabi.pid').read_text())}/exe"))
+
+
+def test_a_new_build_stops_only_the_process(tmp_path):
+    write(tmp_path, {"new": '#!/bin/sh\necho "new $1"\n'})
+    data = tmp_path / "data"
+    write(data, {MARKER: "", "bin/kijabi": '#!/bin/sh\ntouch "$3/torn-down"\n'})
+    with subprocess.Popen(["timeout", "60", "tail", "-f", data / "bin/kijabi"]) as old:
+        write(data, {"kijabi.pid": str(old.pid)})
+        assert "new up" in make("up", data, tmp_path / "new")[1]
+        assert old.poll() and not (data / "torn-down").exists()
+
+
+@pytest.mark.parametrize("others", [{}, {"kijabi.log": ""}])
+def test_a_program_of_the_user_is_not_replaced(tmp_path, others):
+    write(tmp_path, files := {"bin/kijabi": "mine"} | others)
+    for target in ("up", "down"):
+        assert "nothing" in make(target, tmp_path)[1]
+        assert read(tmp_path) == files
 
 
 def test_a_taken_port_is_named_before_anything_is_changed(tmp_path):
@@ -157,6 +197,9 @@ def test_too_little_memory_or_disk_is_named_before_the_build(tmp_path, target):
     script = f"mount -t tmpfs -o size=9m none {tmp_path}; ! {variables} scripts/{target}.sh 2>&1"
     assert "of memory, and 1024 are available" in limited(script, memory_max=1 << 30)
     assert f"of disk in {tmp_path}/target, and 9 are free" in limited(script)
+    script = f"mount -t tmpfs -o size=9m none {tmp_path}; mkdir {tmp_path}/target; export TMPDIR={tmp_path}"
+    script += f"; mount -t tmpfs -o size=99g none {tmp_path}/target; ! {variables} scripts/{target}.sh 2>&1"
+    assert "9 are free; TMPDIR names" in limited(script)
 
 
 def test_the_date_of_the_packages_does_not_reach_cargo(tmp_path):

@@ -70,3 +70,15 @@ def test_a_worker_refuses_the_commands_of_the_control_plane(tmp_path):
             done.stderr,
         )
         assert list(tmp_path.iterdir()) == [settings], command
+
+
+@pytest.mark.parametrize("command, code", [("reset -f", 1), ("down", 0)])
+def test_a_directory_that_is_not_kijabis_is_left_alone(tmp_path, command, code):
+    files = [tmp_path / it for it in ("machine.yaml", "pki/ca.key", "agent/log/mine")]
+    for file in files:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("mine")
+    words = ["unshare", "--net", "kijabi", *command.split(), f"--data-dir={tmp_path}"]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=60)
+    assert done.returncode == code and "is not a Kijabi data directory" in done.stdout + done.stderr
+    assert all(file.exists() for file in files)

@@ -74,6 +74,18 @@ fn a_lost_write_fails_it() {
 }
 
 #[test]
+#[ignore = "another tour: make prove"]
+fn a_master_that_ends_fails_it() {
+    let mut tour = Tour::start();
+    tour.says("4. A typing error");
+    tour.program.signal("STOP");
+    let master = format!("demo-master m1 .* {}/", tour.directory.path().display());
+    assert!(process::run(Command::new("pkill").args(["-KILL", "-f", &master])).status.success());
+    tour.program.signal("CONT");
+    tour.ends(1, "m1 ended");
+}
+
+#[test]
 #[ignore = "two more tours: make prove"]
 fn no_signal_leaves_a_process() {
     let mut tour = Tour::start();
