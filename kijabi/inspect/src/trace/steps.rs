@@ -44,12 +44,15 @@ pub(crate) struct Step {
     /// The container it is about, and which of its runs.
     #[serde(skip)]
     run: (String, i64),
+    /// The time that the object gives for it, in whole seconds.
+    #[serde(skip)]
+    stated: Option<Timestamp>,
 }
 
 impl Step {
     pub(super) fn new(time: Timestamp, stage: Stage, text: String) -> Self {
         let warning = stage == Stage::Gap;
-        Self { time, took_millis: 0, stage, text, warning, run: (String::new(), 0) }
+        Self { time, took_millis: 0, stage, text, warning, run: (String::new(), 0), stated: None }
     }
 
     pub(crate) fn stage_name(&self) -> String {
@@ -79,7 +82,9 @@ impl Steps {
             (Some(stated), Some(_)) => times::shifted(stated, 999),
             (stated, seen) => stated.or(seen)?,
         };
-        self.keys.insert(key).then(|| self.all.push(Step::new(time, stage, text)))?;
+        self.keys
+            .insert(key)
+            .then(|| self.all.push(Step { stated, ..Step::new(time, stage, text) }))?;
         self.all.last_mut()
     }
 
@@ -205,13 +210,17 @@ impl Steps {
         };
         let part = event["involvedObject"].text("fieldPath");
         let name = part.split(['{', '}']).nth(1).unwrap_or_default();
-        // Events may be written late, but the first pull was before the first start.
-        let is_first_pull = stage == Stage::Pull && self.keys.insert(format!("{part}/{reason}"));
-        let start = self.all.iter().find(|it| it.stage == Stage::Start && it.run.0 == name);
-        let start = start.map(|it| it.time).filter(|it| is_first_pull && stated <= Some(*it));
+        // Events may be written after their effect: a pull's start, or the exit that follows a kill.
+        let is_effect = |it: &&Step| match reason {
+            _ if it.run.0 != name || it.stated < stated => false,
+            "Pulling" | "Pulled" => matches!(it.stage, Stage::Start | Stage::Restart),
+            "Killing" | "Unhealthy" => it.stage == Stage::Exit,
+            _ => false,
+        };
+        let latest = self.all.iter().find(is_effect).map_or(Timestamp::MAX, |it| it.time);
         let key = format!("{part}/{reason}/{count}/{message}");
         if let Some(step) = self.add(key, stated, stage, message.to_owned()) {
-            step.time = step.time.min(start.unwrap_or(step.time));
+            step.time = step.time.min(latest);
             step.warning = is_warning;
             if message.ends_with("will be restarted") {
                 step.run.0 = name.into();
@@ -265,5 +274,27 @@ impl Steps {
 fn warn(step: Option<&mut Step>, is_warning: bool) {
     if let Some(step) = step {
         step.warning = is_warning;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_kill_that_is_recorded_after_the_restart_is_its_cause() {
+        let at = |second: u8| format!("2026-01-01T00:00:{second}Z");
+        let ended = json!({"startedAt": at(10), "finishedAt": at(20), "exitCode": 0});
+        let mut steps = Steps::default();
+        steps.container(&json!({"name": "main", "restartCount": 1,
+            "lastState": {"terminated": ended}, "state": {"running": {"startedAt": at(20)}}}));
+        let kill = json!({"reason": "Killing", "lastTimestamp": at(20),
+            "message": "Container main failed liveness probe, will be restarted",
+            "involvedObject": {"fieldPath": "spec.containers{main}"}});
+        steps.event(&kill, at(21).parse().ok());
+        let last = steps.finish().pop().unwrap();
+        assert_eq!(last.text, "container main restarted (restart 1): it failed liveness probe");
     }
 }

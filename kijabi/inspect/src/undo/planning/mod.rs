@@ -54,10 +54,11 @@ pub(super) struct Request {
     pub(super) subject: Subject,
     /// The command that resumes this undo, regardless of later changes.
     pub(super) resume_command: String,
+    pub(super) is_confirmed: bool,
 }
 
 pub(super) fn plan(view: View<'_>, request: &Request) -> anyhow::Result<Plan> {
-    let Request { catalog, extent, subject, resume_command } = request;
+    let Request { catalog, extent, subject, resume_command, is_confirmed } = request;
     let trash = view.trash(&[("resource", "secrets")], 0)?;
     let is_of_object = matches!(subject, Subject::Object(..));
     view.barrier()?;
@@ -71,6 +72,7 @@ pub(super) fn plan(view: View<'_>, request: &Request) -> anyhow::Result<Plan> {
             is_of_object,
             rewinds,
             resume_command: resume_command.clone(),
+            is_confirmed: *is_confirmed,
             ..Plan::default()
         },
         time: extent.now,

@@ -99,6 +99,8 @@ pub(crate) struct Plan {
     pub(crate) rewinds: bool,
     /// The command that resumes this undo.
     pub(crate) resume_command: String,
+    /// Whether suggested commands get `--yes`.
+    pub(crate) is_confirmed: bool,
     pub(crate) trash: trash::Contents,
     /// These come first, and nothing else is written unless all succeed.
     pub(crate) rescues: Vec<Rescue>,
@@ -252,7 +254,7 @@ impl Plan {
             );
         }
         let deletions = self.holders.keys().map(|pod| format!("kubectl delete {pod}"));
-        let yes = if self.resume_command.ends_with(" --yes") { " --yes" } else { "" };
+        let yes = if self.is_confirmed { " --yes" } else { "" };
         let bare =
             self.holders.iter().filter(|it| !it.1).map(|it| format!("kijabi undo {}{yes}", it.0));
         let line = deletions
