@@ -41,12 +41,6 @@ def recordings(name):
 releases = recordings("store.json")
 
 
-@pytest.fixture
-def servers():
-    with Servers() as servers:
-        yield servers
-
-
 def recorded(name):
     lines = {line for path in DATA.glob(f"*/{name}") for line in path.read_text().splitlines()}
     assert lines
